@@ -1,4 +1,4 @@
-"""`shmcache keys`: make, show and authorize CURVE keys (docs/security.md); make keys for data on disk (docs/persistence.md)."""
+"""`shmcache keys`: make, show and authorize CURVE keys (docs/operations/security.md); make keys for data on disk (docs/operations/persistence.md)."""
 
 from pathlib import Path
 from typing import Annotated

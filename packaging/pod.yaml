@@ -1,4 +1,4 @@
-# A cache beside an application in one pod (Kubernetes 1.29 or later). See docs/install.md.
+# A cache beside an application in one pod (Kubernetes 1.29 or later). See docs/operations/install.md.
 apiVersion: v1
 kind: Pod
 metadata:

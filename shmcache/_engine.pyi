@@ -667,7 +667,7 @@ class Owner:
     def collection_size(self, id: int, samples: int) -> tuple[int, int] | None:
         """Bytes and elements of a large collection."""
     def stats(self) -> dict[str, Any]:
-        """Counters and gauges of the shard, see docs/metrics.md."""
+        """Counters and gauges of the shard, see docs/reference/metrics.md."""
     def waited(self, ns: int) -> None:
         """The caller has waited for work: this time does not count as `busy_ns`."""
     request: int
@@ -719,7 +719,7 @@ def local_lookups(hints_fd: int) -> tuple[int, int]:
 
 def region_info(data_fd: int) -> dict[str, Any]:
     """Header of a data region without owning it: layout_version, shard, shards, generation, owner_pid, heartbeat_ms, state, keys, memory_bytes, ...,
-    and the counters that the owner has written there (docs/metrics.md), which is within 100 ms while it lives. Raises `LayoutMismatch`."""
+    and the counters that the owner has written there (docs/reference/metrics.md), which is within 100 ms while it lives. Raises `LayoutMismatch`."""
 
 @final
 class Reader:

@@ -1,4 +1,4 @@
-"""A backend for cachelib: `ShmCache()` (docs/backends.md)."""
+"""A backend for cachelib: `ShmCache()` (docs/guides/backends.md)."""
 
 from collections.abc import Mapping
 from datetime import timedelta

@@ -179,7 +179,7 @@ def load(
 
 
 def reference() -> str:
-    """The text of docs/configuration.md."""
+    """The text of docs/reference/configuration.md."""
     lines = [
         "# Configuration",
         "",

@@ -1,4 +1,4 @@
-"""A cache backend for Django: `"BACKEND": "shmcache.django.Cache"` (docs/backends.md)."""
+"""A cache backend for Django: `"BACKEND": "shmcache.django.Cache"` (docs/guides/backends.md)."""
 
 import os
 import sys

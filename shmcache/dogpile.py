@@ -1,4 +1,4 @@
-"""A backend for dogpile.cache: `make_region().configure("shmcache")` (docs/backends.md)."""
+"""A backend for dogpile.cache: `make_region().configure("shmcache")` (docs/guides/backends.md)."""
 
 import logging
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""A backend for Flask-Caching: `CACHE_TYPE = "shmcache.flask.Cache"` (docs/backends.md)."""
+"""A backend for Flask-Caching: `CACHE_TYPE = "shmcache.flask.Cache"` (docs/guides/backends.md)."""
 
 import os
 from functools import cached_property

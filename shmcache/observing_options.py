@@ -9,7 +9,7 @@ from .options import Group
 
 
 class MetricsConfig(Group):
-    """Figures for Prometheus and the web page (docs/metrics.md)."""
+    """Figures for Prometheus and the web page (docs/reference/metrics.md)."""
 
     metrics: str = Field(
         default="",

@@ -120,7 +120,7 @@ class NetworkConfig(Group):
 
 
 class SecurityConfig(Group):
-    """Who may connect from other hosts, and encryption on the way: docs/security.md."""
+    """Who may connect from other hosts, and encryption on the way: docs/operations/security.md."""
 
     curve: Literal["auto", "on", "off"] = Field(
         default="auto",
@@ -321,7 +321,7 @@ class ReplicationConfig(Group):
 
 
 class ChannelsConfig(Group):
-    """Pub/sub channels (docs/pubsub.md)."""
+    """Pub/sub channels (docs/guides/pubsub.md)."""
 
     channels: bool = Field(
         default=True, description="Run the hub, the process that carries pub/sub messages."

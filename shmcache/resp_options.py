@@ -15,7 +15,7 @@ SOCKET_PATH_BYTES_MAX: Final = 107
 
 
 class RespConfig(Group):
-    """The port for Redis clients (docs/redis.md)."""
+    """The port for Redis clients (docs/guides/redis-clients.md)."""
 
     resp: str = Field(
         default="",
@@ -44,7 +44,7 @@ class RespConfig(Group):
     )
     resp_password_file: str = Field(default="", description="File with that password as its only line, mode 0600.")
     resp_acl_file: str = Field(
-        default="", description="Users and their rules, one `user NAME ...` a line; ACL LOAD reads it again, ACL SAVE replaces it (docs/redis.md)."
+        default="", description="Users and their rules, one `user NAME ...` a line; ACL LOAD reads it again, ACL SAVE replaces it (docs/guides/redis-clients.md)."
     )
     resp_protected: bool = Field(
         default=True, description="Refuse addresses and clients of other hosts as long as the user `default` needs no password."

@@ -1,6 +1,6 @@
 """The benchmarks that have no options but their size: how they are called, and how their results are shown.
 
-A benchmark is a function `run(keys) -> list[Row]`, in a module of its own; its defaults give the figures of docs/benchmarks.md.
+A benchmark is a function `run(keys) -> list[Row]`, in a module of its own; its defaults give the figures of docs/reference/benchmarks.md.
 """
 
 import dataclasses

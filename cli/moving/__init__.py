@@ -1,7 +1,7 @@
 """Data on their way in and out: streams that other programs can read and write, Redis' dump files, and a Redis that runs.
 
     records.py     what all of them are made of
-    stream.py      the stream of records (docs/import-export.md)
+    stream.py      the stream of records (docs/operations/import-export.md)
     reading.py     records of a running instance, or of a data folder
     rdb.py         records of a Redis dump file
     loading.py     records into an instance, in batches

@@ -36,7 +36,7 @@ def export(
     data_key_file: DataKeyFile = "",
     as_json: Json = False,
 ) -> None:
-    """Write all keys of an instance, or of a data folder, as a stream that other programs can read (docs/import-export.md)."""
+    """Write all keys of an instance, or of a data folder, as a stream that other programs can read (docs/operations/import-export.md)."""
     from shmcache.errors import ConfigError
 
     from ..folder import existing_folder

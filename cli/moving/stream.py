@@ -1,4 +1,4 @@
-"""The stream of an export: a header, one record for each key, an end; as JSON lines or msgpack, plain or in zstd. docs/import-export.md tells it in prose.
+"""The stream of an export: a header, one record for each key, an end; as JSON lines or msgpack, plain or in zstd. docs/operations/import-export.md tells it in prose.
 
 Whether a stream is JSON or msgpack is found in its first byte when it is read.
 """

@@ -1,4 +1,4 @@
-"""`shmcache.Cache`: Python values, one load per miss, tags and locks, on top of the client (docs/cache.md).
+"""`shmcache.Cache`: Python values, one load per miss, tags and locks, on top of the client (docs/guides/cache.md).
 
 sync, aio                the public classes. A hit is one native call; all else goes to the modules below
 store, loads, holds      reads and writes; `get_or_compute`; locks and semaphores. Written once, as coroutines

@@ -1,4 +1,4 @@
-"""What the backends for frameworks share (docs/backends.md). It imports no framework."""
+"""What the backends for frameworks share (docs/guides/backends.md). It imports no framework."""
 
 import contextlib
 import hashlib

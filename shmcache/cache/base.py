@@ -34,7 +34,7 @@ class BaseCache:
         `url`, `timeout`, `keys`: as for `connect`. `prefix` stands before all keys. `ttl`: seconds, for calls that
         give none; None: no end. `start`: whether a server is started if none runs; by default if there is no address.
         `when_down`: whether calls go on without a server, or raise. `pickle`: secret keys that seal pickled values.
-        `near`: by tcp, this process keeps copies of so many hot values (docs/near-cache.md).
+        `near`: by tcp, this process keeps copies of so many hot values (docs/guides/near-cache.md).
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")

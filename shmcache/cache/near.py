@@ -1,4 +1,4 @@
-"""The near cache: copies of hot values in a process that reaches its server by tcp (docs/near-cache.md).
+"""The near cache: copies of hot values in a process that reaches its server by tcp (docs/guides/near-cache.md).
 
 A thread asks the hub again and again which copies have ended. An answer covers all writes before its question was
 sent, so the table is trusted until NEAR_STALE_S_MAX after that moment, however late the answer or the thread is.

@@ -19,7 +19,7 @@ _NO_TAGS: Tags = ()
 
 
 class Cache(BaseCache):
-    """Python values that all processes of the host share (docs/cache.md). Safe for threads and forks."""
+    """Python values that all processes of the host share (docs/guides/cache.md). Safe for threads and forks."""
 
     @property
     def client(self) -> Client:
@@ -35,7 +35,7 @@ class Cache(BaseCache):
         return run(self._threads.get(key, default)) if value is UNSURE else value
 
     def view(self, key: Key) -> Any:
-        """A read-only ndarray, `pyarrow.Table` or memoryview of the value, without a copy (docs/views.md).
+        """A read-only ndarray, `pyarrow.Table` or memoryview of the value, without a copy (docs/guides/views.md).
 
         None if there is no fresh value. Raises DataError for a value of another type.
         """

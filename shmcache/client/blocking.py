@@ -343,14 +343,14 @@ def connect(
 ) -> Client:
     """A connected client of `shm://NAME` or `tcp://HOST:PORT`. None: SHMCACHE_URL, else `default` or the own instance.
 
-    `start`: start a server on this host whenever none runs (docs/own-instance.md); raises StartFailed if that fails.
+    `start`: start a server on this host whenever none runs (docs/guides/auto-start.md); raises StartFailed if that fails.
 
     `decode_responses`: data comes as `str` (UTF-8) instead of `bytes`. `timeout`: seconds for one call with
     all its retries. `db`: one of the 16 databases. `ack`, `ack_timeout`, `max_staleness`: see `Client.with_options`. Raises ConfigError (the
     url, an option), InstanceNotFound, Unavailable, LayoutMismatch.
 
     By tcp: `server_key` is the server's public key (or its file), `client_key` the file of this client's key
-    pair; `curve="off"` allows a plain connection to an address that is not loopback (docs/security.md).
+    pair; `curve="off"` allows a plain connection to an address that is not loopback (docs/operations/security.md).
     Raises NotAuthorized when the server refuses the keys.
     """
     options = RequestOptions(ack, ack_timeout, max_staleness)

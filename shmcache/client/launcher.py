@@ -1,4 +1,4 @@
-"""Starts a server in the background, exactly once however many processes want it (docs/own-instance.md).
+"""Starts a server in the background, exactly once however many processes want it (docs/guides/auto-start.md).
 
 The starter locks the start object and passes it to the server as stderr, so the lock outlives the starter. A server
 that serves removes the object. A server that fails leaves its reason there, even if it could not import anything.

@@ -11,7 +11,7 @@ Timeout = float | None
 
 
 class ScriptMethods:
-    """Part of `CommandMethods`. A script's keys must belong to one shard; see docs/scripts.md."""
+    """Part of `CommandMethods`. A script's keys must belong to one shard; see docs/guides/scripting.md."""
 
     __slots__ = ()
 

@@ -6,8 +6,8 @@ from typing import Any, Final
 from ..errors import Unsupported
 
 _REDIS_PORT: Final = "it is about connections of the Redis port (--resp): use a Redis client there"
-_USERS: Final = "users and their rules hold on the Redis port (--resp); who may use this client is said by file permissions and, by tcp, keys (docs/security.md)"
-_COMMANDS: Final = "docs/commands.md lists the commands; the Redis port answers COMMAND"
+_USERS: Final = "users and their rules hold on the Redis port (--resp); who may use this client is said by file permissions and, by tcp, keys (docs/operations/security.md)"
+_COMMANDS: Final = "docs/reference/commands.md lists the commands; the Redis port answers COMMAND"
 _MODULES: Final = "there are no modules"
 _SENTINEL: Final = "there is no Sentinel: `shmcache promote` and `shmcache switchover` change the primary"
 _CLUSTER: Final = "an instance is no Redis cluster; replicas answer reads by themselves"
@@ -21,7 +21,7 @@ INSTEAD: Final[dict[str, str]] = {
     "select": "`connect(db=N)` chooses the database of a client",
     "swapdb": "Redis clients have SWAPDB on the Redis port (--resp)",
     "client_list": "the server has no list of those who read shared memory; `info()` counts `connected_clients`, and CLIENT LIST on the Redis port lists its connections",
-    "auth": "`connect(client_key=...)` says who the client is (docs/security.md)",
+    "auth": "`connect(client_key=...)` says who the client is (docs/operations/security.md)",
     "quit": "`close()` ends the client",
     "reset": "`close()` ends the client",
     "hello": "the clients have one protocol, and nothing to agree on",

@@ -39,7 +39,7 @@ def survey(
     timeout: float = 2.0,
     seed: int | None = None,
 ) -> dict[str, Any]:
-    """Look at about `sample` entries (None: all). docs/metrics.md describes the result.
+    """Look at about `sample` entries (None: all). docs/reference/metrics.md describes the result.
 
     Raises InstanceNotFound, LayoutMismatch, Unavailable, ConfigError.
     """

@@ -1,4 +1,4 @@
-"""Encryption at rest: the blocks of snapshots and log segments, sealed by AES-256-GCM (docs/persistence.md).
+"""Encryption at rest: the blocks of snapshots and log segments, sealed by AES-256-GCM (docs/operations/persistence.md).
 
 A key file holds one key a line, 32 bytes in hex or base64; lines that begin with # are comments. The first key seals, the others only unseal
 what was sealed by them, so that a key is replaced by putting a new one in front. Other users must not be able to read the file.

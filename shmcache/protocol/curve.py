@@ -1,4 +1,4 @@
-"""CURVE keys: the files they stand in, and what a socket needs of them (docs/security.md).
+"""CURVE keys: the files they stand in, and what a socket needs of them (docs/operations/security.md).
 
 A key pair is the file `NAME.key` (public and secret, mode 0600) beside `NAME.pub` (public alone), both in the
 certificate format of ZeroMQ. Keys are handled as Z85, 40 printable bytes, as ZeroMQ takes them.

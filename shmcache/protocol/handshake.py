@@ -66,7 +66,7 @@ class HandshakeWatch:
                 self._refuse(
                     "does not use CURVE, but this client has a server_key: remove it, or turn curve on there"
                     if self._secured
-                    else "demands CURVE: give server_key and client_key (docs/security.md)"
+                    else "demands CURVE: give server_key and client_key (docs/operations/security.md)"
                 )
             elif self._secured:
                 self._broken()

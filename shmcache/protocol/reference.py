@@ -1,4 +1,4 @@
-"""docs/commands.md from the command table: `python -m shmcache.protocol.reference > docs/commands.md`."""
+"""docs/reference/commands.md from the command table: `python -m shmcache.protocol.reference > docs/reference/commands.md`."""
 
 from .commands import TABLE
 

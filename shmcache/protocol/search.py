@@ -1,4 +1,4 @@
-"""The instance that clients and shell commands use when they are given no address (docs/own-instance.md)."""
+"""The instance that clients and shell commands use when they are given no address (docs/guides/auto-start.md)."""
 
 import os
 from typing import Final

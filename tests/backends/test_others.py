@@ -1,4 +1,4 @@
-"""Flask-Caching, cachelib and dogpile.cache beyond their own suites, and the examples of docs/backends.md."""
+"""Flask-Caching, cachelib and dogpile.cache beyond their own suites, and the examples of docs/guides/backends.md."""
 
 import os
 import re
@@ -112,7 +112,7 @@ def test_the_examples_run(instance, client, tmp_path):
     (info := tmp_path / "shmcache-0.dist-info").mkdir()
     (info / "METADATA").write_text("Name: shmcache\nVersion: 0\n")
     (info / "entry_points.txt").write_text(f"[dogpile.cache]\nshmcache = {points['shmcache']}\n")
-    settings, *examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/backends.md").read_text(), re.DOTALL)
+    settings, *examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/backends.md").read_text(), re.DOTALL)
     uses = "app.test_client().get('/'); assert square(3) == 9; from django.core.cache import cache; cache.set('key', 1)"
     (tmp_path / "settings.py").write_text(settings)
     (tmp_path / "main.py").write_text("\n".join([*examples, uses]))

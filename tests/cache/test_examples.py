@@ -1,4 +1,4 @@
-"""The examples of the README and of docs/cache.md run as they stand."""
+"""The examples of the README and of docs/guides/cache.md run as they stand."""
 
 import re
 from decimal import Decimal
@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/cache.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/guides/cache.md"])
 def test_example_runs(page, instance, prefix):
     (example,) = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / page).read_text(), re.DOTALL)
     ann = {"name": "Ann"}

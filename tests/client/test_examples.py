@@ -1,4 +1,4 @@
-"""Examples of docs/client.md run as they stand."""
+"""Examples of docs/guides/client.md run as they stand."""
 
 import re
 from pathlib import Path
@@ -8,7 +8,7 @@ from tests.support.instance import running_instance
 
 
 def test_examples_run() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "client.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/guides/client.md").read_text()
     examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     assert len(examples) > 2
     with running_instance(workers=2, memory="64MB") as running:

@@ -146,7 +146,7 @@ def test_the_lag_of_a_replica_that_stands_still_is_told_in_records_bytes_and_tim
 
 
 def test_every_metric_is_documented_and_the_page_is_current(two: tuple[RunningInstance, RunningInstance]) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
     assert reference() in page
     names = {family.exposed: family for family in FAMILIES}
     for instance in two:

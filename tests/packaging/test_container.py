@@ -1,4 +1,4 @@
-"""The image under podman, built and run by the commands of docs/install.md."""
+"""The image under podman, built and run by the commands of docs/operations/install.md."""
 
 import json
 import os
@@ -28,7 +28,7 @@ tmp_dir = "{0}/tmp"
 """
 STORAGE = '[storage]\ndriver = "overlay"\ngraphroot = "{0}/images"\nrunroot = "{0}/run"\n'
 WAIT = "timeout 120 sh -c 'until podman exec cache shmcache exec DBSIZE; do sleep 1; done' >&2"
-BUILD, RUN, RUN_WARM = re.findall(r"```sh\n((?:podman|install -d).*?)\n```", (ROOT / "docs/install.md").read_text(), re.DOTALL)
+BUILD, RUN, RUN_WARM = re.findall(r"```sh\n((?:podman|install -d).*?)\n```", (ROOT / "docs/operations/install.md").read_text(), re.DOTALL)
 
 
 @pytest.fixture(scope="module")

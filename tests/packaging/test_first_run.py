@@ -1,4 +1,4 @@
-"""The first example of docs/operations.md."""
+"""The first example of docs/operations/running.md."""
 
 import os
 import re
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/operations.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/operations/running.md"
 
 
 @pytest.mark.long

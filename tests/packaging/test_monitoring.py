@@ -73,7 +73,7 @@ def test_the_dashboard_is_current():
 
 @pytest.fixture(scope="module")
 def query(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Query]:
-    """Waits for a result from a Prometheus that is configured as docs/install.md says, for a primary and its replica."""
+    """Waits for a result from a Prometheus that is configured as docs/operations/install.md says, for a primary and its replica."""
     words = [program_or_skip("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]
     folder = tmp_path_factory.mktemp("prometheus")
     options = {"metrics": "0", "resp": "0", "workers": 2, "channels": True, "data_dir": folder / "data", "aof": "no"}
@@ -81,7 +81,7 @@ def query(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Query]:
         client.mset({f"k{n}": n for n in range(100)})
         client.save()
         targets = [urllib.parse.urlsplit(address(instance)).netloc for instance in instances]
-        (config,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/install.md").read_text(), re.DOTALL)
+        (config,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/operations/install.md").read_text(), re.DOTALL)
         config = re.sub(r"targets: .*", f"targets: {targets}", config).replace("15s", "1500ms")
         (folder / "prometheus.yml").write_text(config)
         shutil.copy(ALERTS, folder)

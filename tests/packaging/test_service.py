@@ -1,4 +1,4 @@
-"""The unit under a real systemd, installed by the commands of docs/install.md."""
+"""The unit under a real systemd, installed by the commands of docs/operations/install.md."""
 
 import json
 import re
@@ -60,7 +60,7 @@ def sh(cgroup: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell
                 assert done.returncode == 0, done.stdout + done.stderr
                 return done.stdout.strip()
 
-            run(re.findall(r"## systemd\n.*?```sh\n(.*?)```", (ROOT / "docs/install.md").read_text(), re.DOTALL)[0])
+            run(re.findall(r"## systemd\n.*?```sh\n(.*?)```", (ROOT / "docs/operations/install.md").read_text(), re.DOTALL)[0])
             yield run
         finally:
             outer.kill()

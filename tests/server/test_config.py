@@ -79,8 +79,8 @@ def test_environment_error_names_the_variable() -> None:
 
 
 def test_reference_page_is_current() -> None:
-    """docs/configuration.md is what `python -m shmcache.config` prints."""
-    page = Path(__file__).parents[2] / "docs" / "configuration.md"
+    """docs/reference/configuration.md is what `python -m shmcache.config` prints."""
+    page = Path(__file__).parents[2] / "docs/reference/configuration.md"
     assert page.read_text() == config.reference()
 
 

@@ -1,4 +1,4 @@
-"""What the control call `stats` returns; described in docs/metrics.md."""
+"""What the control call `stats` returns; described in docs/reference/metrics.md."""
 
 import os
 import resource

@@ -69,7 +69,7 @@ class Figures:
         return {name: count + self._before.get(name, 0) for name, count in self._counted().items()}
 
     def told(self) -> dict[str, Any]:
-        """All of them; docs/metrics.md describes them."""
+        """All of them; docs/reference/metrics.md describes them."""
         gateway = self._gateway
         return {
             "gateway": gateway.settings.number,

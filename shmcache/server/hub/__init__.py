@@ -1,4 +1,4 @@
-"""The hub: pub/sub messages of one instance (docs/pubsub.md). It owns the channels, who listens to them, and messages that are kept for late subscribers.
+"""The hub: pub/sub messages of one instance (docs/guides/pubsub.md). It owns the channels, who listens to them, and messages that are kept for late subscribers.
 
 When it dies, subscribers connect again by themselves, and are told that they may have missed messages.
 

@@ -221,7 +221,7 @@ class HubCore:
         self.publish(CHANNEL, EVENTS_CHANNEL, json.dumps({"event": event} | fields).encode())
 
     def stats(self) -> dict[str, Any]:
-        """Figures (docs/metrics.md)."""
+        """Figures (docs/reference/metrics.md)."""
         busiest = sorted(self.channels.items(), key=lambda item: -item[1].messages)[:CHANNEL_STATS_MAX]
         table = self.table
         return {

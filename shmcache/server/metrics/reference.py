@@ -1,4 +1,4 @@
-"""`python -m shmcache.server.metrics.reference` prints the table of docs/metrics.md."""
+"""`python -m shmcache.server.metrics.reference` prints the table of docs/reference/metrics.md."""
 
 from collections.abc import Iterable
 
@@ -6,7 +6,7 @@ from .families import FAMILIES, LABELS, Family
 
 
 def reference(families: Iterable[Family] = FAMILIES) -> str:
-    """The table of docs/metrics.md."""
+    """The table of docs/reference/metrics.md."""
     lines = ["| metric | labels | `stats --json` | kind | meaning |", "| --- | --- | --- | --- | --- |"]
     extra = {"info": ("name", "version"), "role": ("role",), "link_state": ("state",), "aof_state": ("state",), "command_duration_seconds": ("family", "quantile")}
     for family in families:

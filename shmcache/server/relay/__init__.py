@@ -1,4 +1,4 @@
-"""The relay: what an instance has to do with others (docs/replication.md). It owns the links to them, and where in their logs this instance is.
+"""The relay: what an instance has to do with others (docs/operations/replication.md). It owns the links to them, and where in their logs this instance is.
 
 When it dies, its successor goes on from there; replies that wait for replicas wait for it.
 """

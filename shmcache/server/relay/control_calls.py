@@ -1,4 +1,4 @@
-"""The relay's control calls (docs/replication.md): from their arguments to the relay's decisions."""
+"""The relay's control calls (docs/operations/replication.md): from their arguments to the relay's decisions."""
 
 import time
 from collections.abc import Callable

@@ -1,1 +1,1 @@
-"""Scripts in Lua: run by the worker that owns the shard of their keys (docs/scripts.md)."""
+"""Scripts in Lua: run by the worker that owns the shard of their keys (docs/guides/scripting.md)."""

@@ -1,4 +1,4 @@
-"""A server that a client has started: its log, its size, and its other defaults (docs/own-instance.md)."""
+"""A server that a client has started: its log, its size, and its other defaults (docs/guides/auto-start.md)."""
 
 import contextlib
 import os

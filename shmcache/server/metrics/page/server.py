@@ -1,4 +1,4 @@
-"""The page over HTTP: three static files for anybody on this host, two JSON resources for holders of the token (docs/security.md)."""
+"""The page over HTTP: three static files for anybody on this host, two JSON resources for holders of the token (docs/operations/security.md)."""
 
 import io
 import json

@@ -1,4 +1,4 @@
-//! Memory by pattern, counted by a reader in stretches of the hash space (docs/metrics.md). It marks no key as used.
+//! Memory by pattern, counted by a reader in stretches of the hash space (docs/reference/metrics.md). It marks no key as used.
 //!
 //! A part of a large collection counts where the walk meets it, so a sample need not contain the collection's root.
 //! Parts carry only an id; the owner tells the key.
