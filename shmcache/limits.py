@@ -156,7 +156,11 @@ RESTART_FAILED_DEATHS: Final = 5
 WORKERS_HEAD_START_S: Final = 0.5
 """At a warm start the other processes begin when the workers serve, but no later than this."""
 READERS_STOP_S_MAX: Final = 30.0
-"""For the hub and the keeper, which may have to wait for a disk."""
+"""For the hub and the keeper, which may have to wait for a disk. At a stop the keeper has this long after each sign of progress."""
+KEEPER_STOP_IDLE_S: Final = 1.5
+"""A stopping keeper that can write nothing for so long, as on a full disk, gives up."""
+KEEPER_STOP_FAILED_SNAPSHOTS_MAX: Final = 2
+"""It also gives up when so many snapshots have failed."""
 MALLOC_KEPT_BYTES: Final = 16 * 1024 * 1024
 """Free memory that a process of the instance keeps for its next messages."""
 PROCESS_BYTES: Final = 16 << 20

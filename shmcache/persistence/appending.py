@@ -146,6 +146,11 @@ class Appender:
         return not self._stuck and self._writer is not None
 
     @property
+    def stuck_bytes(self) -> int:
+        """Records that wait for space on the disk."""
+        return sum(len(frame.records) for _, frame in self._stuck)
+
+    @property
     def segment(self) -> int:
         return self._writer.meta.number if self._writer is not None else 0
 
@@ -357,7 +362,9 @@ class Appender:
     def end(self) -> None:
         """At an ordered stop: everything is durable, the segment whole."""
         self._settle()
-        if self._writer is not None and not self._stuck:
+        if self._stuck:
+            self.sync()
+        elif self._writer is not None:
             self._end_writer()
         self._pool.shutdown()
 

@@ -72,6 +72,10 @@ class Word(IntEnum):
     NEXT_TOKEN = 8
     """The one that is just being written there."""
     SNAPSHOTS_FAILED = 9
+    UNSAVED = 10
+    """1: the instance has stopped with acknowledged writes that are not on disk. `Text.SNAPSHOT_ERROR` has the cause."""
+    STOP_PROGRESS = 11
+    """Grows while the keeper writes during a stop; the supervisor waits as long as it does."""
 
 
 class Text(IntEnum):
@@ -86,6 +90,14 @@ _TROUBLES: Final = {
     State.FULL: "the disk of the append-only file is full",
     State.FAILED: "the append-only file failed, what is on disk is not known until a snapshot succeeds",
 }
+
+
+def unsaved_message(instance: str, cause: str) -> str:
+    """For the operator who has stopped an instance."""
+    return (
+        f"instance {instance!r} has stopped, but its latest writes are not on disk: {cause}. "
+        "They are still in /dev/shm: remove the cause and start it again without --cold"
+    )
 
 
 class Row(IntEnum):
@@ -138,6 +150,10 @@ class PersistenceRegion:
 
     def store_text(self, text: Text, value: str) -> None:
         _TEXT.pack_into(self._map, text, value.encode(errors="replace"))
+
+    def store_unsaved(self, cause: str) -> None:
+        self.store_text(Text.SNAPSHOT_ERROR, cause)
+        self.store(Word.UNSAVED, 1)
 
     def row(self, shard: int, row: Row) -> int:
         return int(_U64.unpack_from(self._map, _ROWS_AT + _ROW_BYTES * shard + 8 * row)[0])

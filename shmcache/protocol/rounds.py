@@ -95,6 +95,11 @@ class WholeRounds:
         self._held_bytes = 0
         self.has_begun = not rounds.lacking
 
+    @property
+    def held_bytes(self) -> int:
+        """Records that were read, but not handed on, because their round is incomplete."""
+        return self._held_bytes
+
     def next(self) -> Frames:
         """The next round; empty if there is none yet."""
         found = self._rounds.step(reads_on=self._held_bytes < self._bytes_max)

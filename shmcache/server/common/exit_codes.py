@@ -10,3 +10,5 @@ BAD_CONFIG: Final = 2
 INSTANCE_EXISTS: Final = 3
 FORCED: Final = 4
 """A second signal cut the stop short; the regions are repaired at the next start."""
+UNSAVED: Final = 5
+"""A graceful stop could not write all acknowledged writes to disk; the regions still have them."""

@@ -10,8 +10,16 @@ _SEND_S: Final = 5.0
 
 def notify_ready(status: str) -> None:
     """Tell the service manager, if there is one, that the instance serves. Raises OSError."""
+    _notify("READY=1\nSTATUS=" + status.replace("\n", " "))
+
+
+def extend_timeout(seconds: float) -> None:
+    """Ask the service manager, if there is one, to wait so long from now before it kills the instance. Raises OSError."""
+    _notify(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}")
+
+
+def _notify(message: str) -> None:
     if address := os.environ.get("NOTIFY_SOCKET"):
-        message = "READY=1\nSTATUS=" + status.replace("\n", " ")
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             manager.settimeout(_SEND_S)
             manager.sendto(message.encode(errors="replace"), "\0" + address[1:] if address[0] == "@" else address)

@@ -19,7 +19,14 @@ import zmq
 
 from ... import _engine
 from ...errors import DamagedFile, InstanceNotFound, ProtocolError, ShmcacheError
-from ...limits import FRAME_BYTES_MAX, KEEPER_POLL_MS, PERSISTENCE_RETRY_MS, ROUND_BYTES_MAX
+from ...limits import (
+    FRAME_BYTES_MAX,
+    KEEPER_POLL_MS,
+    KEEPER_STOP_FAILED_SNAPSHOTS_MAX,
+    KEEPER_STOP_IDLE_S,
+    PERSISTENCE_RETRY_MS,
+    ROUND_BYTES_MAX,
+)
 from ...persistence.appending import Appender
 from ...persistence.blocks import open_cipher
 from ...persistence.files import OS_FILES
@@ -88,6 +95,7 @@ class Keeper:
         self._ringer = Ringer()
         self._walk: Walk | None = None
         self._walk_is_base = False
+        self._owes_snapshot = settings.saves_first
         self._waiting: list[Reply] = []
         self._times = SnapshotTimes(settings)
         self._retry_at = 0.0
@@ -190,32 +198,64 @@ class Keeper:
             raise _Lost(shard, str(error)) from error
 
     # --- the loop -----------------------------------------------------------------------------------
-    def run(self, stop: StopFlag) -> None:
-        """Keep until `stop` is set, then what is in the logs by then."""
+    def run(self, stop: StopFlag) -> int:
+        """Keep until `stop` is set, then write what the disk still lacks. Returns the exit code."""
         while not stop.set:
             busy = self._turn()
             may_sleep = not busy and all([tailer.prepare_wait() for tailer in self._tailers])
             self._selector.run(KEEPER_POLL_MS if may_sleep else 0)
-        # The workers have ended before: this is all there is.
+        # In a rolling restart the workers go on, and the next keeper writes what this one leaves.
+        is_last = self._directory.snapshot().state == "stopping"
+        self._times.stop()
+        if is_last:
+            self._finish()
         while self._aof is not None and self._aof.takes and self._drain():
             pass
         self._libraries.keep(time.monotonic())
-        if self._settings.saves_last and self._aof is None:
-            self._save_last()
         if self._aof is not None:
             self._aof.end()
+        cause = self._unsaved() if is_last else ""
+        if is_last and not cause and self._libraries.last_error:
+            cause = f"the function libraries were not saved ({self._libraries.last_error})"
+        if cause:
+            self._region.store_unsaved(cause)
         if self._archive is not None:
             self._archive.end()
+        return exit_codes.UNSAVED if cause else exit_codes.STOPPED
 
-    def _save_last(self) -> None:
-        # A snapshot that is under way may end before the last writes.
-        self._await_snapshot()
-        self._begin_snapshot("the instance ends")
-        self._await_snapshot()
+    def _finish(self) -> None:
+        """The workers have ended: go on until the disk has everything, or does not take it."""
+        if self._aof is None:
+            if self._settings.saves_last and self._walk is not None:
+                # It may end before the last writes.
+                self._walk.close()
+                self._walk = None
+            self._owes_snapshot |= self._settings.saves_last or self._walk is not None
+        failed_max = self._region.word(Word.SNAPSHOTS_FAILED) + KEEPER_STOP_FAILED_SNAPSHOTS_MAX
+        self._retry_at, idle_since = 0.0, time.monotonic()
+        while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
+            if self._owes_snapshot and self._walk is None and time.monotonic() >= self._retry_at:
+                self._begin_snapshot("the instance stops")
+            if busy := self._turn():
+                self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+            if busy or self._walk is not None:
+                idle_since = time.monotonic()
+            elif time.monotonic() - idle_since > KEEPER_STOP_IDLE_S:
+                return
+            self._selector.run(0 if busy else 1)
 
-    def _await_snapshot(self) -> None:
-        while self._walk is not None:
-            self._selector.run(0 if self._turn() else 1)
+    def _unsaved(self) -> str:
+        """What a cold start would not find; empty if the disk has all that it is to have."""
+        aof = self._aof
+        if aof is not None and not aof.is_based:
+            return f"the append-only file has a gap, and no snapshot could close it ({self.last_error or aof.last_error})"
+        if self._owes_snapshot:
+            return f"the last snapshot failed ({self.last_error})"
+        if aof is None:
+            return ""
+        lacking = aof.stuck_bytes + self._rounds.held_bytes + sum(tailer.lag_bytes for tailer in self._tailers)
+        cause = aof.last_error or "a cross-shard transaction is incomplete"
+        return f"the append-only file lacks the last {lacking} bytes of the write log ({cause})" if lacking else ""
 
     def _turn(self) -> bool:
         """One look at everything; True if there is more to do at once."""
@@ -385,6 +425,7 @@ class Keeper:
         self._region.store(Word.LAST_SNAPSHOT_MS, self._last.ended_ms)
         self._times.made()
         self.made += 1
+        self._owes_snapshot = False
         if self._aof is not None and self._walk_is_base:
             self._aof.based()
             self._tell_workers()
@@ -523,6 +564,6 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         return exit_codes.START_FAILED
     report(settings, ready=True)
     log.debug("keeper ready")
-    keeper.run(stop)
+    code = keeper.run(stop)
     keeper.close()
-    return exit_codes.STOPPED
+    return code

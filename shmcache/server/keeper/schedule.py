@@ -19,11 +19,15 @@ class SnapshotTimes:
         self._begun_at = self._before = time.monotonic()
         self._missed = 0
         self._not_before = 0.0
-        self._has_failed = False
+        self._has_failed = self._is_stopped = False
         self.made()
 
+    def stop(self) -> None:
+        """No snapshot is due any more."""
+        self._is_stopped = True
+
     def is_due(self, now: float) -> bool:
-        if now < self._not_before:
+        if self._is_stopped or now < self._not_before:
             return False
         has_come = any(self.records >= writes and now - self._begun_at >= seconds for seconds, writes in self.save_points)
         return has_come or now >= self._next or self.records >= self._after_writes

@@ -35,6 +35,8 @@ class Child:
         """In a row, since it served last."""
         self.error = ""
         """Why its latest process could not start."""
+        self.exit_code: int | None = None
+        """Of its latest process that has ended."""
         self.restart_at: float | None = None
         self.was_ready = False
         self.ready = False
@@ -86,7 +88,7 @@ class Child:
 
     def reap(self) -> int:
         """Collect a process that has ended; returns its exit code (negative: the signal)."""
-        code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        code = self.exit_code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
         self.ports.hold()
         os.close(self.pidfd)
         os.close(self.report_fd)

@@ -278,6 +278,7 @@ def take_region(config: Config, plan: Plan, found: Found, log: Any) -> None:
                 region.store_row(shard, Row.BASE, NOWHERE)
         if not found.warm:
             region.store(Word.CONTINUES, found.restore.last_segment if found.restore else 0)
+        region.store(Word.UNSAVED, 0)
         region.store(Word.ALWAYS, int(aof == "always"))
         region.store(Word.REFUSES, int(aof != "off" and config.persistence.aof_on_error == "refuse"))
         if aof == "off":

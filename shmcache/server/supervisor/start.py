@@ -15,6 +15,7 @@ from ...errors import ConfigError, InstanceExists, LayoutMismatch, NoSpace, Shmc
 from ...limits import START_REPLACE_S
 from ...persistence.locking import hold_folder
 from ...protocol.directory import DirectoryWriter, Trait, ask_to_end, new_snapshot
+from ...protocol.persistence import unsaved_message
 from ...protocol.presence import count_clients, is_running
 from ...protocol.search import DEFAULT_INSTANCE, own_instance
 from ...protocol.security import Security, security_settings
@@ -25,6 +26,7 @@ from ..common.logs import configure_logs, logger
 from ..common.paths import figures_path, former_runtime_dirs, group_id, prepare_runtime_dir, runtime_dir
 from ..common.supervisor_requests import requests_path
 from ..common.systemd import is_journal, notify_ready, with_priority
+from . import unsaved
 from .cgroups import Allowance, allowance
 from .children import Child
 from .data_source import (
@@ -124,7 +126,8 @@ def _run(config: Config, launch: Launch | None) -> int:
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}
 
         def announce(keys: int, lacks_data: str) -> None:
-            source = found.text(keys) if keys else found.why_empty(config)
+            warning = _warn_of_last_stop(config, bool(found.warm), log)
+            source = (found.text(keys) if keys else found.why_empty(config)) + warning
             recorder.begin(f"{source}; {plan.workers} worker(s), {format_size(config.memory.memory)}", not keys)
             if launch:
                 return launch.succeed()
@@ -134,7 +137,7 @@ def _run(config: Config, launch: Launch | None) -> int:
                 + (f"not ready for reads, it has no data yet ({lacks_data}): " if lacks_data else "ready: ")
                 + f"{plan.workers} worker(s), "
                 f"{format_size(config.memory.memory)}, "
-                f"{found.text(keys)}, "
+                f"{found.text(keys)}{warning}, "
                 f"{', '.join(endpoints) or 'this host only'}, "
                 + "".join(_http_addresses(metrics.settings) for metrics in children[METRICS])
                 + addresses(settings[GATEWAY])
@@ -181,8 +184,22 @@ def _run(config: Config, launch: Launch | None) -> int:
             supervisor.close()
         # If the name was removed, the objects under it may be a successor's.
         if directory.is_current or not is_running(plan.instance):
-            _leave(config, plan, log)
+            _leave(config, plan, log, has_unsaved=bool(supervisor.unsaved))
+        if supervisor.unsaved:
+            log.error(unsaved_message(plan.instance, supervisor.unsaved))
         return code
+
+
+def _warn_of_last_stop(config: Config, is_warm: bool, log: Any) -> str:
+    """Log that the last stop left writes off the disk, if it did. Returns words for the ready line if they are lost."""
+    if not config.persistence.data_dir or not (cause := unsaved.read_note(data_folder(config))):
+        return ""
+    unsaved.remove_note(data_folder(config))
+    if is_warm:
+        log.warning("the last stop left writes off the disk; /dev/shm still has them", cause=cause)
+        return ""
+    log.error("the last stop left writes off the disk; they are lost", cause=cause)
+    return f" (INCOMPLETE: the last stop left writes off the disk: {shown(cause)})"
 
 
 def _say_ready(line: str, log: Any) -> None:
@@ -272,9 +289,9 @@ def _check_space(config: Config, plan: Plan, limit_bytes: int | None, log: Any) 
         log.warning("this is a debug build of the engine: slow")
 
 
-def _leave(config: Config, plan: Plan, log: Any) -> None:
-    """After the stop: keep the regions for a warm start, or remove them."""
-    if config.instance.ephemeral:
+def _leave(config: Config, plan: Plan, log: Any, *, has_unsaved: bool) -> None:
+    """After the stop: keep the regions for a warm start, or remove them, unless they hold writes that the disk should have."""
+    if config.instance.ephemeral and not has_unsaved:
         LibrariesFile(plan.folder, plan.instance, plan.gid).remove()
         log.info("stopped, regions removed", freed_bytes=remove_regions(plan.instance))
         return

@@ -7,10 +7,11 @@ import signal
 import time
 from pathlib import Path
 
-from ...errors import CacheTimeout, InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
+from ...errors import CacheTimeout, InstanceNotFound, LayoutMismatch, NotDurable, ShmcacheError, Unavailable
 from ...protocol import kernel
 from ...protocol.directory import Directory, DirectorySnapshot
 from ...protocol.names import directory_name
+from ...protocol.persistence import PersistenceRegion, Text, Word, unsaved_message
 from ..common.paths import socket_folder
 from ..common.supervisor_requests import ask_supervisor
 from .regions import SHM, supervisor_alive
@@ -21,8 +22,22 @@ _LOOK_S = 0.05
 def stop(instance: str, timeout: float = 40.0) -> int:
     """Ask the supervisor of an instance on this host to stop and wait for it; returns its pid.
 
-    Raises InstanceNotFound if none runs, CacheTimeout if it is still there after `timeout` seconds, Unavailable if it runs where it cannot be reached.
+    Raises InstanceNotFound if none runs, CacheTimeout if it is still there after `timeout` seconds, Unavailable if it runs where it cannot be reached,
+    NotDurable if it has stopped with acknowledged writes that are not on disk.
     """
+    try:
+        # Now, because the stop may remove its name.
+        region = PersistenceRegion.open(instance)
+    except (ShmcacheError, OSError):
+        return _stop(instance, timeout)
+    with contextlib.closing(region):
+        pid = _stop(instance, timeout)
+        if region.word(Word.UNSAVED):
+            raise NotDurable(unsaved_message(instance, region.text(Text.SNAPSHOT_ERROR)))
+    return pid
+
+
+def _stop(instance: str, timeout: float) -> int:
     snapshot = None
     try:
         with contextlib.closing(Directory.open(instance)) as directory:

@@ -1,5 +1,6 @@
 """The supervisor: starts an instance's processes, keeps them running, stops them in order."""
 
+import contextlib
 import selectors
 import signal
 import socket
@@ -19,7 +20,9 @@ from ...protocol.directory import DirectoryWriter
 from ...protocol.lines import line_endpoint
 from ..common import exit_codes
 from ..common.role import SIGNALS
+from ..common.systemd import extend_timeout
 from ..layouts import check_installed
+from . import unsaved
 from .children import Child, reap_orphans
 from .control_socket import RequestServer
 from .lifetime import Lifetime
@@ -67,6 +70,8 @@ class Supervisor:
         self._files, self._lifetime, self._privacy = files, lifetime, privacy
         self._recorder, self._stop_reason = recorder, "a signal, or `shmcache stop`"
         self._workers_first = workers_first
+        self.unsaved = ""
+        """After the stop: why acknowledged writes are not on disk."""
         self._keys = [0] * len(self._workers)
         self._serving = False
         self._lacks_data, self._said_lacking = "", False
@@ -386,35 +391,55 @@ class Supervisor:
                 child.signal(signal.SIGKILL)
                 child.reap()
 
-    def _await_keeper(self) -> None:
+    def _await_keeper(self, keeper: Child) -> None:
         """A keeper that is just being started again has to take up the logs before it is told to end: what it did not read is not on the disk."""
-        keeper = next((child for child in self._children if child.kind is KEEPER), None)
-        if keeper is None or not all(worker.was_ready for worker in self._workers):
-            return
         if not keeper.pid:
             self._start(keeper)
+        keeper.signal(signal.SIGCONT)
         until = time.monotonic() + READERS_STOP_S_MAX
         while keeper.pid and not keeper.ready and time.monotonic() < until and self._signals < 2:
             self._step(until - time.monotonic())
 
+    def _end_group(self, group: list[Child]) -> None:
+        """They have the time of the quickest, since the next group waits for them; a keeper that writes gets it again."""
+        for child in group:
+            child.restart_at = None
+            self._end(child, False)
+        wait_s = min((child.kind.stop_s_max for child in group), default=0)
+        until, seen = time.monotonic() + wait_s, 0
+        while any(child.pid for child in group) and time.monotonic() < until and self._signals < 2:
+            self._step(min(_LOOP_S_MAX, until - time.monotonic()))
+            if any(child.pid and child.kind is KEEPER for child in group):
+                before, seen = seen, unsaved.progress(self._directory.current.instance)
+                if seen != before:
+                    until = time.monotonic() + wait_s
+                    with contextlib.suppress(OSError):
+                        extend_timeout(2 * wait_s)
+
     def _stop(self) -> int:
         self._directory.update(state="stopping")
         self._log.info("stopping")
-        self._await_keeper()
+        # Before all workers have served, no write was acknowledged.
+        keepers = [child for child in self._children if child.kind is KEEPER and all(worker.was_ready for worker in self._workers)]
+        for keeper in keepers:
+            self._await_keeper(keeper)
         for turn in sorted({kind.stop_turn for kind in KINDS}):
-            group = [child for child in self._children if child.kind.stop_turn == turn]
-            for child in group:
-                child.restart_at = None
-                self._end(child, False)
-            # They have the time of the quickest: the next group waits for them.
-            until = time.monotonic() + min((child.kind.stop_s_max for child in group), default=0)
-            while any(child.pid for child in group) and time.monotonic() < until and self._signals < 2:
-                self._step(until - time.monotonic())
+            self._end_group([child for child in self._children if child.kind.stop_turn == turn])
+        for keeper in keepers:
+            if not keeper.pid and not unsaved.has_finished(keeper) and self._signals < 2:
+                self._log.warning("the keeper died during the stop, starting it again", exit=keeper.exit_code)
+                self._await_keeper(keeper)
+                self._end_group([keeper])
         if self._signals > 1:
             self._log.warning("stop forced by a second signal")
         overdue = [child.role for child in self._children if child.pid]
         if overdue:
             self._log.warning("children killed", roles=overdue)
         self._kill_all()
+        self.unsaved = "".join(map(unsaved.settle, keepers))
+        if self.unsaved:
+            self._stop_reason += f"; the latest writes are not on disk: {self.unsaved}"
         self._recorder.end(self._stop_reason + (f"; killed {', '.join(overdue)}" if overdue else ""))
-        return exit_codes.FORCED if self._signals > 1 else exit_codes.STOPPED
+        if self._signals > 1:
+            return exit_codes.FORCED
+        return exit_codes.UNSAVED if self.unsaved else exit_codes.STOPPED

@@ -1,0 +1,72 @@
+"""A stop that leaves acknowledged writes off the disk: how it is detected and who is told.
+
+The keeper's exit code says whether the disk has everything. If it has not, the cause goes to three readers:
+the operator of `serve` (exit code, stderr), `shmcache stop` (the persistence region) and the next start
+(a file in the data directory).
+"""
+
+import contextlib
+from pathlib import Path
+from typing import Final
+
+from ...errors import ShmcacheError
+from ...persistence.files import OS_FILES
+from ...protocol.persistence import PersistenceRegion, State, Text, Word
+from ..common import exit_codes
+from .children import Child
+
+_FILE: Final = "unsaved"
+_UNKNOWN: Final = "the cause could not be recorded, probably because the disk was full"
+
+
+def progress(instance: str) -> int:
+    """A counter that grows while a stopping keeper writes."""
+    with contextlib.suppress(ShmcacheError), contextlib.closing(PersistenceRegion.open(instance)) as region:
+        return region.word(Word.STOP_PROGRESS)
+    return 0
+
+
+def has_finished(keeper: Child) -> bool:
+    """Whether the keeper's last process ended by its own decision, with or without success."""
+    return keeper.exit_code in (exit_codes.STOPPED, exit_codes.UNSAVED)
+
+
+def settle(keeper: Child) -> str:
+    """After the keeper's end: record and return why writes are not on disk; empty if all are."""
+    settings = keeper.settings.to_json()
+    try:
+        region = PersistenceRegion.open(keeper.settings.instance, writable=True)
+    except ShmcacheError as error:
+        return "" if keeper.exit_code == exit_codes.STOPPED else str(error)
+    with contextlib.closing(region):
+        owes = region.state != State.OFF or settings["saves_last"] or region.word(Word.SNAPSHOTTING)
+        if owes and not has_finished(keeper):
+            region.store_unsaved(keeper.error or "the keeper process was killed before it had written them")
+        cause = region.text(Text.SNAPSHOT_ERROR) if region.word(Word.UNSAVED) else ""
+    if cause:
+        _write_note(Path(settings["data_dir"]) / _FILE, cause)
+    return cause
+
+
+def _write_note(path: Path, cause: str) -> None:
+    # A full disk usually still takes the name of an empty file, which is enough to warn the next start.
+    with contextlib.suppress(OSError):
+        path.unlink(missing_ok=True)
+        with contextlib.closing(OS_FILES.create(path)) as file:
+            OS_FILES.sync_folder(path.parent)
+            file.write(cause.encode())
+            file.sync()
+
+
+def read_note(folder: Path) -> str:
+    """Why the last stop left writes off the disk; empty if it did not."""
+    try:
+        return (folder / _FILE).read_text("utf-8", "replace") or _UNKNOWN
+    except FileNotFoundError:
+        return ""
+
+
+def remove_note(folder: Path) -> None:
+    """Called once a start has reported the note."""
+    with contextlib.suppress(OSError):
+        (folder / _FILE).unlink()
