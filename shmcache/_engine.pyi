@@ -662,9 +662,9 @@ class Owner:
         """The largest stamp given or seen here."""
     def ticks_ms(self) -> list[int]:
         """For each mark, when its tick of the eviction clock began (0: not known). Empty if the policy has no clock."""
-    def collection_keys(self, ids: list[int], max_bytes: int) -> list[bytes | None] | None:
+    def collection_keys(self, ids: list[int], slots: list[int] | None, max_bytes: int) -> list[bytes | None] | None:
         """The keys of these large collections, as many as fit. None during the walk after a start."""
-    def collection_size(self, id: int, samples: int) -> tuple[int, int] | None:
+    def collection_size(self, id: int, slot: int | None, samples: int) -> tuple[int, int] | None:
         """Bytes and elements of a large collection."""
     def stats(self) -> dict[str, Any]:
         """Counters and gauges of the shard, see docs/reference/metrics.md."""
@@ -795,13 +795,13 @@ class Survey:
 
     def __init__(self, reader: Reader, globs: list[bytes], largest: int) -> None: ...
     def begin_stretch(self, stretch: int, ticks_ms: list[int]) -> None: ...
-    def walk(self, shard: int, first: int, last: int) -> tuple[int | None, list[int]]:
-        """Count a slice of a stretch. Returns where to go on, and ids of collections to `name`. Raises Busy, Retired."""
-    def name(self, shard: int, ids: list[int], keys: list[bytes | None]) -> None: ...
+    def walk(self, shard: int, first: int, last: int) -> tuple[int | None, list[tuple[int, int]]]:
+        """Count a slice of a stretch. Returns where to go on, and (slot, id) of collections to `name`. Raises Busy, Retired."""
+    def name(self, shard: int, ids: list[tuple[int, int]], keys: list[bytes | None]) -> None: ...
     def give_up(self) -> None:
         """Count the collections that were not named as unnamed."""
-    def take_collections(self, most: int) -> list[tuple[int, bytes, str, int]]:
-        """Id, key, type and counted bytes of the largest collections since the last call."""
+    def take_collections(self, most: int) -> list[tuple[tuple[int, int], bytes, str, int]]:
+        """(Slot, id), key, type and counted bytes of the largest collections since the last call."""
     def finish(self) -> dict[str, Any]: ...
 
 def attached_clients(hints_fd: int) -> list[tuple[int, int, int, int]]:

@@ -151,12 +151,16 @@ class _Shard:
         self._counter.begin_stretch(stretch, self.ticks_ms)
         while first is not None:
             first, ids = self._walk(first, last)
-            while ids and (keys := self._ask("collection_keys", ids=ids[:SURVEY_IDS_MAX])):
+            while ids and (keys := self._keys_of(ids[:SURVEY_IDS_MAX])):
                 self._counter.name(self.number, ids[: len(keys)], keys)
                 del ids[: len(keys)]
             self._counter.give_up()
 
-    def _walk(self, first: int, last: int) -> tuple[int | None, list[int]]:
+    def _keys_of(self, collections: list[tuple[int, int]]) -> Any:
+        slots, ids = zip(*collections, strict=True)
+        return self._ask("collection_keys", ids=list(ids), slots=list(slots))
+
+    def _walk(self, first: int, last: int) -> tuple[int | None, list[tuple[int, int]]]:
         until = time.monotonic() + self._timeout
         while True:
             try:
@@ -171,7 +175,7 @@ class _Shard:
     def largest(self, most: int, step: int) -> list[dict[str, Any]]:
         """The largest collections. A sample overrates its winners, so the worker measures them again."""
         rows = []
-        for number, key, kind, counted in self._counter.take_collections(2 * most):
-            measured, elements = self._ask("collection_size", id=number) or (counted * step, None)
+        for (slot, number), key, kind, counted in self._counter.take_collections(2 * most):
+            measured, elements = self._ask("collection_size", id=number, slot=slot) or (counted * step, None)
             rows.append(_key(key, kind, counted if step == 1 else measured, elements))
         return rows

@@ -19,6 +19,7 @@ pub mod cutting;
 pub mod databases;
 pub mod deadlines;
 pub mod dispatch;
+pub mod entropy;
 pub mod envelope;
 pub mod failpoint;
 pub mod fast_path;

@@ -1,6 +1,5 @@
 //! Sets and maps of names for the length of a command. The standard hasher takes longer than all else that is done with a short name.
 
-use std::collections::hash_map::RandomState;
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hasher};
 use std::sync::LazyLock;
@@ -15,7 +14,7 @@ pub struct NameHashes(u64);
 
 impl Default for NameHashes {
     fn default() -> NameHashes {
-        static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+        static SEED: LazyLock<u64> = LazyLock::new(crate::entropy::random_u64);
         NameHashes(*SEED)
     }
 }

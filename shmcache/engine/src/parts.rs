@@ -11,6 +11,7 @@
 
 use crate::layout::MAX_KEY_BYTES;
 use smallvec::SmallVec;
+use std::hash::{Hash, Hasher};
 
 /// No user key may begin with this.
 pub const PREFIX: [u8; 4] = [0xff, b'P', 0x00, 0xff];
@@ -23,6 +24,20 @@ pub const MAX_NAME_BYTES: usize = MAX_KEY_BYTES - NAME_AT;
 /// Keys up to here need no memory of their own.
 const SHORT_BYTES: usize = 64;
 pub type PartKey = SmallVec<[u8; SHORT_BYTES]>;
+
+/// Identifies a large collection. The id alone does not: stored data from earlier releases can have one id in several slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CollectionId {
+    pub slot: u16,
+    pub id: u64,
+}
+
+impl Hash for CollectionId {
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.id ^ self.slot as u64);
+    }
+}
 
 #[inline]
 pub fn is_part_key(key: &[u8]) -> bool {
@@ -60,8 +75,11 @@ pub fn slot_in(key: &[u8]) -> u16 {
 
 /// The collection of a part key.
 #[inline]
-pub fn id_in(key: &[u8]) -> u64 {
-    u64::from_le_bytes(key[ID_AT..NAME_AT].try_into().expect("eight bytes"))
+pub fn id_in(key: &[u8]) -> CollectionId {
+    CollectionId {
+        slot: slot_in(key),
+        id: u64::from_le_bytes(key[ID_AT..NAME_AT].try_into().expect("eight bytes")),
+    }
 }
 
 #[inline]
@@ -79,7 +97,7 @@ mod tests {
         let key = part_key(slot_of(b"foo"), 7, b"{bar}");
         assert!(is_part_key(&key));
         assert_eq!(
-            (slot_of(&key), id_in(&key), name_in(&key)),
+            (slot_of(&key), id_in(&key).id, name_in(&key)),
             (slot_of(b"foo"), 7, &b"{bar}"[..])
         );
         assert!(!is_part_key(b"foo") && !is_reserved(b"foo") && is_reserved(&PREFIX));

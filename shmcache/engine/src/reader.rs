@@ -21,7 +21,6 @@ use crate::owner::OwnError;
 use crate::presence;
 use crate::samples::{rings_at, Countdown, Samples};
 use crate::sync::Ordering;
-use std::hash::{BuildHasher, RandomState};
 use std::os::fd::{AsFd, BorrowedFd};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -94,7 +93,7 @@ impl ShardReader {
             map,
             hints,
             samples,
-            countdown: Countdown::new(RandomState::new().hash_one(std::process::id())),
+            countdown: Countdown::new(crate::entropy::random_u64()),
             client,
             seed,
             index_base,

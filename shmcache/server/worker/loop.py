@@ -410,9 +410,9 @@ class Service:
         if call == "ticks":
             return self._owner.ticks_ms()
         if call == "collection_keys":
-            return self._owner.collection_keys(arguments["ids"][:SURVEY_IDS_MAX], SURVEY_KEYS_BYTES_MAX)
+            return self._owner.collection_keys(arguments["ids"][:SURVEY_IDS_MAX], arguments.get("slots"), SURVEY_KEYS_BYTES_MAX)
         if call == "collection_size":
-            return list(self._owner.collection_size(arguments["id"], SURVEY_PARTS_MAX) or ())
+            return list(self._owner.collection_size(arguments["id"], arguments.get("slot"), SURVEY_PARTS_MAX) or ())
         if call == "only_reads":
             return self._scripts.only_reads(str(arguments["command"]), str(arguments["name"]))
         if call == "spike":

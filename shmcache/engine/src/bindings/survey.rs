@@ -5,6 +5,7 @@ use super::errors::{self, EngineError};
 use super::reader::PyReader;
 use crate::hints::Hints;
 use crate::layout::Kind;
+use crate::parts::CollectionId;
 use crate::reader::survey::{Survey, Tally, STRETCHES};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
@@ -14,6 +15,9 @@ struct PySurvey {
     reader: Py<PyReader>,
     survey: Survey,
 }
+
+/// Slot and id of a large collection.
+type Pair = (u16, u64);
 
 fn type_name(code: u8) -> &'static str {
     Kind::from_code(code).map_or("none", Kind::name)
@@ -37,16 +41,17 @@ impl PySurvey {
         self.survey.begin_stretch(stretch, ticks_ms);
     }
 
-    fn walk(&mut self, py: Python, shard: usize, first: u64, last: u64) -> PyResult<(Option<u64>, Vec<u64>)> {
+    fn walk(&mut self, py: Python, shard: usize, first: u64, last: u64) -> PyResult<(Option<u64>, Vec<Pair>)> {
         let (shard, survey) = (self.reader.get().shard(shard)?, &mut self.survey);
-        py.detach(|| Ok((survey.walk(shard, first, last)?, survey.settle())))
+        let pairs = |ids: Vec<CollectionId>| ids.iter().map(|each| (each.slot, each.id)).collect();
+        py.detach(|| Ok((survey.walk(shard, first, last)?, pairs(survey.settle()))))
             .map_err(errors::unread)
     }
 
-    fn name(&mut self, shard: usize, ids: Vec<u64>, keys: Vec<Option<Bound<PyBytes>>>) -> PyResult<()> {
+    fn name(&mut self, shard: usize, ids: Vec<Pair>, keys: Vec<Option<Bound<PyBytes>>>) -> PyResult<()> {
         let shard = self.reader.get().shard(shard)?;
-        for (id, key) in ids.into_iter().zip(keys) {
-            self.survey.name(shard, id, key.as_ref().map(|key| key.as_bytes()));
+        for ((slot, id), key) in ids.into_iter().zip(keys) {
+            self.survey.name(shard, CollectionId { slot, id }, key.as_ref().map(|key| key.as_bytes()));
         }
         Ok(())
     }
@@ -55,10 +60,10 @@ impl PySurvey {
         self.survey.give_up();
     }
 
-    fn take_collections(&mut self, most: usize) -> Vec<(u64, Vec<u8>, &'static str, u64)> {
+    fn take_collections(&mut self, most: usize) -> Vec<(Pair, Vec<u8>, &'static str, u64)> {
         let taken = self.survey.take_collections(most).into_iter();
         taken
-            .map(|(id, known)| (id, known.key, type_name(known.kind), known.bytes))
+            .map(|(each, known)| ((each.slot, each.id), known.key, type_name(known.kind), known.bytes))
             .collect()
     }
 

@@ -8,6 +8,7 @@ use crate::owner::large::Opened;
 use crate::owner::order::{Item, Order};
 use crate::owner::stream::STATE;
 use crate::owner::Owner;
+use crate::parts::CollectionId;
 
 /// Parts that are looked at if nobody says how many.
 const SAMPLES: usize = 5;
@@ -64,7 +65,7 @@ fn parts_bytes(owner: &Owner, order: &Order, length: usize, samples: usize) -> u
 
 impl Owner {
     /// Bytes and elements of the large collection with this id.
-    pub fn collection_size(&self, id: u64, samples: usize) -> Option<(u64, usize)> {
+    pub fn collection_size(&self, id: CollectionId, samples: usize) -> Option<(u64, usize)> {
         let (root, _, order) = self.collection(id)?;
         let elements = match self.meta_of(root).kind() {
             Kind::Stream => order.rank(order.first_not(|item| self.item_name(*item) < STATE)),

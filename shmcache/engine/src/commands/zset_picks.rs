@@ -43,7 +43,7 @@ pub fn scan(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), F
 fn step(owner: &mut Owner, large: &Large, cursor: u64, count: usize) -> (u64, Vec<Item>) {
     owner.order(large);
     let order = owner.known_order(large);
-    let from = match owner.scan_places.find(cursor, large.id) {
+    let from = match owner.scan_places.find(cursor, large.collection()) {
         None => order.at_rank(0),
         Some(place) => {
             let (sort, name) = (place.sort, place.name.as_slice());
@@ -57,7 +57,7 @@ fn step(owner: &mut Owner, large: &Large, cursor: u64, count: usize) -> (u64, Ve
     items.pop();
     let last = *items.last().expect("a count is at least one");
     let name = owner.item_name(last).to_vec();
-    (owner.scan_places.keep(large.id, last.sort, &name), items)
+    (owner.scan_places.keep(large.collection(), last.sort, &name), items)
 }
 
 fn write_step(cursor: u64, all: &[Scored], out: &mut impl Sink) {

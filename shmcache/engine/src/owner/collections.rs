@@ -11,9 +11,10 @@ use super::order::{Item, Order};
 use super::{stream, Owner};
 use crate::layout::*;
 use crate::memory::OwnerMap;
-use crate::parts::{id_in, is_part_key, name_in};
+use crate::parts::{id_in, is_part_key, name_in, CollectionId};
+use crate::slots::slot_of;
 use smallvec::SmallVec;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -61,8 +62,8 @@ impl Hasher for IdHasher {
 
 #[derive(Default)]
 pub struct Collections {
-    by_id: HashMap<u64, Collection, BuildHasherDefault<IdHasher>>,
-    dying: VecDeque<u64>,
+    by_id: HashMap<CollectionId, Collection, BuildHasherDefault<IdHasher>>,
+    dying: VecDeque<CollectionId>,
     /// When rootless collections were looked for last, unix ms.
     searched_ms: u64,
 }
@@ -129,9 +130,20 @@ pub fn value_at(map: &OwnerMap, offset: u64) -> &[u8] {
     map.slice(offset + meta.value_at(), meta.value_bytes())
 }
 
-fn id_at(map: &OwnerMap, offset: u64) -> u64 {
+fn id_at(map: &OwnerMap, offset: u64) -> CollectionId {
     let meta = meta_at(map, offset);
     id_in(map.slice(offset + meta.key_at(), meta.key_bytes()))
+}
+
+/// The large collection whose root is the entry at this offset; None for any other entry.
+pub fn rooted_at(map: &OwnerMap, offset: u64) -> Option<CollectionId> {
+    let meta = meta_at(map, offset);
+    if !meta.is_collection() {
+        return None;
+    }
+    let id = root_id(value_at(map, offset))?;
+    let slot = slot_of(map.slice(offset + meta.key_at(), meta.key_bytes()));
+    Some(CollectionId { slot, id })
 }
 
 fn sort_at(map: &OwnerMap, offset: u64) -> u64 {
@@ -152,13 +164,20 @@ fn is_part_entry(map: &OwnerMap, offset: u64) -> bool {
 }
 
 impl Collections {
-    pub fn get(&self, id: u64) -> Option<&Collection> {
+    pub fn get(&self, id: CollectionId) -> Option<&Collection> {
         self.by_id.get(&id)
     }
 
     /// Offsets of a collection's roots.
-    pub fn roots(&self, id: u64) -> &[u64] {
+    pub fn roots(&self, id: CollectionId) -> &[u64] {
         self.by_id.get(&id).map_or(&[], |collection| &collection.roots)
+    }
+
+    /// The collections that have these ids, in any slot. It looks at all collections.
+    pub fn with_ids(&self, ids: &[u64]) -> HashMap<u64, CollectionId> {
+        let wanted: HashSet<u64> = ids.iter().copied().collect();
+        let found = self.by_id.keys().filter(|each| wanted.contains(&each.id));
+        found.map(|&each| (each.id, each)).collect()
     }
 
     pub fn is_any_dying(&self) -> bool {
@@ -166,7 +185,7 @@ impl Collections {
     }
 
     /// A collection that was begun and not finished.
-    pub fn condemn(&mut self, id: u64) {
+    pub fn condemn(&mut self, id: CollectionId) {
         if self.by_id.contains_key(&id) {
             self.dying.push_back(id);
         }
@@ -219,7 +238,7 @@ impl Collections {
 
     /// These are all parts that there are: their orders, made at once.
     pub fn learn(&mut self, map: &OwnerMap, parts: &[u64], now_ms: u64) {
-        let mut items: HashMap<u64, Vec<Item>, BuildHasherDefault<IdHasher>> = HashMap::default();
+        let mut items: HashMap<CollectionId, Vec<Item>, BuildHasherDefault<IdHasher>> = HashMap::default();
         for (number, &at) in parts.iter().enumerate() {
             if let Some(&next) = parts.get(number + PARTS_AHEAD) {
                 map.prefetch(next);
@@ -242,7 +261,7 @@ impl Collections {
 
     /// The root at this offset is in the index.
     pub fn root_linked(&mut self, map: &OwnerMap, offset: u64) {
-        if let Some(id) = root_id(value_at(map, offset)) {
+        if let Some(id) = rooted_at(map, offset) {
             let roots = &mut self.by_id.entry(id).or_default().roots;
             if !roots.contains(&offset) {
                 roots.push(offset);
@@ -252,7 +271,7 @@ impl Collections {
 
     /// The root at this offset is out of the index.
     pub fn root_unlinked(&mut self, map: &OwnerMap, offset: u64) {
-        let Some(id) = root_id(value_at(map, offset)) else { return };
+        let Some(id) = rooted_at(map, offset) else { return };
         let Some(collection) = self.by_id.get_mut(&id) else { return };
         collection.roots.retain(|&mut root| root != offset);
         if collection.roots.is_empty() {
@@ -265,7 +284,7 @@ impl Collections {
     }
 
     /// Collections that have a root and no part any more: their roots.
-    pub fn emptied(&self, id: u64) -> Option<u64> {
+    pub fn emptied(&self, id: CollectionId) -> Option<u64> {
         let collection = self.by_id.get(&id)?;
         collection
             .order
@@ -277,9 +296,19 @@ impl Collections {
 
 impl Owner {
     /// A large collection's root, key and parts; None if it has no root.
-    pub fn collection(&self, id: u64) -> Option<(Offset, &[u8], &Order)> {
+    pub fn collection(&self, id: CollectionId) -> Option<(Offset, &[u8], &Order)> {
         let root = Offset(*self.collections.roots(id).first()?);
         Some((root, self.key_at(root), &self.collections.get(id)?.order))
+    }
+
+    /// Pair ids with their slots. Clients of earlier releases send no slots, which are then searched for.
+    pub fn collection_ids(&self, ids: &[u64], slots: Option<&[u16]>) -> Vec<CollectionId> {
+        if let Some(slots) = slots {
+            return ids.iter().zip(slots).map(|(&id, &slot)| CollectionId { slot, id }).collect();
+        }
+        let found = self.collections.with_ids(ids);
+        let paired = |&id: &u64| found.get(&id).copied().unwrap_or(CollectionId { slot: 0, id });
+        ids.iter().map(paired).collect()
     }
 
     /// An entry was linked in place of another.
@@ -400,7 +429,7 @@ impl Owner {
     }
 
     /// After parts expired: the key of a collection that has none left goes too.
-    pub(super) fn drop_if_emptied(&mut self, id: u64) {
+    pub(super) fn drop_if_emptied(&mut self, id: CollectionId) {
         if let Some(found) = self.collections.emptied(id).and_then(|root| self.found_at(Offset(root))) {
             self.erase(&found, crate::log::Effect::Expired);
         }
@@ -408,10 +437,10 @@ impl Owner {
 
     /// Whether the command under way works on the collection with this root.
     pub(super) fn is_pinned(&self, root: Offset) -> bool {
-        !self.pinned.is_empty() && root_id(value_at(&self.map, root.0)).is_some_and(|id| self.pinned.contains(&id))
+        !self.pinned.is_empty() && rooted_at(&self.map, root.0).is_some_and(|id| self.pinned.contains(&id))
     }
 
-    pub(super) fn part_id(&self, offset: Offset) -> u64 {
+    pub(super) fn part_id(&self, offset: Offset) -> CollectionId {
         id_at(&self.map, offset.0)
     }
 
@@ -425,11 +454,11 @@ impl Owner {
                 let found = self.found_at(Offset(item.at()));
                 let at = item.at();
                 if found.is_none() || !is_part_entry(&self.map, at) || id_at(&self.map, at) != *id {
-                    return Err(format!("collection {id:x} names an entry at {at} that is no part of it"));
+                    return Err(format!("collection {id:x?} names an entry at {at} that is no part of it"));
                 }
                 let this = (item.sort, name_at(&self.map, at));
                 if item != item_at(&self.map, at) || last.is_some_and(|last| last >= this) {
-                    return Err(format!("collection {id:x} is not in order at {at}"));
+                    return Err(format!("collection {id:x?} is not in order at {at}"));
                 }
                 last = Some(this);
                 elements += item.elements();
@@ -437,7 +466,7 @@ impl Owner {
             }
             if elements != collection.order.len() {
                 return Err(format!(
-                    "collection {id:x} has {elements} elements, {} by count",
+                    "collection {id:x?} has {elements} elements, {} by count",
                     collection.order.len()
                 ));
             }

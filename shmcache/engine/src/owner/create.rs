@@ -13,6 +13,7 @@ use super::{Owner, Policy, Recovery};
 use crate::clock::{now_ms, now_us, Clock};
 use crate::commands::slow::{DEFAULT_ENTRIES, DEFAULT_THRESHOLD_US, MAX_ENTRIES};
 use crate::deadlines::Deadlines;
+use crate::entropy::random_u64;
 use crate::heap::classes::CLASSES;
 use crate::heap::Heap;
 use crate::hints::Hints;
@@ -119,7 +120,8 @@ impl Owner {
             (header::PAGE_TABLE_BASE, page_table_base),
             (header::INDEX_BASE, index_base),
             (header::HEAP_BASE, heap_base),
-            (header::HASH_SEED, random_seed()),
+            // Keys that collide on purpose must not be computable.
+            (header::HASH_SEED, random_u64()),
             (header::PARTS_MARKED, 1),
             (header::SHARD, options.shard),
             (header::SHARDS, options.shards),
@@ -195,6 +197,7 @@ impl Owner {
             tombstones: map.load(header::TOMBSTONES),
             parts: map.load(header::PARTS),
             collections: Collections::default(),
+            id_salt: random_u64(),
             leases: super::lease_table::LeaseTable::new(),
             scan_places: Default::default(),
             pinned: SmallVec::new(),
@@ -353,12 +356,6 @@ impl Owner {
     pub fn lfu(&self) -> (u64, u64) {
         (self.evictor.lfu_log_factor, self.evictor.lfu_decay_ms)
     }
-}
-
-/// Keys that collide on purpose must not be computable: the seed comes from the kernel (by way of std's hasher keys).
-fn random_seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::collections::hash_map::RandomState::new().build_hasher().finish()
 }
 
 pub(super) fn buckets_in(map: &OwnerMap) -> u64 {

@@ -120,7 +120,7 @@ impl Evictor {
             decayed_ms: 0,
             shrinks: false,
             pool: Vec::with_capacity(POOL + 1),
-            seed: map.load(header::HASH_SEED) | 1,
+            seed: crate::entropy::random_u64() | 1,
         }
     }
 

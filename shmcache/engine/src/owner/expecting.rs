@@ -21,7 +21,7 @@ pub struct Lately {
 impl Owner {
     #[inline]
     pub(super) fn note_large(&mut self, key: &[u8], large: &Large) {
-        if self.lately.large.is_none_or(|known| known.id != large.id) {
+        if self.lately.large.is_none_or(|known| known.collection() != large.collection()) {
             self.lately = Lately {
                 key: SmallVec::from_slice(key),
                 large: Some(*large),

@@ -10,7 +10,7 @@ use super::{Entry, Owner, Refused};
 use crate::compact::{Builder, Compact};
 use crate::index::{Found, EXPECTED};
 use crate::layout::*;
-use crate::parts::{part_key, MAX_NAME_BYTES};
+use crate::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use crate::slots::slot_of;
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
@@ -135,6 +135,16 @@ pub struct Large {
     pub deadline: u64,
 }
 
+impl Large {
+    #[inline]
+    pub fn collection(&self) -> CollectionId {
+        CollectionId {
+            slot: self.slot,
+            id: self.id,
+        }
+    }
+}
+
 /// One element on its own: `name` is the field or member (empty in a list), `value` the hash's value, the list's element or the score's 8 bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Element {
@@ -176,13 +186,13 @@ impl Owner {
     pub fn opened(&mut self, key: &[u8], kind: Kind, entry: Entry) -> Opened {
         match root_id(self.value(&entry)) {
             Some(id) => {
-                self.pin(id);
                 let large = Large {
                     kind,
                     id,
                     slot: slot_of(key),
                     deadline: self.deadline(&entry),
                 };
+                self.pin(large.collection());
                 self.note_large(key, &large);
                 Opened::Large(large)
             }
@@ -191,7 +201,7 @@ impl Owner {
     }
 
     /// Keep a collection from being evicted until the command ends.
-    fn pin(&mut self, id: u64) {
+    fn pin(&mut self, id: CollectionId) {
         if !self.pinned.contains(&id) {
             self.pinned.push(id);
         }
@@ -221,7 +231,7 @@ impl Owner {
         let entry = self.lookup(&key);
         if entry.is_none() {
             // It may have just expired, and been the last.
-            self.drop_if_emptied(large.id);
+            self.drop_if_emptied(large.collection());
         }
         entry
     }
@@ -274,7 +284,7 @@ impl Owner {
     /// As `order`, between changes of one command: `order` was called before.
     pub fn known_order(&self, large: &Large) -> &Order {
         static NONE: LazyLock<Order> = LazyLock::new(Order::default);
-        self.collections.get(large.id).map_or(&NONE, |collection| &collection.order)
+        self.collections.get(large.collection()).map_or(&NONE, |collection| &collection.order)
     }
 
     /// As `known_order(large).iter()`, for who looks at each entry: they are on their way to the cache before their turn.
@@ -331,16 +341,16 @@ impl Owner {
     /// A new large collection, invisible until its root is written. Its parts are written first, each for itself: a kill leaves garbage, no half.
     pub fn new_large(&mut self, key: &[u8], kind: Kind, deadline: u64) -> Large {
         let stamp = self.next_stamp();
-        // Nobody else makes the same: stamps are the shard's and node's own, and the seed differs between regions.
-        let seed = self.map.load(header::HASH_SEED);
-        let id = xxh3_64(&[stamp, self.node as u64, seed].map(u64::to_le_bytes).concat());
-        self.pin(id);
-        Large {
+        // The shards of one transaction use equal stamps, so only the salt keeps their ids apart.
+        let id = xxh3_64(&[stamp, self.id_salt].map(u64::to_le_bytes).concat());
+        let large = Large {
             kind,
             id,
             slot: slot_of(key),
             deadline,
-        }
+        };
+        self.pin(large.collection());
+        large
     }
 
     /// Write a large collection's root: make it visible, or say that it changed.
@@ -431,7 +441,7 @@ impl Owner {
             Ok(owner.put_root(key, &large)?)
         });
         if let Err(error) = result {
-            self.collections.condemn(large.id);
+            self.collections.condemn(large.collection());
             return Err(error);
         }
         Ok(large)

@@ -5,7 +5,6 @@
 use crate::clock::monotonic_us;
 use crate::databases::is_shown;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +114,7 @@ impl LeaseTable {
     pub fn new() -> LeaseTable {
         LeaseTable {
             // Apart from other owners' tokens whatever the clocks do, and exact as a double (Lua, JavaScript).
-            last_token: RandomState::new().hash_one(monotonic_us()) >> 12,
+            last_token: crate::entropy::random_u64() >> 12,
             ..Default::default()
         }
     }

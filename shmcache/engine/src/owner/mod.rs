@@ -84,6 +84,7 @@ use crate::intents::Intents;
 use crate::layout::*;
 use crate::log::{Effect, LogWriter};
 use crate::memory::OwnerMap;
+use crate::parts::CollectionId;
 use collections::Collections;
 use evict::Evictor;
 use group::Group;
@@ -197,8 +198,10 @@ pub struct Owner {
     /// Parts of large collections: neither keys nor tombstones.
     parts: u64,
     collections: Collections,
+    /// Random bits in the id of each collection that this owner creates.
+    id_salt: u64,
     /// Large collections that the command under way works on: they must not be evicted from under it.
-    pinned: SmallVec<[u64; 4]>,
+    pinned: SmallVec<[CollectionId; 4]>,
     /// Keys that the command under way needs: not to be evicted.
     kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
     lately: expecting::Lately,

@@ -4,7 +4,7 @@
 //! counts as room for the new one. Where both fit, beside each other, the old one goes last, as always. Else it goes first, when the new one can no longer fail:
 //! its deletion is logged, and its bucket stays closed to readers until the new value is there. After a kill in between the key is missing.
 
-use super::collections::root_id;
+use super::collections::rooted_at;
 use super::large::Large;
 use super::{Owner, Policy, Refused};
 use crate::failpoint::{pass, FailPoint};
@@ -221,13 +221,7 @@ impl Owner {
             return 0;
         }
         let entry = Heap::footprint(found.meta.entry_bytes());
-        let id = root_id(
-            self.map
-                .slice(found.offset.0 + found.meta.value_at(), found.meta.value_bytes()),
-        );
-        let parts = id
-            .filter(|_| found.meta.is_collection())
-            .and_then(|id| self.collections.get(id));
+        let parts = rooted_at(&self.map, found.offset.0).and_then(|id| self.collections.get(id));
         let bytes_at = |at: u64| Heap::footprint(self.meta_of(Offset(at)).entry_bytes());
         entry + parts.map_or(0, |parts| parts.order.iter().map(|item| bytes_at(item.at())).sum())
     }

@@ -1,5 +1,6 @@
 //! Where walks through large sorted sets go on.
 
+use crate::parts::CollectionId;
 use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -12,16 +13,16 @@ pub struct ScanPlaces(VecDeque<Place>);
 /// The last member given, with what it is sorted by.
 pub struct Place {
     cursor: u64,
-    collection: u64,
+    collection: CollectionId,
     pub sort: u64,
     pub name: Vec<u8>,
 }
 
 impl ScanPlaces {
     /// The cursor of a place. The same place has the same cursor.
-    pub fn keep(&mut self, collection: u64, sort: u64, name: &[u8]) -> u64 {
+    pub fn keep(&mut self, collection: CollectionId, sort: u64, name: &[u8]) -> u64 {
         // Never 0, and few enough bits for the integers of every client.
-        let cursor = (xxh3_64_with_seed(name, collection ^ sort) >> 16) | 1;
+        let cursor = (xxh3_64_with_seed(name, collection.id ^ collection.slot as u64 ^ sort) >> 16) | 1;
         self.0.retain(|place| place.cursor != cursor);
         if self.0.len() >= PLACES_MAX {
             self.0.pop_front();
@@ -36,7 +37,7 @@ impl ScanPlaces {
     }
 
     /// None: it is forgotten.
-    pub fn find(&self, cursor: u64, collection: u64) -> Option<&Place> {
+    pub fn find(&self, cursor: u64, collection: CollectionId) -> Option<&Place> {
         self.0
             .iter()
             .rev()

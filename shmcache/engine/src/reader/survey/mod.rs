@@ -12,6 +12,7 @@ use crate::heap::Heap;
 use crate::hints::mark_at;
 use crate::layout::{Meta, WORD};
 use crate::owner::collections::{root_id, FORM_COMPACT, ROOT_BYTES};
+use crate::parts::CollectionId;
 use crate::{clock, databases, parts};
 use shapes::Shapes;
 use std::collections::{BTreeSet, HashMap};
@@ -190,10 +191,10 @@ pub struct Survey {
     largest_max: usize,
     /// For each mark, when its tick of the eviction clock began; empty if that is not known.
     ticks_ms: Vec<u64>,
-    known: HashMap<u64, Known>,
+    known: HashMap<CollectionId, Known>,
     known_bytes: usize,
     /// Bytes of the parts that are not counted yet, by collection.
-    pending: HashMap<u64, u64>,
+    pending: HashMap<CollectionId, u64>,
 }
 
 impl Survey {
@@ -276,7 +277,7 @@ impl Survey {
     }
 
     /// Count the pending parts of known collections. Returns the ids of the others, which `name` has to be called for.
-    pub fn settle(&mut self) -> Vec<u64> {
+    pub fn settle(&mut self) -> Vec<CollectionId> {
         self.pending.retain(|id, bytes| {
             let Some(known) = self.known.get_mut(id) else { return true };
             self.groups.count(&known.key, 0, *bytes, known.times);
@@ -287,7 +288,7 @@ impl Survey {
     }
 
     /// Count the pending parts of a collection. None: it has no key any more.
-    pub fn name(&mut self, shard: &ShardReader, id: u64, key: Option<&[u8]>) {
+    pub fn name(&mut self, shard: &ShardReader, id: CollectionId, key: Option<&[u8]>) {
         let root = key.map(|key| {
             shard.find::<_, false>(shard.hash(key), key, |map, root| {
                 (root.meta, map.load(root.offset.0), shard.deadline_of(root))
@@ -318,7 +319,7 @@ impl Survey {
         }
     }
 
-    fn remember(&mut self, id: u64, known: Known) {
+    fn remember(&mut self, id: CollectionId, known: Known) {
         self.known_bytes += known.key.len() + 2 * size_of::<Known>();
         self.known.insert(id, known);
     }
@@ -329,7 +330,7 @@ impl Survey {
     }
 
     /// Forget all large collections, and return the largest.
-    pub fn take_collections(&mut self, most: usize) -> Vec<(u64, Known)> {
+    pub fn take_collections(&mut self, most: usize) -> Vec<(CollectionId, Known)> {
         self.known_bytes = 0;
         let mut all: Vec<_> = self.known.drain().collect();
         all.sort_unstable_by_key(|(id, known)| (u64::MAX - known.bytes, *id));
