@@ -124,10 +124,19 @@ class Applier:
         """Have every worker carry out a call, in its turn after what was given to it before."""
         batch = Batch(lambda _: done())
         batch.parts_left = len(self._lanes)
-        for shard, lane in enumerate(self._lanes):
-            lane.waiting.append(_Part(next(self._numbers), _CALL_BYTES, batch, [], codec.encode_control(call, arguments), on_result))
-            self.bytes_in_flight += _CALL_BYTES
-            self._pump(shard)
+        for shard in range(len(self._lanes)):
+            self._submit_call(shard, call, arguments, batch, on_result)
+
+    def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None]) -> None:
+        """As `everywhere`, for one worker."""
+        batch = Batch(lambda _: None)
+        batch.parts_left = 1
+        self._submit_call(shard, call, arguments, batch, on_result)
+
+    def _submit_call(self, shard: int, call: str, arguments: dict[str, Any], batch: Batch, on_result: Any) -> None:
+        self._lanes[shard].waiting.append(_Part(next(self._numbers), _CALL_BYTES, batch, [], codec.encode_control(call, arguments), on_result))
+        self.bytes_in_flight += _CALL_BYTES
+        self._pump(shard)
 
     def _submit_records(self, shard: int, records: bytes, batch: Batch) -> None:
         waiting, size = self._lanes[shard].waiting, len(records)

@@ -12,6 +12,7 @@ The link decides; `Wires` (the relay) moves bytes. All times are monotonic secon
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Literal, Protocol
 
 from shmcache._engine import EngineError, pack_acks
@@ -442,33 +443,42 @@ class Link:
 
     # --- full copies --------------------------------------------------------------------------------
     def _begin_copy(self, number: int) -> None:
+        self.shards[number].syncs += 1
         if self._together is not None:
             self._together.copying(number, True)
-            self._walk(number, "mark", 0)
+            self._walk(number, "mark")
 
-    def _walk(self, number: int, call: str, cursor: int) -> None:
-        """A slice of marking or sweeping on every own worker, and the next, until all are through."""
+    def _walk(self, number: int, call: str) -> None:
+        """Mark or sweep the slots of an upstream shard on every own worker. Each worker has its own index, and so its own cursor."""
         shard = self.shards[number]
-        generation = self._generation
-        cursors: list[int] = []
+        is_current = self._begin_step(shard)
+        unfinished = set(range(self._applier.shards))
 
-        def done() -> None:
-            if generation != self._generation:
+        def step(worker: int, cursor: int) -> None:
+            self._applier.call(worker, call, {"cursor": cursor, "slots": shard.slots}, partial(stepped, worker))
+
+        def stepped(worker: int, result: Any) -> None:
+            if not is_current():
                 return
-            following = max(cursors)
-            if following:
-                self._walk(number, call, following)
-            elif call == "mark":
+            shard.swept += int(result.get("deleted", 0))
+            if cursor := int(result["cursor"]):
+                return step(worker, cursor)
+            unfinished.remove(worker)
+            if unfinished:
+                return
+            if call == "mark":
                 shard.phase = "copying"
                 shard.window = Window()
             else:
                 self._copied(number)
 
-        def on_result(result: Any) -> None:
-            cursors.append(int(result["cursor"]))
-            shard.swept += int(result.get("deleted", 0))
+        for worker in range(self._applier.shards):
+            step(worker, 0)
 
-        self._applier.everywhere(call, {"cursor": cursor, "slots": shard.slots}, done, on_result)
+    def _begin_step(self, shard: ShardLink) -> Callable[[], bool]:
+        """Tells whether a step of a full sync that starts now still counts: a reconnect or another full sync of the shard cancels it."""
+        generation, syncs = self._generation, shard.syncs
+        return lambda: (generation, syncs) == (self._generation, shard.syncs)
 
     def _sliced(self, number: int, slice_number: int, result: Any) -> None:
         shard = self.shards[number]
@@ -494,9 +504,10 @@ class Link:
                 self._together.copying(number, False)
             shard.phase = "sweeping"
             if self.merge:
-                self._applier.everywhere("nothing", {}, lambda: self._copied(number))
+                is_current = self._begin_step(shard)
+                self._applier.everywhere("nothing", {}, lambda: self._copied(number) if is_current() else None)
             else:
-                self._walk(number, "sweep", 0)
+                self._walk(number, "sweep")
 
     def _copied(self, number: int) -> None:
         shard = self.shards[number]

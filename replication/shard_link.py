@@ -47,6 +47,8 @@ class ShardLink:
     """To ask for when there is a gap."""
     fetched: Pieces = field(default_factory=Pieces)
     """Of what is missing."""
+    syncs: int = 0
+    """Full syncs that were started."""
     copied_bytes: int = 0
     swept: int = 0
     heartbeats: deque[tuple[int, int, int]] = field(default_factory=lambda: deque(maxlen=64))

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from shmcache import _engine
+from tests.engine.regions import settle
 from tests.engine.writers import Writer, Writers
 
 HALF = _engine.SLOT_COUNT // 2
@@ -161,3 +162,26 @@ def test_a_successor_goes_on_marking_where_the_dead_owner_was(writers: Writers):
     assert sweep(writer) == 5000
     assert writer.command("DBSIZE") == 0
     writer.owner.verify()
+
+
+def test_the_end_of_one_sweep_does_not_let_the_index_shrink_under_another(writers: Writers):
+    """Each shard of the primary has its own sweep. Merged buckets would move keys behind a cursor."""
+    replica = writers(log_bytes=16 << 20)
+    keys = [b"k%d" % number for number in range(40_000)]
+    for key in keys:
+        replica.command("SET", key, "v")
+    owner = replica.owner
+    owner.configure(replica=True)
+    slot_bytes = _engine.SLOT_COUNT // 8
+    few = bytes([255] * 64 + [0] * (slot_bytes - 64))
+    most = bytes(byte ^ 255 for byte in few)
+    assert owner.mark_stale(0, None, 60_000_000) == 0
+    cursor = 0
+    for _ in range(20):
+        cursor, _ = owner.sweep_stale(cursor, few, 0)
+    assert cursor
+    assert owner.sweep_stale(0, most, 60_000_000)[0] == 0
+    settle(owner)
+    while cursor:
+        cursor, _ = owner.sweep_stale(cursor, few, 0)
+    assert replica.command("DBSIZE") == 0

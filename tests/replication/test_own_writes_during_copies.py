@@ -43,24 +43,23 @@ class Workers:
     """Apply everything at once."""
 
     is_full, idle = False, True
+    shards = 1
 
     def records(self, records: bytes, batch: Batch, *, own_too: bool = False) -> None:
         batch.done(batch)
 
-    def everywhere(self, call: str, arguments: dict[str, Any], done: Callable[[], None], on_result: Any = None) -> None:
-        if on_result is not None:
-            on_result({"cursor": 0})
-        done()
+    def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None]) -> None:
+        on_result({"cursor": 0})
 
 
 class Following:
     """A link that has been greeted."""
 
-    def __init__(self, followed: dict[int, int], role: str = "primary") -> None:
+    def __init__(self, followed: dict[int, int], role: str = "primary", workers: Workers | None = None) -> None:
         self.wires = Wires()
         table = {UPSTREAM: Followed(HISTORY, followed)} if followed else {}
         identity = Identity("r", 5, role="replica", upstream=UPSTREAM, followed=table)
-        self.link = Link(UPSTREAM, self.wires, Workers(), lambda: identity, lambda name, fields: None, {"node": 0}, dict)  # type: ignore[arg-type]
+        self.link = Link(UPSTREAM, self.wires, workers or Workers(), lambda: identity, lambda name, fields: None, {"node": 0}, dict)  # type: ignore[arg-type]
         self.now, self.sliced = 100.0, 0
         self.link.tick(self.now)
         self.answer("replication", {"relay": UPSTREAM, "log": UPSTREAM})

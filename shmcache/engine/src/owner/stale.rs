@@ -54,6 +54,7 @@ impl Owner {
                 }
             }
         });
+        self.publish_gauges();
         (next, deleted)
     }
 
@@ -76,7 +77,7 @@ impl Owner {
             self.walked_until_ms = now_ms() + STEP_WAIT_MS;
             bucket
         } else {
-            self.walked_until_ms = 0;
+            // The index still must not shrink: each upstream shard has its own walk, and another may be between two steps.
             0
         }
     }

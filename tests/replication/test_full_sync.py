@@ -1,0 +1,69 @@
+"""A full sync leaves exactly the primary's keys, whatever the number of workers on each side."""
+
+import pytest
+
+import shmcache
+from cli.replication import relay_call
+from shmcache.errors import ResponseError
+from tests.replication.pairs import primary, status, wait_caught_up
+from tests.replication.test_own_writes_during_copies import Following, Workers
+from tests.support.instance import wait_until
+
+
+class SlowWorkers(Workers):
+    """Workers with indexes of different sizes, which answer only in `run`."""
+
+    shards = 3
+    STEPS, BUCKETS = (10, 70, 35), (100, 300, 35)
+
+    def __init__(self):
+        self.queue, self.visited = [], []
+
+    def call(self, shard, call, arguments, on_result):
+        self.queue.append((shard, call, arguments["cursor"], on_result))
+
+    def run(self):
+        while self.queue:
+            shard, call, cursor, on_result = self.queue.pop(0)
+            end = min(cursor + self.STEPS[shard], self.BUCKETS[shard])
+            self.visited += [(call, shard, bucket) for bucket in range(cursor, end)]
+            on_result({"cursor": end % self.BUCKETS[shard]})
+
+
+def test_every_worker_visits_each_of_its_buckets_once():
+    workers = SlowWorkers()
+    following = Following({1: 640}, workers=workers)
+    workers.run()
+    following.slice(1, done=True)
+    workers.run()
+    buckets = [(shard, bucket) for shard, count in enumerate(workers.BUCKETS) for bucket in range(count)]
+    assert sorted(workers.visited) == [(call, *each) for call in ("mark", "sweep") for each in buckets]
+    assert not following.link.is_copying
+
+
+def test_the_sweep_of_an_earlier_sync_does_not_complete_a_later_one():
+    workers = SlowWorkers()
+    following = Following({1: 640}, workers=workers)
+    workers.run()
+    following.slice(1, done=True)
+    # While the workers sweep, the log overruns this replica.
+    following.heartbeat(0, 6400, 2)
+    following.link.tick(following.now)
+    following.answer("fetch", ResponseError("GONE", "log overrun"))
+    workers.run()
+    assert (following.link.copies, following.link.shards[0].phase) == (0, "copying")
+
+
+@pytest.mark.parametrize(("theirs", "own"), [(2, 3), pytest.param(1, 4, marks=pytest.mark.long)])
+def test_keys_that_the_primary_lacks_are_deleted(theirs, own):
+    with primary(workers=theirs) as one, primary(workers=own, memory="128MB") as two:
+        with shmcache.connect(one.url) as client:
+            client.mset({f"k{number}": "new" for number in range(0, 60_000, 1000)})
+        with shmcache.connect(two.url, timeout=60) as client:
+            for first in range(0, 60_000, 5000):
+                client.mset({f"k{number}": "old" for number in range(first, first + 5000)})
+            relay_call(two.name, "replicate", {"primary": one.tcp}, 30)
+            wait_until(lambda: status(two)["links"][0]["copies"] == theirs, 60)
+            wait_caught_up(two)
+            assert client.mget(client.keys()) == [b"new"] * 60
+            assert client.dbsize() == 60
