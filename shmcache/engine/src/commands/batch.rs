@@ -179,6 +179,17 @@ fn words_of<'a>(arguments: &[Argument], payload: &'a [u8], arena: &'a [u8]) -> S
     arguments.iter().map(|argument| argument.of(payload, arena)).collect()
 }
 
+/// Whether a batch contains a write command.
+pub fn has_write(payload: &[u8]) -> bool {
+    let Ok((arguments, ends, arena)) = parse(payload, FLAG_TRANSACTION) else {
+        return false;
+    };
+    let starts = std::iter::once(0).chain(ends.iter().copied()).take(ends.len());
+    starts
+        .filter_map(|start| table::find(arguments[start].of(payload, &arena)))
+        .any(|spec| spec.flags & table::WRITE != 0)
+}
+
 /// Answer a batch of commands that only read: `read` writes a result, or says that it cannot. None: another one has to answer all of it.
 pub fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
     let (arguments, ends, arena) = parse(payload, FLAG_READ_ONLY).ok()?;

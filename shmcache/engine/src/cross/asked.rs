@@ -1,7 +1,7 @@
 //! The other side of `peers`: a worker that is held by another one's transaction.
 
 use super::peers::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RUN, SWEEP};
-use crate::commands::batch::Unfit;
+use crate::commands::batch::{has_write, Unfit};
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;
 use crate::lines::{Gone, Header, Line};
@@ -56,12 +56,12 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
     loop {
         let (message, payload) = next;
         match message.kind {
-            ASK => match owner.run_asked(&payload, message.event) {
+            ASK => match run(owner, &payload, message.event) {
                 Ok(results) => {
                     pass(FailPoint::RunForAnother);
                     reply(line, owner, &message, DONE, &results)?;
                 }
-                Err(unfit) => reply(line, owner, &message, refused(unfit).number() + 1, &[])?,
+                Err(refused) => reply(line, owner, &message, refused.number() + 1, &[])?,
             },
             PREPARE | ASK_AND_PREPARE => match run_and_prepare(owner, &message, &payload) {
                 Ok((done, results)) => {
@@ -69,8 +69,10 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
                     reply(line, owner, &message, done, &results)?;
                 }
                 Err(refused) => {
-                    // The group is gone; the coordinator will say DROP.
-                    owner.open_group();
+                    // The coordinator will say DROP. A failed preparation has abandoned the group.
+                    if !owner.in_group() {
+                        owner.open_group();
+                    }
                     reply(line, owner, &message, refused.number() + 1, &[])?;
                 }
             },
@@ -106,6 +108,15 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
     }
 }
 
+/// Run the coordinator's commands. Workers change roles one by one, so a primary may ask a shard that is read-only. A
+/// READONLY result would fail one command and let the others commit; a refusal aborts the transaction in all shards.
+fn run(owner: &mut Owner, batch: &[u8], event: u8) -> Result<Vec<u8>, Refused> {
+    if owner.is_replica() && has_write(batch) {
+        return Err(Refused::Unavailable);
+    }
+    owner.run_asked(batch, event).map_err(refused)
+}
+
 fn refused(unfit: Unfit) -> Refused {
     match unfit {
         Unfit::Malformed(_) | Unfit::Parked(_) => Refused::Unavailable,
@@ -121,7 +132,7 @@ fn run_and_prepare(owner: &mut Owner, message: &Message, payload: &[u8]) -> Resu
     let mark = owner.mark_in(mark);
     let mut results = Vec::new();
     if message.kind == ASK_AND_PREPARE {
-        results = owner.run_asked(batch, message.event).map_err(refused)?;
+        results = run(owner, batch, message.event)?;
         if mark.as_ref().is_some_and(|mark| !owner.fits(mark)) {
             return Ok((RUN, results));
         }
