@@ -73,6 +73,7 @@ def test_replica_does_not_evict(writers: Writers):
     assert replica.command("DBSIZE") == 4000
     replica.owner.configure(replica=False)
     replica.command("SET", "one", "more")
+    settle(replica.owner)
     assert replica.owner.stats()["used_bytes"] <= MB
     assert replica.owner.stats()["evicted"] > 2000
     replica.owner.verify()

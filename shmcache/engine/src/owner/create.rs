@@ -252,6 +252,7 @@ impl Owner {
 
     /// Readers may read: called when recovery is through.
     pub(super) fn serve(&mut self) {
+        self.evict_excess_gradually();
         self.map.publish(header::STATE, STATE_SERVING);
     }
 
@@ -273,8 +274,7 @@ impl Owner {
             return Err(format!("memory_bytes is {memory_bytes}, this region allows {most}"));
         }
         self.memory_bytes = memory_bytes;
-        self.ceiling_bytes = if self.evicts() { self.used_bytes() } else { 0 };
-        self.evictor.shrinks = true;
+        self.evict_excess_gradually();
         self.limit_pages();
         self.map.store(header::MEMORY_BYTES, memory_bytes);
         Ok(())
@@ -282,6 +282,7 @@ impl Owner {
 
     pub fn set_policy(&mut self, policy: Policy) {
         self.evictor.policy = policy;
+        self.evict_excess_gradually();
         self.evictor.publish(&mut self.map);
     }
 

@@ -15,12 +15,26 @@ impl Owner {
     }
 
     pub fn set_replica(&mut self, replica: bool) {
+        let is_promoted = self.replica && !replica;
         self.replica = replica;
         if replica {
             self.leases.end_all();
         }
+        if is_promoted {
+            self.evict_excess_gradually();
+            if self.node == 0 {
+                // A promotion ends the full sync, so its walks no longer keep the index from shrinking.
+                self.walked_until_ms = 0;
+            }
+        }
         self.map.store(header::REPLICA, replica as u64);
         self.limit_pages();
+    }
+
+    /// Leave the memory above the limit to housekeeping, so that no single write has to evict all of it.
+    pub(super) fn evict_excess_gradually(&mut self) {
+        self.ceiling_bytes = if self.evicts() { self.used_bytes() } else { 0 };
+        self.evictor.shrinks = true;
     }
 
     /// Where to write instead, for the refusal. It is not kept in the region.
