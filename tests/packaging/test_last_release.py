@@ -1,7 +1,6 @@
-"""The last release, built from git, beside this one: its programs, its clients and its data keep working."""
+"""Each earlier release, built from git, beside this one: its programs, its clients and its data keep working."""
 
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -10,11 +9,11 @@ import psutil
 import pytest
 
 import shmcache
+from tests.replication.pairs import primary, replica
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
+from tests.support.releases import BUILD_S_MAX, RELEASES, release_python, served_by
 
-RELEASE = "fa4f0f5"
-ROOT = Path(__file__).parents[2]
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
 PROGRAM = """
 import sys, shmcache
@@ -46,23 +45,16 @@ print(json.dumps(sorted(found)))
 """
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A Python that has the release. RELEASE_PYTHON names one and spares the build."""
-    if given := os.environ.get("RELEASE_PYTHON"):
-        return given
-    folder = tmp_path_factory.mktemp("release")
-    subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-    subprocess.run([folder / "bin/pip", "install", "--quiet", f"git+file://{ROOT}@{RELEASE}"], check=True)
-    return str(folder / "bin/python")
+@pytest.fixture(scope="module", params=RELEASES)
+def old(request: pytest.FixtureRequest) -> str:
+    """A Python that has the release."""
+    python = release_python(request.param)
+    assert request.param in output(python, "import shmcache._engine as engine; print(engine.__file__)")
+    return python
 
 
 def output(python: str, program: str, *words: str) -> str:
     return subprocess.run([python, "-P", "-c", program, *words], check=True, stdout=subprocess.PIPE, text=True).stdout
-
-
-def served_by(python: str) -> list[str]:
-    return ["sh", "-c", 'shift; exec "$0" "$@"', python]
 
 
 def test_public_names_and_arguments_stay(old: str):
@@ -77,6 +69,18 @@ def test_each_client_works_with_each_server(old: str):
         with running_instance(workers=2, prefix=served_by(server)) as instance:
             outputs += [output(client, PROGRAM, url) for client in (old, sys.executable) for url in (instance.url, instance.tcp)]
     assert outputs == [outputs[0]] * 8
+
+
+@pytest.mark.parametrize("old_is_primary", [True, False])
+def test_replication_between_the_releases(old: str, old_is_primary: bool):
+    first, second = (served_by(old), []) if old_is_primary else ([], served_by(old))
+    with primary(workers=2, prefix=first) as one:
+        output(sys.executable, PROGRAM, one.url)
+        with replica(one, workers=3, prefix=second) as two, shmcache.connect(two.url) as copy:
+            with shmcache.connect(one.url) as client:
+                client.hset("h", "late", 1)
+            wait_until(lambda: copy.hget("h", "late"), 60, "the last write")
+            assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26, 2001, b"2")
 
 
 @pytest.mark.parametrize("cold", [False, True])
