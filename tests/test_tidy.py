@@ -1,11 +1,10 @@
 """Style that a machine can check: lint, docstrings, unfinished marks, and the direction of imports."""
 
 import ast
+import functools
 import subprocess
 import sys
 from pathlib import Path
-
-import pytest
 
 import shmcache
 
@@ -43,11 +42,10 @@ def name(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
 
-@pytest.mark.parametrize("path", SOURCES + TESTS + RUST, ids=name)
-def test_file_is_finished(path: Path):
+def test_files_are_finished():
     """No file has a mark that says it is not done."""
-    text = path.read_text()
-    assert not [mark for mark in UNFINISHED if mark in text.replace("{" + "XX" + "X}", "")]
+    texts = {name(path): path.read_text().replace("{" + "XX" + "X}", "") for path in SOURCES + TESTS + RUST}
+    assert not [(file, mark) for file, text in texts.items() for mark in UNFINISHED if mark in text]
 
 
 def test_ruff_finds_nothing():
@@ -56,10 +54,14 @@ def test_ruff_finds_nothing():
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=name)
-def test_module_says_what_it_is(path: Path):
+@functools.cache
+def tree(path: Path) -> ast.Module:
+    return ast.parse(path.read_text())
+
+
+def test_modules_say_what_they_are():
     """Each module begins with a docstring."""
-    assert ast.get_docstring(ast.parse(path.read_text()))
+    assert not [name(path) for path in SOURCES if not ast.get_docstring(tree(path))]
 
 
 def module_parts(path: Path) -> list[str]:
@@ -74,7 +76,7 @@ def imported(path: Path) -> set[tuple[str, ...]]:
     """Modules (or what is in them) of our own package that a module imports, also inside functions, without the leading `shmcache`."""
     package = module_parts(path)[:-1]
     found: set[tuple[str, ...]] = set()
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in ast.walk(tree(path)):
         if isinstance(node, ast.Import):
             found |= {tuple(alias.name.split(".")[1:]) for alias in node.names if alias.name.startswith("shmcache.")}
         elif isinstance(node, ast.ImportFrom):
@@ -103,31 +105,31 @@ def layer(part: str) -> int:
     return next(number for number, parts in enumerate(LAYERS) if part in parts)
 
 
-@pytest.mark.parametrize("path", [path for path in SOURCES if path != ROOT / "shmcache/__init__.py"], ids=name)
-def test_imports_go_one_way(path: Path):
+def test_imports_go_one_way():
     """Of the server only the gateway, which is a client of it too, uses the client."""
-    own = part_of(module_parts(path)[0])
-    used = {part_of(module[0]) for module in imported(path)} - {own}
-    assert not [part for part in used if layer(part) > layer(own)], "from above"
-    assert own in ("server", "cli") or not [part for part in used if layer(part) == 2 == layer(own)], "from beside"
-    assert own != "cache" or not used & {"server", "config", "replication", "persistence"}
-    assert own != "server" or "client" not in used or "gateway" in path.parts
+    for path in set(SOURCES) - {ROOT / "shmcache/__init__.py"}:
+        own = part_of(module_parts(path)[0])
+        used = {part_of(module[0]) for module in imported(path)} - {own}
+        assert not [part for part in used if layer(part) > layer(own)], f"{name(path)}: from above"
+        assert own in ("server", "cli") or not [part for part in used if layer(part) == 2 == layer(own)], f"{name(path)}: from beside"
+        assert own != "cache" or not used & {"server", "config", "replication", "persistence"}, name(path)
+        assert own != "server" or "client" not in used or "gateway" in path.parts, name(path)
 
 
-@pytest.mark.parametrize("path", [path for path in SOURCES if module_parts(path)[0] == "server"], ids=name)
-def test_no_process_imports_another(path: Path):
+def test_no_process_imports_another():
     """What two processes of the server need is in `common`, or below the server."""
-    own = module_parts(path)[1]
-    used = {module[1] for module in imported(path) if module[0] == "server"} - {own, "common"}
-    if own in ENTRIES:
-        return
-    assert own in PROCESSES | FOR_WORKERS | {"common"}, "a new folder: whose is it?"
-    allowed = {other for file, other in EXCEPTIONS if file == path.relative_to(SERVER).as_posix()}
-    if own == "supervisor":
-        allowed.add("layouts")
-    if own == "worker":
-        allowed |= FOR_WORKERS
-    assert not used - allowed
+    for path in SERVER.rglob("*.py"):
+        own = module_parts(path)[1]
+        used = {module[1] for module in imported(path) if module[0] == "server"} - {own, "common"}
+        if own in ENTRIES:
+            continue
+        assert own in PROCESSES | FOR_WORKERS | {"common"}, f"{name(path)}: a new folder: whose is it?"
+        allowed = {other for file, other in EXCEPTIONS if file == path.relative_to(SERVER).as_posix()}
+        if own == "supervisor":
+            allowed.add("layouts")
+        if own == "worker":
+            allowed |= FOR_WORKERS
+        assert not used - allowed, name(path)
 
 
 def test_exceptions_are_needed():
