@@ -8,8 +8,9 @@ The object's first line identifies the settings of the attempt.
 import contextlib
 import fcntl
 import os
+import posix
+import signal
 import site
-import subprocess
 import sys
 import time
 import zlib
@@ -25,8 +26,14 @@ from ..protocol.presence import count_clients, is_running
 from ..protocol.regions import check_owner, create_region, is_current, owner_of, unlink_region
 from ..protocol.shown import shown
 
-_PROGRAM: Final = "import os; os.fork() and os._exit(0); from shmcache.server.supervisor.background import main; main()"
+_PROGRAM: Final = (
+    "import os; os.fork() and os._exit(0); os.setsid(); "
+    "from shmcache.protocol.descriptors import close_inherited; close_inherited(); "
+    "from shmcache.server.supervisor.background import main; main()"
+)
 """The fork makes the server a child of init: the caller gets no zombie, and its `os.wait` does not hang."""
+_FORK_WAIT_S: Final = 1.0
+_FORK_POLL_S: Final = 0.005
 
 
 def _python() -> str:
@@ -56,16 +63,54 @@ def _program_name() -> str:
     return " ".join(os.path.basename(word) for word in (sys.executable, *sys.argv[:1]) if word)
 
 
+class _Interpreter:
+    """The process that forks the server.
+
+    gevent and eventlet patch `subprocess` and `os`, but not `posix`. gevent's Popen works only in the main thread, and
+    runs the at-fork handlers, which close the start object.
+    """
+
+    def __init__(self, command: list[str], stderr_fd: int) -> None:
+        # A daemon may have closed its standard streams, so `stderr_fd` may be one of them.
+        spare_fd = 4 if stderr_fd == 3 else 3
+        actions = [
+            (os.POSIX_SPAWN_DUP2, stderr_fd, spare_fd),
+            (os.POSIX_SPAWN_DUP2, spare_fd, 2),
+            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDWR, 0),
+            (os.POSIX_SPAWN_DUP2, 0, 1),
+        ]
+        # The process group keeps Ctrl-C away until the server has its session; conda's Python lacks `setsid=`.
+        self._pid = posix.posix_spawn(command[0], command, _environment(), file_actions=actions, setpgroup=0)
+
+    def has_ended(self, options: int = os.WNOHANG) -> bool:
+        try:
+            if self._pid and posix.waitpid(self._pid, options)[0]:
+                self._pid = 0
+        except ChildProcessError:
+            # The program ignores SIGCHLD, or collects all its children.
+            self._pid = 0
+        return not self._pid
+
+    def close(self) -> None:
+        until = time.monotonic() + _FORK_WAIT_S
+        while not self.has_ended():
+            if time.monotonic() > until:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(self._pid, signal.SIGKILL)
+                self.has_ended(options=0)
+            time.sleep(_FORK_POLL_S)
+
+
 class Launcher:
     """One call's wait for a server. Only `close` may block, while an interpreter starts."""
 
     def __init__(self) -> None:
-        self.started: list[subprocess.Popen[bytes]] = []
+        self.started: list[_Interpreter] = []
         self._replace_until: float | None = None
 
     def poll(self, instance: str) -> bool:
         """Whether a server runs. Starts one unless somebody else does. Raises StartFailed."""
-        if any(process.poll() is None for process in self.started):
+        if not all(process.has_ended() for process in self.started):
             return False
         name = start_name(instance)
         if is_running(instance) and owner_of(name) != os.geteuid():
@@ -104,10 +149,7 @@ class Launcher:
             os.write(fd, b"its server ended %d times without a message; is memory short?\n" % START_ATTEMPTS_MAX)
             return False
         command = [_python(), "-P", "-c", _PROGRAM, instance, _program_name(), str(os.getpid())]
-        null = subprocess.DEVNULL
-        self.started.append(
-            subprocess.Popen(command, stdin=null, stdout=null, stderr=fd, env=_environment(), start_new_session=True)
-        )
+        self.started.append(_Interpreter(command, fd))
         return False
 
     def replace(self, instance: str, mismatch: LayoutMismatch) -> None:
@@ -119,11 +161,7 @@ class Launcher:
 
     def close(self) -> None:
         for process in self.started:
-            try:
-                process.wait(1)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+            process.close()
 
 
 def _raise_recent_failure(instance: str, fd: int) -> None:

@@ -1,6 +1,8 @@
 """Descriptors in a program that is not ours: it may close all that are open, and it may fork."""
 
+import contextlib
 import os
+from collections.abc import Collection
 from typing import Final
 
 
@@ -10,6 +12,18 @@ def inode_of(fd: int) -> int:
         return os.fstat(fd).st_ino
     except OSError:
         return 0
+
+
+def close_inherited(kept: Collection[int] = ()) -> None:
+    """Close all descriptors but the standard streams and `kept`.
+
+    Only the open ones: without close_range(2), `os.closerange` tries every number, and the limit may be 10**9.
+    """
+    for fd in map(int, os.listdir("/proc/self/fd")):
+        if fd > 2 and fd not in kept:
+            # The descriptor of the listing is closed already.
+            with contextlib.suppress(OSError):
+                os.close(fd)
 
 
 _PRIVATE: Final[dict[int, int]] = {}

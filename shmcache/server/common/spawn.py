@@ -12,6 +12,7 @@ import sys
 import traceback
 from typing import Final
 
+from ...protocol.descriptors import close_inherited
 from .role import SIGNALS, fill_role
 from .settings import Settings
 
@@ -58,13 +59,10 @@ def _be_child(module: str, title: str, settings: Settings) -> None:
         # Nothing inherited is collected any more: a finalizer would close a number that belongs to another file by now.
         gc.freeze()
         signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.dup2(2, 1)
-        begin = 3
-        for fd in kept(settings):
-            os.closerange(begin, fd)
-            begin = fd + 1
-        os.closerange(begin, os.sysconf("SC_OPEN_MAX"))
+        close_inherited(kept(settings))
         code = fill_role(module, title, settings.to_json())
     except BaseException:
         traceback.print_exc()
