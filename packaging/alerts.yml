@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} is over 90 % busy. Run `shmcache top`."
 
+      - alert: ShmcacheCommandsSlow
+        expr: histogram_quantile(0.99, sum without (family) (rate(shmcache_command_latency_seconds_bucket[5m]))) > 0.02
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1 % of the commands of shard {{ $labels.shard }} of {{ $labels.instance }} take {{ $value | humanizeDuration }} or more. Run `shmcache top`."
+
       - alert: ShmcacheWritesNotOnDisk
         expr: shmcache_aof_state{state=~"full|failed"} == 1
         labels: {severity: critical}

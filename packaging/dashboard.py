@@ -1,6 +1,7 @@
 """Generates grafana.json beside this file. Names, labels, units and descriptions come from the table of metrics."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -12,11 +13,11 @@ SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 COLUMNS = 24
 
 
-def series(name: str, *matchers: str) -> str:
-    """The chosen instance's series of a metric; of a counter, their rate."""
+def series(name: str, suffix: str = "") -> str:
+    """The chosen instance's series of a metric; of a counter or histogram, their rate."""
     family = BY_NAME[name]
-    selector = family.exposed + "{" + ", ".join(['instance="$instance"', *matchers]) + "}"
-    return f"rate({selector}[$__rate_interval])" if family.kind == "counter" else selector
+    selector = family.exposed + suffix + '{instance="$instance"}'
+    return f"rate({selector}[$__rate_interval])" if family.kind in ("counter", "histogram") else selector
 
 
 def total(name: str) -> str:
@@ -38,7 +39,7 @@ def plot(title: str, unit: str, queries: dict[str, str]) -> Panel:
     return {
         "type": "timeseries",
         "title": title,
-        "description": "\n\n".join(f"`{f.exposed}`: {f.meaning}" for f in FAMILIES if f.exposed + "{" in expressions),
+        "description": "\n\n".join(f"`{f.exposed}`: {f.meaning}" for f in FAMILIES if re.search(f.exposed + "(_bucket|_sum)?{", expressions)),
         "datasource": SOURCE,
         "fieldConfig": {"defaults": {"unit": unit, "min": 0}, "overrides": []},
         "targets": [
@@ -75,7 +76,9 @@ def stat(title: str, expression: str, unit: str = "short", label: str = "", red_
 
 HIT_RATIO = f"{total('hits')} / ({total('hits')} + {total('misses')})"
 CPU = f"{series('process_cpu_user_seconds')} + {series('process_cpu_system_seconds')}"
-P99 = series("command_duration_seconds", 'quantile="0.99"')
+LATENCY = {part: series("command_latency_seconds", f"_{part}") for part in ("bucket", "sum", "count")}
+P99 = f"histogram_quantile(0.99, {LATENCY['bucket']})"
+MEAN = f"sum by (family) ({LATENCY['sum']}) / sum by (family) ({LATENCY['count']})"
 ROWS = {
     "State": [
         stat("Name", series("info"), label="name"),
@@ -89,6 +92,7 @@ ROWS = {
         totals("Operations", "operations", "commands", "resp_commands"),
         plot("Hit ratio", "percentunit", {"hit ratio": HIT_RATIO}),
         plot("Execution time, p99 of the slowest shard", "s", {"{{family}}": f"max by (family) ({P99})"}),
+        plot("Execution time, mean", "s", {"{{family}}": MEAN}),
         totals("Errors and slow commands", "command_errors", "resp_errors", "slow_commands"),
         # A local client maps every shard.
         plot("Clients", "short", {

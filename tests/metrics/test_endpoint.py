@@ -151,9 +151,9 @@ def test_every_metric_is_documented_and_the_page_is_current(two: tuple[RunningIn
     names = {family.exposed: family for family in FAMILIES}
     for instance in two:
         for name, rows in scrape(instance).items():
-            family = names[name.removesuffix("_count") if name not in names else name]
+            family = names[re.sub("_(count|sum|bucket)$", "", name) if name not in names else name]
             for labels in rows:
-                assert {label for label, _ in labels} <= {*LABELS[family.scope], *{"name", "version", "role", "state", "family", "quantile"}}
+                assert {label for label, _ in labels} <= {*LABELS[family.scope], *{"name", "version", "role", "state", "family", "quantile", "le"}}
 
 
 @pytest.mark.parametrize("module", ["relay", "router", "metrics"])

@@ -34,6 +34,12 @@ CASES = [
     ("WorkerRestarts", 3, 4, {"shmcache_shard_generation": "40 1 2 3 4"}),
     ("WorkerRestarts", 1, 2, {"shmcache_shard_generation": "1 1 9"}),
     ("ShardBusy", 30, 36, {"shmcache_busy_seconds_total": "0+50x19 1000+58x20"}),
+    # The first hour is fast and has far more commands: a lifetime quantile would not move.
+    ("CommandsSlow", 70, 76, {
+        'shmcache_command_latency_seconds_bucket{le="0.001"}': "0+100000x60 6000000+900x20",
+        'shmcache_command_latency_seconds_bucket{le="0.1"}': "0+100000x60 6000000+1000x20",
+        'shmcache_command_latency_seconds_bucket{le="+Inf"}': "0+100000x60 6000000+1000x20",
+    }),
     ("WritesNotOnDisk", 1, 2, {'shmcache_aof_state{state="full"}': "0 0 1", 'shmcache_aof_state{state="good"}': "1 1 0"}),
     ("SnapshotOverdue", 10, 11, {"shmcache_snapshot_overdue": "0 1x15"}),
     ("ReplicaBehind", 6, 7, {"shmcache_replica_lag_seconds": "4x4 6x5"}),
@@ -87,7 +93,7 @@ def query(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Query]:
         shutil.copy(ALERTS, folder)
 
         def ask(expression: str) -> list[Any]:
-            client.get("k0"), client.get("missing")
+            client.get("k0"), client.get("missing"), client.set("k0", 0)
             for target in targets:
                 text = expression.replace("$instance", target).replace("$__rate_interval", "5m")
                 try:

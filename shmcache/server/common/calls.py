@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final, Self
 
 _STEPS: Final = 27
-_STEP_NS: Final = 1024
+STEP_NS: Final = 1024
 
 
 class Calls:
@@ -26,7 +26,7 @@ class Calls:
         self.calls += calls
         self.failed += failed * calls
         self.total_ns += ns * calls
-        self.steps[min((max(0, ns - 1) // _STEP_NS).bit_length(), _STEPS - 1)] += calls
+        self.steps[min((max(0, ns - 1) // STEP_NS).bit_length(), _STEPS - 1)] += calls
 
     def add(self, other: Self) -> None:
         self.calls += other.calls
@@ -52,7 +52,7 @@ class Calls:
         for step, count in enumerate(self.steps):
             total += count
             if count:
-                found[(_STEP_NS << step) // 1000] = total
+                found[(STEP_NS << step) // 1000] = total
         return found
 
     def percentile(self, percent: float) -> float:
@@ -61,7 +61,7 @@ class Calls:
         for step, count in enumerate(self.steps):
             total += count
             if total >= wanted:
-                return (_STEP_NS << step) / 1000
+                return (STEP_NS << step) / 1000
         return 0.0
 
 

@@ -114,7 +114,8 @@ FAMILIES: Final = tuple(
         ),
         Family("shard", "requests", "counter", "", "messages that the worker received"),
         Family("shard", "requests_refused", "counter", "", "of those, refused as a whole"),
-        Family("shard", "command_duration_seconds", "summary", "", "execution inside the engine, by `family` and `quantile`; `_count` too"),
+        Family("shard", "command_duration_seconds", "summary", "", "execution inside the engine since the worker's start, by `family` and `quantile`; `_count` too. For current latency use the next metric"),
+        Family("shard", "command_latency_seconds", "histogram", "", "execution time of commands and scripts, by `family`: `_bucket`, `_sum` and `_count`. A family appears with its first command"),
         *_of(
             "router",
             "counter",
@@ -335,3 +336,10 @@ def _add_shard(shard: str, found: dict[str, Any], add: Add) -> None:
         for quantile, name in _QUANTILES:
             add("command_duration_seconds", numbers[name] * _NS, shard=shard, family=family, quantile=quantile)
         add("command_duration_seconds", numbers["count"], "_count", shard=shard, family=family)
+    # A worker of an earlier release has none.
+    for family, histogram in found.get("latency_histograms", {}).items():
+        for bound_ns, count in histogram["buckets"]:
+            add("command_latency_seconds", count, "_bucket", shard=shard, family=family, le=str(bound_ns / 1e9))
+        add("command_latency_seconds", histogram["count"], "_bucket", shard=shard, family=family, le="+Inf")
+        add("command_latency_seconds", histogram["count"], "_count", shard=shard, family=family)
+        add("command_latency_seconds", histogram["sum_ns"] * _NS, "_sum", shard=shard, family=family)

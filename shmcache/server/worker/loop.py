@@ -29,6 +29,7 @@ from ...protocol.needs import Ack
 from ...protocol.replication import RELAY_CALLS
 from ...protocol.topology import topology
 from ...protocol.waits import SUPERSEDED
+from ..common.histograms import latency_histograms
 from ..common.role import StopFlag
 from ..common.settings import WorkerSettings
 from ..common.stats import worker_stats
@@ -399,7 +400,9 @@ class Service:
             return topology(self._directory.snapshot())
         if call == "stats":
             self._tell()
-            return worker_stats(self._owner, self._settings.shard, self._doors.connections) | {"scripts": self._scripts.figures()}
+            histograms = latency_histograms(self._scripts.calls.told(self._owner.command_calls()))
+            more = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
+            return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more
         if call == "leases":
             return {"leases": self._owner.leases, "waiters": len(self._waiters.parked)}
         if call == "command_calls":
