@@ -55,8 +55,8 @@ def _set_property(unit: str, setting: str) -> str:
     return shlex.join(["systemctl", "set-property", unit, setting]) if unit else ""
 
 
-def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_bytes: int, unit: str) -> Check:
-    """`others_bytes`: the demand of other instances in its control group. `unit`: its systemd unit, if it has one."""
+def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_bytes: int, unit: str, setting: str = "MemoryMax") -> Check:
+    """`others_bytes`: the demand of other instances in its control group. `unit`: its systemd unit, if it has one; `setting`: what limits it there."""
     name, needed = f"container memory of {instance}", demand.total_bytes + others_bytes
     finding = f"it may take {demand.total_bytes // MIB} MiB"
     if limit_bytes is None:
@@ -67,8 +67,8 @@ def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_
     if needed <= limit_bytes:
         return Check(name, "ok", finding)
     limit, fitting = math.ceil(needed / MIB), (limit_bytes - others_bytes - demand.fixed_bytes) * 8 // 9 // MIB
-    advice = "the kernel may kill it when it fills: raise the limit"
-    command, option = _set_property(unit, f"MemoryMax={limit}M"), ""
+    advice = "the kernel may kill or throttle it when it fills: raise the limit"
+    command, option = _set_property(unit, f"{setting}={limit}M"), ""
     if fitting * MIB >= demand.workers * SHARD_BYTES_MIN:
         advice += ", or give it less memory, which may evict keys"
         option = f"--memory {fitting}MB"

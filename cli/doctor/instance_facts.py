@@ -148,7 +148,7 @@ class Running:
             time.sleep(_THROTTLE_WATCH_S)
             throttled = max(0, cgroups.throttled_periods(proc) - before)
         others = sum(each.demand.total_bytes for each in all_running if each is not self and each._cgroup == self._cgroup)
-        yield checks.check_memory(self.name, self.demand, allowed.memory_bytes, others, unit)
+        yield checks.check_memory(self.name, self.demand, allowed.memory_bytes, others, unit, allowed.memory_setting)
         yield checks.check_quota(self.name, self.demand.workers, allowed.cores, throttled, unit, os.cpu_count() or 1)
         yield checks.check_descriptors(self.name, self._processes)
         yield checks.check_swap(self.name, self._swapped_bytes(), unit, allowed.memory_bytes)

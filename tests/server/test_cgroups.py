@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from cli.doctor.checks import check_allowance
+from cli.doctor.instance_checks import Demand, check_memory
 from shmcache.config import load
 from shmcache.server.supervisor.cgroups import Allowance, allowance
 from shmcache.server.supervisor.plan import make_plan
@@ -50,6 +51,29 @@ def test_no_limits(files: dict[str, str], tmp_path: Path) -> None:
     mounts = [*V2, ("/", "m", "cgroup", "memory")]
     assert allowance(host(tmp_path, "2:memory:/\n0::/\n", mounts, files)) == Allowance(None, None)
     assert allowance(tmp_path / "nothing") == Allowance(None, None)
+
+
+V1 = [("/ecs/task/1f", "m", "cgroup", "memory")]
+NONE_V1 = "9223372036854771712"
+
+
+@pytest.mark.parametrize(
+    ("files", "megabytes", "setting"),
+    [
+        ({"m/memory.limit_in_bytes": NONE_V1, "m/memory.stat": f"rss 1\nhierarchical_memory_limit {512 << 20}\nhierarchical_memsw_limit 9"}, 512, "MemoryMax"),
+        ({"m/memory.limit_in_bytes": str(256 << 20), "m/memory.stat": f"hierarchical_memory_limit {NONE_V1}"}, 256, "MemoryMax"),
+        ({"all/a/b/memory.max": "max", "all/a/b/memory.high": str(300 << 20)}, 300, "MemoryHigh"),
+        ({"all/a/b/memory.max": str(900 << 20), "all/a/b/memory.high": "max", "all/a/memory.high": str(400 << 20)}, 400, "MemoryHigh"),
+        ({"all/a/memory.max": str(200 << 20), "all/a/b/memory.high": str(300 << 20), "all/a/b/memory.stat": "anon 0"}, 200, "MemoryMax"),
+        ({"all/a/b/memory.max": "unreadable", "all/a/b/memory.high": str(300 << 20)}, 300, "MemoryHigh"),
+    ],
+)
+def test_the_lowest_memory_limit_holds(files: dict[str, str], megabytes: int, setting: str, tmp_path: Path) -> None:
+    """ECS limits a parent that the container cannot see; systemd recommends MemoryHigh."""
+    found = allowance(host(tmp_path, "4:memory:/ecs/task/1f\n0::/a/b\n", [*V1, *V2], files))
+    assert found.memory_bytes == megabytes << 20
+    remedy = check_memory("x", Demand(1 << 30, 0, 1, 1), found.memory_bytes, 0, "x.service", found.memory_setting)
+    assert f" {setting}=" in remedy.command
 
 
 def test_what_follows() -> None:

@@ -6,7 +6,7 @@ A limit of any group above holds, too. Version 1 has a hierarchy for each contro
 import contextlib
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -21,12 +21,18 @@ class Allowance:
     cores: float | None
     """Processor time, in seconds a second."""
     memory_bytes: int | None
+    memory_setting: str = field(default="MemoryMax", compare=False)
+    """The systemd setting for that limit. Above MemoryHigh the kernel throttles the group until it stalls."""
 
 
 def allowance(proc: Path = Path("/proc/self")) -> Allowance:
     """Of this process. What cannot be read limits nothing."""
-    memory = _least(proc, "memory", _memory)
-    return Allowance(_least(proc, "cpu", _cores), None if memory is None else int(memory))
+    limits = [
+        (int(limit), setting)
+        for setting, read in (("MemoryMax", _memory), ("MemoryMax", _inherited_memory), ("MemoryHigh", _memory_high))
+        if (limit := _least(proc, "memory", read)) is not None
+    ]
+    return Allowance(_least(proc, "cpu", _cores), *min(limits, key=lambda pair: pair[0], default=(None, "MemoryMax")))
 
 
 def throttled_periods(proc: Path) -> int:
@@ -59,7 +65,21 @@ def _cores(folder: Path) -> float | None:
 
 def _memory(folder: Path) -> int | None:
     name = "memory.max" if (folder / "memory.max").exists() else "memory.limit_in_bytes"
-    text = (folder / name).read_text().strip()
+    return _bytes((folder / name).read_text())
+
+
+def _memory_high(folder: Path) -> int | None:
+    return _bytes((folder / "memory.high").read_text())
+
+
+def _inherited_memory(folder: Path) -> int | None:
+    """Version 1 also tells the limit of parents that a container cannot see, such as the task's group in ECS."""
+    found = re.search(r"^hierarchical_memory_limit (\d+)$", (folder / "memory.stat").read_text(), re.MULTILINE)
+    return _bytes(found[1]) if found else None
+
+
+def _bytes(text: str) -> int | None:
+    text = text.strip()
     return int(text) if text != "max" and int(text) < _UNLIMITED_BYTES else None
 
 
@@ -76,7 +96,7 @@ def _folders(proc: Path, controller: str) -> Iterator[Path]:
         own = groups.get("") if kind == "cgroup2" else groups.get(controller) if kind == "cgroup" and controller in options.split(",") else None
         if own is None:
             continue
-        root, point = (re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), field) for field in fields.split()[3:5])
+        root, point = (re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), text) for text in fields.split()[3:5])
         # A container without a namespace of groups sees the host's path, and its own group as the root of the mount.
         below = PurePosixPath(own).relative_to(root) if PurePosixPath(own).is_relative_to(root) else PurePosixPath()
         folder = Path(point, *(part for part in below.parts if part not in ("/", "..")))

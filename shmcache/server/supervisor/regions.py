@@ -206,7 +206,7 @@ def check_limit(needed_bytes: int, workers: int, limit_bytes: int) -> str:
         return ""
     return (
         f"memory: {format_size(needed_bytes)} (with logs) and {workers + 3} processes do not fit into the {format_size(limit_bytes)} that this container "
-        "or unit may use, and the kernel kills processes that take more: lower --memory, or raise the limit (docker run --memory, MemoryMax=)"
+        "or unit may use, and the kernel kills or throttles processes that take more: lower --memory, or raise the limit (docker run --memory, MemoryMax=, MemoryHigh=)"
     )
 
 
