@@ -141,6 +141,17 @@ PREDECESSOR_WAIT_S: Final = 5.0
 ROUTER_STOP_S_MAX: Final = 3.0
 WORKER_STOP_S_MAX: Final = 30.0
 """Afterwards the process is killed."""
+WORKER_TIMEOUT_S: Final = 10
+"""Default time after which the supervisor replaces a worker that makes no progress."""
+WATCHDOG_CHECKS: Final = 10
+"""Checks of each worker within that time."""
+WORKER_TIMEOUT_MS_MIN: Final = 1_000
+"""A healthy worker may sleep for a fraction of this."""
+DEFAULT_SHARD_BYTES_MIN: Final = 128 << 20
+"""Without `--workers`, a new instance has at most one worker for so much memory."""
+DEFAULT_LOG_SHARE_MAX: Final = 0.25
+DEFAULT_LOG_BYTES_MIN: Final = 1 << 20
+"""Without `--log-size`, a new write log has at most this share of its shard's memory, but at least this size."""
 RUNTIME_TOUCH_S: Final = 3_600.0
 """How often the files in the runtime folder are made young again; systemd's cleaner removes what is ten days old."""
 SAME_SIGNAL_S: Final = 1.0

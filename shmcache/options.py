@@ -6,7 +6,14 @@ from typing import Literal, get_args
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from .errors import ConfigError
-from .limits import CHANNEL_MESSAGE_BYTES_MAX, CHANNEL_UPSTREAMS_MAX, PEERS_MAX, REPLICAS_MAX
+from .limits import (
+    CHANNEL_MESSAGE_BYTES_MAX,
+    CHANNEL_UPSTREAMS_MAX,
+    PEERS_MAX,
+    REPLICAS_MAX,
+    WORKER_TIMEOUT_MS_MIN,
+    WORKER_TIMEOUT_S,
+)
 from .option_values import NOTIFY_LETTERS, Duration, Moment, Size, TextList, is_tcp
 from .protocol.directory import ROUTER_ENDPOINTS_MAX, SHARDS_MAX
 from .protocol.names import check_address, check_instance_name
@@ -36,7 +43,17 @@ class InstanceConfig(Group):
 
     name: str = Field(default="default", description="Name of the instance; local clients find it by this.")
     workers: int = Field(
-        default=0, ge=0, le=SHARDS_MAX, description="Worker processes (= shards); 0 is one per core that the host or container allows."
+        default=0,
+        ge=0,
+        le=SHARDS_MAX,
+        description="Worker processes (= shards). 0 keeps the count of existing regions; "
+        "a new instance gets one per core that the host or container allows, but at most one per 128 MB of memory.",
+    )
+    worker_timeout: Duration = Field(
+        default=WORKER_TIMEOUT_S * 1000,
+        ge=0,
+        description="Replace a worker that is stopped or blocked for so long (`10s`, at least `1s`); a long command does not count. 0: never.",
+        json_schema_extra={"unit": "ms"},
     )
     pin: bool = Field(
         default=False, description="Bind each worker to a core of its own, when there are enough that no other instance's worker is bound to."
@@ -67,6 +84,13 @@ class InstanceConfig(Group):
         except ConfigError as error:
             raise ValueError(str(error)) from None
 
+    @field_validator("worker_timeout")
+    @classmethod
+    def _worker_timeout(cls, value: int) -> int:
+        if 0 < value < WORKER_TIMEOUT_MS_MIN:
+            raise ValueError("expected 0 or at least 1s (a bare number is milliseconds)")
+        return value
+
 
 class MemoryConfig(Group):
     """How much is kept, and what goes when it is full."""
@@ -92,7 +116,7 @@ class MemoryConfig(Group):
         default=16 << 20,
         ge=1 << 16,
         le=1 << 30,
-        description="Write log ring of each shard.",
+        description="Write log ring of each new shard. If not given, it is at most a quarter of the shard's memory, but at least 1 MB.",
         json_schema_extra={"unit": "bytes"},
     )
 

@@ -195,7 +195,7 @@ def check_clock(source: str | None, now_s: float, later_s: float, monotonic_step
 def check_kernel(release: str) -> Check:
     numbers = tuple(int(part) for part in release.split("-")[0].split(".")[:2] if part.isdigit())
     if numbers < MIN_KERNEL:
-        return Check("kernel", "fail", release, "5.4 or later is needed (pidfd): boot a newer one", "ls /boot/vmlinu*")
+        return Check("kernel", "warn", release, "kernels before 5.4 are not tested: boot a newer one", "ls /boot/vmlinu*")
     return Check("kernel", "ok", release)
 
 

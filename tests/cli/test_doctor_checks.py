@@ -71,7 +71,7 @@ def test_limits_clock_kernel_layout_and_workers():
     assert checks.check_clock("tsc", 1.8e9, 1.8e9 + 5, 0.1).level == "warn"
     assert checks.check_clock("hpet", 1.8e9, 1.8e9 + 0.1, 0.1).level == "warn"
     assert checks.check_clock("tsc", 1.8e9, 1.8e9 + 0.1, 0.1).level == "ok"
-    assert checks.check_kernel("4.19.0-1").level == "fail"
+    assert checks.check_kernel("4.19.0-1").level == "warn"
     assert checks.check_kernel("6.1.0-18-amd64").level == "ok"
     assert checks.check_layout("r", 2, 1).level == "fail"
     assert checks.check_layout("r", None, 1).level == "warn"

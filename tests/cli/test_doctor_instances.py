@@ -140,7 +140,7 @@ def test_few_descriptors_a_full_disk_and_their_remedies():
 
 @pytest.mark.long
 def test_a_stopped_replica_a_promotion_and_a_hung_worker():
-    with running_instance(relay_listen="tcp://127.0.0.1:0") as primary, running_instance(replica_of=primary.tcp) as replica:
+    with running_instance(relay_listen="tcp://127.0.0.1:0") as primary, running_instance(replica_of=primary.tcp, worker_timeout=0) as replica:
         await_events(primary, "replica_back")
         assert found(primary)["replication"].level == "ok"
         replica.kill()

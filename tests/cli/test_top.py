@@ -81,7 +81,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module")
 def instance() -> Iterator[RunningInstance]:
-    with running_instance(workers=2, resp="0", listen="tcp://127.0.0.1:0") as found, hostile_traffic(found):
+    with running_instance(workers=2, worker_timeout=0, resp="0", listen="tcp://127.0.0.1:0") as found, hostile_traffic(found):
         yield found
 
 

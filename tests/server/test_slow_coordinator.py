@@ -104,7 +104,7 @@ def test_a_read_from_a_killed_worker_is_not_mixed_with_later_ones():
     """The successor is not held, so an MSET can pass between two reads of a script."""
     keys = "b", "c", "a"  # Of shards 0, 1 and 2.
     with (
-        running_instance(workers=3, script_time=60_000) as instance,
+        running_instance(workers=3, script_time=60_000, worker_timeout=0) as instance,
         shmcache.connect(instance.url, timeout=60) as reader,
         shmcache.connect(instance.url) as writer,
         ThreadPoolExecutor(1) as pool,

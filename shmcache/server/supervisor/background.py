@@ -130,7 +130,8 @@ def _config(instance: str) -> Config:
     if "SHMCACHE_MEMORY" not in environ:
         environ["SHMCACHE_MEMORY"] = str(_memory_here(instance))
     config = load({"name": instance}, environ=environ)
-    environ.setdefault("SHMCACHE_LOG_SIZE", str(log_bytes(config.memory.memory)))
+    if workers := config.instance.workers:
+        environ.setdefault("SHMCACHE_LOG_SIZE", str(log_bytes(config.memory.memory // workers)))
     return load({"name": instance, "cold": config.instance.cold or _discards_leftovers(config)}, environ=environ)
 
 

@@ -1,4 +1,4 @@
-"""Child processes of the supervisor: started, watched by pidfd, heard and told to end through a pair of sockets."""
+"""Child processes of the supervisor: started, watched by SIGCHLD, heard and told to end through a pair of sockets."""
 
 import contextlib
 import importlib
@@ -10,7 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from ...protocol import kernel
 from ..common.settings import Settings
 from ..common.spawn import fork, may_fork, spawn
 from .ports import KeptPorts
@@ -34,7 +33,7 @@ class Child:
         self.failed_starts = 0
         """In a row, since it served last."""
         self.error = ""
-        """Why its latest process could not start."""
+        """Why its latest process could not start, or was killed."""
         self.exit_code: int | None = None
         """Of its latest process that has ended."""
         self.restart_at: float | None = None
@@ -42,12 +41,12 @@ class Child:
         self.ready = False
         self.pid = 0
         """0 while there is no process."""
-        self.pidfd = self.report_fd = -1
+        self.report_fd = -1
         self.ports = KeptPorts()
         self._heard = b""
 
     def start(self) -> None:
-        """Start a process; `pidfd` and `report_fd` are to be watched for reading."""
+        """Start a process; `report_fd` is to be watched for reading."""
         assert not self.pid
         self.restart_at, self.ready, self._heard, self.error = None, False, b"", ""
         self.report_fd, theirs = (end.detach() for end in socket.socketpair())
@@ -59,7 +58,6 @@ class Child:
             self.pid = begin(self.kind.module, f"shmcache {settings.instance}: {self.role}", settings)
         finally:
             os.close(theirs)
-        self.pidfd = kernel.pidfd_open(self.pid)
 
     @property
     def sockets(self) -> list[Path]:
@@ -86,13 +84,16 @@ class Child:
         self.error = next((report["error"] for report in reports if "error" in report), self.error)
         return reports
 
+    def has_ended(self) -> bool:
+        """Whether its process is waiting for `reap`."""
+        return bool(self.pid and os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT))
+
     def reap(self) -> int:
         """Collect a process that has ended; returns its exit code (negative: the signal)."""
         code = self.exit_code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
         self.ports.hold()
-        os.close(self.pidfd)
         os.close(self.report_fd)
-        self.pid, self.ready, self.pidfd, self.report_fd = 0, False, -1, -1
+        self.pid, self.ready, self.report_fd = 0, False, -1
         return code
 
     def end(self) -> None:
@@ -103,9 +104,9 @@ class Child:
             self.signal(signal.SIGTERM)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal, if there is a process: by pidfd, which can never mean another one."""
+        """Send a signal, if there is a process. Its pid cannot be reused before `reap`."""
         if self.pid:
-            kernel.pidfd_send_signal(self.pidfd, number)
+            os.kill(self.pid, number)
 
 
 def reap_orphans(children: list[Child]) -> None:

@@ -7,10 +7,10 @@ from pathlib import Path
 from ... import _engine
 from ...config import Config, format_size
 from ...errors import ConfigError
-from ...limits import LINK_SILENCE_MS_MAX, PAGE_BYTES
+from ...limits import LINK_SILENCE_MS_MAX
 from ...persistence.credentials import check_credentials
 from ...protocol.curve import is_loopback
-from ...protocol.directory import SHARDS_MAX, even_slots
+from ...protocol.directory import even_slots
 from ...protocol.security import Security, security_settings
 from ...protocol.slots import slot_ranges
 from ...resp_options import RespConfig
@@ -25,6 +25,7 @@ from ..common.settings import (
     TlsSettings,
     WorkerSettings,
 )
+from .sizing import Sizes, choose_sizes
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,17 +40,27 @@ class Plan:
     epoch: int
     cores: tuple[int, ...]
     """One for each worker; empty when they are not pinned."""
+    log_bytes: int
+    """Of each shard."""
 
 
 def make_plan(
-    config: Config, cores: set[int], folder: Path, gid: int, epoch: int, *, quota_cores: float | None = None, taken: Set[int] = frozenset()
+    config: Config,
+    cores: set[int],
+    folder: Path,
+    gid: int,
+    epoch: int,
+    *,
+    quota_cores: float | None = None,
+    taken: Set[int] = frozenset(),
+    existing: Sizes | None = None,
 ) -> Plan:
     """The plan for a host with these usable cores, of whose time at most `quota_cores` may be used, and to some of which others are bound (`taken`).
 
-    Raises ConfigError when the options contradict each other.
+    `existing`: of the regions that an earlier run left. Raises ConfigError when the options contradict each other.
     """
     usable = min(len(cores), max(1, int(quota_cores or len(cores))))
-    workers = min(config.instance.workers or usable, SHARDS_MAX)
+    workers, log_bytes = choose_sizes(config, usable, existing)
     shard_memory = config.memory.memory // workers
     if shard_memory < _engine.MIN_MEMORY_BYTES:
         raise ConfigError(
@@ -67,6 +78,7 @@ def make_plan(
         gid,
         epoch,
         tuple(free[:workers] if pinned else ()),
+        log_bytes,
     )
 
 
@@ -90,7 +102,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
             "lfu_decay_ms": config.memory.lfu_decay,
         },
         compact=config.collections.model_dump(),
-        log_bytes=-(-config.memory.log_size // PAGE_BYTES) * PAGE_BYTES,
+        log_bytes=plan.log_bytes,
         message_bytes=config.limits.message_size,
         endpoint=ipc_endpoint(plan.folder, plan.instance, f"w{shard}"),
         epoch=plan.epoch,

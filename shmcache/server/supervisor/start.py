@@ -56,6 +56,7 @@ from .regions import (
 )
 from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
+from .sizing import existing_sizes
 from .watch import Supervisor
 
 
@@ -177,6 +178,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             lifetime=lifetime,
             privacy=privacy,
             recorder=recorder,
+            worker_timeout_s=config.instance.worker_timeout / 1000,
         )
         try:
             code = supervisor.run()
@@ -214,8 +216,9 @@ def _plan(config: Config, allowed: Allowance) -> Plan:
     """Raises ConfigError."""
     taken = bound_cores(config.instance.name) if config.instance.pin else frozenset[int]()
     folder, gid = runtime_dir(config.instance.runtime_dir), group_id(config.instance.group)
+    existing = None if config.instance.cold else existing_sizes(config.instance.name)
     # Later starts have larger epochs, so that remote clients see that the slot table may be another one.
-    plan = make_plan(config, os.sched_getaffinity(0), folder, gid, epoch=int(time.time()), quota_cores=allowed.cores, taken=taken)
+    plan = make_plan(config, os.sched_getaffinity(0), folder, gid, epoch=int(time.time()), quota_cores=allowed.cores, taken=taken, existing=existing)
     replication = config.replication
     Security(**security_settings(config)).check(
         [*config.network.listen, *filter(None, [replication.relay_listen])], [*replication.peers, *filter(None, [replication.replica_of])]
@@ -271,7 +274,7 @@ def _http_addresses(settings: Any) -> str:
 
 def _check_space(config: Config, plan: Plan, limit_bytes: int | None, log: Any) -> None:
     """Say what is to be expected of this host's memory, of which the control group may use `limit_bytes`. Raises NoSpace."""
-    needed = needed_bytes(config.memory.memory, config.memory.log_size, plan.workers)
+    needed = needed_bytes(config.memory.memory, plan.log_bytes, plan.workers)
     space = os.statvfs(SHM)
     own = sum(item.allocated_bytes for item in list_objects(plan.instance))
     warning = check_space(

@@ -51,13 +51,18 @@ def _stop(instance: str, timeout: float) -> int:
     late = CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped within {timeout:g} s")
     try:
         pidfd = kernel.pidfd_open(pid)
-    except ProcessLookupError:
+    except OSError:
+        # The process is gone, the kernel is older than 5.3, or a seccomp filter refuses the call.
         pidfd = -1
     try:
-        if pidfd < 0 or not holds_directory(pid, instance):
+        if not holds_directory(pid, instance):
             if snapshot is None:
                 raise Unavailable(f"instance {instance!r} is of another release and cannot be stopped from here")
             _stop_elsewhere(snapshot, timeout, late)
+            return pid
+        if pidfd < 0:
+            os.kill(pid, signal.SIGTERM)
+            _await_end(instance, timeout, late)
             return pid
         kernel.pidfd_send_signal(pidfd, signal.SIGTERM)
         poll = select.poll()
@@ -98,8 +103,12 @@ def _stop_elsewhere(snapshot: DirectorySnapshot, timeout: float, late: CacheTime
         raise Unavailable(
             f"instance {snapshot.instance!r} runs in another container or pid namespace (pid {snapshot.supervisor_pid} there): stop it there ({error})"
         ) from None
+    _await_end(snapshot.instance, timeout, late)
+
+
+def _await_end(instance: str, timeout: float, late: CacheTimeout) -> None:
     until = time.monotonic() + timeout
-    while supervisor_alive(snapshot.instance):
+    while supervisor_alive(instance):
         if time.monotonic() > until:
             raise late
         time.sleep(_LOOK_S)

@@ -32,6 +32,7 @@ from .recorder import Recorder
 from .restarts import has_failed, recent, restart_delay_s
 from .roll import Rolling
 from .runtime_files import RuntimeFiles
+from .watchdog import Watchdog
 
 _LOOP_S_MAX: Final = 1.0
 
@@ -57,6 +58,7 @@ class Supervisor:
         lifetime: Lifetime,
         privacy: Privacy,
         recorder: Recorder,
+        worker_timeout_s: float,
     ) -> None:
         """`on_ready` is called when all children serve, with the number of keys, and why a replica has no data yet; in that case once more when it has. `workers_first`: the others get no core from them
         while they start.
@@ -65,6 +67,7 @@ class Supervisor:
         """
         self._directory, self._children, self._log = directory, children, log
         self._workers = [child for child in children if child.kind is WORKER]
+        self._watchdog = Watchdog(self._workers, worker_timeout_s)
         self._on_demand = on_demand
         self._on_ready = on_ready
         self._files, self._lifetime, self._privacy = files, lifetime, privacy
@@ -88,6 +91,9 @@ class Supervisor:
         self._heeded = [number for number in SIGNALS if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN]
         for number in self._heeded:
             signal.signal(number, self._on_signal)
+        # The handler does nothing: the byte in the wake-up socket tells of a child's end.
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
         signal.set_wakeup_fd(wake_write.fileno(), warn_on_full_buffer=False)
         self._requests = RequestServer(*requests, self._selector, self._on_request)
 
@@ -102,7 +108,8 @@ class Supervisor:
                 else:
                     self._start(child)
             while not self._signals:
-                self._step(_LOOP_S_MAX)
+                self._step(min(_LOOP_S_MAX, self._watchdog.wait_s()))
+                self._kill_stalled_workers()
                 reap_orphans(self._children)
                 if self._serving and self._lifetime.has_lost_names():
                     return self._abandon()
@@ -120,6 +127,13 @@ class Supervisor:
             raise
         return self._stop()
 
+    def _kill_stalled_workers(self) -> None:
+        """A stalled worker may block other shards, too. It is restarted as after any other death."""
+        for worker in self._watchdog.check():
+            worker.signal(signal.SIGKILL)
+            worker.error = f"killed after {self._watchdog.timeout_s:g} s without progress"
+            self._log.error("worker makes no progress, replacing it", role=worker.role, pid=worker.pid)
+
     def _abandon(self) -> int:
         """A successor may run already, whose sockets an ordered stop would remove."""
         self._log.warning("the instance's objects in /dev/shm were removed: it ends")
@@ -132,6 +146,7 @@ class Supervisor:
     def close(self) -> None:
         """Give back descriptors; signals have no effect any more."""
         signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         # What is left to do is short, and must not end half way.
         for number in self._heeded:
             signal.signal(number, signal.SIG_IGN)
@@ -150,6 +165,9 @@ class Supervisor:
 
     def _on_wake(self) -> None:
         self._wake.recv(4096)
+        for child in self._children:
+            if child.has_ended():
+                self._on_death(child)
 
     def _on_request(self, call: str, arguments: dict[str, Any]) -> dict[str, Any]:
         """Somebody on this host asks for a child that was not needed so far, or for other children than these."""
@@ -265,7 +283,6 @@ class Supervisor:
 
     def _start(self, child: Child) -> None:
         child.start()
-        self._selector.register(child.pidfd, selectors.EVENT_READ, lambda: self._on_death(child))
         self._selector.register(child.report_fd, selectors.EVENT_READ, lambda: self._on_report(child))
         if child in self._workers:
             self._directory.update_shard(self._workers.index(child), owner_pid=child.pid)
@@ -337,7 +354,6 @@ class Supervisor:
     def _on_death(self, child: Child) -> None:
         pid, served = child.pid, child.ready
         reports = child.hear()
-        self._selector.unregister(child.pidfd)
         if child.report_fd in self._selector.get_map():
             self._selector.unregister(child.report_fd)
         code = child.reap()
