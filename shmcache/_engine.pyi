@@ -999,6 +999,7 @@ def write_envelope(
     tags: Sequence[tuple[bytes, bytes]],
     shape: tuple[str, bool, Sequence[int]] | None,
     seal: bytes | None,
+    fingerprint: bytes | None,
 ) -> bytes:
     """Raises ValueError if it is too long."""
 
@@ -1009,7 +1010,9 @@ class NearTable:
     def __init__(self, unsure: object) -> None: ...
     def fetch(self, key: object, /) -> Any:
         """The value, if neither it nor the table's trust has ended; else `unsure`."""
-    def put(self, key: bytes, value: object, is_factory: bool, until: float) -> None:
+    def fetch_matching(self, key: object, fingerprint: bytes, /) -> Any:
+        """As `fetch`; `unsure` if the value has another fingerprint."""
+    def put(self, key: bytes, value: object, is_factory: bool, until: float, fingerprint: bytes | None) -> None:
         """`is_factory`: each hit returns `value()`."""
     def remove(self, key: bytes) -> None: ...
     def clear(self) -> None: ...
@@ -1034,6 +1037,8 @@ class Fetcher:
         """
     def fetch(self, key: object, /) -> Any:
         """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`."""
+    def fetch_matching(self, key: object, fingerprint: bytes, /) -> Any:
+        """As `fetch`; `unsure` if the value has another fingerprint."""
     def view(self, key: object, /) -> Any:
         """As `fetch`: a read-only array, table or memoryview, pinned or copied. A value that is not current is `missing`."""
     @property

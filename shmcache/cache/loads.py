@@ -13,6 +13,7 @@ from ..limits import CACHE_BATCH_KEYS, LOAD_ERROR_BYTES_MAX, LOAD_FAILED_REST_MS
 from .arguments import Key, Rules, expiry, listed
 from .background import Command
 from .flights import Outcome
+from .handover import hand_over
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
 from .store import Entry, Store, now_ms
 from .values import Generations
@@ -24,8 +25,8 @@ _IS_NONE: Final = "!none"
 _NOT_STORED: Final = "!unstored"
 """Told to waiters in place of an error: the value is a None that is not kept; each has to load for itself."""
 
-_loading: ContextVar[tuple[tuple[str | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
-"""Address and keys of the loads that the running code is part of."""
+_loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
+"""Address, fingerprint and keys of the loads that the running code is part of."""
 # A pool of processes that a load has started outlives that load.
 os.register_at_fork(after_in_child=lambda: _loading.set(()))
 _chance = random.SystemRandom()
@@ -45,6 +46,19 @@ def _failure(described: str) -> LoadFailed:
 def _none_with(tags: Generations | None) -> str:
     """A waiter compares the generations with its own: a tag may be deleted just before it is told."""
     return _IS_NONE + "".join(sorted(generation.hex() for _, generation in tags or ()))
+
+
+def _signed(text: str, fingerprint: bytes | None) -> str:
+    """A text for waiters, followed by the start of the load's fingerprint."""
+    return f"{text}\x1f{fingerprint[:8].hex()}" if fingerprint else text
+
+
+def _unsigned(data: bytes, fingerprint: bytes | None) -> str:
+    """The text for a waiter. The None or the exception of a load with another fingerprint does not apply to it."""
+    text = data.decode("utf-8", "replace")
+    if text[-17:-16] != "\x1f":
+        return text
+    return text[:-17] if not fingerprint or text == _signed(text[:-17], fingerprint) else _NOT_STORED
 
 
 def _in_order(loaded: Any, arguments: Sequence[Any]) -> Sequence[Any]:
@@ -68,11 +82,13 @@ def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
     return loader
 
 
-async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules) -> Any:
-    """`fetched`: MISSING or UNSURE."""
+async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
+    """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
     call, name = _Call(store, _loader_of(store, load), rules), store.state.name(key)
     (entry,) = await store.look([key], [fetched])
     usable = call.usable({name: entry})
+    if hands_over and not usable:
+        call = _Call(store, hand_over, rules)
     return usable[name] if usable else await call.one(name, entry)
 
 
@@ -97,7 +113,7 @@ async def compute_many(
         missing = [by_name[name] for name in names]
         return _in_order(await store.driver.result(load_many(missing.copy())), missing)
 
-    entries = dict(zip(by_name, await store.look(keys, list(map(store.state.fetch, keys))), strict=True))
+    entries = dict(zip(by_name, await store.look(keys, list(map(store.state.fetcher(store.fingerprint), keys))), strict=True))
     values = _Call(store, loader, rules).usable(entries)
     missing = [(name, entry) for name, entry in entries.items() if name not in values]
     # More leases at once would push each other, and those of other callers, out of the server's table.
@@ -172,21 +188,22 @@ class _Call:
         return {name: outcome.value for name, outcome in outcomes.items()}
 
     async def one(self, name: bytes, entry: Entry) -> Any:
-        self._refuse_own(name)
-        flights = self._state.flights
+        if self._is_nested(name):
+            return (await self._load_alone([name], stores=False))[name].value
+        flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"")
         while not entry.is_usable():
-            flight, leads = flights.enter(name)
+            flight, leads = flights.enter(flight_name)
             if leads:
                 outcome = Outcome()
                 try:
                     outcome = await self._lead(name, entry)
                     return outcome.value
                 finally:
-                    flights.remove(name, flight)
+                    flights.remove(flight_name, flight)
                     flight.set_result(outcome._replace(failure=self._failure))
             self._state.counts["waits"] += 1
             await self._driver.join(flight, min(self._left_ms(name), self._rules.load_timeout_ms) / 1000)
-            flights.remove(name, flight)
+            flights.remove(flight_name, flight)
             outcome = flight.result() if flight.done() else Outcome()
             if outcome.failure:
                 raise _failure(outcome.failure)
@@ -196,7 +213,8 @@ class _Call:
         return entry.value
 
     async def anew(self, name: bytes) -> Any:
-        self._refuse_own(name)
+        if self._is_nested(name):
+            return (await self._load_alone([name], stores=False))[name].value
         return (await self._lead(name, Entry(), takes_others=False)).value
 
     async def _lead(self, name: bytes, entry: Entry, *, takes_others: bool = True) -> Outcome:
@@ -215,7 +233,7 @@ class _Call:
                     has_waited = True
                 elif word == FAILED and not takes_others:
                     await self._driver.join(Future(), REFRESH_REST_MS / 1000)
-                elif word == FAILED and (text := rest[0].decode("utf-8", "replace")) != _NOT_STORED:
+                elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
                     if not text.startswith(_IS_NONE):
                         self._failure = text
                         raise _failure(text)
@@ -236,15 +254,18 @@ class _Call:
             raise CacheTimeout(f"others have been loading {name!r:.80} for {most_ms / 1000:g} s, twice load_timeout")
         return left_ms
 
-    def _refuse_own(self, name: bytes) -> None:
-        if any(url == self._state.url and name in names for url, names in _loading.get()):
+    def _is_nested(self, name: bytes) -> bool:
+        """Whether the caller runs inside another function's load of this key. Raises LoadFailed inside its own."""
+        outer = [fingerprint for url, fingerprint, names in _loading.get() if name in names and url == self._state.url]
+        if self._store.fingerprint in outer:
             raise LoadFailed("RecursionError", f"the load of {name!r:.80} asks for its own key")
+        return bool(outer)
 
     # --- loading ------------------------------------------------------------------------------------
     async def _load(self, names: Sequence[bytes]) -> dict[bytes, Any]:
         self._state.counts["loads"] += len(names)
         under_way, outer = set(names), _loading.get()
-        _loading.set((*outer, (self._state.url, under_way)))
+        _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
         try:
             return dict(zip(names, await self._loader(names), strict=True))
         except Exception as error:
@@ -286,7 +307,7 @@ class _Call:
             stored = {name: await self._stored_as(name, values[name], tags) for name in names}
         except Exception as error:
             self._failure = _described(error)
-            await leases.end([leases.leave(name, self._failure, rest_ms) for name in names])
+            await leases.end([leases.leave(name, _signed(self._failure, self._store.fingerprint), rest_ms) for name in names])
             raise
         ended_at = time.monotonic()
         is_current = not all(stored.values()) and await self._store.stand(tags)
@@ -299,7 +320,8 @@ class _Call:
                 commands.append(("DEL", name))
             else:
                 is_none = is_current and values[name] is None
-                commands.append(leases.leave(name, _none_with(tags) if is_none else _NOT_STORED))
+                text = _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED
+                commands.append(leases.leave(name, text))
         if (results := await leases.end(commands)) is None:
             await leases.end([leases.leave(name, _NOT_STORED) for name in names])
             return {name: Outcome(value, began) for name, value in values.items()}

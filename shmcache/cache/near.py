@@ -123,7 +123,8 @@ class NearCache:
                 value = partial(packing.unpack, data[at:]) if is_packed else partial(codec.decode, name, data)
             fresh_s = envelope.fresh_until_ms / 1000 - time.time() if envelope.fresh_until_ms else math.inf
             tags = tuple(tag for tag, _ in envelope.tags)
-            copies.add(Copy(name, stamp, value, is_factory, tags, len(name) + len(data), moment + fresh_s))
+            size = len(name) + len(data)
+            copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, envelope.fingerprint))
 
     def note_writes(self, commands: Sequence[Command]) -> None:
         """An older value that is noted after this does no harm: the hub refuses its stamp."""

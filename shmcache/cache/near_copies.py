@@ -23,6 +23,7 @@ class Copy:
     tags: tuple[bytes, ...]
     size: int
     until: float
+    fingerprint: bytes | None
 
 
 class Copies:
@@ -97,6 +98,6 @@ class Copies:
             return
         if life_ms > 0:
             copy.until = min(copy.until, asked_at + life_ms / 1000)
-            self._table.put(copy.name[self._key_at :], copy.value, copy.is_factory, copy.until)
+            self._table.put(copy.name[self._key_at :], copy.value, copy.is_factory, copy.until, copy.fingerprint)
         else:
             self.drop(copy.name, tells_hub=False)

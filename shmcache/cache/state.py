@@ -5,6 +5,7 @@ import os
 import time
 import weakref
 from collections.abc import Callable, Sequence
+from enum import Enum
 from functools import partial
 from typing import Any, Final
 
@@ -22,9 +23,17 @@ from .near import NearCache, checked_size
 from .outage import Outage, is_outage
 from .values import Codec, table_in
 
-MISSING: Final = object()
+
+class _Marker(Enum):
+    """Unlike a plain object, a member keeps its identity when cloudpickle copies a memoized function."""
+
+    MISSING = 0
+    UNSURE = 1
+
+
+MISSING: Final[object] = _Marker.MISSING
 """There is no such key."""
-UNSURE: Final = object()
+UNSURE: Final[object] = _Marker.UNSURE
 """Shared memory alone does not tell: there is none, it is busy, or the value is not a fresh one."""
 
 _log = logging.getLogger("shmcache")
@@ -94,8 +103,11 @@ class State:
     def _detach(self) -> None:
         self._reader: Reader | None = None
         self.codec = Codec(self._secrets)
-        self.fetch: Callable[[Any], Any] = (self.near.table if self.near else self._detached).fetch
+        source = self.near.table if self.near else self._detached
+        self.fetch: Callable[[Any], Any] = source.fetch
         """A key's fresh value, MISSING or UNSURE."""
+        self.fetch_matching: Callable[[Any, bytes], Any] = source.fetch_matching
+        """As `fetch`; UNSURE if the value has another fingerprint."""
         self.view: Callable[[Any], Any] = self._detached.view
 
     def follow(self, client: ClientCore) -> None:
@@ -105,7 +117,7 @@ class State:
             self.codec = codec = Codec(self._secrets, attachment.is_private)
             hints_paths = [f"/dev/shm{shard.hints_name}" for shard in attachment.snapshot.shards]
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, hints_paths)
-            self.fetch, self.view = fetcher.fetch, fetcher.view
+            self.fetch, self.fetch_matching, self.view = fetcher.fetch, fetcher.fetch_matching, fetcher.view
             self._reader = attachment.reader
 
     def close(self) -> None:
@@ -117,6 +129,10 @@ class State:
 
     def name(self, key: object) -> bytes:
         return key_bytes(key, self.prefix)
+
+    def fetcher(self, fingerprint: bytes | None) -> Callable[[Any], Any]:
+        """`fetch`, or `fetch_matching` with this fingerprint."""
+        return self.fetch if fingerprint is None else lambda key: self.fetch_matching(key, fingerprint)
 
     def rules(self, ttl: Ttl, options: LoadOptions) -> Rules:
         return Rules.of(ttl_ms(ttl, self.ttl_ms), options, self.prefix)

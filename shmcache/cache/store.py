@@ -1,6 +1,7 @@
 """Reads and writes of values and tags."""
 
 import contextlib
+import math
 import os
 import re
 import time
@@ -18,6 +19,10 @@ from .state import MISSING, UNSURE
 from .values import Envelope, Generations, envelope_of
 
 _GENERATION_BYTES: Final = 8
+_OTHER_FINGERPRINT: Final = (
+    "a value was computed by other code, with other arguments or in another project, and counts as missing. "
+    "This is expected after a code change; otherwise give each function or loader its own key"
+)
 Stamped = tuple[bytes, int]
 
 
@@ -40,8 +45,9 @@ class Entry(NamedTuple):
 
 
 class Store:
-    def __init__(self, driver: Driver) -> None:
-        self.driver, self.state = driver, driver.state
+    def __init__(self, driver: Driver, fingerprint: bytes | None = None) -> None:
+        """`fingerprint` is written with each value. A value with another fingerprint is read as missing."""
+        self.driver, self.state, self.fingerprint = driver, driver.state, fingerprint
 
     # --- reading ------------------------------------------------------------------------------------
     async def read(self, names: Sequence[bytes]) -> list[Entry]:
@@ -58,7 +64,7 @@ class Store:
     async def filled(self, name: bytes, stamp: int, data: bytes | None = None) -> Entry:
         """The value that a waiter was woken for. On the host the server does not send it."""
         if data is None:
-            value = self.state.fetch(name.removeprefix(self.state.prefix))
+            value = self.state.fetcher(self.fingerprint)(name.removeprefix(self.state.prefix))
             if value is not MISSING and value is not UNSURE:
                 # The caller's miss is counted already.
                 self.state.counts["hits"] -= 1
@@ -74,7 +80,9 @@ class Store:
         entries = []
         for name, one, envelope in zip(names, found, envelopes, strict=True):
             value = MISSING
-            if one and standing.issuperset(envelope.tags):
+            if self.fingerprint and envelope.fingerprint not in (None, self.fingerprint):
+                self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
+            elif one and standing.issuperset(envelope.tags):
                 try:
                     value = codec.decode(name, one[0])
                 except Exception as error:
@@ -102,7 +110,7 @@ class Store:
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
         wanted = listed(keys, "keys")
-        entries = await self.look(wanted, list(map(self.state.fetch, wanted)))
+        entries = await self.look(wanted, list(map(self.state.fetcher(self.fingerprint), wanted)))
         return {key: entry.value for key, entry in zip(wanted, entries, strict=True) if entry.is_usable()}
 
     # --- tags ---------------------------------------------------------------------------------------
@@ -141,13 +149,13 @@ class Store:
     # --- writing ------------------------------------------------------------------------------------
     async def encode(self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = ()) -> bytes:
         try:
-            return self.state.codec.encode(name, value, fresh_until_ms, tags)
+            return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
         except DataError:
             if self.state.codec.secrets:
                 raise
         # Whether pickle needs keys depends on the instance, which may not be attached yet.
         await self.driver.open()
-        return self.state.codec.encode(name, value, fresh_until_ms, tags)
+        return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
 
     def set_now(self, key: Key, value: Any, ttl: Ttl) -> bool:
         """The usual `set` of a thread, without the cost of coroutines. False if `set` has to do it."""
@@ -217,7 +225,8 @@ class Store:
             while (entry := (await self.read([name]))[0]).is_usable():
                 await self.driver.batch([self._outlast(tag, life_ms) for tag, _ in entry.envelope.tags])
                 if life_ms != 0 and entry.envelope.fresh_until_ms:
-                    data = await self.encode(name, entry.value, 0, entry.envelope.tags)
+                    writer = Store(self.driver, entry.envelope.fingerprint)
+                    data = await writer.encode(name, entry.value, 0, entry.envelope.tags)
                     if not await call("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms)):
                         continue
                 elif life_ms is None:
@@ -246,7 +255,7 @@ class Store:
             old, envelope = (entry.value, entry.envelope) if is_kept else (0, Envelope())
             if type(old) is not int:
                 raise DataError(f"incr needs an int, and {key!r:.80} holds a {type(old).__name__}")
-            data = await self.encode(name, old + by, envelope.fresh_until_ms, envelope.tags)
+            data = await Store(self.driver, envelope.fingerprint).encode(name, old + by, envelope.fresh_until_ms, envelope.tags)
             if await self.driver.call("SET", name, data, "IFSTAMP", entry.stamp, *(["KEEPTTL"] if is_kept else ends)):
                 return old + by
 

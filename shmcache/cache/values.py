@@ -27,6 +27,8 @@ class Envelope(NamedTuple):
     tags: Generations = ()
     shape: Shape | None = None
     seal: bytes | None = None
+    fingerprint: bytes | None = None
+    """Identifies the code and arguments that computed the value."""
 
     def to_bytes(self) -> bytes:
         try:
@@ -105,15 +107,17 @@ class Codec:
     is_private: Callable[[], bool] = lambda: False
     """Whether only this user can have written there."""
 
-    def encode(self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = ()) -> bytes:
+    def encode(
+        self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = (), fingerprint: bytes | None = None
+    ) -> bytes:
         """Raises DataError."""
-        if not fresh_until_ms and not tags and (data := _plain(value)) is not None:
+        if not fresh_until_ms and not tags and not fingerprint and (data := _plain(value)) is not None:
             return data
         try:
             kind, payload, shape = _payload(value)
         except packing.Unpackable as error:
             kind, payload, shape = _engine.VALUE_PICKLE, self._pickled(value, error.item), None
-        envelope = Envelope(kind, fresh_until_ms, tags, shape)
+        envelope = Envelope(kind, fresh_until_ms, tags, shape, None, fingerprint)
         if kind == _engine.VALUE_PICKLE and self.secrets:
             blank = envelope._replace(seal=pickles.BLANK_SEAL).to_bytes()
             envelope = envelope._replace(seal=pickles.seal(self.secrets[0], name, blank, payload))

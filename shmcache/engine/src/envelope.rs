@@ -10,6 +10,11 @@
 //! SEAL   HMAC-SHA-256 (32): shmcache/cache/pickles.py
 //! ```
 //! `parts` has a bit for each of the four. `check` is the CRC-32C of the envelope with `check` zero, its halves XORed.
+//!
+//! A fingerprint (16) identifies the code and arguments that computed the value. Earlier releases reject unknown parts,
+//! so it is stored in a part that they ignore for the value's type: for an array in the first half of SEAL, for all
+//! other types as the two dimensions of a SHAPE whose dtype is empty and whose order is P.
+//!
 //! No UTF-8 text, JSON, msgpack, pickle, gzip, zstd, PNG or JPEG begins with c1.
 
 use smallvec::SmallVec;
@@ -18,6 +23,7 @@ pub const START: [u8; 3] = [0xc1, 0x53, 1];
 pub const BYTES_MAX: usize = 255 * 8;
 pub const DIMENSIONS_MAX: usize = 32;
 pub const SEAL_BYTES: usize = 32;
+pub const FINGERPRINT_BYTES: usize = 16;
 
 pub const BYTES: u8 = 1;
 pub const TEXT: u8 = 2;
@@ -30,6 +36,10 @@ const FRESH: u8 = 1;
 const TAGS: u8 = 2;
 const SHAPE: u8 = 4;
 const SEAL: u8 = 8;
+/// The first word of a SHAPE that holds a fingerprint.
+const FINGERPRINT_SHAPE: [u8; 8] = [0, b'P', 2, 0, 0, 0, 0, 0];
+
+pub type Fingerprint = [u8; FINGERPRINT_BYTES];
 
 /// A tag's key, and the generation that it had when the value was written.
 pub type Tag<'a> = (&'a [u8], &'a [u8; 8]);
@@ -49,6 +59,7 @@ pub struct Envelope<'a> {
     pub tags: SmallVec<[Tag<'a>; 4]>,
     pub shape: Option<Shape<'a>>,
     pub seal: Option<&'a [u8; SEAL_BYTES]>,
+    pub fingerprint: Option<&'a Fingerprint>,
 }
 
 /// The unread rest of an envelope. Its end is a multiple of 8.
@@ -104,6 +115,12 @@ fn check(envelope: &[u8]) -> [u8; 2] {
     ((sum >> 16) as u16 ^ sum as u16).to_le_bytes()
 }
 
+/// Whether a reader may use a value. A reader or a value without a fingerprint matches all.
+#[inline]
+pub fn matches(stored: Option<&Fingerprint>, expected: Option<&Fingerprint>) -> bool {
+    stored.zip(expected).is_none_or(|(stored, expected)| stored == expected)
+}
+
 impl<'a> Envelope<'a> {
     /// The envelope at the beginning of a value, and its length. None: a plain client has written the value.
     pub fn read(value: &'a [u8]) -> Option<(Envelope<'a>, usize)> {
@@ -127,10 +144,20 @@ impl<'a> Envelope<'a> {
             rest.align();
         }
         if parts & SHAPE != 0 {
-            envelope.shape = Some(rest.shape()?);
+            match rest.0.strip_prefix(&FINGERPRINT_SHAPE) {
+                Some(after) => {
+                    rest.0 = after;
+                    envelope.fingerprint = Some(rest.fixed()?);
+                }
+                None => envelope.shape = Some(rest.shape()?),
+            }
         }
         if parts & SEAL != 0 {
-            envelope.seal = Some(rest.fixed()?);
+            let seal: &[u8; SEAL_BYTES] = rest.fixed()?;
+            match kind {
+                ARRAY => envelope.fingerprint = seal.first_chunk(),
+                _ => envelope.seal = Some(seal),
+            }
         }
         rest.0.is_empty().then_some((envelope, length))
     }
@@ -162,6 +189,19 @@ impl<'a> Envelope<'a> {
             align(&mut out);
             out.extend(shape.dimensions.iter().flat_map(|size| size.to_le_bytes()));
         }
+        match self.fingerprint {
+            Some(fingerprint) if self.kind == ARRAY => {
+                out[4] |= SEAL;
+                out.extend(fingerprint);
+                out.extend([0; SEAL_BYTES - FINGERPRINT_BYTES]);
+            }
+            Some(fingerprint) => {
+                out[4] |= SHAPE;
+                out.extend(FINGERPRINT_SHAPE);
+                out.extend(fingerprint);
+            }
+            None => {}
+        }
         if let Some(seal) = self.seal {
             out[4] |= SEAL;
             out.extend(seal);
@@ -188,8 +228,22 @@ mod tests {
                 is_fortran: true,
                 dimensions: smallvec![3, 0, 1 << 33],
             }),
-            seal: Some(&[7; SEAL_BYTES]),
+            seal: None,
+            fingerprint: Some(&[9; FINGERPRINT_BYTES]),
         }
+    }
+
+    #[test]
+    fn a_sealed_pickle_has_a_fingerprint_and_ends_with_its_seal() {
+        let pickle = Envelope {
+            kind: PICKLE,
+            shape: None,
+            seal: Some(&[7; SEAL_BYTES]),
+            ..full()
+        };
+        let written = pickle.write().unwrap();
+        assert!(written.ends_with(&[7; SEAL_BYTES]));
+        assert_eq!(Envelope::read(&written), Some((pickle, written.len())));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Envelopes of cached values (`envelope.rs`), and values without one.
 
 use crate::commands::number::parse_int;
-use crate::envelope::{self, Envelope, Shape, SEAL_BYTES};
+use crate::envelope::{self, Envelope, Fingerprint, Shape, SEAL_BYTES};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -22,7 +22,7 @@ fn read_envelope<'py>(py: Python<'py>, data: &[u8]) -> PyResult<Option<Bound<'py
         return Ok(None);
     };
     let shape = found.shape.map(|shape| (shape.dtype, shape.is_fortran, shape.dimensions.to_vec()));
-    let fields = (found.kind, found.fresh_until_ms, found.tags.to_vec(), shape, found.seal);
+    let fields = (found.kind, found.fresh_until_ms, found.tags.to_vec(), shape, found.seal, found.fingerprint);
     (fields, length).into_pyobject(py).map(Some)
 }
 
@@ -33,6 +33,7 @@ fn write_envelope(
     tags: Vec<(PyBackedBytes, [u8; 8])>,
     shape: Option<(String, bool, Vec<u64>)>,
     seal: Option<[u8; SEAL_BYTES]>,
+    fingerprint: Option<Fingerprint>,
 ) -> PyResult<Vec<u8>> {
     let envelope = Envelope {
         kind,
@@ -44,6 +45,7 @@ fn write_envelope(
             dimensions: dimensions[..].into(),
         }),
         seal: seal.as_ref(),
+        fingerprint: fingerprint.as_ref(),
     };
     envelope.write().ok_or_else(|| PyValueError::new_err("the envelope is too long"))
 }

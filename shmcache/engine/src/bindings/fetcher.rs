@@ -4,7 +4,7 @@ use super::envelopes::plain_value;
 use super::reader::PyReader;
 use super::views::{wrap, Viewers};
 use crate::clock::now_ms;
-use crate::envelope::{self, Envelope};
+use crate::envelope::{self, Envelope, Fingerprint};
 use crate::layout::Kind;
 use crate::reader::{ShardReader, Unread};
 use pyo3::prelude::*;
@@ -71,8 +71,8 @@ impl PyFetcher {
     }
 
     /// None: it is not a plain hit or miss.
-    #[inline]
-    fn find<'py>(&self, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    #[inline(always)]
+    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (py, mut name) = (key.py(), Name::new());
         let (Some(Attached { viewers, decode, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
             return Ok(None);
@@ -102,6 +102,7 @@ impl PyFetcher {
         let data = large.as_ref().map_or_else(|| &small[..length], |large| large.as_bytes());
         let value = match Envelope::read(data) {
             None => plain_value(py, data),
+            Some((envelope, _)) if !envelope::matches(envelope.fingerprint, expected) => return Ok(None),
             Some((envelope, _)) if is_current(reader, &envelope) != Ok(true) => return Ok(None),
             Some((envelope, at)) => match (envelope.kind, &large) {
                 (envelope::BYTES, _) => PyBytes::new(py, &data[at..]).into_any(),
@@ -206,7 +207,12 @@ impl PyFetcher {
 
     #[pyo3(signature = (key, /))]
     fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find(key))
+        self.or_unsure(py, self.find(key, None))
+    }
+
+    #[pyo3(signature = (key, fingerprint, /))]
+    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?)))
     }
 
     #[pyo3(signature = (key, /))]

@@ -1,6 +1,7 @@
 //! `NearTable`: a hit of the near cache in one call. `cache/near.py` decides what the table holds.
 
 use crate::clock::boot_us;
+use crate::envelope::{self, Fingerprint};
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyString};
@@ -11,6 +12,7 @@ struct Entry {
     value: Py<PyAny>,
     /// `value` is a function that makes each caller's own value.
     is_factory: bool,
+    fingerprint: Option<Fingerprint>,
     until_us: u64,
     is_used: bool,
 }
@@ -39,7 +41,7 @@ impl PyNearTable {
     }
 
     #[inline]
-    fn find<'py>(&self, key: &Bound<'py, PyAny>) -> Option<(Bound<'py, PyAny>, bool)> {
+    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> Option<(Bound<'py, PyAny>, bool)> {
         let mut digits = itoa::Buffer::new();
         let name = if let Ok(text) = key.cast::<PyString>() {
             text.to_str().ok()?.as_bytes()
@@ -50,12 +52,26 @@ impl PyNearTable {
         };
         let table = &mut *self.table();
         let entry = table.entries.get_mut(name)?;
-        if boot_us() >= entry.until_us.min(table.trusted_until_us) {
+        if boot_us() >= entry.until_us.min(table.trusted_until_us) || !envelope::matches(entry.fingerprint.as_ref(), expected) {
             return None;
         }
         entry.is_used = true;
         table.hits += 1;
         Some((entry.value.bind(key.py()).clone(), entry.is_factory))
+    }
+
+    #[inline]
+    fn value<'py>(&self, py: Python<'py>, found: Option<(Bound<'py, PyAny>, bool)>) -> PyResult<Bound<'py, PyAny>> {
+        match found {
+            Some((value, false)) => return Ok(value),
+            Some((factory, true)) => match factory.call0() {
+                // The read from the server meets the error again, and reports it.
+                Err(error) if error.is_instance_of::<PyException>(py) => self.table().hits -= 1,
+                made => return made,
+            },
+            None => {}
+        }
+        Ok(self.unsure.bind(py).clone())
     }
 }
 
@@ -69,22 +85,19 @@ impl PyNearTable {
 
     #[pyo3(signature = (key, /))]
     fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        match self.find(key) {
-            Some((value, false)) => return Ok(value),
-            Some((factory, true)) => match factory.call0() {
-                // The read from the server meets the error again, and reports it.
-                Err(error) if error.is_instance_of::<PyException>(py) => self.table().hits -= 1,
-                made => return made,
-            },
-            None => {}
-        }
-        Ok(self.unsure.bind(py).clone())
+        self.value(py, self.find(key, None))
     }
 
-    fn put(&self, key: &[u8], value: Py<PyAny>, is_factory: bool, until: f64) {
+    #[pyo3(signature = (key, fingerprint, /))]
+    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+        self.value(py, self.find(key, Some(fingerprint.try_into()?)))
+    }
+
+    fn put(&self, key: &[u8], value: Py<PyAny>, is_factory: bool, until: f64, fingerprint: Option<Fingerprint>) {
         let entry = Entry {
             value,
             is_factory,
+            fingerprint,
             until_us: micros(until),
             is_used: false,
         };
