@@ -10,7 +10,7 @@ use super::write::string_entry;
 use super::{expect_string, Args, Fail};
 use crate::clock::next_stamp;
 use crate::layout::{Kind, MAX_KEY_BYTES};
-use crate::owner::lease_table::{Claim, Dismissal, Want, MAX_LEASES};
+use crate::owner::lease_table::{Claim, Dismissal, Failure, Want, MAX_LEASES};
 use crate::owner::{Owner, Refused};
 use std::ops::RangeInclusive;
 
@@ -19,6 +19,7 @@ pub const MAX_LEASE_MS: u64 = 600_000;
 pub const MAX_HOLDER_BYTES: usize = 64;
 pub const MAX_FAILURE_MS: u64 = 60_000;
 pub const MAX_FAILURE_BYTES: usize = 1024;
+pub const MAX_DETAIL_BYTES: usize = 16 << 10;
 const ANY: RangeInclusive<u64> = 0..=i64::MAX as u64;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -72,6 +73,8 @@ struct Options {
     seen: Option<u64>,
     wait_ms: u64,
     no_value: bool,
+    keep: bool,
+    detail: bool,
     renew: Option<u64>,
     permits: Option<u64>,
 }
@@ -85,12 +88,14 @@ impl Options {
                 b"SEEN" => options.seen = Some(value("a stamp", ANY)?),
                 b"WAIT" => options.wait_ms = value("WAIT", 0..=MAX_LEASE_MS)?,
                 b"NOVALUE" => options.no_value = true,
+                b"KEEP" => options.keep = true,
+                b"DETAIL" => options.detail = true,
                 b"RENEW" if args.len() == 2 => options.renew = Some(value("a token", ANY)?),
                 b"PERMITS" => options.permits = Some(value("PERMITS", 1..=MAX_LEASES as u64)?),
                 _ => return Err(Fail::syntax()),
             }
         }
-        if options.permits.is_some() && (options.seen.is_some() || options.no_value) {
+        if options.permits.is_some() && (options.seen.is_some() || options.no_value || options.keep || options.detail) {
             return Err(Fail::syntax());
         }
         Ok(options)
@@ -109,9 +114,12 @@ fn say_token(token: Option<u64>, otherwise: &str, out: &mut impl Sink) {
     out.int(token as i64);
 }
 
-fn say_failed(text: &[u8], out: &mut impl Sink) {
-    say("FAILED", 1, out);
-    out.bytes(text);
+fn say_failed(failure: &Failure, options: &Options, out: &mut impl Sink) {
+    say("FAILED", 1 + usize::from(options.detail), out);
+    out.bytes(&failure.text);
+    if options.detail {
+        out.bytes(&failure.detail);
+    }
 }
 
 fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -122,22 +130,28 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         let is_held = [Want::Load, Want::Permit]
             .iter()
             .any(|&want| owner.leases.token_of(Claim { want, ..claim }) == Some(token));
+        let is_released = owner.leases.released_token(claim) == Some(token);
         if is_held {
             owner.leases.renew(token, hold_ms);
+        } else if is_released {
+            // The hold starts again if the key is free.
+            owner.leases.grant(claim, 1, hold_ms, 0);
         }
-        say_token(is_held.then_some(token), "VOID", out);
+        say_token((is_held || is_released).then_some(token), "VOID", out);
     } else if let Some(dismissal) = owner.leases.dismissal() {
         match dismissal {
             Dismissal::Withdrawn => say("BUSY", 0, out),
-            Dismissal::Failed(text) => say_failed(&text, out),
+            Dismissal::Failed(failure) => say_failed(&failure, &options, out),
         }
     } else if claim.want == Want::Permit || !say_loaded(owner, claim.key, &options, out)? {
         let stamp = next_stamp(owner.last_stamp(), owner.now_us);
         let token = owner
             .leases
             .grant(claim, options.permits.unwrap_or(1) as usize, hold_ms, stamp);
-        if token.is_none() {
-            owner.leases.wait(claim, options.wait_ms, None);
+        match token {
+            Some(token) if options.keep => owner.leases.keep(token),
+            Some(_) => {}
+            None => owner.leases.wait(claim, options.wait_ms, None),
         }
         say_token(token, "BUSY", out);
     }
@@ -155,7 +169,7 @@ fn say_loaded(owner: &mut Owner, key: &[u8], options: &Options, out: &mut impl S
         }
         return Ok(true);
     }
-    Ok(owner.leases.failure(key).inspect(|text| say_failed(text, out)).is_some())
+    Ok(owner.leases.failure(key).inspect(|failure| say_failed(failure, options, out)).is_some())
 }
 
 fn leave(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
@@ -163,17 +177,25 @@ fn leave(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
     let failure = match args[3..] {
         [] => None,
         [word, holder] if word.eq_ignore_ascii_case(b"holder") && token == 0 => return Ok(owner.leases.withdraw(key, holder)),
-        [word, text, ms] if word.eq_ignore_ascii_case(b"error") => {
+        [word, text, ms, ref rest @ ..] if word.eq_ignore_ascii_case(b"error") => {
+            let detail = match *rest {
+                [] => &[][..],
+                [word, detail] if word.eq_ignore_ascii_case(b"detail") => detail,
+                _ => return Err(Fail::syntax()),
+            };
+            if detail.len() > MAX_DETAIL_BYTES {
+                return Err(Fail::err(format!("DETAIL has at most {MAX_DETAIL_BYTES} bytes")));
+            }
             if text.len() > MAX_FAILURE_BYTES {
                 return Err(Fail::err(format!("the text of ERROR has at most {MAX_FAILURE_BYTES} bytes")));
             }
-            Some((text, number(ms, "the time of ERROR", 0..=MAX_FAILURE_MS)?))
+            Some((text, detail, number(ms, "the time of ERROR", 0..=MAX_FAILURE_MS)?))
         }
         _ => return Err(Fail::syntax()),
     };
     match (owner.leases.get(key, token).map(|lease| lease.want), failure) {
         (None, _) => return Ok(false),
-        (Some(Want::Load), Some((text, lasts_ms))) => owner.leases.fail(token, text, lasts_ms),
+        (Some(Want::Load), Some((text, detail, lasts_ms))) => owner.leases.fail(token, text, detail, lasts_ms),
         _ => owner.leases.end(token),
     }
     Ok(true)

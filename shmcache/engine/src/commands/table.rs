@@ -209,8 +209,8 @@ commands! {
     Keys        "KEYS"         2 () [READONLY | LOCAL | ALL_SHARDS] "concat" "scan" "generic dangerous" "" PLAIN "" "All keys that match a pattern.";
     Keystamp    "KEYSTAMP"     2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "server" "" PLAIN "" "The stamp of a key of any kind, 0 if there is none.";
     Lcs         "LCS"         -3 (1 2 1) [READONLY | LOCAL] "none" "read" "string" "" MATCHES "" "Longest common subsequence of two values [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN].";
-    Lease       "LEASE"       -4 (1 1 1) [WRITE | IDEMPOTENT] "none" "write" "string" "" PLAIN "" "A key's value, or the sole right to load it: key holder hold_ms [SEEN stamp] [WAIT ms] [NOVALUE], or RENEW token, or PERMITS n [WAIT ms].";
-    Leave       "LEAVE"       -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "write" "string" "RW update" PLAIN "" "End a lease: key token [ERROR text ms], or key 0 HOLDER holder; 1 if there was one.";
+    Lease       "LEASE"       -4 (1 1 1) [WRITE | IDEMPOTENT] "none" "write" "string" "" PLAIN "" "A key's value, or the sole right to load it: key holder hold_ms [SEEN stamp] [WAIT ms] [NOVALUE] [KEEP] [DETAIL], or RENEW token, or PERMITS n [WAIT ms].";
+    Leave       "LEAVE"       -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "write" "string" "RW update" PLAIN "" "End a lease: key token [ERROR text ms [DETAIL bytes]], or key 0 HOLDER holder; 1 if there was one.";
     Lindex      "LINDEX"       3 (1 1 1) [READONLY | LOCAL] "none" "list" "list" "" PLAIN "" "The element at a position, negative from the end.";
     Linsert     "LINSERT"      5 (1 1 1) [WRITE | DENYOOM] "none" "list" "list" "RW insert" PLAIN "linsert" "Put an element BEFORE or AFTER the first that equals another; the new length, -1 if there is no such element.";
     Llen        "LLEN"         2 (1 1 1) [READONLY | FAST | LOCAL] "none" "list" "list" "RO" PLAIN "" "Number of elements.";

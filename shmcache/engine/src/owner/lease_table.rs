@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Load leases, permits and remembered failures of a shard.
 pub const MAX_LEASES: usize = 65_536;
-/// Their keys together.
+/// Their keys, and the details of failures, together.
 pub const MAX_LEASE_KEYS_BYTES: usize = 64 << 20;
 /// Set in the number of a line that carries many clients' requests: its end ends no lease.
 pub const SHARED_LINE: u64 = 1 << 62;
@@ -43,11 +43,18 @@ pub struct Caller {
     pub ticket: u64,
 }
 
+/// What LEAVE with ERROR passes to waiters.
+#[derive(Clone)]
+pub struct Failure {
+    pub text: Bytes,
+    pub detail: Bytes,
+}
+
 /// Why a waiter was taken out of its queue.
 #[derive(Clone)]
 pub enum Dismissal {
     Withdrawn,
-    Failed(Bytes),
+    Failed(Failure),
 }
 
 pub struct Lease {
@@ -58,8 +65,10 @@ pub struct Lease {
     holder: Bytes,
     line: u64,
     end_us: u64,
-    /// The load has failed: the lease only remembers this text.
-    failure: Option<Bytes>,
+    /// KEEP: the token outlives the hold.
+    is_kept: bool,
+    /// The load has failed: the lease only remembers this.
+    failure: Option<Failure>,
 }
 
 struct Waiter {
@@ -77,6 +86,8 @@ struct Waiter {
 struct Queue {
     /// By holder.
     tokens: BTreeMap<Bytes, u64>,
+    /// By holder: valid tokens whose hold has ended.
+    released: BTreeMap<Bytes, u64>,
     /// By holder.
     tickets: BTreeMap<Bytes, u64>,
     /// Tickets by place.
@@ -90,6 +101,8 @@ pub struct LeaseTable {
     pub parked: Option<u64>,
     /// The running write changes only a deadline.
     pub keeps_value: bool,
+    /// The token of the running FILL. Its write does not void later tokens, whose loads saw newer data.
+    pub filling: Option<u64>,
     /// Tests move the clock by this.
     pub ahead_us: u64,
     queues: HashMap<Bytes, [Queue; 3]>,
@@ -125,7 +138,7 @@ impl LeaseTable {
     }
 
     pub fn count(&self) -> usize {
-        self.leases.len()
+        self.ends.len()
     }
 
     fn now_us(&self) -> u64 {
@@ -145,7 +158,7 @@ impl LeaseTable {
     fn shorten_queue(&mut self, want: Want, key: &[u8], take: impl FnOnce(&mut Queue)) {
         let Some(queues) = self.queues.get_mut(key) else { return };
         take(&mut queues[want as usize]);
-        if queues.iter().all(|queue| queue.tokens.is_empty() && queue.order.is_empty()) {
+        if queues.iter().all(|queue| queue.tokens.is_empty() && queue.released.is_empty() && queue.order.is_empty()) {
             self.queues.remove(key);
         }
         self.wake_first(want, key);
@@ -157,8 +170,33 @@ impl LeaseTable {
     pub fn expire(&mut self) {
         let now_us = self.now_us();
         while let Some(&(_, token)) = self.ends.first().filter(|(end_us, _)| *end_us <= now_us) {
-            self.end(token);
+            self.release(token);
         }
+    }
+
+    /// Let the token outlive its hold.
+    pub fn keep(&mut self, token: u64) {
+        if let Some(lease) = self.leases.get_mut(&token) {
+            lease.is_kept = true;
+        }
+    }
+
+    /// End a hold, so that the next waiter loads. A kept token stays valid.
+    fn release(&mut self, token: u64) {
+        let Some(lease) = self.leases.get(&token).filter(|lease| lease.is_kept) else {
+            return self.end(token);
+        };
+        self.ends.remove(&(lease.end_us, token));
+        self.line_tokens.remove(&(lease.line, token));
+        let (key, holder) = (lease.key.clone(), lease.holder.clone());
+        self.shorten_queue(Want::Load, &key, |queue| {
+            queue.tokens.remove(&holder);
+            queue.released.insert(holder, token);
+        });
+    }
+
+    pub fn released_token(&self, claim: Claim) -> Option<u64> {
+        self.queue(claim.want, claim.key)?.released.get(claim.holder).copied()
     }
 
     pub fn get(&self, key: &[u8], token: u64) -> Option<&Lease> {
@@ -175,7 +213,7 @@ impl LeaseTable {
         self.queue(Want::Load, key)?.tokens.values().next().copied()
     }
 
-    pub fn failure(&self, key: &[u8]) -> Option<Bytes> {
+    pub fn failure(&self, key: &[u8]) -> Option<Failure> {
         self.leases[&self.load_token(key)?].failure.clone()
     }
 
@@ -189,19 +227,19 @@ impl LeaseTable {
         if given >= most || !self.is_next(claim) {
             return None;
         }
+        if let Some(token) = self.released_token(claim) {
+            self.hold(claim, token, hold_ms);
+            return Some(token);
+        }
         while self.leases.len() >= MAX_LEASES || self.keys_bytes + claim.key.len() > MAX_LEASE_KEYS_BYTES {
             self.end(*self.loads.first()?);
         }
         self.last_token += 1;
         let (token, line, holder) = (self.last_token, self.caller.line, Bytes::from(claim.holder));
-        let (key, queue) = self.open_queue(claim);
-        queue.tokens.insert(holder.clone(), token);
+        let (key, _) = self.open_queue(claim);
         self.keys_bytes += key.len();
         if claim.want == Want::Load {
             self.loads.insert(token);
-        }
-        if line & SHARED_LINE == 0 {
-            self.line_tokens.insert((line, token));
         }
         let lease = Lease {
             want: claim.want,
@@ -210,11 +248,26 @@ impl LeaseTable {
             holder,
             line,
             end_us: 0,
+            is_kept: false,
             failure: None,
         };
         self.leases.insert(token, lease);
-        self.renew(token, hold_ms);
+        self.hold(claim, token, hold_ms);
         Some(token)
+    }
+
+    /// Start the hold of a new or released token, on the caller's line.
+    fn hold(&mut self, claim: Claim, token: u64, hold_ms: u64) {
+        let Some(lease) = self.leases.get_mut(&token) else { return };
+        lease.line = self.caller.line;
+        if lease.line & SHARED_LINE == 0 {
+            self.line_tokens.insert((lease.line, token));
+        }
+        let holder = lease.holder.clone();
+        let (_, queue) = self.open_queue(claim);
+        queue.released.remove(&holder);
+        queue.tokens.insert(holder, token);
+        self.renew(token, hold_ms);
     }
 
     pub fn renew(&mut self, token: u64, hold_ms: u64) {
@@ -230,20 +283,31 @@ impl LeaseTable {
         self.loads.remove(&token);
         self.ends.remove(&(lease.end_us, token));
         self.line_tokens.remove(&(lease.line, token));
-        self.keys_bytes -= lease.key.len();
+        self.keys_bytes -= lease.key.len() + lease.failure.map_or(0, |failure| failure.detail.len());
         self.shorten_queue(lease.want, &lease.key, |queue| {
             queue.tokens.remove(&lease.holder);
+            queue.released.remove(&lease.holder);
         });
     }
 
     /// End a load lease. Its waiters get the text, and so do callers within `lasts_ms`.
-    pub fn fail(&mut self, token: u64, text: &[u8], lasts_ms: u64) {
+    pub fn fail(&mut self, token: u64, text: &[u8], detail: &[u8], lasts_ms: u64) {
         let Some(lease) = self.leases.get_mut(&token) else { return };
-        let (key, text) = (lease.key.clone(), Bytes::from(text));
-        lease.failure = Some(text.clone());
+        if !self.ends.contains(&(lease.end_us, token)) {
+            // The token is released: the waiters wait for another holder.
+            return self.end(token);
+        }
+        let fits = self.keys_bytes + detail.len() <= MAX_LEASE_KEYS_BYTES;
+        let failure = Failure {
+            text: text.into(),
+            detail: if fits { detail.into() } else { Bytes::default() },
+        };
+        self.keys_bytes += failure.detail.len();
+        let key = lease.key.clone();
+        (lease.failure, lease.is_kept) = (Some(failure.clone()), false);
         self.line_tokens.remove(&(lease.line, token));
         while let Some(ticket) = self.first(Want::Load, &key) {
-            self.dismiss(ticket, Dismissal::Failed(text.clone()));
+            self.dismiss(ticket, Dismissal::Failed(failure.clone()));
         }
         self.renew(token, lasts_ms);
         self.expire();
@@ -257,11 +321,18 @@ impl LeaseTable {
         }
         self.wake_first(Want::Load, key);
         self.wake_first(Want::Lock, key);
-        let Some(token) = self.load_token(key).filter(|_| voids) else {
+        let Some(queue) = self.queue(Want::Load, key).filter(|_| voids) else {
             return false;
         };
-        let was_held = self.get(key, token).is_some();
-        self.end(token);
+        let tokens: Vec<u64> = queue.tokens.values().chain(queue.released.values()).copied().collect();
+        let mut was_held = false;
+        for token in tokens {
+            let is_valid = self.get(key, token).is_some();
+            if !is_valid || self.filling.is_none_or(|filling| token <= filling) {
+                self.end(token);
+                was_held |= is_valid;
+            }
+        }
         was_held
     }
 
@@ -294,7 +365,7 @@ impl LeaseTable {
                 self.dismiss(ticket, Dismissal::Withdrawn);
                 is_known = true;
             }
-            if let Some(token) = self.token_of(claim) {
+            if let Some(token) = self.token_of(claim).or_else(|| self.released_token(claim)) {
                 self.end(token);
                 is_known = true;
             }
@@ -308,7 +379,7 @@ impl LeaseTable {
             self.dismiss(ticket, Dismissal::Withdrawn);
         }
         while let Some(token) = first(&self.line_tokens) {
-            self.end(token);
+            self.release(token);
         }
     }
 

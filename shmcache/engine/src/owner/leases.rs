@@ -24,7 +24,10 @@ impl Owner {
             return Ok(None);
         };
         if !self.buries() {
-            return self.put(key, Kind::String, value, deadline).map(Some);
+            self.leases.filling = Some(token);
+            let written = self.put(key, Kind::String, value, deadline);
+            self.leases.filling = None;
+            return written.map(Some);
         }
         let offset = self.new_entry(key, Kind::String, value, deadline, self.node, None)?;
         if self.leases.get(key, token).is_none() {
@@ -39,7 +42,10 @@ impl Owner {
         if self.in_group() {
             self.pend(key, Some(offset), origin, Effect::Set);
         } else {
-            self.put_entry(key, value, offset, origin, deadline)?;
+            self.leases.filling = Some(token);
+            let written = self.put_entry(key, value, offset, origin, deadline);
+            self.leases.filling = None;
+            written?;
         }
         Ok(Some(stamp))
     }
