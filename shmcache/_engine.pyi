@@ -987,6 +987,13 @@ VALUE_PICKLE: Final[int]
 MAX_ENVELOPE_BYTES: Final[int]
 MAX_DIMENSIONS: Final[int]
 
+def has_shared_parts(value: object, array_type: type | None) -> bool:
+    """Whether msgpack would change the value's shape, multiply its size, or fail at its depth.
+
+    That is so if a list, dict, set, bytearray or `array_type` occurs twice, or if repeated strings and tuples make
+    up most of a large value.
+    """
+
 def plain_value(data: bytes) -> int | str | bytes:
     """A value without an envelope: an int if INCR takes it for one, else a str if it is UTF-8."""
 

@@ -695,6 +695,12 @@ COMPACT_BYTES_MAX: Final = 65_522
 CACHE_TAGS_MAX: Final = 16
 CACHE_TAG_BYTES_MAX: Final = 96
 CACHE_TTL_S_MAX: Final = 10**12
+CACHE_KEY_DEPTH_MAX: Final = 32
+"""Nesting of tuples in a key."""
+CACHE_TUPLE_DEPTH_MAX: Final = 512
+"""Nesting of tuples in a value that is stored without pickle."""
+CACHE_CHECKED_TYPES_MAX: Final = 1_024
+"""Types whose pickles a process remembers as readable."""
 CACHE_SCAN_KEYS: Final = 1_000
 """`clear` with a prefix looks at so many keys at a time."""
 CACHE_BATCH_KEYS: Final = 10_000
@@ -707,9 +713,15 @@ TTL_JITTER: Final = 0.05
 MEMO_ARGUMENT_CHARACTERS_MAX: Final = 200
 """Longer arguments stand in a key as their digest."""
 LOAD_TIMEOUT_S: Final = 30
-LOAD_TIMEOUT_S_MAX: Final = 600
+LOAD_TIMEOUT_S_MAX: Final = 365 * 86_400
+FUNCTION_TAG_S: Final = 30 * 86_400
+"""The tag that all results of a memoized function share outlasts a load of this length without renewal."""
 LOAD_ERROR_BYTES_MAX: Final = 1_000
 """Waiters get so much of the text of a load's exception."""
+LOAD_ERROR_DETAIL_BYTES_MAX: Final = 16_000
+"""Waiters in other processes get an exception's original class if its arguments and attributes fit."""
+LOAD_ERROR_CLASSES_MAX: Final = 256
+"""Subclasses of LoadFailed and an original class that a process keeps for reuse."""
 LOAD_FAILED_REST_MS: Final = 1_000
 """Nobody tries again for so long after a refresh has failed."""
 WAITERS_MAX: Final = 65_536
@@ -722,6 +734,10 @@ WAITERS_PER_TURN: Final = 64
 LEASE_REMOTE_MS: Final = 900
 """A lease whose holder has no line to the worker ends so long after its last renewal."""
 LEASE_RENEW_MS: Final = 250
+LEASE_MS_MAX: Final = 600_000
+"""The longest hold and the longest wait that a server accepts."""
+LEASE_OPTIONS_RETRY_S: Final = 60.0
+"""A cache tries KEEP and DETAIL again so long after a server of an earlier release refused them."""
 REFRESH_THREADS_MAX: Final = 4
 REFRESHES_MAX: Final = 1_000
 """Keys that wait for a refresh in one cache object; further stale values stay as they are."""
@@ -732,8 +748,18 @@ LOCK_TTL_S_MIN: Final = 0.01
 LOCK_WAIT_MS: Final = 60_000
 """One wait for a lock or permit; a caller that waits longer goes to the end of the queue again."""
 OUTAGE_PROBE_S: Final = 0.05
+OUTAGE_PROBE_TIMEOUT_S: Final = 1.0
+"""After a call has timed out, the other shards count as down unless they answer within this time."""
 OUTAGE_QUIET_S: Final = 30.0
 """A server that is down is not probed any more when no call has come for so long."""
+DROPPED_KEYS_MAX: Final = 10_000
+"""Keys of dropped writes that a process lists for one server. Further keys go into a Bloom filter."""
+DROPPED_KEY_BYTES_MAX: Final = 1_024
+"""Longer keys go into the filter, too."""
+DROPPED_FILTER_BYTES: Final = 4 * 1024 * 1024
+"""With a million keys in the filter, 2 in 10,000 other keys are taken for dropped ones."""
+DROPPED_REPAIR_S: Final = 0.2
+"""How often a thread tries to delete the old values of those keys."""
 
 # Sampled accesses
 SAMPLES_POLL_S: Final = 0.05

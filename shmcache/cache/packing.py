@@ -8,11 +8,15 @@ import sys
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from importlib import import_module
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgpack
+
+from .._engine import has_shared_parts
+from . import graphs
 
 
 class Unpackable(Exception):
@@ -20,6 +24,10 @@ class Unpackable(Exception):
 
     def __init__(self, item: object) -> None:
         self.item = item
+
+
+class NotATree(Unpackable):
+    """`item` has shared references or cycles, or is nested too deeply: pickle or `pack_graph` can store it."""
 
 
 class _Type(NamedTuple):
@@ -30,24 +38,42 @@ class _Type(NamedTuple):
 
 def is_plain_array(array: Any) -> bool:
     """Whether the text of its dtype, its shape and its bytes say all about a numpy array."""
-    return bool(array.dtype.kind in "biufcmMSU" and array.dtype.itemsize and array.dtype.metadata is None)
+    dtype = array.dtype
+    is_known = (package := dtype.type.__module__) == "numpy" or (package == "ml_dtypes" and dtype.isnative)
+    return bool(dtype.kind in "biufcmMSU" and dtype.itemsize and dtype.metadata is None and is_known)
+
+
+def dtype_text(dtype: Any) -> str:
+    """The `str` of a dtype from another package does not identify it: float8_e5m2 has `<f1`."""
+    return str(dtype.str if dtype.type.__module__ == "numpy" else dtype.name)
+
+
+def flat_array(data: Any, dtype: str) -> Any:
+    """An ndarray that uses this buffer. `frombuffer` refuses dtypes with pointers."""
+    import numpy
+
+    if dtype[0] not in "<>|":
+        # The import registers its dtypes with numpy.
+        import_module("ml_dtypes")
+    return numpy.frombuffer(data, dtype)
 
 
 def _array_fields(array: Any) -> Iterable[Any]:
     if not is_plain_array(array):
         raise Unpackable(array)
-    return array.dtype.str, array.tobytes(), *array.shape
+    return dtype_text(array.dtype), array.tobytes(), *array.shape
 
 
 def _array(dtype: str, data: bytes, *shape: int) -> Any:
-    import numpy
-
-    return numpy.frombuffer(data, dtype).reshape(shape).copy()
+    return flat_array(data, dtype).reshape(shape).copy()
 
 
 def _zone_fields(zone: ZoneInfo) -> Iterable[Any]:
-    if zone.key is None:
-        raise Unpackable(zone)
+    try:
+        # `ZoneInfo.from_file` takes any key, or none.
+        ZoneInfo(zone.key)
+    except (LookupError, TypeError, ValueError, OSError):
+        raise Unpackable(zone) from None
     return (zone.key,)
 
 
@@ -83,6 +109,8 @@ _TYPES: Final[dict[Any, _Type]] = {
 _BY_CODE: Final = {known.code: known for known in _TYPES.values()}
 _MARKS: Final = {code: msgpack.ExtType(code, b"") for code in _BY_CODE}
 _MARK_START: Final = b"\xc7\x00"
+_GRAPH_START: Final = b"\xc1"
+"""No msgpack value starts with this byte, so a graph is a miss for earlier releases, never a wrong value."""
 
 
 def _fields(item: object) -> list[Any]:
@@ -106,22 +134,42 @@ def _made(items: list[Any]) -> Any:
 
 
 def pack(value: object) -> bytes:
-    """Raises Unpackable."""
+    """Raises Unpackable or NotATree."""
+    if has_shared_parts(value, getattr(sys.modules.get("numpy"), "ndarray", None)):
+        raise NotATree(value)
+    return pack_tree(value)
+
+
+def pack_tree(value: object) -> bytes:
+    """Each occurrence of a shared part is packed in full. Raises Unpackable."""
     try:
         packed: bytes = msgpack.packb(value, default=_fields, strict_types=True, unicode_errors="surrogatepass")
     except (ValueError, BufferError):
-        # It contains itself, is nested too deeply, or has a buffer with gaps.
+        # It has a buffer with gaps.
         raise Unpackable(value) from None
     return packed
 
 
+def pack_graph(value: object) -> bytes:
+    """As `pack`, and parts that are shared come back shared. Raises Unpackable."""
+    try:
+        return _GRAPH_START + pack_tree(graphs.flatten(value))
+    except (ValueError, RecursionError):
+        raise Unpackable(value) from None
+
+
 def unpack(data: bytes) -> Any:
     """Bytes that `pack` did not make may raise any Exception, but run no code."""
-    if _MARK_START not in data:
-        return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
-    return msgpack.unpackb(
-        data, strict_map_key=False, unicode_errors="surrogatepass", ext_hook=_extension, list_hook=_made
-    )
+    try:
+        if _MARK_START not in data:
+            return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
+        return msgpack.unpackb(
+            data, strict_map_key=False, unicode_errors="surrogatepass", ext_hook=_extension, list_hook=_made
+        )
+    except msgpack.FormatError:
+        if data[:1] != _GRAPH_START or data[1:2] == _GRAPH_START:
+            raise
+    return graphs.rebuild(unpack(data[1:]))
 
 
 def place_of(item: object, value: object) -> str:

@@ -1,13 +1,33 @@
 """Seals of pickled values. To load a pickle is to run code, so its writer has to be known."""
 
 import hmac
+import pickle
 from collections.abc import Sequence
 from typing import Final
 
-from ..errors import ConfigError
+from ..errors import ConfigError, DataError
+from ..limits import CACHE_CHECKED_TYPES_MAX
 
 Keys = str | bytes | Sequence[str | bytes]
 BLANK_SEAL: Final = bytes(32)
+_readable: set[tuple[type, type]] = set()
+
+
+class Unreadable(DataError):
+    """Pickle can write the value, but cannot load it again."""
+
+
+def check_readable(payload: bytes, outer: type, inner: type) -> None:
+    """Load the first pickle of an `outer` that contains an `inner`. Raises Unreadable."""
+    if (outer, inner) in _readable:
+        return
+    try:
+        pickle.loads(payload)
+    except Exception as error:
+        raise Unreadable(f"cannot store a {outer.__qualname__}, because pickle cannot load it again: {error}") from error
+    if len(_readable) >= CACHE_CHECKED_TYPES_MAX:
+        _readable.clear()
+    _readable.add((outer, inner))
 
 
 def secret_keys(given: Keys) -> tuple[bytes, ...]:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from .. import _engine
 from ..errors import DataError
 from . import packing, pickles
+from .tables import table_bytes, table_in
 
 Generations = Sequence[tuple[bytes, bytes]]
 """Keys of tags, each with its generation."""
@@ -48,20 +49,9 @@ def envelope_of(data: bytes) -> tuple[Envelope, int]:
 
 
 def array_in(payload: Any, shape: Shape) -> Any:
-    """An ndarray that uses this buffer. `frombuffer` refuses dtypes with pointers."""
-    import numpy
-
+    """An ndarray that uses this buffer."""
     dtype, is_fortran, dimensions = shape
-    return numpy.frombuffer(payload, dtype).reshape(dimensions, order="F" if is_fortran else "C")
-
-
-def table_in(payload: Any) -> Any:
-    """A `pyarrow.Table` that uses this buffer."""
-    import pyarrow
-
-    table = pyarrow.ipc.open_stream(pyarrow.py_buffer(payload)).read_all()
-    table.validate(full=True)
-    return table
+    return packing.flat_array(payload, dtype).reshape(dimensions, order="F" if is_fortran else "C")
 
 
 def _plain(value: object) -> bytes | None:
@@ -90,12 +80,9 @@ def _payload(value: Any) -> tuple[int, Any, Shape | None]:
     if numpy and kind is numpy.ndarray and packing.is_plain_array(value) and value.ndim <= _engine.MAX_DIMENSIONS:
         is_fortran = value.flags.fnc
         flat = value.ravel("F" if is_fortran else "C").view(numpy.uint8)
-        return _engine.VALUE_ARRAY, flat, (value.dtype.str, is_fortran, value.shape)
+        return _engine.VALUE_ARRAY, flat, (packing.dtype_text(value.dtype), is_fortran, value.shape)
     if pyarrow and kind is pyarrow.Table:
-        sink = pyarrow.BufferOutputStream()
-        with pyarrow.ipc.new_stream(sink, value.schema) as writer:
-            writer.write_table(value)
-        return _engine.VALUE_ARROW, sink.getvalue(), None
+        return _engine.VALUE_ARROW, table_bytes(value), None
     return _engine.VALUE_MSGPACK, packing.pack(value), None
 
 
@@ -106,6 +93,8 @@ class Codec:
     secrets: tuple[bytes, ...]
     is_private: Callable[[], bool] = lambda: False
     """Whether only this user can have written there."""
+    awaits_attachment: bool = False
+    """The instance is on this host, and whether it is private is not known yet."""
 
     def encode(
         self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = (), fingerprint: bytes | None = None
@@ -115,6 +104,8 @@ class Codec:
             return data
         try:
             kind, payload, shape = _payload(value)
+        except packing.NotATree:
+            (kind, payload), shape = self._graph(value), None
         except packing.Unpackable as error:
             kind, payload, shape = _engine.VALUE_PICKLE, self._pickled(value, error.item), None
         envelope = Envelope(kind, fresh_until_ms, tags, shape, None, fingerprint)
@@ -123,6 +114,18 @@ class Codec:
             envelope = envelope._replace(seal=pickles.seal(self.secrets[0], name, blank, payload))
         return b"".join((envelope.to_bytes(), payload))
 
+    def _graph(self, value: object) -> tuple[int, bytes]:
+        """A pickle where that is allowed: it is faster, and earlier releases read it."""
+        try:
+            return _engine.VALUE_PICKLE, self._pickled(value, value)
+        except DataError:
+            if self.awaits_attachment and not self.secrets:
+                raise
+        try:
+            return _engine.VALUE_MSGPACK, packing.pack_graph(value)
+        except packing.Unpackable as error:
+            return _engine.VALUE_PICKLE, self._pickled(value, error.item)
+
     def _pickled(self, value: object, item: object) -> bytes:
         if not self.secrets and not self.is_private():
             raise DataError(
@@ -130,9 +133,11 @@ class Codec:
                 "write to this instance: give secret keys, Cache(pickle=[newest_key, older_key])"
             ) from None
         try:
-            return pickle.dumps(value, 5)
+            payload = pickle.dumps(value, 5)
         except Exception as error:
             raise DataError(f"cannot store a {type(value).__qualname__}: {error}") from error
+        pickles.check_readable(payload, type(value), type(item))
+        return payload
 
     def decode(self, name: bytes, data: bytes) -> Any:
         """Raises Refused, or any Exception for a payload that is damaged or whose class is gone."""

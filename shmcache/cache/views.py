@@ -8,7 +8,8 @@ from .arguments import Key
 from .outage import UNREACHED
 from .state import MISSING, UNSURE
 from .store import Entry, Store
-from .values import Envelope, array_in, envelope_of, table_in
+from .tables import table_in
+from .values import Envelope, array_in, envelope_of
 
 
 def view_of(payload: memoryview, envelope: Envelope) -> Any:

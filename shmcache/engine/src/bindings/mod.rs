@@ -26,6 +26,7 @@ mod results;
 mod rows;
 mod samples;
 mod scripts;
+mod sharing;
 mod survey;
 mod views;
 
@@ -146,6 +147,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     samples::register(module)?;
     quick_scripts::register(module)?;
     scripts::register(module)?;
+    sharing::register(module)?;
     log::register(module)?;
     Ok(())
 }
