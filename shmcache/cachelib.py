@@ -67,7 +67,8 @@ class ShmCache(BaseCache):
 
     def set_many(self, mapping: Mapping[str, Any], timeout: Timeout = None) -> list[Any]:
         values = self._dumped(mapping)
-        return list(values) if self._cache.store(values, self._ttl(timeout)) else []
+        dropped = self._cache.store(values, self._ttl(timeout))
+        return [key for key in values if key not in dropped]
 
     def add(self, key: str, value: Any, timeout: Timeout = None) -> bool:
         values = self._dumped({key: value})

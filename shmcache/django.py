@@ -104,8 +104,9 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         """The keys that were not stored."""
-        values = {name: data[key] for name, key in self._names(data, version).items()}
-        return [] if self._cache.store(values, self.get_backend_timeout(timeout)) else list(data)
+        names = self._names(data, version)
+        dropped = self._cache.store({name: data[key] for name, key in names.items()}, self.get_backend_timeout(timeout))
+        return [key for name, key in names.items() if name in dropped]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         with pickle_errors():

@@ -59,7 +59,10 @@ class StartFailed(InstanceNotFound):
 
 
 class LoadFailed(ShmcacheError):
-    """Another caller's load has raised an exception: `kind` is the name of its class, `text` its message."""
+    """Another caller's load has raised an exception: `kind` is the name of its class, `text` its message.
+
+    Where that exception can be rebuilt, this one is also an instance of its class, with its arguments and attributes.
+    """
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(kind, text)

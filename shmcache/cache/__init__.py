@@ -4,5 +4,8 @@ sync, aio                the public classes. A hit is one native call; all else 
 store, loads, holds      reads and writes; `get_or_compute`; locks and semaphores. Written once, as coroutines
 drivers                  how these coroutines wait: in a thread, where they never suspend, or in an event loop
 state, background        what all threads of a cache share; its own threads
-values, packing, pickles how values are stored
+values, packing, pickles how values are stored; graphs and tables have shared references and Arrow
+keys, listing            tuple and UUID keys; iteration and remaining TTL
+failures, exits          a load's exception for its waiters; refreshes at the end of a program
+outage, dropped, repair  which shards are down; keys whose write was dropped; the deletion of their old values
 """

@@ -1,11 +1,14 @@
 """The cache for asyncio."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import Any, Self, TypeVar, Unpack
 
 from ..client.aio import Client
 from .arguments import DEFAULT, Key, LoadOptions, Tags, Ttl
 from .base import BaseCache
+from .keys import key_from
+from .listing import next_keys, remaining_ttl
 from .loads import compute, compute_many
 from .state import MISSING, UNSURE
 from .views import complete_view
@@ -68,6 +71,32 @@ class Cache(BaseCache):
 
     async def incr(self, key: Key, by: int = 1, *, ttl: Ttl = DEFAULT) -> int:
         return await self._loops.incr(key, by, ttl)
+
+    async def pop(self, key: Key, default: Any = None) -> Any:
+        return await self._loops.pop(key, default)
+
+    async def ttl(self, key: Key) -> float | None:
+        return await remaining_ttl(self._loops, key)
+
+    async def keys(self) -> AsyncIterator[Any]:
+        cursor = 0
+        while True:
+            cursor, names = await next_keys(self._loops, cursor)
+            for name in names:
+                yield key_from(name)
+            if not cursor:
+                return
+            # Reads of shared memory never suspend.
+            await asyncio.sleep(0)
+
+    async def count(self) -> int:
+        total = 0
+        async for _ in self.keys():
+            total += 1
+        return total
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        return self.keys()
 
     async def delete(self, key: Key) -> bool:
         return await self._loops.delete_one(key)

@@ -7,10 +7,12 @@ from datetime import timedelta
 from enum import Enum
 from numbers import Integral, Real
 from typing import Any, Final, TypedDict
+from uuid import UUID
 
 from .._engine import MAX_KEY_BYTES
 from ..errors import DataError
 from ..limits import CACHE_TAG_BYTES_MAX, CACHE_TAGS_MAX, CACHE_TTL_S_MAX, LOAD_TIMEOUT_S, LOAD_TIMEOUT_S_MAX
+from .keys import packed_key
 
 
 class Default(Enum):
@@ -24,7 +26,7 @@ class Default(Enum):
 
 DEFAULT: Final = Default.DEFAULT
 
-Key = str | bytes | int
+Key = str | bytes | int | UUID | tuple[Any, ...]
 Seconds = float | timedelta
 Ttl = Seconds | Default | None
 Tags = Iterable[Key]
@@ -45,8 +47,10 @@ def key_bytes(key: object, prefix: bytes = b"") -> bytes:
         name = prefix + key
     elif isinstance(key, Integral) and not isinstance(key, bool):
         name = b"%b%d" % (prefix, int(key))
+    elif isinstance(key, tuple | UUID):
+        name = prefix + packed_key(key)
     else:
-        raise DataError(f"a key is str, bytes or int, not {type(key).__name__}")
+        raise DataError(f"a key is str, bytes, int, UUID or tuple, not {type(key).__name__}")
     if len(name) > MAX_KEY_BYTES:
         raise DataError(f"a key has at most {MAX_KEY_BYTES} bytes, this one has {len(name)}")
     return name
@@ -104,6 +108,8 @@ class Rules:
     stale_ms: int
     tags: tuple[bytes, ...]
     load_timeout_ms: int
+    function_tag: bytes | None = None
+    """The one of `tags` that all results of a memoized function share."""
 
     @classmethod
     def of(cls, life_ms: int | None, options: LoadOptions, prefix: bytes) -> "Rules":

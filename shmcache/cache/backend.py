@@ -61,10 +61,10 @@ class BackendCache(Cache):
         """The value, MISSING or UNSURE, from shared memory alone. It never waits."""
         return self._state.fetch(key)
 
-    def store(self, values: Mapping[Any, Any], ttl: Ttl) -> bool:
-        """`set_many`; False if the server is down."""
+    def store(self, values: Mapping[Any, Any], ttl: Ttl) -> set[Any]:
+        """`set_many`; returns the keys that were dropped because their shard is down."""
         with pickle_errors():
-            return run(self._threads.set(values.items(), ttl, ()))
+            return set(run(self._threads.set(values.items(), ttl, ())))
 
     def sealed_with(self, keys: list[bytes]) -> "BackendCache":
         """A cache with the same settings, but for `pickle`."""
@@ -85,8 +85,9 @@ class Mutex:
         """Raises LockTimeout."""
         state = self._cache._state
         try:
-            state.outage.check()
-            return self._cache.semaphore(self._key, 1, timeout=None if wait else 0).__enter__()
+            permit = self._cache.semaphore(self._key, 1, timeout=None if wait else 0)
+            state.outage.check(permit.name)
+            return permit.__enter__()
         except LockTimeout:
             raise
         except UNREACHED as error:

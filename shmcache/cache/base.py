@@ -82,5 +82,5 @@ class BaseCache:
         return Semaphore(self._threads.driver, self._loop_driver, name, most, timeout)
 
     def stats(self) -> dict[str, int]:
-        """Counters of this object: hits, misses, loads, waits, stale, refused."""
+        """Counters of this object: hits, misses, loads, waits, stale, refused, dropped."""
         return self._state.stats()

@@ -1,27 +1,33 @@
 """How the cache's coroutines reach the server, call loads and wait: all in which threads and asyncio differ."""
 
 import asyncio
+import contextlib
 import contextvars
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from inspect import isawaitable, iscoroutine
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..client import aio
 from ..client.core import ClientCore
-from ..errors import DataError
-from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S
-from .background import Command
+from ..errors import DataError, ShmcacheError, Unavailable
+from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
+from ..protocol.commands import slot_of_key
+from . import exits
+from .arguments import tag_key
+from .background import Command, start_thread
 from .flights import Flight
 from .near import note_sent
-from .outage import UNREACHED
+from .outage import UNREACHED, Down, answering, is_outage, key_of, probe, slots_of
+from .repair import repair_key, repair_overflow
 from .state import State, pipeline_of
 
 _Result = TypeVar("_Result")
 Job = Callable[[], Coroutine[Any, Any, None]]
+_READS: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL"})
 
 
 def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
@@ -39,7 +45,22 @@ def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
 
 
 def _execute(commands: Sequence[Command], transaction: bool, client: ClientCore) -> Any:
-    return pipeline_of(client, commands, transaction).execute()
+    return pipeline_of(client, commands, transaction).execute(raise_on_error=transaction)
+
+
+def failed_at(results: Sequence[Any]) -> list[int]:
+    """The positions of errors. It is quick if there are none."""
+    if not any(issubclass(kind, ShmcacheError) for kind in set(map(type, results))):
+        return []
+    return [at for at, result in enumerate(results) if isinstance(result, ShmcacheError)]
+
+
+def _checked(results: Iterable[Any]) -> list[Any]:
+    """Raises the first error among them."""
+    found = list(results)
+    if failed := failed_at(found):
+        raise found[failed[0]]
+    return found
 
 
 class Driver(ABC):
@@ -59,44 +80,147 @@ class Driver(ABC):
         """Wait until it is done, or so long."""
 
     @abstractmethod
-    def spawn(self, job: Job, ended: Callable[[], None]) -> None:
-        """Run it in the background, with a copy of the caller's context. `ended` is called in any case."""
+    def spawn(self, job: Job, ended: Callable[[], None], until: float) -> None:
+        """Run it in the background, with a copy of the caller's context. `ended` is called in any case.
+
+        `close` and the end of the program wait for it, at most `until` (monotonic).
+        """
 
     def begin_wait(self, wait_ms: int) -> int:
         """How much of this time the next command may wait at the server."""
         return wait_ms
 
+    async def persist(self, attempt: Job, until: float) -> None:
+        """Run the body of a spawned job, which the end of the program is not to cut short before `until`."""
+        await attempt()
+
     async def call(self, *command: Any, wait_ms: int = 0, needed: bool = False) -> Any:
         """One command, which may wait so long at the server. `needed`: it is tried during an outage, too."""
-        timeout = self.state.timeout + wait_ms / 1000
-        return await self._ask(lambda client: client.execute_command(*command, timeout=timeout), needed, (command,))
+        if self.state.is_degraded and (answers := await self._answered_here([command], needed)):
+            return _checked(answers.values())[0]
+        return await self.send(command, wait_ms=wait_ms)
 
     async def batch(self, commands: Sequence[Command], *, transaction: bool = False, needed: bool = False) -> list[Any]:
-        """Several commands; the first error is raised."""
+        """Several commands; the first error is raised. Those of a transaction have the same key."""
         if len(commands) < 2:
             return [await self.call(*command, needed=needed) for command in commands]
+        if not transaction:
+            return _checked(await self.each(commands, needed=needed))
+        _checked((await self._answered_here(commands, needed)).values())
+        return await self._ask(partial(_execute, commands, True), commands)  # type: ignore[no-any-return]
+
+    async def each(self, commands: Sequence[Command], *, needed: bool = False) -> list[Any]:
+        """The result or the ShmcacheError of each command, so that a shard that is down fails only its own."""
         results: list[Any] = []
         for at in range(0, len(commands), CACHE_BATCH_KEYS):
             part = commands[at : at + CACHE_BATCH_KEYS]
-            results += await self._ask(partial(_execute, part, transaction), needed, part)
+            results += await self._each(part, needed) if self.state.is_degraded else await self._pipeline(part)
+            if self.state.outage.down is not None:
+                # Commands for healthy shards stay unsent if the timeout has passed while another shard was awaited.
+                unsent = [place for place in range(at, len(results)) if type(results[place]) is Unavailable]
+                for place, result in zip(unsent, await self._each([commands[one] for one in unsent], False), strict=True):
+                    results[place] = result
+            if needed or self.state.raises_when_down:
+                _checked(results[at + one] for one in failed_at(results[at:]) if is_outage(results[at + one]))
         return results
 
     async def open(self, *, needed: bool = False) -> None:
-        await self._ask(lambda client: client.open(), needed)
-
-    async def _ask(self, send: Callable[[Any], Any], needed: bool, commands: Sequence[Command] = ()) -> Any:
-        state, client, began = self.state, self.client, time.monotonic()
         if not needed:
-            state.outage.check()
+            self.state.outage.check()
+        await self._ask(lambda client: client.open())
+
+    async def _each(self, commands: Sequence[Command], needed: bool) -> list[Any]:
+        answers = await self._answered_here(commands, needed)
+        sent = iter(await self._pipeline([command for at, command in enumerate(commands) if at not in answers]))
+        return [answers[at] if at in answers else next(sent) for at in range(len(commands))]
+
+    async def _answered_here(self, commands: Sequence[Command], needed: bool) -> dict[int, Any]:
+        """Results, by position, of the commands that are not to be sent: their shard is down, or they would read
+        the old value of a dropped write. That value is deleted before any other command may meet it.
+        """
+        outage, dropped, answers = self.state.outage, self.state.dropped, dict[int, Any]()
+        if dropped.is_pending:
+            self.start_repair()
+        for at, command in enumerate(commands):
+            key = key_of(command)
+            if not needed and (error := outage.error_for(key)) is not None:
+                answers[at] = error
+            elif key is None or not dropped.hides(key):
+                continue
+            elif command[0] in _READS and not self.state.raises_when_down:
+                answers[at] = None
+            else:
+                try:
+                    await repair_key(self.send, dropped, key)
+                except ShmcacheError as failure:
+                    if self.state.raises_when_down:
+                        raise
+                    answers[at] = failure
+        return answers
+
+    async def send(self, *commands: Command, wait_ms: int = 0) -> Any:
+        """As `repair.Send`, whatever is down or dropped."""
+        if len(commands) > 1:
+            return (await self._ask(partial(_execute, commands, True), commands))[-1]
+        timeout = self.state.timeout + wait_ms / 1000
+        return await self._ask(lambda client: client.execute_command(*commands[0], timeout=timeout), commands)
+
+    async def _pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        began = time.monotonic()
+        try:
+            if len(commands) < 2:
+                return [await self.send(command) for command in commands]
+            results: list[Any] = await self._ask(partial(_execute, commands, False), commands)
+        except ShmcacheError as error:
+            return [error] * len(commands)
+        if failed := [at for at in failed_at(results) if isinstance(results[at], UNREACHED)]:
+            await self.note_unreached(results[failed[0]], began, [commands[at] for at in failed])
+        return results
+
+    async def _ask(self, send: Callable[[Any], Any], commands: Sequence[Command] = ()) -> Any:
+        state, client, began = self.state, self.client, time.monotonic()
         try:
             result = await self.result(send(client))
         except UNREACHED as error:
-            state.note_unreached(error, began)
+            await self.note_unreached(error, began, commands)
             raise
         finally:
             note_sent(commands)
         state.follow(client)
         return result
+
+    async def note_unreached(self, error: Exception, began: float, commands: Sequence[Command]) -> None:
+        """These commands have failed. If they have waited long, further calls to the silent shards do not wait."""
+        state, slots = self.state, slots_of(self.client)
+        if state.raises_when_down or not is_outage(error) or time.monotonic() - began <= state.timeout / 2:
+            return
+        keys = list(map(key_of, commands))
+        if state.outage.down is not None and all(map(state.outage.error_for, keys)):
+            return
+        if slots is None or slots.shards == 1:
+            return state.outage.begin(Down(str(error)))
+        # If several shards have failed, one of them may have used up the time of the others.
+        failed = {None if key is None else slots.shard_of[slot_of_key(key)] for key in keys}
+        asked = [shard for shard in range(slots.shards) if failed != {shard}]
+        try:
+            results = await self.result(probe(self.client, slots, asked, min(state.timeout, OUTAGE_PROBE_TIMEOUT_S)))
+        except ShmcacheError:
+            return state.outage.begin(Down(str(error)))
+        if silent := set(range(slots.shards)) - answering(asked, results):
+            state.outage.begin(Down(str(error), slots, silent))
+
+    def drop(self, names: Sequence[bytes]) -> None:
+        """A write of these keys has not reached the server, so their old values must not be read."""
+        tag_start = tag_key("", self.state.prefix)
+        self.state.dropped.add(names, has_tags=any(name.startswith(tag_start) for name in names))
+        self.start_repair()
+
+    def start_repair(self) -> None:
+        repairing = self.state.dropped.repairing
+        if repairing.acquire(blocking=False):
+            work = partial(ThreadDriver(self.state).repair, repairing, self.state.closings)
+            if not start_thread(work, "repair"):
+                repairing.release()
 
 
 class ThreadDriver(Driver):
@@ -125,23 +249,48 @@ class ThreadDriver(Driver):
         except TimeoutError:
             return
 
-    def spawn(self, job: Job, ended: Callable[[], None]) -> None:
-        context = contextvars.copy_context()
+    def spawn(self, job: Job, ended: Callable[[], None], until: float) -> None:
+        context, untrack = contextvars.copy_context(), exits.track(self.state, until)
 
         def work() -> None:
             try:
                 context.run(run, job())
             finally:
                 ended()
+                untrack()
 
         self.state.pool.submit(work)
+
+    def repair(self, repairing: threading.Lock, closings: int) -> None:
+        """Delete the old values of dropped writes, for other processes too, until the cache is closed."""
+        state = self.state
+        try:
+            while state.dropped.is_pending:
+                time.sleep(DROPPED_REPAIR_S)
+                if state.closings != closings:
+                    return
+                with contextlib.suppress(ShmcacheError, OSError):
+                    run(self._repair_reachable())
+        finally:
+            repairing.release()
+        if state.dropped.is_pending:
+            self.start_repair()
+
+    async def _repair_reachable(self) -> None:
+        outage, dropped = self.state.outage, self.state.dropped
+        outage.check()
+        for name in dropped.versions.copy():
+            if outage.error_for(name) is None:
+                await repair_key(self.send, dropped, name)
+        if dropped.overflow_version and outage.down is None:
+            await repair_overflow(self.send, dropped)
 
 
 class LoopDriver(Driver):
     def __init__(self, state: State) -> None:
         super().__init__(state)
         self._local = threading.local()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], float] = {}
 
     @property
     def client(self) -> aio.Client:
@@ -161,16 +310,21 @@ class LoopDriver(Driver):
         finally:
             done.cancel()
 
-    def spawn(self, job: Job, ended: Callable[[], None]) -> None:
+    async def persist(self, attempt: Job, until: float) -> None:
+        await exits.outlast_cancellation(attempt, until)
+
+    def spawn(self, job: Job, ended: Callable[[], None], until: float) -> None:
         task = asyncio.create_task(job(), name="shmcache refresh")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = until
+        task.add_done_callback(self._tasks.pop)
         task.add_done_callback(lambda _: ended())
 
     async def close(self) -> None:
-        """End this loop's refreshes and connections."""
-        tasks = [task for task in list(self._tasks) if task.get_loop() is asyncio.get_running_loop()]
-        for task in tasks:
+        """Finish this loop's refreshes, and end its connections."""
+        loop, own = asyncio.get_running_loop(), asyncio.current_task()
+        tasks = {task: until for task, until in self._tasks.copy().items() if task.get_loop() is loop and task is not own}
+        for task, until in tasks.items():
+            await asyncio.wait([task], timeout=max(0, until - time.monotonic()))
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.client.close()

@@ -7,6 +7,7 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple
 
 from ..limits import REFRESHES_MAX
+from .failures import Failure
 
 
 class Outcome(NamedTuple):
@@ -16,8 +17,8 @@ class Outcome(NamedTuple):
     valid_at: float = -math.inf
     """Other callers may take `value` if they began before this moment (monotonic): no deletion that was answered
     until then concerns it. The default says that they have to read the cache."""
-    failure: str = ""
-    """Kind and text of the load's exception."""
+    failure: Failure | None = None
+    """The load's exception."""
 
 
 Flight = Future[Outcome]

@@ -3,11 +3,11 @@
 import math
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Self
 
 from ..errors import CommandFailed, NotDurable, NotEnoughReplicas, ReadOnly, ShmcacheError
-from ..limits import LEASE_REMOTE_MS, LEASE_RENEW_MS
+from ..limits import LEASE_MS_MAX, LEASE_OPTIONS_RETRY_S, LEASE_REMOTE_MS, LEASE_RENEW_MS
 from .background import Command, Renewal
 from .drivers import Driver
 from .outage import UNREACHED
@@ -36,33 +36,43 @@ class Leases:
         self._open: set[bytes] = set()
         """Keys at which the server may know this holder."""
         self.tokens: dict[bytes, int] = {}
-        self._renewal: Renewal | None = None
+        self._renewals: list[Renewal] = []
+        self._is_plain = time.monotonic() < self._state.plain_leases_until
 
     async def ask(self, seen: Mapping[bytes, int], wait_ms: int = 0) -> list[list[Any]]:
         """The answer for each key, of which the caller has seen this stamp. Only one key may be waited for."""
         # A worker notices the end of a process at its line. All other holders have to renew.
         is_direct = self._driver.client.writes_by_line
         scale = 1 + len(seen) // _KEYS_PER_RENEWAL
-        hold_ms = self._load_timeout_ms if is_direct else min(scale * LEASE_REMOTE_MS, self._load_timeout_ms)
-        options = ["NOVALUE"] if is_direct else []
+        hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
+        # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
+        options = ["NOVALUE"] * is_direct + ([] if self._is_plain else ["KEEP", "DETAIL"])
         commands = [("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options) for name, stamp in seen.items()]
+        self._open.update(name for name in seen if self._state.outage.error_for(name) is None)
         try:
-            self._state.outage.check()
-            self._open.update(seen)
             if wait_ms:
-                answers = [await self._driver.call(*commands[0], "WAIT", wait_ms, wait_ms=wait_ms)]
+                wait_ms = min(wait_ms, LEASE_MS_MAX)
+                results = [await self._driver.call(*commands[0], "WAIT", wait_ms, wait_ms=wait_ms)]
             else:
-                answers = await self._driver.batch(commands)
+                results = await self._driver.each(commands)
         except ShmcacheError as error:
-            return [[self._refusal(error)]] * len(seen)
+            results = [error] * len(seen)
+        if not self._is_plain and any(isinstance(one, CommandFailed) and "syntax error" in one.message for one in results):
+            self._is_plain, self._state.plain_leases_until = True, time.monotonic() + LEASE_OPTIONS_RETRY_S
+            return await self.ask(seen, wait_ms)
+        answers: list[Any] = [[self._refusal(one)] if isinstance(one, ShmcacheError) else one for one in results]
         self.tokens = {name: answer[1] for name, answer in zip(seen, answers, strict=True) if answer[0] == LOAD}
-        self._open = set(self.tokens)
+        self._open -= {name for name, answer in zip(seen, answers, strict=True) if answer[0] not in (LOAD, DOWN)}
         if self.tokens and hold_ms < self._load_timeout_ms:
             renew = [("LEASE", name, self._holder, hold_ms, "RENEW", token) for name, token in self.tokens.items()]
             until = time.monotonic() + (self._load_timeout_ms - hold_ms) / 1000
-            self._renewal = Renewal(renew, scale * LEASE_RENEW_MS / 1000, until)
-            self._state.renewals.add(self._renewal)
+            self.repeat(Renewal(renew, (hold_ms / 4 if is_direct else scale * LEASE_RENEW_MS) / 1000, until))
         return answers
+
+    def repeat(self, renewal: Renewal) -> None:
+        """Send its commands again and again until this context ends."""
+        self._renewals.append(renewal)
+        self._state.renewals.add(renewal)
 
     def _refusal(self, error: ShmcacheError) -> str:
         """Raises the error if the caller is not to load by itself."""
@@ -73,30 +83,29 @@ class Leases:
             self._state.warn("the cache takes no writes; loaded values are not stored", error)
             return DOWN
         if isinstance(error, CommandFailed) and "unknown command" in error.message:
-            self._open.clear()
             self._state.warn("the server has no leases: each process loads for itself. Upgrade it", error, math.inf)
             return UNKNOWN
         raise error
 
-    def leave(self, name: bytes, text: str, lasts_ms: int = 0) -> Command:
+    def leave(self, name: bytes, text: str, lasts_ms: int = 0, detail: bytes = b"") -> Command:
         """The command that ends a lease, and gives this text to all who wait."""
-        return ("LEAVE", name, self.tokens[name], "ERROR", text, lasts_ms)
+        options = ("DETAIL", detail) if detail and not self._is_plain else ()
+        return ("LEAVE", name, self.tokens[name], "ERROR", text, lasts_ms, *options)
 
-    async def end(self, commands: list[Command]) -> list[Any] | None:
-        """Send a FILL or LEAVE for each lease. None if that has failed."""
+    async def end(self, commands: Sequence[Command]) -> list[Any]:
+        """Send a FILL, LEAVE or DEL for each lease. Returns the result or the error of each."""
         try:
-            results = await self._driver.batch(commands)
+            results = await self._driver.each(commands)
         except ShmcacheError as error:
-            self._state.warn("a loaded value is not stored", error)
-            return None
-        self._open.clear()
+            results = [error] * len(commands)
+        self._open -= {command[1] for command, one in zip(commands, results, strict=True) if not isinstance(one, ShmcacheError)}
         return results
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._renewal is not None:
-            self._state.renewals.remove(self._renewal)
+        for renewal in self._renewals:
+            self._state.renewals.remove(renewal)
         if self._open and os.getpid() == self._pid:
             self._state.renewals.withdraw([("LEAVE", name, 0, "HOLDER", self._holder) for name in self._open])

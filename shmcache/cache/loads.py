@@ -6,15 +6,20 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final
 
 from ..errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
-from ..limits import CACHE_BATCH_KEYS, LOAD_ERROR_BYTES_MAX, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
+from ..limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
 from .arguments import Key, Rules, expiry, listed
-from .background import Command
+from .background import Command, Renewal
+from .drivers import failed_at
+from .failures import Failure
 from .flights import Outcome
 from .handover import hand_over
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
+from .outage import UNREACHED
+from .pickles import Unreadable
 from .store import Entry, Store, now_ms
 from .values import Generations
 
@@ -24,6 +29,7 @@ Loader = Callable[[Sequence[bytes]], Awaitable[Sequence[Any]]]
 _IS_NONE: Final = "!none"
 _NOT_STORED: Final = "!unstored"
 """Told to waiters in place of an error: the value is a None that is not kept; each has to load for itself."""
+_VOIDED: Final = "its key was written or deleted during the load, or the worker has restarted"
 
 _loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
 """Address, fingerprint and keys of the loads that the running code is part of."""
@@ -31,16 +37,6 @@ _loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = 
 os.register_at_fork(after_in_child=lambda: _loading.set(()))
 _chance = random.SystemRandom()
 """Not the module's generator: a program may have seeded that."""
-
-
-def _described(error: Exception) -> str:
-    text = f"{error.kind}: {error.text}" if isinstance(error, LoadFailed) else f"{type(error).__name__}: {error}"
-    return text.encode("utf-8", "replace")[:LOAD_ERROR_BYTES_MAX].decode("utf-8", "ignore")
-
-
-def _failure(described: str) -> LoadFailed:
-    kind, colon, text = described.partition(": ")
-    return LoadFailed(kind, text) if colon else LoadFailed("Error", described)
 
 
 def _none_with(tags: Generations | None) -> str:
@@ -129,8 +125,9 @@ class _Call:
         self._store, self._driver, self._state = store, store.driver, store.state
         self._loader, self._rules = loader, rules
         self._began = self._waits_since = time.monotonic()
-        self._failure = ""
+        self._failure: Failure | None = None
         """Of its own load."""
+        self._unstored: set[bytes] = set()
 
     # --- stale values -------------------------------------------------------------------------------
     def usable(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
@@ -144,11 +141,16 @@ class _Call:
 
     def _refresh(self, entries: Mapping[bytes, Entry]) -> None:
         refreshes, loaded = self._state.refreshes, {}
+        until = time.monotonic() + self._rules.load_timeout_ms / 1000
+
+        async def attempt(leases: Leases) -> None:
+            loaded.update(await self._load_free(leases, entries, is_refresh=True))
 
         async def job() -> None:
             _loading.set(())
             try:
-                loaded.update(await self._load_free(entries, is_refresh=True))
+                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                    await self._driver.persist(partial(attempt, leases), until)
             except Exception as error:
                 self._state.warn("a refresh has failed; the stale value stays", error)
 
@@ -156,7 +158,7 @@ class _Call:
             for name in entries:
                 refreshes.release(name, 0 if name in loaded else REFRESH_REST_MS / 1000)
 
-        self._driver.spawn(job, ended)
+        self._driver.spawn(job, ended, until)
 
     # --- missing values -----------------------------------------------------------------------------
     async def many(self, missing: dict[bytes, Entry], values: dict[bytes, Any]) -> None:
@@ -164,7 +166,8 @@ class _Call:
         size = len(missing)
         while missing:
             if len(missing) > 1 and len(missing) <= size:
-                values |= await self._load_free(missing)
+                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                    values |= await self._load_free(leases, missing)
                 names = [name for name in missing if name not in values]
                 entries = dict(zip(names, await self._store.read_or_miss(names), strict=True))
                 values |= self.usable(entries)
@@ -176,15 +179,14 @@ class _Call:
                 self._waits_since = time.monotonic()
                 values[name] = await self.one(name, entry)
 
-    async def _load_free(self, entries: Mapping[bytes, Entry], *, is_refresh: bool = False) -> dict[bytes, Any]:
+    async def _load_free(self, leases: Leases, entries: Mapping[bytes, Entry], *, is_refresh: bool = False) -> dict[bytes, Any]:
         """Load the keys that nobody else is loading."""
-        with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-            word = (await leases.ask({name: entry.stamp for name, entry in entries.items()}))[0][0]
-            if word == UNKNOWN or (word == DOWN and not is_refresh):
-                outcomes = await self._load_alone(list(entries), stores=word == UNKNOWN)
-            else:
-                rest_ms = LOAD_FAILED_REST_MS if is_refresh else 0
-                outcomes = await self._load_leased(leases, rest_ms, replaces=is_refresh) if leases.tokens else {}
+        answers = await leases.ask({name: entry.stamp for name, entry in entries.items()})
+        rest_ms = LOAD_FAILED_REST_MS if is_refresh else 0
+        outcomes = await self._load_leased(leases, rest_ms, replaces=is_refresh) if leases.tokens else {}
+        for word in [UNKNOWN] if is_refresh else [UNKNOWN, DOWN]:
+            if names := [name for name, answer in zip(entries, answers, strict=True) if answer[0] == word]:
+                outcomes |= await self._load_alone(names, stores=word == UNKNOWN)
         return {name: outcome.value for name, outcome in outcomes.items()}
 
     async def one(self, name: bytes, entry: Entry) -> Any:
@@ -206,7 +208,7 @@ class _Call:
             flights.remove(flight_name, flight)
             outcome = flight.result() if flight.done() else Outcome()
             if outcome.failure:
-                raise _failure(outcome.failure)
+                raise outcome.failure.exception()
             if self._began <= outcome.valid_at:
                 return outcome.value
             (entry,) = await self._store.read_or_miss([name])
@@ -225,7 +227,10 @@ class _Call:
                 asked_at = time.monotonic()
                 ((word, *rest),) = await leases.ask({name: entry.stamp}, wait_ms)
                 if word == LOAD:
-                    return (await self._load_leased(leases, replaces=not takes_others))[name]
+                    outcome = (await self._load_leased(leases, replaces=not takes_others))[name]
+                    if name in self._unstored and not takes_others:
+                        await self._store.discard(name, entry.stamp)
+                    return outcome
                 if word == HIT:
                     entry = await self._store.filled(name, *rest)
                 elif word == BUSY and (time.monotonic() - asked_at) * 2000 >= wait_ms:
@@ -235,13 +240,16 @@ class _Call:
                     await self._driver.join(Future(), REFRESH_REST_MS / 1000)
                 elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
                     if not text.startswith(_IS_NONE):
-                        self._failure = text
-                        raise _failure(text)
+                        self._failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
+                        raise self._failure.exception()
                     if text == _none_with(await self._generations()):
                         return Outcome(None, asked_at)
                 else:
                     # Also BUSY long before the end of the wait: the server's queue is full.
-                    return (await self._load_alone([name], stores=word == UNKNOWN))[name]
+                    outcome = (await self._load_alone([name], stores=word == UNKNOWN))[name]
+                    if name in self._unstored and not takes_others:
+                        await self._store.discard(name, None)
+                    return outcome
                 if not (takes_others and entry.is_usable()):
                     # In pieces, so that the end of a remote server is noticed.
                     wait_ms = min(self._left_ms(name), self._rules.load_timeout_ms, int(self._state.timeout * 1000))
@@ -269,7 +277,7 @@ class _Call:
         try:
             return dict(zip(names, await self._loader(names), strict=True))
         except Exception as error:
-            self._failure = _described(error)
+            self._failure = Failure.of(error)
             raise
         finally:
             # Tasks that the load has started have a copy of the context.
@@ -279,35 +287,57 @@ class _Call:
     async def _generations(self) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""
         try:
-            return await self._store.generations(self._rules.tags, self._rules.longest_ms)
+            return await self._store.generations(self._rules.tags, self._rules.longest_ms, self._rules.function_tag)
         except DataError:
             raise
         except ShmcacheError as error:
             self._state.warn("a loaded value is not stored", error)
             return None
 
+    def _keep_tags(self, leases: Leases) -> None:
+        """A tag that expires during a long load would invalidate the result."""
+        rules = self._rules
+        if rules.longest_ms is not None and (tags := [tag for tag in rules.tags if tag != rules.function_tag]):
+            commands = [self._store.outlast(tag, rules.longest_ms) for tag in tags]
+            leases.repeat(Renewal(commands, max(rules.load_timeout_ms / 2, LEASE_RENEW_MS) / 1000))
+
+    def _note_unstored(self, names: Sequence[bytes], reason: object) -> None:
+        if names:
+            self._unstored.update(names)
+            self._state.note_unstored(len(names), (names[0], reason))
+
     async def _stored_as(self, name: bytes, value: Any, tags: Generations | None) -> Command | None:
         """The last arguments of its FILL or SET; None if it is not to be stored."""
         rules = self._rules
         life_ms, fresh_until_ms = rules.none_ttl_ms if value is None else rules.ttl_ms, 0
-        if life_ms == 0 or tags is None:
+        if life_ms == 0:
+            self._unstored.add(name)
+            return None
+        if tags is None:
+            self._note_unstored([name], "the cache has not granted its lease or its tags")
             return None
         if life_ms is not None:
             life_ms -= int(life_ms * TTL_JITTER * _chance.random())
             fresh_until_ms = now_ms() + life_ms if rules.stale_ms else 0
             life_ms += rules.stale_ms
-        return await self._store.encode(name, value, fresh_until_ms, tags), *expiry(life_ms)
+        try:
+            return await self._store.encode(name, value, fresh_until_ms, tags), *expiry(life_ms)
+        except (Unreadable, *UNREACHED) as error:
+            self._note_unstored([name], error)
+            return None
 
     async def _load_leased(self, leases: Leases, rest_ms: int = 0, *, replaces: bool) -> dict[bytes, Outcome]:
         """`rest_ms`: how long nobody tries again after a failure. `replaces`: others are reading an old value."""
         began, names = time.monotonic(), list(leases.tokens)
         try:
             tags = await self._generations()
+            self._keep_tags(leases)
             values = await self._load(names)
             stored = {name: await self._stored_as(name, values[name], tags) for name in names}
         except Exception as error:
-            self._failure = _described(error)
-            await leases.end([leases.leave(name, _signed(self._failure, self._store.fingerprint), rest_ms) for name in names])
+            self._failure = failure = Failure.of(error)
+            text, detail = _signed(failure.described, self._store.fingerprint), failure.detail(self._state.codec, len(names))
+            await leases.end([leases.leave(name, text, rest_ms, detail) for name in names])
             raise
         ended_at = time.monotonic()
         is_current = not all(stored.values()) and await self._store.stand(tags)
@@ -322,13 +352,16 @@ class _Call:
                 is_none = is_current and values[name] is None
                 text = _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED
                 commands.append(leases.leave(name, text))
-        if (results := await leases.end(commands)) is None:
-            await leases.end([leases.leave(name, _NOT_STORED) for name in names])
-            return {name: Outcome(value, began) for name, value in values.items()}
+        results = await leases.end(commands)
+        if failed := failed_at(results):
+            await leases.end([leases.leave(commands[at][1], _NOT_STORED) for at in failed])
         outcomes = {name: Outcome(value) for name, value in values.items()}
-        for command, was_valid in zip(commands, results, strict=True):
-            if command[0] == "LEAVE":
-                outcomes[command[1]] = Outcome(values[command[1]], ended_at if was_valid and is_current else began)
+        for (word, name, *_), result in zip(commands, results, strict=True):
+            has_failed = isinstance(result, ShmcacheError)
+            if word == "FILL" and (has_failed or result is None):
+                self._note_unstored([name], result or _VOIDED)
+            if has_failed or word == "LEAVE":
+                outcomes[name] = Outcome(values[name], ended_at if result and is_current and not has_failed else began)
         return outcomes
 
     async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
@@ -339,5 +372,5 @@ class _Call:
         try:
             await self._driver.batch([("SET", name, *arguments) for name, arguments in stored.items() if arguments])
         except ShmcacheError as error:
-            self._state.warn("a loaded value is not stored", error)
+            self._note_unstored([name for name, arguments in stored.items() if arguments], error)
         return {name: Outcome(value, began) for name, value in values.items()}

@@ -81,7 +81,8 @@ def memoized(
     def miss(args: Any, kwargs: Any) -> tuple[Callable[[], Any], Rules]:
         arguments = bind(*args, **kwargs)
         keys = tag_keys([tag(arguments) for tag in tags], state.prefix)
-        return partial(function, *args, **kwargs), replace(common, tags=(tag_key(own_tag, state.prefix), *keys))
+        own = tag_key(own_tag, state.prefix)
+        return partial(function, *args, **kwargs), replace(common, tags=(own, *keys), function_tag=own)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         value = state.fetch(key := key_of(bind(*args, **kwargs)))

@@ -38,7 +38,7 @@ from .near_copies import Copies, Copy, now
 from .values import Codec, envelope_of
 
 _IMMUTABLE: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, UUID, date, timedelta})
-_KEEP_VALUES: Final = frozenset({"GET", "GETSTAMP", "SCAN", "LEASE", "LEAVE", "PERSIST"})
+_KEEP_VALUES: Final = frozenset({"GET", "GETSTAMP", "SCAN", "LEASE", "LEAVE", "PERSIST", "GETRANGE", "PTTL", "KEYSTAMP", "CHECKSTAMP"})
 _WAIT_MS_MIN: Final = 10
 
 _running: set["NearCache"] = set()

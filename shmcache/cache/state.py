@@ -18,10 +18,13 @@ from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX
 from . import packing, pickles
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool, Renewals
+from .dropped import DroppedWrites, dropped_at
+from .exits import wait_for_refreshes
 from .flights import Flights, Refreshes
 from .near import NearCache, checked_size
-from .outage import Outage, is_outage
-from .values import Codec, table_in
+from .outage import Outage, is_outage, key_of
+from .tables import table_in
+from .values import Codec
 
 
 class _Marker(Enum):
@@ -36,6 +39,7 @@ MISSING: Final[object] = _Marker.MISSING
 UNSURE: Final[object] = _Marker.UNSURE
 """Shared memory alone does not tell: there is none, it is busy, or the value is not a fresh one."""
 
+_Read = Callable[..., Any]
 _log = logging.getLogger("shmcache")
 _states: "weakref.WeakSet[State]" = weakref.WeakSet()
 
@@ -47,12 +51,26 @@ def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = Fa
     return pipeline
 
 
-def _send(client: Client, commands: Sequence[Command]) -> None:
+def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> None:
+    """A shard that is down must not delay the renewals of other shards."""
+    if outage.down is not None and outage.error_for(None) is None:
+        commands = [command for command in commands if outage.error_for(key_of(command)) is None]
     pipeline_of(client, commands).execute(raise_on_error=False)
+
+
+def _guarded(dropped: DroppedWrites, prefix: bytes, read: _Read, key: Any, *rest: Any) -> Any:
+    """The driver knows what to answer for a key whose write was dropped."""
+    return UNSURE if dropped.has_tags or dropped.hides(key_bytes(key, prefix)) else read(key, *rest)
 
 
 class State:
     """It opens nothing by itself. Arguments as `Cache` has them."""
+
+    fetch: Callable[[Any], Any]
+    """A key's fresh value, MISSING or UNSURE."""
+    fetch_matching: Callable[[Any, bytes], Any]
+    """As `fetch`; UNSURE if the value has another fingerprint."""
+    view: Callable[[Any], Any]
 
     def __init__(
         self,
@@ -81,12 +99,19 @@ class State:
         self.raises_when_down = when_down == "raise"
         self._secrets = pickles.secret_keys(pickle)
         self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
-        self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused"), 0)
+        self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused", "dropped"), 0)
         self._warned_at: dict[str, float] = {}
+        address = parse(url)
+        self._is_local = not address.endpoint
+        self.dropped = dropped_at(f"{address.instance} {address.endpoint}" if url else "")
+        self.closings = 0
+        self.plain_leases_until = 0.0
+        """Until then (monotonic) the server is taken for one without the lease options KEEP and DETAIL."""
         self.near: NearCache | None = None
-        if checked_size(near) and parse(url).endpoint:
+        if checked_size(near) and address.endpoint:
             self.near = NearCache(near, self.prefix, UNSURE, partial(Client, url, **self.client_options), self.warn)
         self._detach()
+        self.dropped.listen(self._expose_readers)
         self.begin_process()
         _states.add(self)
 
@@ -95,20 +120,31 @@ class State:
         self.flights = Flights()
         self.refreshes = Refreshes()
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
-        self.renewals = Renewals(partial(_send, self.client))
-        self.outage = Outage(self.client.ping)
+        self.outage = Outage(self.client)
+        self.renewals = Renewals(partial(_send, self.client, self.outage))
         if self.near:
             self.near.begin_process()
 
     def _detach(self) -> None:
         self._reader: Reader | None = None
-        self.codec = Codec(self._secrets)
+        self.codec = Codec(self._secrets, awaits_attachment=self._is_local)
         source = self.near.table if self.near else self._detached
-        self.fetch: Callable[[Any], Any] = source.fetch
-        """A key's fresh value, MISSING or UNSURE."""
-        self.fetch_matching: Callable[[Any, bytes], Any] = source.fetch_matching
-        """As `fetch`; UNSURE if the value has another fingerprint."""
-        self.view: Callable[[Any], Any] = self._detached.view
+        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view
+        self._expose_readers()
+
+    def _expose_readers(self) -> None:
+        """While writes are dropped, each reader has a guard. Otherwise a hit pays nothing for them."""
+        exposed = None
+        # Another thread may change either of the two meanwhile.
+        while exposed != (wanted := (self._readers, self.dropped.is_pending)):
+            readers, is_guarded = exposed = wanted
+            guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
+            self.fetch, self.fetch_matching, self.view = guarded if is_guarded else readers
+
+    @property
+    def is_degraded(self) -> bool:
+        """Whether a shard is down, or the old values of dropped writes are not deleted yet."""
+        return self.outage.down is not None or self.dropped.is_pending
 
     def follow(self, client: ClientCore) -> None:
         """Read from the instance that this client has just reached."""
@@ -117,10 +153,13 @@ class State:
             self.codec = codec = Codec(self._secrets, attachment.is_private)
             hints_paths = [f"/dev/shm{shard.hints_name}" for shard in attachment.snapshot.shards]
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, hints_paths)
-            self.fetch, self.fetch_matching, self.view = fetcher.fetch, fetcher.fetch_matching, fetcher.view
+            self._readers = fetcher.fetch, fetcher.fetch_matching, fetcher.view
+            self._expose_readers()
             self._reader = attachment.reader
 
     def close(self) -> None:
+        wait_for_refreshes(self)
+        self.closings += 1
         self.outage.end()
         if self.near:
             self.near.close()
@@ -148,10 +187,10 @@ class State:
             self._warned_at[text] = now
             _log.warning("shmcache: %s: %.500r", text, reason)
 
-    def note_unreached(self, error: Exception, began: float) -> None:
-        """A call has failed. If it has waited long, further calls do not wait."""
-        if not self.raises_when_down and is_outage(error) and time.monotonic() - began > self.timeout / 2:
-            self.outage.begin(error)
+    def note_unstored(self, count: int, reason: object) -> None:
+        """So many results of a load are returned to their callers, but not stored."""
+        self.counts["dropped"] += count
+        self.warn("a loaded value is not stored", reason)
 
     def tolerate(self, error: Exception) -> None:
         """Raise the error, unless the server is down and the caller is to go on without it."""

@@ -7,14 +7,16 @@ import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-from ..errors import CommandFailed, DataError
-from ..limits import CACHE_SCAN_KEYS
-from .arguments import Key, Tags, Ttl, expiry, listed, tag_key, tag_keys, ttl_ms
+from ..errors import CommandFailed, DataError, ShmcacheError
+from ..limits import CACHE_SCAN_KEYS, FUNCTION_TAG_S
+from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
-from .drivers import Driver
+from .drivers import Driver, failed_at, run
 from .near import note_sent
-from .outage import UNREACHED
+from .outage import UNREACHED, is_outage
+from .repair import delete_unchanged
 from .state import MISSING, UNSURE
 from .values import Envelope, Generations, envelope_of
 
@@ -56,10 +58,20 @@ class Store:
     async def read_or_miss(self, names: Sequence[bytes], found: Sequence[Stamped] | None = None) -> list[Entry]:
         """As `when_down` says. `found`: their values, if the server has sent them already."""
         try:
-            return await (self.read(names) if found is None else self._entries(names, found))
+            if found is None:
+                results = await self.driver.each([("GETSTAMP", name) for name in names])
+                return await self._entries(names, self._tolerated(results), tolerant=True)
+            return await self._entries(names, found, tolerant=True)
         except UNREACHED as error:
             self.state.tolerate(error)
             return [Entry()] * len(names)
+
+    def _tolerated(self, results: list[Any]) -> list[Any]:
+        """None in place of the errors of shards that are down. Other errors are raised."""
+        for at in failed_at(results):
+            self.state.tolerate(results[at])
+            results[at] = None
+        return results
 
     async def filled(self, name: bytes, stamp: int, data: bytes | None = None) -> Entry:
         """The value that a waiter was woken for. On the host the server does not send it."""
@@ -71,12 +83,14 @@ class Store:
                 return Entry(stamp, value)
         return (await self.read_or_miss([name], None if data is None else [(data, stamp)]))[0]
 
-    async def _entries(self, names: Sequence[bytes], found: Sequence[Stamped | None]) -> list[Entry]:
+    async def _entries(self, names: Sequence[bytes], found: Sequence[Stamped | None], *, tolerant: bool = False) -> list[Entry]:
         """Stored values, decoded. Their tags are read after them, so no deletion of a tag is missed."""
         codec = self.state.codec
         envelopes = [envelope_of(one[0])[0] if one else Envelope() for one in found]
         tags = list({key for envelope in envelopes for key, _ in envelope.tags})
-        standing = set(zip(tags, await self.driver.batch([("GET", key) for key in tags]), strict=True))
+        reads = [("GET", key) for key in tags]
+        generations = self._tolerated(await self.driver.each(reads)) if tolerant else await self.driver.batch(reads)
+        standing = set(zip(tags, generations, strict=True))
         entries = []
         for name, one, envelope in zip(names, found, envelopes, strict=True):
             value = MISSING
@@ -96,6 +110,11 @@ class Store:
     async def look(self, keys: Sequence[Key], fetched: Sequence[Any]) -> list[Entry]:
         """Complete what `State.fetch` said of these keys, and count hits and misses."""
         state = self.state
+        # The native readers take a tuple or UUID only as bytes.
+        fetched = [
+            state.fetcher(self.fingerprint)(key_bytes(key)) if one is UNSURE and isinstance(key, (tuple, UUID)) else one
+            for key, one in zip(keys, fetched, strict=True)
+        ]
         names = [state.name(key) for key, value in zip(keys, fetched, strict=True) if value is UNSURE]
         read = await self.read_or_miss(names) if names else []
         hits = sum(entry.is_usable() for entry in read)
@@ -114,20 +133,21 @@ class Store:
         return {key: entry.value for key, entry in zip(wanted, entries, strict=True) if entry.is_usable()}
 
     # --- tags ---------------------------------------------------------------------------------------
-    def _outlast(self, tag: bytes, life_ms: int | None) -> Command:
+    def outlast(self, tag: bytes, life_ms: int | None) -> Command:
         """A tag must not end before a value that is about to be written."""
         return ("PERSIST", tag) if life_ms is None else ("PEXPIRE", tag, self._with_margin(life_ms), "GT")
 
     def _with_margin(self, life_ms: int | None) -> int | None:
         return None if life_ms is None else life_ms + int(self.state.timeout * 1000)
 
-    async def generations(self, tags: Sequence[bytes], life_ms: int | None) -> Generations:
-        """Those that the tags have now; a missing tag gets a new one."""
+    async def generations(self, tags: Sequence[bytes], life_ms: int | None, lasting: bytes | None = None) -> Generations:
+        """Those that the tags have now; a missing tag gets a new one. The tag `lasting` lives FUNCTION_TAG_S longer."""
         if not tags:
             return ()
         new = [(tag, os.urandom(_GENERATION_BYTES)) for tag in tags]
         commands = [("SET", *pair, "NX", "GET", *expiry(self._with_margin(life_ms))) for pair in new]
-        found = await self.driver.batch(commands + [self._outlast(tag, life_ms) for tag in tags])
+        long_ms = None if life_ms is None else life_ms + FUNCTION_TAG_S * 1000
+        found = await self.driver.batch(commands + [self.outlast(tag, long_ms if tag == lasting else life_ms) for tag in tags])
         generations = [(tag, own if old is None else old) for (tag, own), old in zip(new, found, strict=False)]
         for tag, generation in generations:
             if len(generation) != _GENERATION_BYTES:
@@ -161,7 +181,7 @@ class Store:
         """The usual `set` of a thread, without the cost of coroutines. False if `set` has to do it."""
         state = self.state
         name, life_ms, client = state.name(key), ttl_ms(ttl, state.ttl_ms), state.client
-        if life_ms == 0:
+        if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending:
             return False
         try:
             command = ("SET", name, state.codec.encode(name, value), *expiry(life_ms))
@@ -169,25 +189,30 @@ class Store:
             return False
         began = time.monotonic()
         try:
-            state.outage.check()
             client._run(command)
             state.follow(client)
         except UNREACHED as error:
-            state.note_unreached(error, began)
-            state.tolerate(error)
+            run(self.driver.note_unreached(error, began, [command]))
+            self._drop([name], error)
         finally:
             note_sent((command,))
         return True
+
+    def _drop(self, names: Sequence[bytes], error: Exception) -> None:
+        """Go on without these writes, or raise their error, as `when_down` says."""
+        self.state.tolerate(error)
+        self.state.counts["dropped"] += len(names)
+        self.driver.drop(names)
 
     async def set_many(self, values: Mapping[Any, Any], ttl: Ttl, tags: Tags) -> None:
         if not isinstance(values, Mapping):
             raise DataError(f"set_many takes a mapping of keys to values, not {type(values).__name__}")
         await self.set(values.items(), ttl, tags)
 
-    async def set(self, items: Iterable[tuple[Key, Any]], ttl: Ttl, tags: Tags) -> bool:
-        """False if the server is down."""
-        state = self.state
-        named = [(state.name(key), value) for key, value in items]
+    async def set(self, items: Iterable[tuple[Key, Any]], ttl: Ttl, tags: Tags) -> list[Key]:
+        """The keys that were dropped because their shard, or that of a tag, is down."""
+        state, pairs = self.state, list(items)
+        named = [(state.name(key), value) for key, value in pairs]
         life_ms, keys = ttl_ms(ttl, state.ttl_ms), tag_keys(tags, state.prefix)
         try:
             if life_ms == 0:
@@ -195,11 +220,13 @@ class Store:
             else:
                 standing, ends = await self.generations(keys, life_ms), expiry(life_ms)
                 commands = [("SET", name, await self.encode(name, value, 0, standing), *ends) for name, value in named]
-            await self.driver.batch(commands)
+            results = await self.driver.each(commands)
         except UNREACHED as error:
-            state.tolerate(error)
-            return False
-        return True
+            results = [error] * len(named)
+        if failed := [at for at in failed_at(results) if is_outage(results[at])]:
+            self._drop([named[at][0] for at in failed], results[failed[0]])
+        self._tolerated(results)
+        return [pairs[at][0] for at in failed]
 
     async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags) -> bool:
         state = self.state
@@ -223,7 +250,7 @@ class Store:
         name, life_ms, call = self.state.name(key), ttl_ms(ttl, self.state.ttl_ms), self.driver.call
         try:
             while (entry := (await self.read([name]))[0]).is_usable():
-                await self.driver.batch([self._outlast(tag, life_ms) for tag, _ in entry.envelope.tags])
+                await self.driver.batch([self.outlast(tag, life_ms) for tag, _ in entry.envelope.tags])
                 if life_ms != 0 and entry.envelope.fresh_until_ms:
                     writer = Store(self.driver, entry.envelope.fingerprint)
                     data = await writer.encode(name, entry.value, 0, entry.envelope.tags)
@@ -236,6 +263,8 @@ class Store:
                 return True
         except UNREACHED as error:
             self.state.tolerate(error)
+            if life_ms == 0:
+                self._drop([name], error)
         return False
 
     async def incr(self, key: Key, by: int, ttl: Ttl) -> int:
@@ -261,7 +290,31 @@ class Store:
 
     async def delete(self, names: Sequence[bytes]) -> int:
         """A command for each key: one for all would hold all their shards."""
-        return sum(await self.driver.batch([("DEL", name) for name in names], needed=True))
+        try:
+            return sum(await self.driver.batch([("DEL", name) for name in names], needed=True))
+        except UNREACHED as error:
+            if is_outage(error) and not self.state.raises_when_down:
+                self.driver.drop(names)
+            raise
+
+    async def discard(self, name: bytes, stamp: int | None) -> None:
+        """Remove a value whose replacement was not stored; with a `stamp`, only if the key still has it."""
+        try:
+            self.state.outage.check(name)
+            if stamp is None:
+                await self.driver.call("DEL", name)
+            else:
+                await delete_unchanged(self.driver.send, name, stamp)
+        except ShmcacheError as error:
+            if is_outage(error):
+                self.driver.drop([name])
+
+    async def pop(self, key: Key, default: Any) -> Any:
+        name = self.state.name(key)
+        data = await self.driver.call("GETDEL", name, needed=True)
+        (entry,) = await self._entries([name], [None if data is None else (data, 0)], tolerant=True)
+        self.state.counts["hits" if (is_found := entry.is_usable()) else "misses"] += 1
+        return entry.value if is_found else default
 
     async def delete_one(self, key: Key) -> bool:
         return bool(await self.delete([self.state.name(key)]))
@@ -276,9 +329,14 @@ class Store:
         with contextlib.suppress(CommandFailed):
             # Keys that are being loaded are not found by SCAN. An older server has neither leases nor this command.
             await self.driver.call("UNLEASE", self.state.prefix, needed=True)
-        cursor, pattern = 0, re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", self.state.prefix) + b"*"
+        cursor = 0
         while True:
-            cursor, names = await self.driver.call("SCAN", cursor, "MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, needed=True)
-            await self.delete(names)
+            cursor, names = await self.scan(cursor)
+            await self.driver.batch([("DEL", name) for name in names], needed=True)
             if not cursor:
                 return
+
+    async def scan(self, cursor: int, *options: str) -> Any:
+        """One step through the keys with the prefix."""
+        pattern = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", self.state.prefix) + b"*"
+        return await self.driver.call("SCAN", cursor, "MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, *options, needed=True)

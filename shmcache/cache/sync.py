@@ -1,13 +1,15 @@
 """The cache for threads."""
 
 import functools
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.blocking import Client
 from .arguments import DEFAULT, Key, LoadOptions, Tags, Ttl
 from .base import BaseCache
 from .drivers import run
+from .keys import key_from
+from .listing import next_keys, remaining_ttl
 from .loads import compute, compute_many
 from .memoize import Decorator, Memoized, Parameters, Result
 from .state import MISSING, UNSURE
@@ -51,7 +53,8 @@ class Cache(BaseCache):
 
         `stale`: seconds after `ttl` in which the old value is returned while it is loaded anew in the background.
         `none_ttl`: how long a None is kept. `tags`: see `delete_tag`. `load_timeout`: seconds after which the next
-        waiter loads. Waiters get LoadFailed if the load raises, CacheTimeout after twice `load_timeout`.
+        waiter loads, too. Waiters get CacheTimeout after twice `load_timeout`. If the load raises, they get an
+        exception that is a LoadFailed and, where it can be rebuilt, an instance of the original class.
         """
         value: _Value = self._state.fetch(key)
         if value is MISSING or value is UNSURE:
@@ -91,6 +94,27 @@ class Cache(BaseCache):
         """Add to a counter, atomically. A missing one begins at 0, and gets `ttl`."""
         return run(self._threads.incr(key, by, ttl))
 
+    def pop(self, key: Key, default: Any = None) -> Any:
+        """Delete the key and return its value, or `default`. It is atomic: only one caller gets the value."""
+        return run(self._threads.pop(key, default))
+
+    def ttl(self, key: Key) -> float | None:
+        """Seconds until the value expires or becomes stale; `math.inf` if it never does, None if there is none."""
+        return run(remaining_ttl(self._threads, key))
+
+    def keys(self) -> Iterator[Any]:
+        """The keys that have a value, without the prefix, by SCAN. An int key comes back as a str."""
+        cursor = 0
+        while True:
+            cursor, names = run(next_keys(self._threads, cursor))
+            yield from map(key_from, names)
+            if not cursor:
+                return
+
+    def count(self) -> int:
+        """The number of `keys`, as `len`. It scans the instance."""
+        return sum(1 for _ in self.keys())
+
     def delete(self, key: Key) -> bool:
         """Whether there was such a key. The result of a load that is under way will not be stored."""
         return run(self._threads.delete_one(key))
@@ -108,7 +132,7 @@ class Cache(BaseCache):
         run(self._threads.clear())
 
     def close(self) -> None:
-        """Give up connections and mappings. A cache that is used again connects again."""
+        """Finish background refreshes, and give up connections and mappings. A cache that is used again connects again."""
         self._state.close()
 
     def __enter__(self) -> Self:
@@ -132,8 +156,15 @@ class Cache(BaseCache):
     def __contains__(self, key: Key) -> bool:
         return self.get(key, MISSING) is not MISSING
 
-    # Python would iterate by `__getitem__`, from the key 0 on.
-    __iter__ = None
+    def __iter__(self) -> Iterator[Any]:
+        return self.keys()
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __bool__(self) -> bool:
+        """Always True: `if cache:` asks whether there is a cache."""
+        return True
 
 
 _default = functools.cache(Cache)

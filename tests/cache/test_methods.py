@@ -24,7 +24,7 @@ def test_set_get_delete(cache):
     cache.set_many({1: "one", b"\xff": "bytes"})
     assert cache.get_many(iter(["1", b"\xff", "other"])) == {"1": "one", b"\xff": "bytes"}
     assert (cache.delete_many([1, "k", "other"]), cache.delete_many([]), cache.delete(b"\xff")) == (2, 0, True)
-    assert cache.stats() == {"hits": 3, "misses": 3, "loads": 0, "waits": 0, "stale": 0, "refused": 0}
+    assert cache.stats() == {"hits": 3, "misses": 3, "loads": 0, "waits": 0, "stale": 0, "refused": 0, "dropped": 0}
 
 
 def test_as_a_dict(local):
@@ -80,7 +80,7 @@ def test_clear_keeps_to_its_prefix(make):
 @pytest.mark.parametrize(
     ("call", "says"),
     [
-        (lambda cache: cache.get(("a", 1)), "not tuple"),
+        (lambda cache: cache.get(["a", 1]), "not list"),
         (lambda cache: cache.get(True), "not bool"),
         (lambda cache: cache.set("k" * 70_000, 1), "at most"),
         (lambda cache: cache.get_many("abc"), "is a list"),

@@ -1,0 +1,62 @@
+"""A cache's keys, their number and their remaining TTL. Only envelopes are read, never whole values."""
+
+import math
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from .._engine import MAX_ENVELOPE_BYTES
+from ..errors import WrongType
+from .arguments import Key
+from .outage import UNREACHED
+from .store import Entry, Store, now_ms
+from .values import Envelope, envelope_of
+
+_INTERNAL: Final = {b"tag:": re.compile(b".{8}", re.DOTALL), b"lock:": re.compile(b"[0-9a-f]{24}")}
+"""The keys of tags and locks, by their start and their value."""
+
+
+def _is_internal(key: bytes, data: bytes) -> bool:
+    return any(key.startswith(start) and value.fullmatch(data) for start, value in _INTERNAL.items())
+
+
+async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> dict[bytes, Envelope]:
+    """The envelopes of the values that are fresh and whose tags are valid. A missing key looks plain."""
+    driver, found = store.driver, {}
+    commands = [("GETRANGE", name, 0, MAX_ENVELOPE_BYTES - 1) for name in names]
+    for name, data in zip(names, await driver.each(commands, needed=needed), strict=True):
+        if data is None or isinstance(data, WrongType):
+            continue
+        if isinstance(data, Exception):
+            raise data
+        envelope, at = envelope_of(data)
+        if at or not _is_internal(name[len(store.state.prefix) :], data):
+            found[name] = envelope
+    tags = list({tag for envelope in found.values() for tag, _ in envelope.tags})
+    valid = set(zip(tags, await driver.batch([("GET", tag) for tag in tags], needed=needed), strict=True))
+    return {
+        name: envelope
+        for name, envelope in found.items()
+        if valid.issuperset(envelope.tags) and Entry(0, None, envelope).is_usable()
+    }
+
+
+async def next_keys(store: Store, cursor: int) -> tuple[int, list[bytes]]:
+    """One step of a scan: the next cursor, 0 at the end, and keys with a value, without the prefix."""
+    cursor, names = await store.scan(cursor, "TYPE", "string")
+    return cursor, [name[len(store.state.prefix) :] for name in await _envelopes(store, names, needed=True)]
+
+
+async def remaining_ttl(store: Store, key: Key) -> float | None:
+    name = store.state.name(key)
+    try:
+        if (envelope := (await _envelopes(store, [name], needed=False)).get(name)) is None:
+            return None
+        left_ms: int | None = await store.driver.call("PTTL", name)
+    except UNREACHED as error:
+        store.state.tolerate(error)
+        return None
+    if left_ms is None or left_ms == -2:
+        return None
+    fresh_ms = max(0, envelope.fresh_until_ms - now_ms()) if envelope.fresh_until_ms else math.inf
+    return min(math.inf if left_ms == -1 else left_ms, fresh_ms) / 1000

@@ -1,0 +1,143 @@
+"""A waiter's exception is a LoadFailed and, where it can be rebuilt, an instance of the original class."""
+
+import dataclasses
+import json
+import pickle
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import requests
+from werkzeug.exceptions import NotFound
+
+from shmcache.cache.values import Codec
+from shmcache.errors import LoadFailed
+from tests.cache.test_loads import Gate
+from tests.support.instance import wait_until
+
+
+class HttpError(Exception):
+    __slots__ = ("status",)
+
+    def __init__(self, status, *, detail):
+        super().__init__(f"{status}: {detail}")
+        self.status, self.detail = status, detail
+
+
+def test_waiters_of_every_process_can_catch_the_original_class(make):
+    first, other = make(), make()
+    with ThreadPoolExecutor(4) as threads:
+        loader = threads.submit(first.get_or_compute, "k", gate := Gate(HttpError(404, detail="no user")))
+        assert gate.entered.wait(30)
+        waiters = [threads.submit(cache.get_or_compute, "k", gate) for cache in (first, other, other)]
+        wait_until(lambda: first.stats()["waits"] + other.stats()["waits"] == 3, 30)
+        gate.open.set()
+    errors = [waiter.exception() for waiter in waiters]
+    assert loader.exception() is gate.result and isinstance(errors[0], LoadFailed)
+    for error in errors:
+        assert isinstance(error, HttpError)
+        assert (error.status, error.detail, error.args) == (404, "no user", ("404: no user",))
+
+
+def test_a_remembered_failure_has_the_original_class(make):
+    first, other = make(), make()
+    first.get_or_compute("k", lambda: "old", 0.001, stale=600)
+
+    def fails():
+        raise HttpError(404, detail="no user")
+
+    def error_of_other():
+        # A failed refresh is remembered for a second, and `stale=0` does not take the old value.
+        first.get_or_compute("k", fails, stale=600)
+        with pytest.raises((HttpError, LoadFailed)) as raised:
+            other.get_or_compute("k", fails)
+        return isinstance(raised.value, LoadFailed) and raised.value
+
+    error = wait_until(error_of_other, 30)
+    assert isinstance(error, HttpError) and (error.kind, error.text) == ("HttpError", "404: no user")
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen(Exception):
+    code: int
+
+
+def raised_by(function, *args):
+    try:
+        function(*args)
+    except Exception as error:
+        return error
+
+
+def response_404():
+    response = requests.Response()
+    response.status_code = 404
+    return response
+
+
+def carried(error, codec):
+    from shmcache.cache.failures import Failure
+
+    failure = Failure.of(error)
+    return Failure.received(failure.described, failure.detail(codec, 1), codec).exception()
+
+
+@pytest.mark.parametrize(
+    ("error", "read"),
+    [
+        (NotFound("no user"), lambda error: (error.code, error.get_response().data)),
+        (raised_by(open, "/no/such/file"), lambda error: (error.errno, error.filename, error.filename2)),
+        (raised_by(json.loads, "{"), lambda error: (error.pos, error.msg)),
+        (raised_by(b"\xff".decode), lambda error: (error.object, error.start, error.reason)),
+        (raised_by(compile, "1 +", "file", "eval"), lambda error: (error.text, error.lineno)),
+        (raised_by(getattr, threading.Lock(), "nothing"), lambda error: error.args),
+        (raised_by(response_404().raise_for_status), lambda error: error.response.status_code),
+        (ExceptionGroup("two", [KeyError(1)]), lambda error: repr(error.exceptions)),
+        (Frozen(7), lambda error: error.code),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_arguments_and_attributes_are_carried(error, read):
+    rebuilt = carried(error, Codec((b"secret",)))
+    for found in (rebuilt, pickle.loads(pickle.dumps(rebuilt)), carried(rebuilt, Codec((b"secret",)))):
+        assert isinstance(found, type(error)) and isinstance(found, LoadFailed)
+        assert read(found) == read(error)
+        assert str(found) == f"the load has failed: {type(error).__name__}: {error}"
+
+
+class Final(Exception):
+    def __init_subclass__(cls):
+        raise TypeError("no subclasses")
+
+
+class Finalized(Exception):
+    def __del__(self):
+        """It might close what the original has opened."""
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        StopIteration(),
+        Final(),
+        Finalized(),
+        KeyError("x" * 20_000),
+        KeyError(threading.Lock()),
+        raised_by(response_404().raise_for_status),
+        type("Unknown", (Exception,), {})(),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_what_cannot_be_rebuilt_is_a_plain_load_failed(error):
+    found = carried(error, Codec(()))
+    assert (type(found), found.kind) == (LoadFailed, type(error).__name__)
+
+
+@pytest.mark.parametrize("where", [("this", "s"), ("builtins", "SystemExit"), ("subprocess", "Popen")])
+def test_only_loaded_exception_classes_are_used(where):
+    from shmcache.cache.failures import Failure
+
+    detail = (codec := Codec(())).encode(b"", [*where, (), {}])
+    assert type(Failure.received("Error: text", detail, codec).exception()) is LoadFailed
+    assert "this" not in sys.modules
