@@ -78,13 +78,12 @@ class Acknowledgements:
             self._region.clear_row(follower.row)
         return follower is not None
 
+    def is_close(self, follower: Follower, heads: dict[int, int]) -> bool:
+        return all(follower.positions.get(shard, 0) + self._lag_bytes_max >= head for shard, head in heads.items())
+
     def review(self, heads: dict[int, int], now: float) -> None:
         """Publish how many replicas are there and close enough."""
-        good = sum(
-            now - follower.heard_at <= self.silence_ms_max / 1000
-            and all(follower.positions.get(shard, 0) + self._lag_bytes_max >= head for shard, head in heads.items())
-            for follower in self.followers.values()
-        )
+        good = sum(now - follower.heard_at <= self.silence_ms_max / 1000 and self.is_close(follower, heads) for follower in self.followers.values())
         self._region.store(Word.REPLICAS_GOOD, good)
         self._region.store(Word.REPLICAS_KNOWN, max(self._expected, len(self.followers)))
 

@@ -161,10 +161,10 @@ class Applier:
         lane = self._lanes[shard]
         if not lane.sent or frames.request_id_of(message[-2]) != lane.sent[0].number:
             return
-        # Most answers need not be read any further.
-        result = None if message[-1].startswith(_APPLIED) else _read(shard, message)
         part = lane.sent.popleft()
         self.bytes_in_flight -= part.size
+        # Most answers need not be read any further.
+        result = None if message[-1].startswith(_APPLIED) else _read(shard, message)
         if lane.waiting:
             # Before anyone hears of it, who might submit more: the worker is to have its next part by then.
             self._pump(shard)
@@ -197,8 +197,10 @@ class Applier:
         self._pump(shard)
 
     def forget(self) -> None:
-        """Drop what is not answered: nobody waits for it any more."""
+        """Drop the records that are not applied yet. Calls stay: a role change must reach every worker."""
         for lane in self._lanes:
-            lane.sent.clear()
-            lane.waiting.clear()
-        self.bytes_in_flight = 0
+            lane.sent = deque(part for part in lane.sent if not part.records)
+            lane.waiting = deque(part for part in lane.waiting if not part.records)
+        self.bytes_in_flight = sum(part.size for lane in self._lanes for part in (*lane.sent, *lane.waiting))
+        for shard in range(len(self._lanes)):
+            self._pump(shard)

@@ -11,8 +11,9 @@ from typing import Any, NamedTuple, Self
 from shmcache.errors import ResponseError
 from shmcache.limits import ARRIVALS_ASK_MS, ARRIVALS_ASK_MS_MAX, ARRIVALS_PATIENCE_MS
 from shmcache.protocol.directory import SHARDS_MAX
-from shmcache.protocol.replication import ReplicationRegion, Word
+from shmcache.protocol.replication import Followed, ReplicationRegion, Word
 
+from .greeting import on_wire
 from .link import Link
 
 
@@ -23,17 +24,22 @@ class Told(NamedTuple):
     """By shard of the primary: up to which all of its writes are there."""
     current_as_of_ms: int
     ends: dict[int, int]
+    followed: Followed | None = None
+    """Its positions in the primary's logs, if it follows the primary directly."""
 
     @classmethod
     def read(cls, data: Any) -> Self | None:
         """None if it is no such answer."""
         try:
             ends = {int(shard): int(end) for shard, end in data["ends"].items()}
-            told = cls([int(stamp) for stamp in data["stamps"]], int(data["current_as_of_ms"]), ends)
+            found = data.get("followed")
+            followed = Followed(int(found["history"]), {int(shard): int(at) for shard, at in found["positions"].items()}) if found else None
+            told = cls([int(stamp) for stamp in data["stamps"]], int(data["current_as_of_ms"]), ends, followed)
         except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
             return None
         numbers = (*told.stamps, told.current_as_of_ms, *told.ends, *told.ends.values())
-        return told if len(told.stamps) <= SHARDS_MAX and all(0 <= number < 1 << 64 for number in numbers) else None
+        shards = max(len(told.stamps), len(followed.positions) if followed else 0)
+        return told if shards <= SHARDS_MAX and all(0 <= number < 1 << 64 for number in numbers) else None
 
 
 class Arrivals:
@@ -72,15 +78,17 @@ class Arrivals:
         if not link.follows_replica:
             self._region.store(Word.CURRENT_AS_OF_MS, link.current_as_of_ms)
 
-    def answer(self) -> dict[str, Any]:
-        """To a replica of this one. Raises ResponseError if this instance is the primary itself."""
+    def answer(self, source: Link | None = None) -> dict[str, Any]:
+        """To a replica of this one. `source`: the link that the data came by. Raises ResponseError if this instance is the primary itself."""
         region = self._region
         if not region.word(Word.IS_REPLICA):
             raise ResponseError("ERR", "the logs of a primary say it")
         shards, current_as_of_ms = region.word(Word.UPSTREAM_SHARDS), region.word(Word.CURRENT_AS_OF_MS)
         # The logs' ends come last: what has arrived lies before them.
         stamps = [region.stamp(shard) for shard in range(shards)]
-        return {"stamps": stamps, "current_as_of_ms": current_as_of_ms, "ends": {str(shard): end for shard, end in self._own_ends().items()}}
+        answer = {"stamps": stamps, "current_as_of_ms": current_as_of_ms, "ends": {str(shard): end for shard, end in self._own_ends().items()}}
+        followed = None if source is None or source.follows_replica else source.followed()
+        return answer if followed is None else answer | {"followed": on_wire(followed)}
 
     def tick(self, link: Link, now: float) -> None:
         """Ask, if the upstream is a replica and it is time; take over what it said when that is here, too."""
@@ -90,6 +98,7 @@ class Arrivals:
             if not link.has_applied(self._told.ends):
                 return
             self._take_over(self._told)
+            link.indirect = self._told.followed or link.indirect
             self._told = None
         applied = [shard.applied for shard in link.shards]
         if self._is_asked:

@@ -1,10 +1,11 @@
 """What two relays tell each other at the start, and what follows from it: pure decisions."""
 
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any, Self
 
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.replication import Fork, Identity
+from shmcache.protocol.directory import SLOTS
+from shmcache.protocol.replication import INDIRECT, Followed, Fork, Identity
 
 
 class Refusal(ShmcacheError):
@@ -28,7 +29,7 @@ class Welcome:
     oldest: dict[int, int]
     """Oldest position in each ring."""
     fork: Fork | None
-    """Where it left the history of the one who asks, if it did."""
+    """Where it left the history of the one who asks, or the history that both followed."""
     router: str
     node: int
 
@@ -49,7 +50,7 @@ class Welcome:
             oldest=_numbers(data["oldest"]),
             fork=None
             if fork is None
-            else Fork(int(fork["history"]), int(fork["epoch"]), _numbers(fork["positions"]), _numbers(fork["heads"])),
+            else Fork(int(fork["history"]), int(fork["epoch"]), _numbers(fork["positions"]), _numbers(fork["heads"]), fork.get("exact") is True),
             router=str(data["router"]),
             node=int(data["node"]),
         )
@@ -83,11 +84,44 @@ def positions_to_follow(welcome: Welcome, own: Identity, own_heads: dict[int, in
     if not candidates and welcome.fork is not None and lost_writes(welcome.fork, own, own_heads) == {}:
         # It was a replica of this instance, had everything, and became the primary: the same state.
         candidates = welcome.fork.heads
+    if not candidates and (direct := followed_directly(own)) is not None:
+        candidates = _shared_with_sibling(welcome, direct)
     return {
         shard: candidates[shard]
         for shard in range(welcome.shards)
         if shard in candidates and welcome.oldest[shard] <= candidates[shard] <= welcome.heads[shard]
     }
+
+
+def followed_directly(own: Identity) -> Followed | None:
+    """A replica's positions in the logs of its latest upstream."""
+    return next((followed for address, followed in own.followed.items() if address != INDIRECT), None)
+
+
+def _shared_with_sibling(welcome: Welcome, own: Followed) -> dict[int, int]:
+    """Shards of a promoted sibling whose slots were the same here at its promotion, and where their logs continue.
+
+    Replicas that wrongly seem equal would differ for ever, so both sides' positions must be exact.
+    """
+    fork = welcome.fork
+    if fork is None or fork.history != own.history or not (fork.exact and own.exact) or fork.positions.keys() != own.positions.keys():
+        return {}
+    count = len(own.positions)
+    unequal = {shard for shard, position in own.positions.items() if fork.positions[shard] != position}
+    # Every instance divides the slots evenly among its shards.
+    differing = {shard for first, last, shard in welcome.slots if not unequal.isdisjoint(range(first * count // SLOTS, last * count // SLOTS + 1))}
+    return {shard: head for shard, head in fork.heads.items() if shard not in differing}
+
+
+def on_wire(record: Fork | Followed) -> dict[str, Any]:
+    """As a control call carries it: the keys of maps are strings."""
+    return {name: {str(k): v for k, v in value.items()} if isinstance(value, dict) else value for name, value in asdict(record).items()}
+
+
+def fork_for(fork: Fork | None, hello: dict[str, Any]) -> dict[str, Any] | None:
+    """The fork, if it concerns the sender of this `hello`: the former primary, or another replica of it."""
+    histories = hello["history"], (hello.get("followed") or {}).get("history")
+    return on_wire(fork) if fork is not None and fork.history in histories else None
 
 
 def lost_writes(fork: Fork, own: Identity, own_heads: dict[int, int]) -> dict[int, int] | None:

@@ -13,6 +13,7 @@ The link decides; `Wires` (the relay) moves bytes. All times are monotonic secon
 import time
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any, Literal, Protocol
 
 from shmcache._engine import EngineError, pack_acks
@@ -37,7 +38,7 @@ from shmcache.protocol.slots import slot_bitmap
 from .applying import Applier
 from .following import ShardFollower
 from .frames import Frame, decode
-from .greeting import Refusal, Welcome, check, positions_to_follow, reachable
+from .greeting import Refusal, Welcome, check, followed_directly, on_wire, positions_to_follow, reachable
 from .lineage import Lineage
 from .patience import Questions
 from .shard_link import Applying, ShardLink
@@ -83,7 +84,7 @@ class Link:
         lineage: Lineage | None = None,
         merge: bool = False,
     ) -> None:
-        """`on_event(name, fields)` hears of `welcome`, `copy`, `copied`, `current`, `refused`, `down`, and of `circle` if the upstream follows this instance."""
+        """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `refused`, `down`, and of `circle` if the upstream follows this instance."""
         self.address, self._wires, self._applier = address, wires, applier
         self._identity, self._on_event, self._hello = identity, on_event, hello
         self._own_heads, self._lineage, self.merge = own_heads, lineage, merge
@@ -112,10 +113,19 @@ class Link:
         """Shards that were copied whole."""
         self._generation = 0
         """Grows with every connection: what was begun under an earlier one does not count any more."""
+        self._history = self._shards_generation = -1
+        """The upstream's history and the connection that `shards` belong to."""
+        self.indirect: Followed | None = None
+        """If the upstream is a replica: how much of its primary's logs has arrived here."""
+        self.is_held = False
+        """The link does not connect yet."""
+        self._is_closed = False
 
     # --- what happened -----------------------------------------------------------------------------
     def tick(self, now: float) -> None:
         """Go on: retries, gaps, silence. To be called from `calm_until` on, at least every few milliseconds, and after anything that came."""
+        if self.is_held or self._is_closed:
+            return
         if self.state in ("down", "refused"):
             if now >= self._retry_at:
                 self._restart()
@@ -213,10 +223,22 @@ class Link:
         if frame.epoch < welcome.epoch and not self.merge:
             self.last_error = f"frame of epoch {frame.epoch} refused, it is {welcome.epoch}"
             return
-        if frame.history != welcome.history or frame.epoch > welcome.epoch:
-            return self.fail(f"{self.address} has begun another history or epoch")
-        self.heard_at, self._log_renewed = time.monotonic(), False
-        self._offer(frame.shard, frame)
+        if self._continues(frame):
+            self.heard_at, self._log_renewed = time.monotonic(), False
+            self._offer(frame.shard, frame)
+
+    def _continues(self, frame: Frame) -> bool:
+        """Whether the frame belongs to the history and epoch of the handshake. If not, the link fails."""
+        assert self.welcome is not None
+        if frame.history == self.welcome.history and frame.epoch <= self.welcome.epoch:
+            return True
+        self.fail(f"{self.address} has begun another history or epoch")
+        return False
+
+    def close(self) -> None:
+        """Disconnect for good. Records that the workers already have still count for `followed`."""
+        self._is_closed = True
+        self._stop("down", "the role of this instance changes")
 
     def fail(self, reason: str) -> None:
         """Give this connection up, and try again later."""
@@ -250,8 +272,11 @@ class Link:
         self._wires.open(self._relay, reachable(result["log"], self.address))
         self.state = "greeting"
         self._step_asked_at = time.monotonic()
+        self._on_event("greeting", {})
         identity = self._identity()
         fields = {"replica": identity.replica_id, "history": identity.history, "epoch": identity.epoch, "merge": self.merge}
+        if not self.merge and (followed := followed_directly(identity)) is not None:
+            fields["followed"] = on_wire(followed)
         self._questions.asked(self._wires.ask("hello", self._hello | fields), "hello", self._step_asked_at)
 
     def _greeted(self, result: Any) -> None:
@@ -287,12 +312,14 @@ class Link:
         known = positions_to_follow(welcome, identity, self._own_heads())
         self.last_error = ""
         self.shards = []
+        self._history, self._shards_generation, self.indirect = welcome.history, self._generation, None
         # Peers merge what comes; theirs is no state of one instance anyway.
         self._together = None if self.merge else Together(welcome.shards)
         self.acks_due.clear()
         for number in range(welcome.shards):
             position = known.get(number)
             shard = ShardLink(ShardFollower(position or 0), applied=position or 0, slots=slot_bitmap(welcome.slots, number))
+            shard.exact_from = welcome.heads.get(number, inf)
             self.shards.append(shard)
             if position is None:
                 shard.phase = "copying" if self.merge else "marking"
@@ -375,7 +402,7 @@ class Link:
 
     def _applied(self, item: Applying) -> None:
         item.is_done = True
-        if item.generation == self._generation:
+        if item.generation == self._shards_generation:
             self._advance(item.number)
 
     def _advance(self, number: int) -> None:
@@ -435,6 +462,8 @@ class Link:
         if result["frame"] is None:
             return
         frame = Frame(*result["frame"])
+        if not self._continues(frame):
+            return
         # Its records are a piece of them, if it is large.
         records = asked.fetched.take(result | {"records": frame.records}, (frame.from_position, frame.to_position, frame.last_seq))
         if records is None:
@@ -500,6 +529,7 @@ class Link:
         self._apply(number, result["records"], result["position"], result["last_stamp"], own_too=True)
         if result["done"]:
             shard.follower.jump(result["position"])
+            shard.exact_from = result.get("head", inf)
             if self._together is not None:
                 self._together.copying(number, False)
             shard.phase = "sweeping"
@@ -545,6 +575,7 @@ class Link:
 
     def followed(self) -> Followed | None:
         """How far it has come, for the next time; None in the middle of a copy."""
-        if self.welcome is None or self.is_copying or not self.shards:
+        if self.is_copying or not self.shards:
             return None
-        return Followed(self.welcome.history, {n: shard.applied for n, shard in enumerate(self.shards)})
+        exact = self.state != "following" and all(not shard.applying and shard.applied >= shard.exact_from for shard in self.shards)
+        return Followed(self._history, {n: shard.applied for n, shard in enumerate(self.shards)}, exact)

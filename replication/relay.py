@@ -12,23 +12,25 @@ from math import inf
 from typing import Any, Protocol
 
 from shmcache._engine import LOG_VERSION, unpack_acks
-from shmcache.errors import ConfigError, ResponseError
+from shmcache.errors import ConfigError, LimitExceeded, ResponseError
 from shmcache.limits import (
     IDENTITY_SAVE_MS,
     PEERS_MAX,
     READY_PATIENCE_S,
     REVIEW_MS,
+    ROLE_CHANGES_MAX,
     SWITCHOVER_S_MAX,
 )
 from shmcache.protocol.directory import DirectorySnapshot
 from shmcache.protocol.names import check_address
-from shmcache.protocol.replication import Fork, Identity, ReplicationRegion, Word, new_identity
+from shmcache.protocol.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
 
 from .acks import Acknowledgements
 from .applying import Applier
 from .arrivals import Arrivals
+from .barriers import Barriers
 from .fencing import Fencer
-from .greeting import lost_writes
+from .greeting import followed_directly, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
 from .link import Link, Wires
@@ -88,7 +90,10 @@ class Relay:
         """It was told to give its role up, and has not followed anyone since."""
         self._switchover: Switchover | None = None
         self._save_at = self._review_at = 0.0
-        self._dirty = False
+        self.source: Link | None = None
+        """Of a replica: the link that its data came by. It may be closed."""
+        self._barriers = Barriers()
+        self._is_promoting = False
         self.lost_writes = 0
         self._ready: Callable[[str], None] | None = None
         """To be called until there are data."""
@@ -135,6 +140,9 @@ class Relay:
             self._log.warning("it was promoted live and stays the primary", replica_of=configured, epoch=self.identity.epoch)
         if self.identity.role == "replica":
             self._follow(self.identity.upstream)
+        elif self.identity.followed and not self._settings.peers:
+            # A former replica that takes writes cannot resume from its old positions.
+            self._change(followed={})
         for address in self._settings.peers[:PEERS_MAX]:
             self._add_link(address, merge=True)
         if self.identity.fence:
@@ -169,7 +177,7 @@ class Relay:
             "replica": self.identity.role == "replica",
             "primary": self.identity.upstream,
             "epoch": self.identity.epoch,
-            "paused": self.paused,
+            "paused": self.paused or self._is_promoting,
         }
         self.applier.everywhere("role", arguments, done)
 
@@ -219,11 +227,21 @@ class Relay:
         for shard, end in self.heads().items():
             self._timelines[shard].note(end, seqs[shard], now)
 
-    def _follow(self, address: str) -> None:
+    def _follow(self, address: str, done: Callable[[], None] = _nothing) -> None:
+        """Connect once every worker is a replica and has applied what it was given. Only then do the positions describe the data."""
         self._drop_links()
-        self._add_link(address, merge=False)
+        link = self._add_link(address, merge=False)
+        link.is_held = True
+
+        def told() -> None:
+            link.is_held = False
+            done()
+
+        self._tell_workers(told)
 
     def _drop_links(self) -> None:
+        for link in self.links.values():
+            link.close()
         self.links.clear()
         self._host.drop_wires()
 
@@ -239,6 +257,8 @@ class Relay:
                 self._drop_links()
                 self._change(role="primary", upstream="")
                 self._tell_workers()
+            case "greeting":
+                self.save()
             case "welcome":
                 self._may_return = False
                 welcome = fields["welcome"]
@@ -246,6 +266,7 @@ class Relay:
                     "following", upstream=link.address, upstream_name=welcome.instance, epoch=welcome.epoch, copying=fields["copying"]
                 )
                 if not link.merge:
+                    self.source = link
                     self.arrivals.follow(link)
                     if welcome.fork is not None and not self._follows(welcome.history):
                         self._count_lost(link, welcome.fork)
@@ -259,13 +280,12 @@ class Relay:
             case "copy" if not link.merge:
                 self._log.info("full copy begins", upstream=link.address, shards=fields["shards"])
                 # Whoever follows this instance must not take this in-between for a state of anything.
-                self._change(syncing=True, followed={})
+                self._change(syncing=True, followed={}, history=new_identity().history, fork=None)
             case "copied":
                 self._log.info("full copy of a shard is complete", upstream=link.address, **fields)
                 if not link.is_copying:
                     self._copied(link)
             case "current":
-                self._dirty = True
                 if not link.merge:
                     self.arrivals.advance(link, fields["shards"])
             case "refused" | "down":
@@ -306,51 +326,66 @@ class Relay:
         check_address(address)
         if self._settings.peers:
             raise ConfigError("this instance has two-way peers: it cannot be a replica as well")
+        self._admit_role_change()
 
         def found(error: Exception | None) -> None:
-            if error is None:
-                is_primary = self.identity.role == "primary"
-                self.replicate(address)
-                self._may_return = is_primary
-            done(error)
+            if error is not None:
+                return done(error)
+            is_primary = self.identity.role == "primary"
+            self.replicate(address, self._barriers.add(lambda: done(None)))
+            self._may_return = is_primary
 
         self.lineage.look_into(address, found)
 
-    def replicate(self, address: str) -> None:
-        """Become a replica of `address`, which is known to be no replica of this instance."""
-        if self.identity.role == "replica" and self.identity.upstream == address and self.links:
-            return
+    def _admit_role_change(self) -> None:
+        if self._barriers.is_full:
+            raise LimitExceeded(f"{ROLE_CHANGES_MAX} role changes are waiting for the workers (ROLE_CHANGES_MAX)")
+
+    def replicate(self, address: str, done: Callable[[], None] = _nothing) -> None:
+        """Become a replica of `address`, which is known to be no replica of this instance. `done` is called when all workers know."""
+        if self.identity.role == "replica" and self.identity.upstream == address and self.links and not self._is_promoting:
+            return self._tell_workers(done)
         self._log.info("becoming a replica", upstream=address)
-        self._may_return = False
+        self._may_return = self._is_promoting = False
         self._fencer = None
         # Before the router forwards anything: they are of another upstream, and of other shards.
         self.arrivals.forget()
+        self.region.store(Word.UPSTREAM_SHARDS, 0)
         self._change(role="replica", upstream=address, fence="")
-        self._follow(address)
-        self._tell_workers()
+        self._follow(address, done)
 
-    def promote(self, epoch: int | None = None, *, fence: bool = True) -> None:
-        """Become the primary with a new epoch. What was received is applied first."""
+    def promote(self, done: Callable[[Exception | None], None], epoch: int | None = None) -> None:
+        """Become the primary with a new epoch, after the workers have applied what was received. Raises LimitExceeded."""
+        self._admit_role_change()
+
+        def applied() -> None:
+            if self._is_promoting:
+                self._become_primary(epoch or self.identity.epoch + 1)
+            if self.identity.role != "primary":
+                return done(ConfigError(f"the instance was told to follow {self.identity.upstream} during its promotion"))
+            self._tell_workers(self._barriers.add(lambda: done(None)))
+
         if self.identity.role == "primary":
             self._resume()
-            return
-        upstream = self.identity.upstream
-        followed = self.identity.followed.get(upstream)
-        fork = self.identity.fork
+            return applied()
         for link in self.links.values():
-            followed = link.followed() or followed
+            link.close()
+        # The workers pause, so a write that overtakes the role change is retried instead of refused.
+        self._is_promoting = True
+        self._tell_workers(self._barriers.add(applied))
+
+    def _become_primary(self, epoch: int) -> None:
+        self.save()
+        upstream, followed, fork = self.identity.upstream, followed_directly(self.identity), self.identity.fork
         if followed is not None:
-            fork = Fork(followed.history, self.identity.epoch + 1, followed.positions, self.heads())
+            fork = Fork(followed.history, epoch, followed.positions, self.heads(), followed.exact)
         if self.identity.syncing:
             self._log.warning("promoted in the middle of a full copy: the data are a mixture of old and new")
         self._drop_links()
-        self._change(
-            role="primary", upstream="", epoch=epoch or self.identity.epoch + 1, followed={}, fork=fork, syncing=False,
-            fence=upstream if fence else "",
-        )  # fmt: skip
-        self._log.info("promoted", epoch=self.identity.epoch)
-        self._tell_workers()
-        if fence and upstream:
+        self.source, self._is_promoting = None, False
+        self._change(role="primary", upstream="", epoch=epoch, followed={}, fork=fork, syncing=False, fence=upstream)
+        self._log.info("promoted", epoch=epoch)
+        if upstream:
             self._begin_fencing(upstream)
 
     def _begin_fencing(self, address: str) -> None:
@@ -388,7 +423,9 @@ class Relay:
         if not found[0].router:
             raise ConfigError(f"{to!r} does not announce where it is reached: start it with --listen or --announce")
         self.paused = True
-        self._switchover = Switchover(found[0], time.monotonic() + SWITCHOVER_S_MAX, reply)
+        now, heads = time.monotonic(), self.heads()
+        close = [f for f in self.acks.followers.values() if f.is_connected(now) and self.acks.is_close(f, heads)]
+        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, reply, close)
         self._log.info("switch-over begins", to=found[0].name)
         self._tell_workers(self._switchover.writes_have_stopped)
 
@@ -451,7 +488,7 @@ class Relay:
             "slots": self._settings.slot_ranges,
             "heads": {str(k): v for k, v in ends.items()},
             "oldest": {str(k): v for k, v in oldest.items()},
-            "fork": _fork_for(fork, arguments["history"]),
+            "fork": fork_for(fork, arguments),
             "router": self._settings.announce,
             "node": self._settings.node,
         }
@@ -520,6 +557,7 @@ class Relay:
             if self._fencer.done:
                 self._fencer = None
                 self._change(fence="")
+        self._barriers.tick(now)
         self._say_ready(now)
         self._drive_switchover(now)
         self.publisher.fetches.review(now)
@@ -539,17 +577,16 @@ class Relay:
         for link in self.links.values():
             if not link.merge:
                 self.arrivals.note_age(link)
-        if not self._dirty:
-            return
-        self._dirty = False
-        positions = {address: link.followed() for address, link in self.links.items()}
-        known = {address: followed for address, followed in positions.items() if followed is not None}
-        if known:
-            self._change(followed=self.identity.followed | known)
+        known = self.identity.followed
+        if self.source is None:
+            known = known | {link.address: followed for link in self.links.values() if (followed := link.followed()) is not None}
+        elif (followed := self.source.followed()) is not None:
+            known = {self.source.address: followed} | ({INDIRECT: self.source.indirect} if self.source.indirect else {})
+        if known != self.identity.followed:
+            self._change(followed=known)
 
-
-def _fork_for(fork: Fork | None, history: int) -> dict[str, Any] | None:
-    if fork is None or fork.history != history:
-        return None
-    texts = {name: {str(k): v for k, v in getattr(fork, name).items()} for name in ("positions", "heads")}
-    return {"history": fork.history, "epoch": fork.epoch, **texts}
+    def stop(self) -> None:
+        """The process ends. With the links closed, the positions are exact unless a worker is still applying records."""
+        for link in self.links.values():
+            link.close()
+        self.save()

@@ -34,6 +34,8 @@ class ShardLink:
     phase: Phase = "following"
     applied: int = 0
     """Log position up to which everything is applied here."""
+    exact_from: float = 0
+    """Below this position the data may be ahead of `applied`: a full sync or an earlier connection may have brought later writes."""
     applied_stamp: int = 0
     """Stamp up to which everything is: what a client that waits for its own write goes by."""
     copied_stamp: int = 0

@@ -306,9 +306,11 @@ class Copy:
             records += [entries, *(frame.records for frame in log)]
             last_stamp = max([last_stamp, *(frame.last_stamp for frame in log)])
         position = self._tailer.position
+        # The entries may include writes up to the end of the log.
+        ends = {"position": position, "head": position + self._tailer.lag_bytes}
         if self.done:
             self.close()
-        return {"records": records[0] if len(records) == 1 else b"".join(records), "done": self.done, "position": position, "last_stamp": last_stamp}
+        return {"records": records[0] if len(records) == 1 else b"".join(records), "done": self.done, "last_stamp": last_stamp, **ends}
 
     def _read_part(self) -> tuple[bytes, list[LogFrame]]:
         """Entries of some buckets, and the log that had been written when they were read. Raises ResponseError."""

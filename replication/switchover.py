@@ -1,10 +1,11 @@
 """A planned change of roles that loses no write: stop writes, wait for the replica, hand over."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
-from shmcache.limits import FETCH_RETRY_MS
+from shmcache.limits import FETCH_RETRY_MS, SWITCHOVER_SIBLINGS_S
 
 from .acks import Follower
 
@@ -16,6 +17,9 @@ class Switchover:
     target: Follower
     until: float
     reply: Callable[[Any], None]
+    siblings: list[Follower] = field(default_factory=list)
+    """Other close replicas. With all writes they can follow the new primary without a full sync."""
+    siblings_until: float = inf
     stopped: bool = False
     """No worker takes writes any more."""
     asked_at: float | None = None
@@ -28,4 +32,6 @@ class Switchover:
         """Whether the replica has everything and is to be asked now, again if it has not answered: the first may have been lost."""
         if not self.stopped or (self.asked_at is not None and now - self.asked_at < FETCH_RETRY_MS / 1000):
             return False
-        return all(self.target.positions.get(shard, 0) >= head for shard, head in heads.items())
+        self.siblings_until = min(self.siblings_until, now + SWITCHOVER_SIBLINGS_S)
+        awaited = [self.target, *(self.siblings if now < self.siblings_until else ())]
+        return all(follower.positions.get(shard, 0) >= head for follower in awaited for shard, head in heads.items())

@@ -334,7 +334,7 @@ CLOCK_RETRY_MS: Final = 500
 CLOCK_ASK_MS: Final = 5_000
 """How often it is asked again after an answer: two hosts' clocks run apart by some 50 us a second."""
 REPLICATION_LOOK_S: Final = 1.0
-"""How often a router looks whether its instance has a relay by now."""
+"""How often a router looks for a relay between directory changes: supervisors of earlier releases do not announce one."""
 ARRIVALS_ASK_MS: Final = 2
 """How often a replica of a replica asks it which writes of the primary are there, while some come."""
 ARRIVALS_ASK_MS_MAX: Final = 100
@@ -345,6 +345,16 @@ RELAY_POLL_MS: Final = 20
 """Longest sleep of a relay."""
 SWITCHOVER_S_MAX: Final = 10.0
 """Time for the replica to catch up while the primary takes no writes; then the primary goes on."""
+SWITCHOVER_SIBLINGS_S: Final = 1.0
+"""Extra time for the other close replicas to catch up, so that they can follow the new primary without a full sync."""
+ROLE_CHANGE_WAIT_S: Final = 2.0
+"""Maximum time that each step of a role change waits for the workers."""
+ROLE_CHANGES_MAX: Final = 64
+"""Role changes that may wait for the workers at the same time."""
+CLIENT_ROLE_POLL_S: Final = 0.25
+"""How often a client that is blocked in XREAD checks whether the instance has become a replica."""
+FORWARD_GRACE_S: Final = 1.0
+"""After a demotion with `forward_writes`, workers answer writes with UNAVAILABLE for this long: clients retry them through the router."""
 MARK_SLICE_US: Final = 2_000
 """Time that one slice of marking or sweeping may hold a shard."""
 HELD_QUEUES_MAX: Final = 16

@@ -57,7 +57,7 @@ class Word(IntEnum):
     """Places of the words."""
 
     BODY = 0
-    """Which body is in force."""
+    """Grows with each stored identity. The lowest bit says which body is in force."""
     IS_REPLICA = 1
     EPOCH = 2
     CURRENT_AS_OF_MS = 3
@@ -87,6 +87,8 @@ class Fork:
     """Upstream's shard -> log position up to which everything was applied."""
     heads: dict[int, int]
     """Own shard -> own log position at that moment: the same state."""
+    exact: bool = False
+    """As in `Followed`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +97,12 @@ class Followed:
 
     history: int
     positions: dict[int, int]
+    exact: bool = False
+    """The data contain nothing beyond the positions. Otherwise the positions are only a lower bound."""
+
+
+INDIRECT: Final = "indirect"
+"""Key in `Identity.followed` of a chained replica: its positions in the logs of the primary behind its upstream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,13 +142,13 @@ def _int_keys(table: dict[str, int]) -> dict[int, int]:
 
 def _unpack_identity(data: dict[str, Any]) -> Identity:
     data["followed"] = {
-        address: Followed(item["history"], _int_keys(item["positions"]))
+        address: Followed(item["history"], _int_keys(item["positions"]), item.get("exact", False))
         for address, item in data["followed"].items()
     }
     if data["fork"] is not None:
         fork = data["fork"]
         data["fork"] = Fork(
-            fork["history"], fork["epoch"], _int_keys(fork["positions"]), _int_keys(fork["heads"])
+            fork["history"], fork["epoch"], _int_keys(fork["positions"]), _int_keys(fork["heads"]), fork.get("exact", False)
         )
     return Identity(**data)
 
@@ -245,8 +253,8 @@ class ReplicationRegion:
         """Write the body that is not in force, then name it: a kill in between leaves the old one."""
         data = json.dumps(dataclasses.asdict(identity)).encode()
         assert len(data) <= BODY_BYTES - 8, "shards and peers are bounded"
-        body = self.word(Word.BODY) & 1 ^ 1
-        start = _BODIES_AT + body * BODY_BYTES
+        body = self.word(Word.BODY) + 1
+        start = _BODIES_AT + (body & 1) * BODY_BYTES
         self._map[start : start + 8 + len(data)] = _BODY_HEAD.pack(len(data), zlib.crc32(data)) + data
         self.store(Word.BODY, body)
 

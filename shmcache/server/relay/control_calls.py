@@ -45,7 +45,7 @@ class RelayCalls:
             case "libraries":
                 return relay.libraries.answer(str(arguments["known"]))
             case "arrivals":
-                return relay.arrivals.answer()
+                return relay.arrivals.answer(relay.source)
             case "lineage":
                 relay.lineage.answer([str(each) for each in arguments["path"]], int(arguments["patience_ms"]), reply)
                 return None
@@ -66,7 +66,8 @@ class RelayCalls:
                 relay.need_replicas(int(arguments["replicas"]), int(arguments["silence_ms"]), lambda: reply(self.status()))
                 return None
             case "promote":
-                relay.promote()
+                relay.promote(lambda error: reply(error or self.status()))
+                return None
             case "switchover":
                 relay.switchover(str(arguments["to"]), route, reply)
                 return None

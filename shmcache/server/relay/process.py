@@ -7,6 +7,7 @@
     bell     rung by workers after a write while the relay sleeps
 """
 
+import contextlib
 import os
 import time
 from collections.abc import Callable
@@ -178,7 +179,7 @@ class RelayProcess:
             for link in relay.links.values():
                 if link.acks_due:
                     link.flush()
-        relay.save()
+        relay.stop()
 
     def _look_around(self) -> None:
         """At what changes now and then in this instance."""
@@ -315,8 +316,14 @@ class RelayProcess:
     def _on_upstream_request(self, call: str, arguments: dict[str, Any], answer: Any) -> None:
         """An upstream asks something of this replica, over the link's own connection."""
         if call == "promote":
-            self.relay.promote(int(arguments["epoch"]), fence=True)
-            answer("promoted", {"replica": self.relay.identity.replica_id, "epoch": self.relay.identity.epoch})
+
+            def promoted(error: Exception | None) -> None:
+                if error is None:
+                    answer("promoted", {"replica": self.relay.identity.replica_id, "epoch": self.relay.identity.epoch})
+
+            # The primary asks again.
+            with contextlib.suppress(LimitExceeded):
+                self.relay.promote(promoted, int(arguments["epoch"]))
 
     def _on_bell(self) -> None:
         self._bell.silence()
