@@ -32,7 +32,7 @@ ShmcacheError
 └── ResponseError            a command's error reply, by its code:
     ├── CommandFailed        ERR        ├── WrongType   WRONGTYPE     ├── OutOfMemory  OOM
     ├── CrossSlot            CROSSSLOT  ├── Moved       MOVED         └── ReadOnly     READONLY
-    └── ShardFull            NOSPACE
+    └── ShardFull            NOSPACE                                      └── Unblocked  UNBLOCKED
 """
 
 from typing import Any
@@ -248,6 +248,34 @@ class ReadOnly(ResponseError):
     default_code = "READONLY"
 
 
+class Unblocked(ReadOnly):
+    """UNBLOCKED: the instance became a replica while a command was blocked."""
+
+    default_code = "UNBLOCKED"
+
+    @classmethod
+    def by_demotion(cls) -> "Unblocked":
+        return cls(cls.default_code, "force unblock from blocking operation, instance state changed (master -> replica?)")
+
+
+class StalePlan(ResponseError):
+    """REPLAN: the request was split by an outdated slot map, and not executed. The client plans again; no program sees it."""
+
+    default_code = "REPLAN"
+
+
+class ScriptLacksReplicas(ResponseError, NotEnoughReplicas):
+    """NOREPLICAS: the write of one script among other commands."""
+
+    default_code = "NOREPLICAS"
+
+
+class ScriptNotDurable(ResponseError, NotDurable):
+    """MISCONF: the same while the append-only file takes no writes."""
+
+    default_code = "MISCONF"
+
+
 class ShardFull(ResponseError):
     """NOSPACE: the host's shared memory is full, the write did not happen."""
 
@@ -263,7 +291,7 @@ class OverLimit(ResponseError, LimitExceeded):
 _BY_CODE: dict[str, type[ResponseError]] = {
     cls.default_code: cls
     for cls in (CommandFailed, WrongType, OutOfMemory, CrossSlot, Moved, Wider, NotReached, ReadOnly, ShardFull, OverLimit)
-}
+} | {cls.default_code: cls for cls in (StalePlan, ScriptLacksReplicas, ScriptNotDurable)}
 _REFUSALS: dict[str, type[ShmcacheError]] = {
     "PROTOCOL": ProtocolError,
     "LIMIT": LimitExceeded,

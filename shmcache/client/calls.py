@@ -40,7 +40,8 @@ def _of_router(route: RouterRoute, channels: Channels, decode: bool) -> Dispatch
         return None
     slots, ahead_us = route.slots, route.clock.ahead_us
     assert ahead_us is not None
-    ways: list[tuple[LinePool, Any] | None] = [(channels.lines(target.endpoint), target)] * slots.shards
+    # With a single way the dispatcher would send slot 0 for every key. The router needs the real slot if its map has changed.
+    ways: list[tuple[LinePool, Any] | None] = [(channels.lines(target.endpoint), target)] * max(2, slots.shards)
     return Dispatcher(None, array("H", slots.shard_of).tobytes(), ways, route.epoch, route.message_bytes, [], decode, ahead_us)
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple, Protocol, Self, final
 
-from ..errors import CacheTimeout, LimitExceeded, ShmcacheError, Unavailable
+from ..errors import CacheTimeout, LimitExceeded, ShmcacheError, StalePlan, Unavailable
 from ..limits import (
     ARRIVAL_POLL_MS,
     CLIENT_POLL_MS,
@@ -98,6 +98,9 @@ class Route(Protocol):
     def forget(self) -> None:
         """A server said MOVED: look again."""
 
+    def fits(self, plan: int, flags: int) -> bool:
+        """False if it is known here that a request with this plan tag was split by an outdated slot map."""
+
     def wrote(self, *, forwarded: bool) -> None:
         """A write was answered: by the instance itself, or by the primary that it forwards to."""
 
@@ -129,6 +132,8 @@ class Request:
     """It was executed at the primary of the instance that was asked."""
     outcome: bytes | ShmcacheError | None = None
     """The reply's payload, or why there is none."""
+    plan: int = 0
+    """The tag of the slot map that it depends on (protocol/plans.py); 0: it is right with any map."""
 
     @property
     def repeatable(self) -> bool:
@@ -142,7 +147,7 @@ class Request:
         """Of the message, which keeps its number when it is sent once more. `at`: its deadline, monotonic clock."""
         number = self.number = self.number or next(_request_ids)
         flag, deadline_us = frames.deadline_at(at, endpoint, route.clock)
-        return frames.pack_header(self.flags | flag, self.slot, route.epoch, number, deadline_us)
+        return frames.pack_header(self.flags | flag, self.slot, self.plan or route.epoch, number, deadline_us)
 
     def shorten_wait(self, now: float) -> None:
         """Before it is sent again: a command with WAIT asks only for the rest of its time."""
@@ -274,6 +279,11 @@ def _send_all(
             left.append(request)
             continue
         target = route.target(request.slot, request.flags)
+        if target is not None and request.plan and not route.fits(request.plan, request.flags):
+            waiting.pop(request.number, None)
+            stale = StalePlan(StalePlan.default_code, "the slot map has changed; not executed")
+            request.outcome = refusal_error(stale, may_have_happened=request.may_have_happened)
+            continue
         if target is not None:
             if request.sent_to is not None:
                 request.shorten_wait(now)

@@ -82,6 +82,9 @@ class HubRoute:
             return None
         return Target(SCHEME + stream_path(snapshot.hub_endpoints[1]), (snapshot.hub_pid, snapshot.hub_generation))
 
+    def fits(self, plan: int, flags: int) -> bool:
+        return True
+
     def wrote(self, *, forwarded: bool) -> None:
         """Hubs have ways of their own to each other."""
 

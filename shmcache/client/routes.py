@@ -8,7 +8,7 @@ import array
 import contextlib
 import time
 from collections.abc import Generator, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from .._engine import Pages, Reader
@@ -118,7 +118,7 @@ class LocalRoute:
         shards = region.word(Word.UPSTREAM_SHARDS)
         slots = self._forward_slots
         if shards and (slots is None or slots.shards != shards):
-            slots = self._forward_slots = SlotMap.of(array.array("H", even_slots(shards)), shards)
+            slots = self._forward_slots = replace(SlotMap.of(array.array("H", even_slots(shards)), shards), forwarded=True)
         return slots if shards and slots is not None else self.slots
 
     def detach(self) -> None:
@@ -243,6 +243,16 @@ class LocalRoute:
         if region is None or not region.word(Word.IS_REPLICA):
             return None
         return time.time() - region.word(Word.CURRENT_AS_OF_MS) / 1000
+
+    @property
+    def takes_writes(self) -> bool:
+        """Whether the instance is a primary, or a replica that forwards writes."""
+        region = self._replication_region()
+        return region is None or not region.word(Word.IS_REPLICA) or bool(region.word(Word.FORWARD_WRITES))
+
+    def fits(self, plan: int, flags: int) -> bool:
+        """Requests that go straight to a worker pass no router that would check this."""
+        return plan == (self.slots if flags & (frames.READ_ONLY | frames.CONTROL) else self.write_slots).tag
 
     def _replication_region(self) -> ReplicationRegion | None:
         attachment = self.attachment
@@ -371,7 +381,7 @@ class RouterRoute:
         answer: Any = results[0] if results else None
         self.known, self.epoch, clock_us = read_topology(answer)
         self.clock.learn(clock_us)
-        self._write_slots = read_slots(answer["write_slots"]) if "write_slots" in answer else None
+        self._write_slots = replace(read_slots(answer["write_slots"]), forwarded=True) if "write_slots" in answer else None
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self._stale = False
 
@@ -385,6 +395,10 @@ class RouterRoute:
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         """Nothing is started on other hosts."""
         return ()
+
+    def fits(self, plan: int, flags: int) -> bool:
+        """The router checks it."""
+        return True
 
     def arrived(self, slot: int, stamp: int) -> bool:
         """Asked of the replica, if a reply says that the write was forwarded."""

@@ -12,6 +12,7 @@ from typing import Any, Final
 from .._engine import MAX_BATCH_COMMANDS
 from ..errors import (
     CommandFailed,
+    CrossSlot,
     Moved,
     NotReached,
     OutcomeUnknown,
@@ -20,6 +21,7 @@ from ..errors import (
     ResponseError,
     ShardFull,
     ShmcacheError,
+    StalePlan,
     Unavailable,
     Wider,
     WrongType,
@@ -35,6 +37,8 @@ from ..protocol.commands import (
     Plan,
     SlotMap,
     at_first,
+    keys_in,
+    lookup,
     may_reach_further,
     plan,
     request_flags,
@@ -45,6 +49,7 @@ from . import administration
 from .exchange import Deadline, Request, Step, batch_bytes, exchange
 from .options import NO_OPTIONS, RequestOptions
 from .policy import refusal_error
+from .replanning import await_new_map, is_outdated
 from .routes import LocalRoute, RouterRoute, pause
 
 BATCH_COMMANDS_MAX = min(CLIENT_BATCH_COMMANDS_MAX, MAX_BATCH_COMMANDS)
@@ -74,11 +79,28 @@ def command_steps(
     is_wider = False
     pauses = detours = 0
     while True:
-        slots = route.slots if args[0] in READ_ONLY else route.write_slots
-        planned = at_first(args, slots) if is_wider else plan(args, slots, by_shard=by_shard)
-        requests = [one_request(part.shard, part.slot, part.args, options) for part in planned.parts]
+        writes = args[0] not in READ_ONLY
+        slots = route.write_slots if writes else route.slots
+        try:
+            planned = at_first(args, slots) if is_wider else plan(args, slots, by_shard=by_shard)
+        except CrossSlot:
+            if slots.forwarded and (yield from is_outdated(route, slots, deadline)):
+                continue
+            raise
+        tag = 0 if args[0] in SINGLE_KEY else slots.tag
+        requests = [one_request(part.shard, part.slot, part.args, options, tag) for part in planned.parts]
         yield from exchange(route, requests, deadline)
-        results = [_results_of(request)[0] for request in requests]
+        if stale := [request for request in requests if type(request.outcome) is StalePlan]:
+            yield from await_new_map(route, slots, deadline, writes=writes)
+            if len(stale) == len(requests) or not _has_keys(args):
+                continue
+        results = []
+        for request in requests:
+            if request in stale:
+                # The other parts were executed, and must not be again.
+                results.append((yield from command_steps(route, request.commands[0], deadline, options, by_shard=by_shard)))
+            else:
+                results.append(_results_of(request)[0])
         if NotReached in map(type, results) and time.monotonic() < deadline.at:
             pauses += 1
             yield from pause(pauses, deadline, Unavailable(str(results[0])))
@@ -99,6 +121,10 @@ def command_steps(
     return result
 
 
+def _has_keys(args: Args) -> bool:
+    return bool(keys_in(lookup(args[0]), args))
+
+
 def _wait_steps(route: LocalRoute | RouterRoute, args: Args, deadline: Deadline) -> Generator[Step, Any, int]:
     """WAIT replicas timeout_ms: how many replicas have everything that was written before, on every shard."""
     try:
@@ -109,8 +135,12 @@ def _wait_steps(route: LocalRoute | RouterRoute, args: Args, deadline: Deadline)
     # 0 is "as long as it takes", which here is as long as the call may.
     arguments = {"replicas": replicas, "timeout_ms": min(timeout_ms or left_ms, left_ms)}
     payload = encode_control("wait", arguments)
-    requests = [Request(shard, slot, frames.CONTROL, payload) for shard, slot in enumerate(route.slots.slot_of)]
+    slots = route.slots
+    requests = [Request(shard, slot, frames.CONTROL, payload, plan=slots.tag) for shard, slot in enumerate(slots.slot_of)]
     yield from exchange(route, requests, deadline)
+    if any(type(request.outcome) is StalePlan for request in requests):
+        yield from await_new_map(route, slots, deadline, writes=False)
+        return (yield from _wait_steps(route, args, deadline))
     answers = []
     for request in requests:
         if not isinstance(request.outcome, bytes):
@@ -125,12 +155,12 @@ def _with_options(flags: int, payload: bytes, options: RequestOptions) -> tuple[
     return (flags | frames.OPTIONS, front + payload) if front else (flags, payload)
 
 
-def one_request(shard: int, slot: int, args: Args, options: RequestOptions = NO_OPTIONS) -> Request:
-    """A message with one command."""
+def one_request(shard: int, slot: int, args: Args, options: RequestOptions = NO_OPTIONS, tag: int = 0) -> Request:
+    """A message with one command. `tag`: of the slot map that it depends on."""
     commands = (args,)
     flags = request_flags(commands, only_reads=args[0] in READ_ONLY)
     flags, payload = _with_options(flags, encode_commands(commands), options)
-    return Request(shard, slot, flags, payload, commands)
+    return Request(shard, slot, flags, payload, commands, plan=tag)
 
 
 def sole_request(
@@ -222,24 +252,58 @@ def pipeline_steps(
             found += yield from pipeline_steps(route, run, deadline, options, is_last=is_last)
         return found
     # Split by the primary's slots, all of it goes there, its reads too: here they would not be one shard's.
-    with_reads = slots is route.slots
+    with_reads = not slots.forwarded
     batches, merges = group(commands, slots, by_shard=by_shard)
+    if slots.forwarded and any(type(merge) is CrossSlot for merge, _ in merges or ()) and (yield from is_outdated(route, slots, deadline)):
+        return (yield from pipeline_steps(route, commands, deadline, options, is_last=is_last, by_shard=by_shard))
     results: list[Any] = [None] * sum(len(batch.places) for batch in batches)
+    stale: dict[int, Args] = {}
     # Messages of one shard go out one after the other, so that a retry cannot overtake its successor.
     queues = [list(split(batch, batch_bytes(route))) for batch in batches]
     while queues:
         sent = [queue.pop(0) for queue in queues]
-        requests = [batch_request(batch, options, with_reads=with_reads) for batch in sent]
+        requests = [batch_request(batch, options, slots, with_reads=with_reads) for batch in sent]
         yield from exchange(route, requests, deadline)
-        for batch, request in zip(sent, requests, strict=True):
+        for batch, request, queue in zip(sent, requests, queues, strict=True):
+            if type(request.outcome) is StalePlan:
+                stale.update(pair for unsent in (batch, *queue) for pair in zip(unsent.places, unsent.commands, strict=True))
+                queue.clear()
+                continue
             for place, answer in zip(batch.places, batch_results(request), strict=True):
                 results[place] = answer
         queues = [queue for queue in queues if queue]
+    if stale:
+        merges = merges or [(None, [place]) for place in range(len(commands))]
+        again = _to_send_again(commands, merges, stale, results)
+        try:
+            yield from await_new_map(route, slots, deadline, writes=not {command[0] for command in commands} <= READ_ONLY)
+            answers = (yield from pipeline_steps(route, list(again.values()), deadline, options, is_last=is_last, by_shard=by_shard)) if again else []
+        except ShmcacheError as error:
+            answers = [error] * len(again)
+        for place, answer in zip(again, answers, strict=True):
+            results[place] = answer
     if merges is not None:
         results = [merged(merge, results, places) for merge, places in merges]
     if not is_last and has_moved(results):
         results = yield from moved_steps(route, commands, results, deadline, options, by_shard=by_shard)
     return results
+
+
+def _to_send_again(commands: Sequence[Args], merges: "list[Merge]", stale: dict[int, Args], results: list[Any]) -> dict[int, Args]:
+    """What a pipeline has to plan again, in order, by the place of its result. `stale`: the parts that were not executed. Adjusts `merges` and `results`."""
+    again: dict[int, Args] = {}
+    for number, (command, (_, places)) in enumerate(zip(commands, merges, strict=True)):
+        refused = [place for place in places if place in stale]
+        if not refused:
+            continue
+        if len(refused) == len(places):
+            again[refused[0]], merges[number] = command, (None, refused[:1])
+        elif _has_keys(command):
+            again.update((place, stale[place]) for place in refused)
+        else:
+            # Later commands have run in the other shards, and repeating a flush would undo them.
+            results[refused[0]] = OutcomeUnknown(f"the slot map changed during {command[0]}: only some shards have executed it")
+    return again
 
 
 _NOBODY: Final = -2
@@ -328,8 +392,8 @@ def merged(merge: Plan | ResponseError | None, results: list[Any], places: Seque
     return broken if broken is not None else merge.merge(answers)
 
 
-def batch_request(batch: Batch, options: RequestOptions, *, with_reads: bool, transaction: bool = False) -> Request:
-    """`with_reads`: a batch that only reads is one."""
+def batch_request(batch: Batch, options: RequestOptions, slots: SlotMap, *, with_reads: bool, transaction: bool = False) -> Request:
+    """`slots`: the map that it was planned with. `with_reads`: a batch that only reads is one."""
     names = {command[0] for command in batch.commands}
     flags = frames.TRANSACTION if transaction else 0
     if transaction and any(type(command[-1]) is dict for command in batch.commands):
@@ -338,7 +402,7 @@ def batch_request(batch: Batch, options: RequestOptions, *, with_reads: bool, tr
     flags |= request_flags(batch.commands, only_reads=with_reads and names <= READ_ONLY)
     payload = encode_commands(batch.commands) if batch.payload is None else batch.payload
     flags, payload = _with_options(flags, payload, options)
-    return Request(batch.shard, batch.slot, flags, payload, batch.commands)
+    return Request(batch.shard, batch.slot, flags, payload, batch.commands, plan=slots.tag)
 
 
 def group(commands: Sequence[Args], slots: SlotMap, *, by_shard: bool = False) -> tuple[list[Batch], list[Merge] | None]:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from .._engine import MAX_DECISION_SHARDS, MAX_TRANSACTION_COMMANDS
 from ..errors import (
     CacheTimeout,
+    CrossSlot,
     LimitExceeded,
     Moved,
     NotReached,
@@ -23,6 +24,7 @@ from ..errors import (
     ReadOnly,
     ResponseError,
     ShmcacheError,
+    StalePlan,
     Unavailable,
     Wider,
 )
@@ -46,6 +48,7 @@ from ..protocol.commands import (
 from .exchange import Deadline, Receive, Request, Step, exchange
 from .options import NO_OPTIONS, RequestOptions
 from .policy import retry_delay
+from .replanning import await_new_map, is_outdated
 from .routes import LocalRoute, RouterRoute, pause
 from .session import (
     Batch,
@@ -142,18 +145,26 @@ def transaction_steps(
     if len(commands) > MAX_TRANSACTION_COMMANDS:
         raise LimitExceeded(f"a transaction of {len(commands)} commands; at most {MAX_TRANSACTION_COMMANDS}")
     slots = slots_for(route, commands)
-    divided = divide(commands, slots)
-    if len(divided.batches) > 1:
-        return (yield from over_shards(route, divided, slots, deadline, options))
+    try:
+        divided = divide(commands, slots)
+        if len(divided.batches) > 1:
+            return (yield from over_shards(route, divided, slots, deadline, options))
+    except CrossSlot:
+        if not slots.forwarded or not (yield from is_outdated(route, slots, deadline)):
+            raise
+        return (yield from transaction_steps(route, commands, deadline, options))
     (found,) = divided.batches
     # As it came: what was split for one shard is whole.
     batch = Batch(found.shard, found.slot, list(commands), list(range(len(commands))))
     tries = 0
     while True:
-        request = batch_request(batch, options, with_reads=slots is route.slots, transaction=True)
+        request = batch_request(batch, options, slots, with_reads=not slots.forwarded, transaction=True)
         yield from exchange(route, [request], deadline)
         results = batch_results(request)
         match results:
+            case [StalePlan(), *_]:
+                yield from await_new_map(route, slots, deadline, writes=not request.flags & frames.READ_ONLY)
+                return (yield from transaction_steps(route, commands, deadline, options))
             case [Wider(), *_] if batch.shard:
                 batch = replace(batch, shard=0, slot=slots.slot_of[0])
             case [NotReached(), *_]:
@@ -170,7 +181,7 @@ def over_shards(
 
     Raises `CrossSlot` where writes are forwarded; `OutcomeUnknown`; `Unavailable` and the like (nothing was done); `NotReplicated`, `NotDurable` (it was).
     """
-    if slots is not route.slots or divided.batches[-1].shard >= MAX_DECISION_SHARDS:
+    if slots.forwarded or divided.batches[-1].shard >= MAX_DECISION_SHARDS:
         raise cross_slot("a transaction")
     if max(len(batch.commands) for batch in divided.batches) > MAX_TRANSACTION_COMMANDS:
         raise LimitExceeded(f"a transaction over several shards has at most {MAX_TRANSACTION_COMMANDS} commands for one of them")

@@ -17,6 +17,7 @@ from . import frames
 from .info import merge_info
 from .numbers import cursor as read_cursor
 from .numbers import integer
+from .plans import plan_tag
 from .scripts import RUN_SCRIPTS, SCRIPT_COMMANDS, merge_scripts
 from .waits import wait_at
 
@@ -78,6 +79,13 @@ class SlotMap:
     """Whether the lowest shard of a command's keys carries it out for all of them."""
     sweeps: bool = False
     """Whether the first shard empties or swaps databases for all shards (`SWEEP`)."""
+    forwarded: bool = False
+    """Whether these are the shards of a primary that writes are forwarded to."""
+
+    @property
+    def tag(self) -> int:
+        """For requests that were planned with this map."""
+        return plan_tag(len(self.slot_of), forwarded=self.forwarded)
 
     @property
     def shards(self) -> int:

@@ -480,8 +480,14 @@ class DirectoryWriter:
 
     def publish(self, snapshot: DirectorySnapshot) -> None:
         """Replace what readers see by `snapshot`, which has as many shards as the first one had."""
-        if snapshot == self._current:
-            return
+        if snapshot != self._current:
+            self._write(snapshot)
+
+    def touch(self) -> None:
+        """Publish the same snapshot under a new version, so that readers look for new regions."""
+        self._write(self._current)
+
+    def _write(self, snapshot: DirectorySnapshot) -> None:
         body = pack_body(snapshot)
         assert len(body) == self._body_bytes
         version = self._version + 1

@@ -46,6 +46,9 @@ class Replaced:
     def arrived(self, slot: int, stamp: int) -> bool:
         return True
 
+    def fits(self, plan: int, flags: int) -> bool:
+        return True
+
     def forget(self) -> None: ...
 
     def wrote(self, *, forwarded: bool) -> None: ...

@@ -45,6 +45,9 @@ class _ProcessRoute:
     def forget(self) -> None:
         """There is nowhere else to look."""
 
+    def fits(self, plan: int, flags: int) -> bool:
+        return True
+
     def wrote(self, *, forwarded: bool) -> None:
         """Control calls write nothing."""
 

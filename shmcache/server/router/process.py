@@ -61,6 +61,7 @@ class Router:
             self._directory.snapshot(), settings, self._reply, self._forward, self._reads.answer, self._fronts.figures,
             forward_shards=lambda: self._region.word(Word.UPSTREAM_SHARDS) if self._region is not None else 0,
             start_relay=self._start_relay, observe=self._observers.ask,
+            is_replica=lambda: self._region is not None and bool(self._region.word(Word.IS_REPLICA)),
         )  # fmt: skip
         self._workers = WorkerLines(self._selector, self._routing.flush, self._answered, self._routing.lost, log)
         self._has_answered = False
@@ -133,12 +134,17 @@ class Router:
         if self._directory.version != self._version:
             # This process may have slept for long, and a worker that ends is to be sent nothing.
             self._follow_directory()
+        if self._region is not None and self._region.word(Word.BODY) != self._body:
+            # A role change holds for the very next request.
+            self._follow_replication()
         self._routing.request(message)
 
     def _follow_directory(self) -> None:
         self._version = self._directory.version
         snapshot = self._directory.snapshot()
         self._reads.follow(snapshot)
+        self._look_at_replication = 0.0
+        self._follow_replication()
         for record in snapshot.shards:
             # What a worker answered before it ended.
             self._workers.hear(record.shard)
@@ -156,14 +162,13 @@ class Router:
                 self._region = ReplicationRegion.open(self._settings.instance)
             except ShmcacheError:
                 return
-        upstream = ""
-        if self._region.word(Word.IS_REPLICA) and self._region.word(Word.FORWARD_WRITES):
-            body = self._region.word(Word.BODY)
-            if self._upstream and body == self._body:
-                return
-            self._body = body
-            identity = self._region.identity()
-            upstream = identity.upstream if identity is not None else ""
+        if (body := self._region.word(Word.BODY)) == self._body:
+            return
+        identity = self._region.identity()
+        if identity is None:
+            return
+        self._body = body
+        upstream = identity.upstream if identity.role == "replica" and self._region.word(Word.FORWARD_WRITES) else ""
         if upstream == self._upstream:
             return
         self._upstream = upstream

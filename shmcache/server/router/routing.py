@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ...errors import ProtocolError, ShmcacheError
 from ...limits import ROUTER_BACKLOG_BYTES_MAX, WAITERS_MAX
-from ...protocol import codec, frames
+from ...protocol import codec, frames, plans
 from ...protocol.clocks import now_us
 from ...protocol.directory import SLOTS, DirectorySnapshot
 from ...protocol.replication import RELAY_CALLS
@@ -62,6 +62,7 @@ class Routing:
         forward_shards: Callable[[], int] = int,
         start_relay: Callable[[], None] = lambda: None,
         observe: Callable[[str, Callable[[Any], None]], bool] = lambda _call, _reply: False,
+        is_replica: Callable[[], bool] = bool,
     ) -> None:
         """`forward` gets [header, payload] for a shard, with a number of the router's own, and returns the position behind it in the line; for the primary it
         gets all that the client sent. 0: it is not sent. `read`: the reply to a request that only reads, if it takes no worker. `forward_shards`: how many shards
@@ -80,6 +81,7 @@ class Routing:
         self._send_reply, self._forward, self._read, self._clock = send_reply, forward, read, clock
         self._connections, self._observe = connections, observe
         self._forward_shards, self._start_relay = forward_shards, start_relay
+        self._is_replica = is_replica
         self._per_client: Counter[bytes] = Counter()
         self._waiters: Counter[Key] = Counter()
         """Requests with WAIT. They have a limit of their own, or they would keep out the FILL that they wait for."""
@@ -162,6 +164,8 @@ class Routing:
     def request(self, message: Message) -> None:
         """Handle one message from a client."""
         self._counts["requests"] += 1
+        if len(message) >= 3 and message[-2][plans.MARK_AT] == plans.MARK_BYTE and self._refuses_plan(message):
+            return None
         # Behind a write that is under way a read goes the same way.
         if len(message) == 3 and message[1][1:2] in _READS and message[0] not in self._per_client and not self._is_closing:
             found = self._read(message[1], message[2])
@@ -199,6 +203,19 @@ class Routing:
             self._per_client[client] += 1
         self._dispatch(shard, message, header)
         return None
+
+    def _refuses_plan(self, message: Message) -> bool:
+        """Refuse a request that its client split by another slot map than the one it would meet."""
+        try:
+            header = frames.unpack_header(message[-2])
+        except ProtocolError:
+            return False
+        forwarded = self._forwards and not header.flags & (frames.READ_ONLY | frames.CONTROL)
+        shards = self._forward_shards() if forwarded else len(self._snapshot.shards)
+        if plans.is_current(header.epoch, shards, forwarded=forwarded, is_direct=len(message) == 3):
+            return False
+        self._refuse(message[:-2], header, "REPLAN", "the slot map has changed; not executed")
+        return True
 
     def reply(self, message: Message) -> None:
         """Handle one message from the primary."""
@@ -314,6 +331,8 @@ class Routing:
             result = topology(self._snapshot, self._forward_shards() if self._forwards else 0)
         elif call == "clock":
             result = {"us": now_us()}
+        elif call == "takes_writes":
+            result = self._forwards or not self._is_replica()
         elif call == "channels":
             result = {"endpoints": list(self._snapshot.hub_endpoints[2:4])}
         elif call == "stats" and arguments.get("router"):

@@ -313,6 +313,8 @@ class Supervisor:
             self._lacks_data = report["lacks_data"]
             relay, log = report["endpoints"]
             child.change(relay_listen=relay, log_listen=log)
+            # The router and local clients look for the replication region when the directory changes.
+            self._directory.touch()
         elif child.kind is HUB:
             child.change(listen=report["endpoints"])
             self._directory.update(

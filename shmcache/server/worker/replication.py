@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
-from ...limits import DURABLE_WAIT_S_MAX, MARK_SLICE_US
+from ...limits import DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol import codec, frames
 from ...protocol.directory import SLOTS
 from ...protocol.doorbell import Doorbell, Ringer
@@ -41,6 +41,8 @@ class Replicating:
         self._region: ReplicationRegion | None = None
         self.holding = Holding()
         self.paused = False
+        self._grace_until = 0.0
+        """The end of the pause of a demoted worker whose instance forwards writes; 0: there is none."""
         self.is_rung = False
         """Whether replicas or the disk have come further since the last review."""
         self.disk = Disk(settings.instance, self._shard)
@@ -58,6 +60,8 @@ class Replicating:
 
     def look(self) -> None:
         """Notice when writes wait for the disk from now on, or do not any more. To be called now and then."""
+        if self._grace_until and time.monotonic() >= self._grace_until:
+            self.paused, self._grace_until = False, 0.0
         if self.disk.look():
             self._note_needs()
             if self.disk.holds:
@@ -101,7 +105,7 @@ class Replicating:
                 return "UNAVAILABLE", "the primary hands its role over; not executed"
             if trouble := self.disk.trouble():
                 return "NOTDURABLE", f"{trouble}; not executed"
-            if self._min_replicas and (self._region is None or self._region.word(Word.REPLICAS_GOOD) < self._min_replicas):
+            if self._min_replicas and self._lacks_replicas():
                 return "NOREPLICAS", f"fewer than {self._min_replicas} replicas are connected and close; not executed"
         staleness_ms = options.get("max_staleness_ms")
         after = options.get("after_stamp")
@@ -119,6 +123,11 @@ class Replicating:
             if shards == 0 or region.stamp(slot * shards // SLOTS) < after:
                 return "UNAVAILABLE", "the write has not arrived at this replica yet"
         return None
+
+    def _lacks_replicas(self) -> bool:
+        """The option concerns only a primary, so all instances of a replica set can have the same configuration."""
+        region = self._region
+        return region is None or (region.word(Word.REPLICAS_GOOD) < self._min_replicas and not region.word(Word.IS_REPLICA))
 
     # --- after a batch ------------------------------------------------------------------------------
     def ring_tailers(self) -> None:
@@ -190,7 +199,7 @@ class Replicating:
             case "role":
                 self._open_region()
                 self._note_needs()
-                self.paused = bool(arguments["paused"])
+                self._pause(is_paused=bool(arguments["paused"]), is_replica=bool(arguments["replica"]))
                 # Paused means no effects at all, not even expiry: the successor must end at the same place.
                 self._owner.configure(replica=bool(arguments["replica"]) or self.paused, epoch=int(arguments["epoch"]))
                 self._owner.set_primary(str(arguments["primary"]))
@@ -198,6 +207,13 @@ class Replicating:
                 return {"position": self._owner.log_position}
         # "nothing": how far its log is; between two batches, so that all with such a stamp is in it.
         return {"shard": self._shard, "position": self._owner.log_position, "stamp": self._owner.last_stamp}
+
+    def _pause(self, *, is_paused: bool, is_replica: bool) -> None:
+        """Writes that were on their way here during a demotion get UNAVAILABLE, not READONLY, if a retry will be forwarded."""
+        forwards = is_replica and self._region is not None and bool(self._region.word(Word.FORWARD_WRITES))
+        has_grace = forwards and not is_paused and (self.paused or not self._owner.stats()["replica"])
+        self._grace_until = (self._grace_until or time.monotonic() + FORWARD_GRACE_S) if has_grace else 0.0
+        self.paused = is_paused or has_grace
 
     def close(self) -> None:
         if self._bell is not None:
