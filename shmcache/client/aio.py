@@ -6,7 +6,7 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any, Self
 
-from ..errors import WatchError
+from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.needs import Ack
 from .arguments import Key, Value, key_list, plain
@@ -60,14 +60,20 @@ class Client(ClientCore):
         return await self._run_async(("MGET", *wanted), timeout) if wanted else []
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args)
+        steps = waiting_steps(args, self._route, self.timeout)
         result = None
         while True:
             try:
                 step = steps.send(result)
             except StopIteration as end:
                 return end.value
-            result = await (asyncio.sleep(step) if isinstance(step, float) else self._run_async((*step,), None))
+            if isinstance(step, float):
+                await asyncio.sleep(step)
+                continue
+            try:
+                result = await (self._channels.run(step) if isinstance(step, Generator) else self._run_async((*step,), None))
+            except ReadOnly as error:
+                result = error
 
     def _ask_hub(
         self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None

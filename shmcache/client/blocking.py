@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 from .._engine import CommandError, Detour, EngineError
-from ..errors import WatchError
+from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL, Args, SlotMap
 from ..protocol.needs import Ack
@@ -132,7 +132,7 @@ class Client(ClientCore):
             self._called = known
 
     def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args)
+        steps = waiting_steps(args, self._route, self.timeout)
         result = None
         while True:
             try:
@@ -141,8 +141,11 @@ class Client(ClientCore):
                 return end.value
             if isinstance(step, float):
                 time.sleep(step)
-            else:
-                result = self._run((*step,))
+                continue
+            try:
+                result = self._drive(step) if isinstance(step, Generator) else self._run((*step,))
+            except ReadOnly as error:
+                result = error
 
     def _ask_hub(self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None) -> Any:
         target = self._hub.target(0)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ...client.exchange import Patience
 from ...client.session import pipeline_steps
-from ...errors import CommandFailed, CrossSlot, ResponseError, ShmcacheError
+from ...errors import CommandFailed, CrossSlot, ResponseError, ShmcacheError, Unblocked
 from ...limits import RESP_SERVED_MS_MAX, RESP_TIMEOUT_S, RESP_TRIES_MAX
 from ...protocol import numbers, stream_reads
 from ...protocol.commands import slot_of_key
@@ -266,6 +266,11 @@ def _end_of_group(waiter: Waiter, results: list[Any]) -> ResponseError | None:
 
 async def wait(client: Any, row: Row, args: list[Any]) -> Any:
     """The command's result, or nil when its timeout (seconds, 0: none) is over. Raises ShmcacheError."""
+    with client.gateway.demotion.blocking(client):
+        return await _wait(client, row, args)
+
+
+async def _wait(client: Any, row: Row, args: list[Any]) -> Any:
     gateway = client.gateway
     loop = gateway.loop
     is_read, has_nothing = row.name in stream_reads.NAMES, False
@@ -291,6 +296,7 @@ async def wait(client: Any, row: Row, args: list[Any]) -> Any:
     error = ResponseError("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
     client.awaited = frozenset(map(bare, row.keys_in(args)))
     gateway.blocked[client.id] = lambda with_error: waiter.end(error if with_error else NIL_ARRAY)
+    gateway.demotion.watch(client, lambda: waiter.end(Unblocked.by_demotion()))
     waiters.add(waiter)
     try:
         result = await waiter.outcome

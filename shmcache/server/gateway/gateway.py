@@ -31,6 +31,7 @@ from .acl.guard import Guard
 from .blocking import Waiters
 from .call_stats import CallStats
 from .changes import Changes
+from .demotion import Demotion
 from .fast_path import FastPaths
 from .feed import Feed
 from .figures import Figures
@@ -117,6 +118,7 @@ class Gateway:
         """Clients that wait for a key, by their ids, and how to wake them."""
         self.changes = Changes(self)
         self.waiters = Waiters(self)
+        self.demotion = Demotion(self)
         self.lanes.settle = self.settle
         self.tracking: Any = None
         """Who is told of keys that are changed (`tracking.Table`)."""

@@ -1,10 +1,11 @@
 """Replication and the end of the server: asked of the processes that do it."""
 
+import asyncio
 from typing import Any
 
 from ...client.exchange import Deadline
 from ...client.session import command_steps
-from ...errors import CommandFailed, ShmcacheError
+from ...errors import CommandFailed, ShmcacheError, Unblocked
 from ...limits import WAIT_MARGIN_MS
 from . import asking, keeping
 from .arguments import integer, syntax, word
@@ -91,12 +92,25 @@ async def wait(client: Connection, args: list[bytes]) -> Any:
     replicas, timeout_ms = integer(args[1]), integer(args[2], "timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandFailed("ERR", "timeout is negative")
+    demotion, demoted = client.gateway.demotion, asyncio.Event()
+    with demotion.blocking(client):
+        demotion.watch(client, demoted.set)
+        work, unblocked = asyncio.ensure_future(_acknowledged(client, replicas, timeout_ms)), asyncio.ensure_future(demoted.wait())
+        try:
+            await asyncio.wait((work, unblocked), return_when=asyncio.FIRST_COMPLETED)
+            if not work.done():
+                raise Unblocked.by_demotion()
+            return work.result()
+        finally:
+            work.cancel()
+            unblocked.cancel()
+
+
+async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> Any:
     state = await replication_state(client.gateway)
     if not state["replicas"] and (replicas <= 0 or timeout_ms > 0):
         # Nobody can acknowledge: Redis waits for the time, too.
         if replicas > 0:
-            import asyncio
-
             await asyncio.sleep(timeout_ms / 1000)
         return 0
     seconds = (timeout_ms or 3_600_000) / 1000 + 2 * WAIT_MARGIN_MS / 1000

@@ -1,0 +1,99 @@
+"""Blocked clients get UNBLOCKED when their instance becomes a replica."""
+
+import asyncio
+import contextlib
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+
+import shmcache
+from cli.replication import relay_call
+from shmcache.errors import ReadOnly
+from tests.replication.pairs import pair
+from tests.support.instance import wait_until
+
+# Redis 7.0 sends this, and then closes the connection.
+UNBLOCKED = (
+    b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n"
+)
+COMMANDS = [
+    "BLPOP a b c 0",
+    "BRPOP a 0",
+    "BLMOVE a b LEFT LEFT 0",
+    "BRPOPLPUSH a b 0",
+    "BLMPOP 0 2 a b LEFT",
+    "BZPOPMIN z 0",
+    "BZPOPMAX z 0",
+    "BZMPOP 0 1 z MIN",
+    "XREAD BLOCK 0 STREAMS stream $",
+    "XREADGROUP GROUP group consumer BLOCK 0 STREAMS stream >",
+]
+CALLS = {
+    "blpop": lambda client, key: client.blpop([key], 60),
+    "bzpopmin": lambda client, key: client.bzpopmin([key], 60),
+    "xread": lambda client, key: client.xread({key: "0"}, block=60_000),
+}
+
+
+def call_sync(url, name, key):
+    with shmcache.connect(url, timeout=30) as client:
+        return CALLS[name](client, key)
+
+
+def call_async(url, name, key):
+    async def run():
+        async with shmcache.aio.Client(url, timeout=30) as client:
+            return await CALLS[name](client, key)
+
+    return asyncio.run(run())
+
+
+def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
+    polled = set()
+    waiting_steps = shmcache.client.waiting.waiting_steps
+
+    def noting(args, *rest):
+        steps, result = waiting_steps(args, *rest), None
+        while True:
+            step = steps.send(result)
+            if isinstance(step, float):
+                polled.add(steps)
+            result = yield step
+
+    monkeypatch.setattr(shmcache.client.blocking, "waiting_steps", noting)
+    monkeypatch.setattr(shmcache.client.aio, "waiting_steps", noting)
+    with (
+        pair({"workers": 2, "resp": "127.0.0.1:0"}, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two),
+        redis.Redis(port=one.resp_port) as admin,
+        ThreadPoolExecutor(12) as pool,
+        contextlib.ExitStack() as stack,
+    ):
+        admin.xgroup_create("stream", "group", mkstream=True)
+        connections = {}
+        for command in ["WAIT 2 0", *COMMANDS]:
+            connections[command] = socket.create_connection(("127.0.0.1", one.resp_port), 30)
+            stack.enter_context(connections[command]).sendall(f"{command}\r\nPING\r\n".encode())
+        calls = [
+            pool.submit(call, url, name, "missing")
+            for call in (call_sync, call_async)
+            for url in (one.url, one.tcp)
+            for name in CALLS
+        ]
+        wait_until(lambda: len(polled) == len(calls), 30)
+        wait_until(lambda: admin.info("clients")["blocked_clients"] == len(COMMANDS), 30)
+        relay_call(one.name, "switchover", {"to": two.name}, 30)
+        for command, connection in connections.items():
+            assert stack.enter_context(connection.makefile("rb")).read() == UNBLOCKED, command
+        for call in calls:
+            # Programs that catch ReadOnly keep working.
+            assert isinstance(call.exception(30), ReadOnly)
+            assert call.exception().code == "UNBLOCKED"
+
+        # A command that starts on the replica is refused, or waits for replicated data.
+        with pytest.raises(ReadOnly, match="READONLY"):
+            call_sync(one.url, "blpop", "missing")
+        with pytest.raises(redis.ReadOnlyError):
+            admin.blpop(["missing"], 60)
+        assert admin.xread({"missing": "0"}, block=300) == []
