@@ -134,6 +134,8 @@ class Scripts:
         self._caller: Caller | None = None
         """For whom the script runs that runs now; None: somebody who may do everything."""
         self._database = 0
+        self._write_error: ResponseError | None = None
+        """What writes of the current batch fail with."""
         self._told: Told | None = None
         """Of the script that runs, if somebody wants to know."""
         self._asked: list[bytes] = []
@@ -186,7 +188,7 @@ class Scripts:
         self._may_write = not flags & frames.READ_ONLY
         if not self._in_batch:
             self._is_for_anybody()
-            one = self._quickly if self._may_write else self._one
+            one = self._quickly if self._may_write and self._write_error is None else self._one
             return codec.encode_results([one(command, place) for place, command in enumerate(commands)])
         wanted = [] if self._is_alone or prepares is not None else keys_of_all(commands)
         while True:
@@ -194,6 +196,18 @@ class Scripts:
             if self._shard or wanted is None or not results or type(results[0]) is not Wider:
                 return codec.encode_results(results)
             wanted = None
+
+    def execute_without_writes(self, payload: bytes, flags: int, error: ResponseError) -> bytes:
+        """As `execute`, but every write fails with `error`. So does a script or function whose flags declare that it may write."""
+        self._write_error = error
+        try:
+            return self.execute(payload, flags)
+        finally:
+            self._write_error = None
+
+    def _check_writable(self) -> None:
+        if self._write_error is not None:
+            raise self._write_error.with_traceback(None)
 
     def _together(self, commands: list[list[Any]], prepares: tuple[int, int] | None, wanted: list[bytes] | None) -> list[Any]:
         """The results of a transaction. `wanted`: keys whose shards are held for it, None: all."""
@@ -304,6 +318,8 @@ class Scripts:
             case "SCRIPT":
                 return self._script(args)
             case "FUNCTION":
+                if args[1].upper() in CHANGING:
+                    self._check_writable()
                 if args[1].upper() in CHANGING and self._owner.stats()["replica"]:
                     # Refused by the engine as any write is, with the primary's address.
                     self._engine("PERSIST", [b"PERSIST", b""])
@@ -312,6 +328,8 @@ class Scripts:
         function = self.functions.find(self.lua, args[1].decode("latin-1"))
         if name == "FCALL_RO" and "no-writes" not in function.flags:
             raise CommandFailed("ERR", "Can not execute a script with write flag using *_ro command.")
+        if "no-writes" not in function.flags:
+            self._check_writable()
         reads = reads or "no-writes" in function.flags
         return self._run(reads, self.lua.fcall, function.name, keys, argv)
 
@@ -365,6 +383,8 @@ class Scripts:
         text, flags = known
         if flags is not None and "no-writes" not in flags and is_ro:
             raise CommandFailed("ERR", "Can not execute a script with write flag using *_ro command.")
+        if flags is not None and "no-writes" not in flags:
+            self._check_writable()
         if self.lua.is_full:
             self._begin_anew()
         self.lua.compile(sha, text)
@@ -423,7 +443,7 @@ class Scripts:
         if not self._owner.in_group:
             # In a transaction and in a script time stands still.
             self._owner.set_time()
-        is_watched = self._caller is not None or self._told is not None or self._database != 0
+        is_watched = self._caller is not None or self._told is not None or self._database != 0 or self._write_error is not None
         self.lua.calls.is_on = not is_watched and (self._may_write or not self._owner.in_group)
         self._owner.in_script = True
         try:
@@ -513,6 +533,7 @@ class Scripts:
         if spec is not None and "write" in spec.flags:
             if not self._may_write:
                 raise CommandFailed("ERR", _READS_ONLY)
+            self._check_writable()
             if not self._owner.in_group and self._running_script:
                 self._open()
         try:

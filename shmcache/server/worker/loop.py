@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from ... import _engine
-from ...errors import LimitExceeded, ProtocolError, ResponseError, Unavailable
+from ...errors import LimitExceeded, ProtocolError, ResponseError, Unavailable, from_reply
 from ...limits import (
     SURVEY_IDS_MAX,
     SURVEY_KEYS_BYTES_MAX,
@@ -34,13 +34,14 @@ from ..common.role import StopFlag
 from ..common.settings import WorkerSettings
 from ..common.stats import worker_stats
 from ..scripting.scripts import Scripts
+from . import refused_writes
 from .administration import Administration
 from .held_queues import HeldQueues
 from .listener import Doors, Message
 from .peers import PeerCalls, join
 from .prepared_parts import CALLS as TRANSACTION_CALLS
 from .prepared_parts import Aside, Preparing, is_ending
-from .replication import Replicating, split_options
+from .replication import Refusal, Replicating, split_options
 from .waiters import Waiters
 
 _ENGINE_FLAGS: Final = tuple(
@@ -214,7 +215,7 @@ class Service:
                 return self._refuse(message[:-2], header, "PROTOCOL", str(error))
             watched = True
         if watched and (refusal := replicating.refuse(flags, slot, options)) is not None:
-            return self._refuse(message[:-2], header, *refusal)
+            return self._answer_reads(message, header, payload, refusal)
         try:
             # Before anything is executed: what cannot be carried out is refused whole.
             ack = replicating.ack_of(options) if watched else 0
@@ -248,6 +249,28 @@ class Service:
                 self._queues.learn(asked[: len(asked) - len(payload)], options, ack)
             return self._hold(message, header, ack, options)
         self._doors.send(message)
+
+    def _answer_reads(self, message: Message, header: frames.Header, batch: bytes, refusal: Refusal) -> None:
+        """Refuse a batch, unless only writes are refused and it does not write. Its reply waits for no replica or disk."""
+        code, text = refusal
+        if code not in refused_writes.CODES:
+            return self._refuse(message[:-2], header, *refusal)
+        # The error of a script is in Redis' terms.
+        error = from_reply("MISCONF" if code == "NOTDURABLE" else code, text)
+        self._owner.request = header.request_id
+        try:
+            if not refused_writes.may_only_read(batch):
+                return self._refuse(message[:-2], header, *refusal)
+            if header.flags & frames.SCRIPTS:
+                reply = self._scripts.execute_without_writes(batch, header.flags, error)
+            else:
+                reply = self._owner.execute(batch, _ENGINE_FLAGS[header.flags | frames.READ_ONLY])
+        except (ProtocolError, LimitExceeded, _engine.CommandError):
+            return self._refuse(message[:-2], header, *refusal)
+        self._replicating.ring_tailers()
+        if header.flags & frames.SCRIPTS and refused_writes.is_all_refused(reply, error.code):
+            return self._refuse(message[:-2], header, *refusal)
+        self._doors.send([*message[:-2], frames.pack_header(0, header.slot, self._epoch, header.request_id, self._owner.last_stamp), reply])
 
     # --- commands over several shards ---------------------------------------------------------------
     def _across(self, message: Message) -> None:
