@@ -569,15 +569,18 @@ class Owner:
         """Run one command and return its result as Python objects (a status is a `str`). Raises `CommandError`."""
     in_script: bool
     """Whether commands come from a script: SORT gives it sets in order."""
+    def set_script_allows_oom(self, allows: bool | None) -> None:
+        """Whether the running script has the flag `allow-oom`; None if it declares no flags."""
     def set_time(self) -> None:
         """Look at the clock, as each command outside of a group does."""
     @property
     def in_group(self) -> bool:
         """Whether a group is open."""
-    def begin_group(self, is_part: bool = False) -> None:
+    def begin_group(self, is_part: bool = False, is_transaction: bool = False) -> None:
         """Open a group: what `command` writes from now on is one atomic record of the log when the group is committed, and seen by nobody else
         before. Raises `EngineError` if one is open. Neither `execute` with FLAG_TRANSACTION nor `tick` nor `apply` may come before it is closed.
-        `is_part`: of a transaction that others carry out over several shards: commands do not reach beyond this one."""
+        `is_part`: of a transaction that others carry out over several shards: commands do not reach beyond this one.
+        `is_transaction`: any command that is refused for memory makes the commit fail, also the first."""
     def commit_group(self) -> None:
         """Make the group's writes real, all or none. Raises `CommandError` (then nothing of it was done)."""
     def abandon_group(self) -> None:
@@ -618,9 +621,16 @@ class Owner:
     def set_slots(self, bitmap: bytes | None) -> None:
         """Own only the slots whose bit is set (2048 bytes, slot s is bit s%8 of byte s//8); None owns all.
         A command on another slot is answered with the error code MOVED. FLUSHALL concerns these slots only."""
-    def set_peers(self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None]) -> None:
+    def flush_scripts_of_peers(self) -> None:
+        """Lock all shards for the open group, and increment their `script_flushes`. Raises `CommandError`."""
+    @property
+    def script_flushes(self) -> int:
+        """How many transactions of other workers have flushed the script cache."""
+    def set_peers(
+        self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None], is_stopped: Callable[[int], bool] | None = None
+    ) -> None:
         """Carry out commands whose keys lie in several shards, if this one is the lowest of them. `slots`: as in the directory. `open(shard)` gives the
-        descriptors of a new line to another worker, memory and bell, or None."""
+        descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped."""
     def hold(self, keys: list[bytes] | None = None) -> None:
         """Hold the shards of these keys, None: all, for the open group. Raises `CommandError`: WIDER if one of them lies before this one, UNAVAILABLE."""
     def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int:
@@ -752,7 +762,7 @@ class Reader:
         """The reply of a shard's worker to a batch that only reads (docs/internals/protocol.md), out of shared memory. None: the worker has to be asked, also for what is
         wrong with it. Raises `Retired`."""
     is_full: bool
-    """Whether a shard has no memory for writes, and nothing to evict."""
+    """Whether all shards are over their memory limits, and have nothing to evict."""
     has_databases: bool
     """Whether other databases than 0 may have keys; these are passed over by `scan` and KEYS unless the pattern begins with their prefix."""
     def scan(self, shard: int, cursor: int, match: bytes | None, count: int, kind: str | None) -> tuple[int, list[bytes]]:

@@ -132,7 +132,7 @@ def test_random_runs(both: Differential) -> None:
 
 @pytest.mark.parametrize("entries", [400, 3000])
 def test_memory_that_ends_loses_nothing(entries: int) -> None:
-    """What a consumer was not given, its group still has to read: also of more entries than are one group in the log."""
+    """A full shard delivers all entries: also more of them than are one group in the log."""
     with regions() as shard:
         owner = shard.create(memory_bytes=4 << 20, policy="noeviction")
         owner.command("XGROUP", "CREATE", "x", "g", "0", "MKSTREAM")
@@ -144,8 +144,5 @@ def test_memory_that_ends_loses_nothing(entries: int) -> None:
                 owner.command("SET", f"filler{fillers}", "x" * 30)
                 fillers += 1
         read = ("XREADGROUP", "GROUP", "g", "bob", "STREAMS", "x", ">")
-        with pytest.raises(_engine.CommandError, match="used memory"):
-            owner.command(*read)
-        owner.command("DEL", *(f"filler{number}" for number in range(fillers)))
         assert len(owner.command(*read)[0][1]) == entries
         owner.verify()

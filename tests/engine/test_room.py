@@ -57,11 +57,11 @@ def test_transactions_keep_their_entries_while_room_is_made(regions, policy):
 def test_a_failed_command_leaves_nothing_in_its_transaction(regions, command):
     """A command that fails half way inside a transaction is undone; what was before and after it counts."""
     owner = regions.create(1 << 20, capacity_bytes=1 << 20)
-    too_large = bytes(1 << 20)
+    too_long = b"k" * 65_537
     failing = {
-        "MSET": [b"MSET", b"a", b"wrong", b"new", b"wrong", b"a", b"again", b"b", too_large],
-        "MSETNX": [b"MSETNX", b"new", b"wrong", b"newer", too_large],
-        "RENAME": [b"RENAME", b"a", b"k" * 65_537],
+        "MSET": [b"MSET", b"a", b"wrong", b"new", b"wrong", b"a", b"again", too_long, b"b"],
+        "MSETNX": [b"MSETNX", b"new", b"wrong", too_long, b"newer"],
+        "RENAME": [b"RENAME", b"a", too_long],
     }[command]
     batch = [[b"SET", b"a", b"right"], failing, [b"SET", b"c", b"after"], [b"GET", b"a"]]
     results = msgpack.unpackb(owner.execute(msgpack.packb(batch), _engine.FLAG_TRANSACTION))

@@ -15,8 +15,6 @@ from shmcache.server.gateway import catalogue
 from shmcache.server.gateway.rows import ROWS
 from tests.support.real_redis import real_redis
 
-NEEDS_MEMORY = {"move", "rename", "renamenx", "smove"}
-"""They write an entry anew here."""
 NOT_IN_TRANSACTIONS = {"replicaof", "slaveof"}
 NOT_IN_SCRIPTS = {"blmpop", "bzmpop"}
 SHARD_CHANNELS = {"spublish", "ssubscribe", "sunsubscribe"}
@@ -69,8 +67,6 @@ def rows(client: redis.Redis) -> dict[str, list[Any]]:
 
 def test_rows_beside_a_real_redis(client: redis.Redis, peer: redis.Redis) -> None:
     ours, theirs = rows(client), rows(peer)
-    for name in NEEDS_MEMORY:
-        theirs[name][1].add("denyoom")
     for name in NOT_IN_TRANSACTIONS:
         theirs[name][1].add("no_multi")
     for name in NOT_IN_SCRIPTS:

@@ -203,7 +203,7 @@ class Gateway:
         return self.waiters.served()
 
     def is_full(self) -> bool:
-        """Whether a shard has no memory for writes, and nothing to evict."""
+        """Whether all shards are over their memory limits, and have nothing to evict."""
         attachment = self.attachment_lately(self.loop.time())
         return attachment is not None and attachment.reader.is_full
 

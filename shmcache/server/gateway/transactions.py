@@ -9,14 +9,14 @@ from typing import Any, Final, NamedTuple
 from ...client.exchange import Deadline
 from ...client.session import Batch
 from ...client.transactions import Divided, divide, over_shards
-from ...errors import CommandFailed, ResponseError, ShmcacheError
+from ...errors import CommandFailed, OutOfMemory, ResponseError, ShardFull, ShmcacheError
 from ...limits import RESP_QUEUED_COMMANDS_MAX, RESP_TIMEOUT_S
 from ...protocol import frames
 from ...protocol.commands import SlotMap, request_flags, slot_of_key
 from ...protocol.database_keys import leave
 from ...protocol.databases import bare
 from ...protocol.scripts import Requester, for_caller
-from ...protocol.subcommands import full_name
+from ...protocol.subcommands import SUBCOMMANDS, full_name
 from . import monitoring, watching
 from .arguments import word
 from .databases import WHOLE, number_of, of_whole, read_keys, stands_alone, stored_keys
@@ -30,6 +30,7 @@ OWN_KEYS_MAX: Final = 1_000
 """Of a client that writes more at once, some are told although they are its own (loops.py)."""
 _OF_SCRIPTS: Final = {"FUNCTION": frozenset({"DELETE", "DUMP", "FLUSH", "LIST", "LOAD", "RESTORE"}), "SCRIPT": frozenset({"EXISTS", "FLUSH", "LOAD"})}
 """What the shards do of these, so that the commands behind them find it done."""
+_FOR_FIRST_SHARD: Final = WHOLE.union(_OF_SCRIPTS)
 _MAY_NOT_WAIT: Final = {
     "MONITOR": CommandFailed("ERR", "MONITOR isn't allowed for DENY BLOCKING client"),
     "SSUBSCRIBE": CommandFailed("ERR", "SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),
@@ -49,6 +50,13 @@ class Queued(NamedTuple):
     def is_of_shards(self) -> bool:
         """Whether it belongs to what the shards do, in its turn; the others are answered when that is done."""
         return self.row.handler is None or self.stands_alone or (self.row.name in _OF_SCRIPTS and word(self.args[1]) in _OF_SCRIPTS[self.row.name])
+
+    @property
+    def denies_oom(self) -> bool:
+        """Whether the command, or its subcommand, is refused at the memory limit."""
+        parts = SUBCOMMANDS.get(self.row.name, {})
+        part = parts.get(word(self.args[1])) if parts and len(self.args) > 1 else None
+        return "denyoom" in (part or self.row).flags
 
     @property
     def stands_alone(self) -> bool:
@@ -100,7 +108,7 @@ def queue(client: Any, row: Row | None, args: list[Any]) -> Any:
         error = part_error
     elif "no_multi" in row.flags:
         error = CommandFailed("ERR", "Command not allowed inside a transaction")
-    elif client.gateway.is_full():
+    elif client.gateway.is_full() and Queued(row, args, transaction.database).denies_oom:
         error = client.gateway.refuses(row, args, _FULL)
     elif len(transaction.commands) >= RESP_QUEUED_COMMANDS_MAX:
         error = CommandFailed("ERR", f"a transaction has at most {RESP_QUEUED_COMMANDS_MAX} commands")
@@ -164,7 +172,7 @@ async def execute(client: Any, args: list[bytes]) -> Any:
     if transaction.is_broken:
         raise ResponseError("EXECABORT", "Transaction discarded because of previous errors.")
     gateway = client.gateway
-    if any("denyoom" in one.row.flags for one in transaction.commands) and gateway.is_full():
+    if gateway.is_full() and any(one.denies_oom for one in transaction.commands):
         raise ResponseError("EXECABORT", f"Transaction discarded because of: {_FULL.code} {_FULL.message}")
     if is_touched:
         return NIL_ARRAY
@@ -208,6 +216,9 @@ async def execute(client: Any, args: list[bytes]) -> Any:
         results = [monitoring.without_calls(gateway, args, result) for args, result in zip(commands, results, strict=False)]
         if (error := refusal(results)) is not None:
             raise error
+        if all(isinstance(result, OutOfMemory | ShardFull) for result in results):
+            # The transaction was discarded, so PUBLISH and the gateway's other commands in it do not run either.
+            return results[:1] * len(transaction.commands)
     return await _answered(client, transaction, iter(results), refused)
 
 
@@ -254,16 +265,16 @@ def _divided(gateway: Any, commands: list[list[Any]], watched: dict[bytes, int])
 
 
 def _by_shards(commands: list[list[Any]], slots: SlotMap) -> Divided:
-    """As `divide`; the first shard carries out what concerns whole databases."""
-    if not slots.reaches or WHOLE.isdisjoint([command[0] for command in commands]):
+    """As `divide`; the first shard carries out what concerns whole databases, the script cache or the libraries."""
+    if not slots.reaches or _FOR_FIRST_SHARD.isdisjoint([command[0] for command in commands]):
         return divide(commands, slots, by_shard=True)
     places = list(range(len(commands)))
     return Divided([Batch(0, slots.slot_of[0], [*commands], places)], [(None, [place]) for place in places])
 
 
 def _is_turn(gateway: Any, one: Queued) -> bool:
-    """Whether a command is a turn of its own. What one shard does for scripts, another one learns when that is done; and where no worker reaches all shards ..."""
-    return (one.stands_alone and not gateway.slots.reaches) or (one.row.name in _OF_SCRIPTS and gateway.slots.shards > 1)
+    """Whether a command is a turn of its own: only where no worker coordinates all shards (older workers, forwarded writes)."""
+    return not gateway.slots.reaches and (one.stands_alone or (one.row.name in _OF_SCRIPTS and gateway.slots.shards > 1))
 
 
 async def _by_turns(client: Any, engine: list[Queued], watched: dict[bytes, int]) -> list[Any] | None:

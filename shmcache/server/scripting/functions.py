@@ -4,6 +4,7 @@ The truth is one file beside the instance's sockets (server/common/function_libr
 another one. So a library is there for all shards at once, and after a worker was started again.
 """
 
+import contextlib
 import re
 import shlex
 import zlib
@@ -102,6 +103,8 @@ class Functions:
         self._libraries: dict[str, Library] = {}
         self._by_name: dict[str, Function] = {}
         """By the name in lower case: functions are called in any."""
+        self._before: bytes | None = None
+        """The file before its first change in the current transaction."""
 
     def forget(self) -> None:
         """Lua has begun anew: load all of them again when they are needed."""
@@ -131,11 +134,25 @@ class Functions:
 
     def _save(self, lua: Runtime) -> None:
         try:
+            if self._before is None:
+                self._before = self._file.read()
             self._file.write(msgpack.packb([library.text for library in self._libraries.values()]))
         except OSError as error:
             self.forget()
             raise CommandFailed("ERR", f"the libraries cannot be kept: {error.strerror}") from None
         self._seen = self._file.version()
+
+    def begin_transaction(self) -> None:
+        """From here on `roll_back` can undo changes of the libraries."""
+        self._before = None
+
+    def roll_back(self) -> None:
+        """Restore the libraries that there were when the transaction began."""
+        before, self._before = self._before, None
+        if before is not None:
+            # The next `refresh` finds another version of the file.
+            with contextlib.suppress(OSError):
+                self._file.write(before)
 
     # --- libraries ----------------------------------------------------------------------------------
     def find(self, lua: Runtime, name: str) -> Function:

@@ -7,7 +7,7 @@ killed, and a script that is ended by its time limit, leave nothing of it; a scr
 import signal
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final
 
@@ -85,7 +85,7 @@ def keys_of_all(commands: list[list[Any]]) -> list[bytes] | None:
     for command in commands:
         command, requester = split_caller(command)
         name = command[0].upper() if type(command[0]) is str else command[0].upper().decode("latin-1")
-        if name in keyspaces.CHANGING:
+        if name in keyspaces.CHANGING or name == "FUNCTION":
             return None
         spec = TABLE.get(name)
         if spec is None or not has_arity(spec, command):
@@ -130,7 +130,8 @@ class Scripts:
         """Text (without shebang) and flags by SHA-1, the one not used for longest first."""
         self._bytes = 0
         self.texts = SharedTexts(settings.folder, settings.instance, settings.shard, settings.shards)
-        self._in_batch = self._may_write = False
+        self._flushes = owner.script_flushes
+        self._in_batch = self._is_part = self._may_write = False
         self._caller: Caller | None = None
         """For whom the script runs that runs now; None: somebody who may do everything."""
         self._database = 0
@@ -186,6 +187,8 @@ class Scripts:
         if len(commands) > most:
             raise LimitExceeded(f"{len(commands)} commands in one message, at most {most}")
         self._may_write = not flags & frames.READ_ONLY
+        if self._owner.script_flushes != self._flushes:
+            self._follow_flush()
         if not self._in_batch:
             self._is_for_anybody()
             one = self._quickly if self._may_write and self._write_error is None else self._one
@@ -212,7 +215,9 @@ class Scripts:
     def _together(self, commands: list[list[Any]], prepares: tuple[int, int] | None, wanted: list[bytes] | None) -> list[Any]:
         """The results of a transaction. `wanted`: keys whose shards are held for it, None: all."""
         self._owner.set_time()
-        self._open(is_part=prepares is not None)
+        self._is_part = prepares is not None
+        self._owner.begin_group(self._is_part, True)
+        self.functions.begin_transaction()
         results: list[Any] = []
         try:
             if wanted != []:
@@ -330,8 +335,7 @@ class Scripts:
             raise CommandFailed("ERR", "Can not execute a script with write flag using *_ro command.")
         if "no-writes" not in function.flags:
             self._check_writable()
-        reads = reads or "no-writes" in function.flags
-        return self._run(reads, self.lua.fcall, function.name, keys, argv)
+        return self._run_flagged(function.flags, reads, self.lua.fcall, function.name, keys, argv)
 
     # --- EVAL, SCRIPT -------------------------------------------------------------------------------
     def learn(self, text: bytes) -> str:
@@ -368,6 +372,8 @@ class Scripts:
     def only_reads(self, command: str, name: str) -> bool:
         """Whether what EVALSHA or FCALL would run by this name is known, and says `no-writes`."""
         if command == "EVALSHA":
+            if self._owner.script_flushes != self._flushes:
+                self._follow_flush()
             _, flags = self._find(name.lower()) or (b"", None)
             return flags is not None and "no-writes" in flags
         try:
@@ -390,7 +396,8 @@ class Scripts:
         self.lua.compile(sha, text)
         if flags is None:
             self.lua.make_quick(sha)
-        return self._run(reads or (flags is not None and "no-writes" in flags), self.lua.eval, sha, keys, argv)
+            return self._run(reads, self.lua.eval, sha, keys, argv)
+        return self._run_flagged(flags, reads, self.lua.eval, sha, keys, argv)
 
     def _script(self, args: list[bytes]) -> Any:
         word = args[1].upper()
@@ -401,14 +408,28 @@ class Scripts:
         if word == b"FLUSH" and len(args) < 4:
             if len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC"):
                 raise CommandFailed("ERR", "SCRIPT FLUSH only support SYNC|ASYNC option")
-            self._known.clear()
+            if self._in_batch and not self._is_alone and not self._is_part:
+                # Outside of transactions every worker gets the command itself.
+                try:
+                    self._owner.flush_scripts_of_peers()
+                except _engine.CommandError as error:
+                    raise from_reply(error.code, error.message) from None
             self.texts.clear()
-            self._bytes = 0
-            self._begin_anew()
+            self._forget_scripts()
             return "OK"
         if word in (b"LOAD", b"EXISTS", b"FLUSH"):
             raise CommandFailed("ERR", f"wrong number of arguments for 'script|{word.decode().lower()}' command")
         raise CommandFailed("ERR", f"unknown subcommand '{args[1].decode('utf-8', 'replace')}'. Try SCRIPT HELP.")
+
+    def _follow_flush(self) -> None:
+        """Another worker's transaction has run SCRIPT FLUSH; it has removed the shared texts itself."""
+        self._flushes = self._owner.script_flushes
+        self._forget_scripts()
+
+    def _forget_scripts(self) -> None:
+        self._known.clear()
+        self._bytes = 0
+        self._begin_anew()
 
     def _begin_anew(self) -> None:
         """With a fresh Lua, which compiles again what is called."""
@@ -418,6 +439,14 @@ class Scripts:
         self.functions.forget()
 
     # --- running ------------------------------------------------------------------------------------
+    def _run_flagged(self, flags: Collection[str], reads: bool, work: Callable[..., Any], name: str, keys: list[bytes], argv: list[bytes]) -> Any:
+        """As `_run`, for a function, or a script with a shebang."""
+        self._owner.set_script_allows_oom("allow-oom" in flags)
+        try:
+            return self._run(reads or "no-writes" in flags, work, name, keys, argv)
+        finally:
+            self._owner.set_script_allows_oom(None)
+
     def _run(self, reads: bool, work: Callable[..., Any], name: str, keys: list[bytes], argv: list[bytes]) -> Any:
         """The result of `eval` or `fcall`, the script's writes done."""
         if self._is_alone or self._in_batch:
@@ -545,11 +574,17 @@ class Scripts:
     def _running_script(self) -> bool:
         return self._lua is not None and self._lua.calls.is_running
 
-    def _open(self, *, is_part: bool = False) -> None:
-        self._owner.begin_group(is_part)
+    def _open(self) -> None:
+        self._owner.begin_group()
+
+    def _discard(self) -> None:
+        """Undo what a script or a transaction has done outside of the engine."""
+        self._publisher.forget()
+        if self._in_batch:
+            self.functions.roll_back()
 
     def _abandon(self) -> None:
-        self._publisher.forget()
+        self._discard()
         if self._owner.in_group:
             self._owner.abandon_group()
 
@@ -562,7 +597,7 @@ class Scripts:
                 else:
                     self._owner.prepare_group(*prepares)
             except _engine.CommandError as error:
-                self._publisher.forget()
+                self._discard()
                 return from_reply(error.code, error.message)
         if prepares is None:
             self._publisher.send()

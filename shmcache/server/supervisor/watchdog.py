@@ -4,39 +4,17 @@ The heartbeat in the region is not enough: it also stops during a long command, 
 another one. In both cases the worker's main thread is runnable or wakes up, which the kernel reports.
 """
 
-import os
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
-from typing import NamedTuple
 
 from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import WATCHDOG_CHECKS
 from ...protocol.names import region_name
 from ...protocol.regions import opened
+from ..common.thread_state import ThreadState, read_main_thread
 from .children import Child
-
-
-class ThreadState(NamedTuple):
-    state: str
-    """As in `ps`: R runnable, S or D asleep, T stopped by a signal, t by a debugger."""
-    context_switches: int
-
-
-def read_main_thread(pid: int) -> ThreadState | None:
-    """None if /proc does not show the process."""
-    try:
-        # In a pid namespace without its own /proc, the number belongs to another process.
-        if os.readlink("/proc/self") != str(os.getpid()):
-            return None
-        lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
-    except OSError:
-        return None
-    fields = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
-    switches = sum(int(fields.get(f"{kind}_ctxt_switches", 0)) for kind in ("voluntary", "nonvoluntary"))
-    return ThreadState(fields["State"][0], switches)
 
 
 def read_heartbeat(instance: str, shard: int) -> int | None:

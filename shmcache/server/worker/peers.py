@@ -2,6 +2,7 @@
 what their replies have to wait for.
 """
 
+import select
 from collections.abc import Callable
 from typing import Any
 
@@ -11,6 +12,7 @@ from ...limits import PEER_OPEN_MS
 from ...protocol import codec, frames
 from ...protocol.directory import Directory
 from ...protocol.lines import SCHEME, Opening
+from ..common.thread_state import read_main_thread
 from ..common.worker_line import WorkerLine
 
 Settled = Callable[[int, int, bool], None]
@@ -25,7 +27,12 @@ class PeerLines:
         self._openings: dict[int, Opening] = {}
 
     def __call__(self, shard: int) -> tuple[int, int] | None:
-        """Descriptors of the memory and the bell of a new line to that shard's worker; None if it takes none now."""
+        """Descriptors of the memory and the bell of a new line to that shard's worker; None if it takes none now.
+
+        Only the first call for a line waits for the worker.
+        """
+        if shard in self._openings and not _is_readable(self._openings[shard]):
+            return None
         opening = self._openings.pop(shard, None)
         try:
             if opening is None:
@@ -39,6 +46,17 @@ class PeerLines:
             # It has been asked, and will come to it.
             self._openings[shard] = opening
         return found
+
+    def is_stopped(self, shard: int) -> bool:
+        """Whether the shard's worker is stopped, by a signal or a debugger."""
+        thread = read_main_thread(self._directory.snapshot().shards[shard].owner_pid)
+        return thread is not None and thread.state in ("T", "t")
+
+
+def _is_readable(opening: Opening) -> bool:
+    poller = select.poll()
+    poller.register(opening, select.POLLIN)
+    return bool(poller.poll(0))
 
 
 def endpoint_of(directory: Directory, shard: int) -> str:

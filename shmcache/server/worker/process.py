@@ -44,7 +44,8 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         os.close(fd)
     if settings.shards > 1:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
-        owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, PeerLines(directory))
+        peers = PeerLines(directory)
+        owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped)
     service = Service(owner, directory, settings, log)
     service.bind()
     if settings.core is not None:

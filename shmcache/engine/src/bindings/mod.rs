@@ -29,6 +29,7 @@ mod scripts;
 mod sharing;
 mod survey;
 mod views;
+mod workers;
 
 use crate::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION, MAX_BATCH_COMMANDS, MAX_TRANSACTION_COMMANDS};
 use crate::commands::events::EVENTS;

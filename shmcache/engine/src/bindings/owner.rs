@@ -1,8 +1,9 @@
 //! `Owner`: the one writer of a shard.
 
 use super::calls::{calls_dict, told};
-use super::convert::{borrow_fd, owned_fd, to_bytes, PySink};
+use super::convert::{borrow_fd, to_bytes, PySink};
 use super::errors::{self, EngineError};
+use super::workers::PyWorkers;
 use crate::commands::batch::Unfit;
 use crate::commands::latencies::Latencies;
 use crate::commands::resolve;
@@ -10,13 +11,11 @@ use crate::commands::slow::{shortened, MAX_ENTRIES};
 use crate::commands::spikes::{Spikes, EVENTS};
 use crate::cross::Peers;
 use crate::layout::SLOT_COUNT;
-use crate::lines::Line;
 use crate::log::mark::Mark;
 use crate::owner::lease_table::Caller;
 use crate::owner::{Options, Owner, Policy, MIN_CAPACITY_BYTES};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
-use std::os::fd::AsFd;
 use std::time::Duration;
 
 const DEFAULT_LOG_BYTES: u64 = 16 << 20;
@@ -262,13 +261,22 @@ impl PyOwner {
         Ok(())
     }
 
-    #[pyo3(signature = (is_part = false))]
-    fn begin_group(&mut self, is_part: bool) -> PyResult<()> {
+    fn set_script_allows_oom(&mut self, allows: Option<bool>) -> PyResult<()> {
+        self.get()?.admission.script_allows_oom = allows;
+        Ok(())
+    }
+
+    #[pyo3(signature = (is_part = false, is_transaction = false))]
+    fn begin_group(&mut self, is_part: bool, is_transaction: bool) -> PyResult<()> {
         let owner = self.get()?;
         if owner.in_group() {
             return Err(EngineError::new_err("a group is open already"));
         }
-        owner.open_group();
+        if is_transaction {
+            owner.open_transaction();
+        } else {
+            owner.open_group();
+        }
         owner.is_asked = is_part;
         Ok(())
     }
@@ -411,8 +419,16 @@ impl PyOwner {
         Ok(())
     }
 
-    /// `slots`: the shard of each slot, two bytes each. `open(shard)`: descriptors of a new line's memory and bell, None if there is none now.
-    fn set_peers(&mut self, shard: u16, slots: &[u8], frame_bytes_max: usize, open: Py<PyAny>) -> PyResult<()> {
+    /// `slots`: the shard of each slot, two bytes each. `open` and `is_stopped`: as in `cross::Workers`.
+    #[pyo3(signature = (shard, slots, frame_bytes_max, open, is_stopped = None))]
+    fn set_peers(
+        &mut self,
+        shard: u16,
+        slots: &[u8],
+        frame_bytes_max: usize,
+        open: Py<PyAny>,
+        is_stopped: Option<Py<PyAny>>,
+    ) -> PyResult<()> {
         let slots: Vec<u16> = slots
             .chunks_exact(2)
             .map(|slot| u16::from_le_bytes([slot[0], slot[1]]))
@@ -420,16 +436,23 @@ impl PyOwner {
         if slots.len() != SLOT_COUNT {
             return Err(EngineError::new_err(format!("there are {SLOT_COUNT} slots")));
         }
-        let open = move |shard: u16| {
-            Python::attach(|py| {
-                let (memory, bell): (i32, i32) = open.call1(py, (shard,)).ok()?.extract::<Option<_>>(py).ok()??;
-                // Both are this call's from here on.
-                let (memory, bell) = (owned_fd(memory), owned_fd(bell));
-                Line::peer(memory.as_fd(), bell, frame_bytes_max).ok()
-            })
+        let workers = PyWorkers {
+            open,
+            is_stopped,
+            frame_bytes_max,
         };
-        self.get()?.set_peers(Peers::new(shard, slots, Box::new(open)));
+        self.get()?.set_peers(Peers::new(shard, slots, Box::new(workers)));
         Ok(())
+    }
+
+    fn flush_scripts_of_peers(&mut self, py: Python<'_>) -> PyResult<()> {
+        let told = self.get()?.flush_scripts_of_peers();
+        told.map_err(|refused| errors::fail(py, refused.into()))
+    }
+
+    #[getter]
+    fn script_flushes(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.script_flushes)
     }
 
     /// Hold the shards of these keys for the open group; None: all.

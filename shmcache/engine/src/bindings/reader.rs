@@ -60,7 +60,7 @@ impl PyReader {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.shards.iter().any(|shard| {
+        self.shards.iter().all(|shard| {
             let limit = shard.header(header::MEMORY_BYTES);
             let evicts = Policy::from_code(shard.header(header::POLICY)) != Policy::NoEviction;
             shard.header(header::USED_BYTES) > limit

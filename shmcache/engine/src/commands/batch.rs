@@ -5,6 +5,7 @@ use super::reply::Sink;
 use super::table::{self, Spec};
 use super::{resolve, Args, Fail};
 use crate::index::EXPECTED;
+use crate::owner::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use rmp::Marker;
@@ -252,7 +253,7 @@ impl Owner {
         out.array(ends.len());
         let transaction = flags & FLAG_TRANSACTION != 0;
         if transaction {
-            self.open_group();
+            self.open_transaction();
         }
         if transaction || ends.len() > 1 {
             self.leases.caller.ticket = 0;
@@ -372,8 +373,10 @@ impl Owner {
     }
 
     /// Run commands within the open group of another worker's transaction; their results. `event`: what their changes are called, 0: as they say.
-    pub fn run_asked(&mut self, payload: &[u8], event: u8) -> Result<Vec<u8>, Unfit> {
+    /// `reserve`: that of the command of which they are parts.
+    pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve) -> Result<Vec<u8>, Unfit> {
         let (arguments, ends, arena) = parse(payload, FLAG_TRANSACTION)?;
+        let outer = std::mem::replace(&mut self.admission.reserve, reserve);
         let mut out = Vec::with_capacity(64);
         out.array(ends.len());
         let mut from = 0;
@@ -385,12 +388,14 @@ impl Owner {
             }
             from = to;
         }
+        self.end_admission(outer);
         Ok(out)
     }
 
     pub(super) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {
         self.counters.errors += 1;
         self.counters.out_of_memory += u64::from(fail.is_for_memory());
+        self.note_failure(&fail);
         out.error(fail.code, &fail.message);
     }
 }

@@ -76,7 +76,7 @@ pub struct Fail {
 }
 
 impl Fail {
-    fn is_for_memory(&self) -> bool {
+    pub(crate) fn is_for_memory(&self) -> bool {
         matches!(self.code, "OOM" | "NOSPACE")
     }
 
@@ -202,12 +202,16 @@ impl Owner {
     pub fn run_as(&mut self, spec: &Spec, args: &Args, event: u8, out: &mut impl Sink) {
         let mark = out.mark();
         self.event = event;
+        let outer = self.begin_admission(spec, args);
         let result = self.carry_out(spec, args, out);
+        self.end_admission(outer);
         self.unpin();
         self.event = 0;
         if let Err(fail) = result {
             out.rewind(mark);
             self.refuse(fail, out);
+        } else if self.in_group() && spec.flags & table::WRITE != 0 {
+            self.note_write();
         }
     }
 

@@ -19,7 +19,8 @@ pub fn rename(owner: &mut Owner, args: &Args, replace: bool) -> Result<bool, Fai
     if args[1] == args[2] {
         return Ok(replace);
     }
-    if !replace && owner.lookup(args[2]).is_some() {
+    // The lookup also deletes a target that has expired.
+    if owner.lookup(args[2]).is_some() && !replace {
         return Ok(false);
     }
     owner.together(args[1..3].iter().copied(), |owner| give_name(owner, args, entry))?;

@@ -50,7 +50,10 @@ impl Owner {
             return 0;
         };
         self.event = spec.event;
-        match self.push_elements(key, large, &elements, end) {
+        let outer = self.begin_admission(spec, args);
+        let pushed = self.push_elements(key, large, &elements, end);
+        self.end_admission(outer);
+        match pushed {
             Ok(length) => {
                 self.repeat_root(key, elements.len() - 1);
                 (length + 1 - elements.len()..=length).for_each(|length| out.int(length as i64));

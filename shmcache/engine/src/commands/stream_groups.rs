@@ -14,7 +14,7 @@ use super::{events, Args, Fail};
 use crate::databases::bare;
 use crate::owner::large::Large;
 use crate::owner::stream::{Consumer, Group, Pending, StreamId};
-use crate::owner::Owner;
+use crate::owner::{Owner, Refused};
 use std::collections::BTreeMap;
 
 const FORMS: &[Form] = &[
@@ -262,7 +262,11 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
     for (key, large, after) in wanted {
         let entries = match after {
             Some(after) => Some(history(owner, key, &large, &reads, after)?),
-            None => deliver(owner, key, &large, &reads)?,
+            None => match deliver(owner, key, &large, &reads) {
+                // What the streams before it have delivered must reach the consumer.
+                Err(fail) if fail.is_for_memory() && !answers.is_empty() => None,
+                delivered => delivered?,
+            },
         };
         // Who gets nothing is not noted: that would be a write for each question, and wake those who wait for one.
         answers.extend(entries.map(|entries| (key, large, entries)));
@@ -291,6 +295,9 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
     Ok(())
 }
 
+/// What a pending entry stores in addition to the names of group and consumer: id, delivery time, count.
+const PENDING_BYTES: usize = 32;
+
 /// Give a consumer what its group has not read yet; None if that is nothing.
 fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads) -> Result<Option<Vec<StreamId>>, Fail> {
     let (name, consumer) = reads.group.expect("it was asked for");
@@ -298,8 +305,15 @@ fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads) -> Resul
     let Some(first) = group.last.next() else { return Ok(None) };
     let ranks = owner.entry_ranks(large, first, StreamId::MAX);
     let items = owner.known_order(large).range(ranks).take(reads.most);
-    let ids: Vec<StreamId> = items.map(|item| owner.entry_id(item)).collect();
-    let Some(&last) = ids.last() else { return Ok(None) };
+    let mut ids: Vec<StreamId> = items.map(|item| owner.entry_id(item)).collect();
+    if ids.is_empty() {
+        return Ok(None);
+    }
+    if !reads.no_ack {
+        // Pending entries are new data: a full shard delivers fewer, until the consumer acknowledges some.
+        ids.truncate(owner.parts_that_fit(ids.len(), name.len() + consumer.len() + PENDING_BYTES));
+    }
+    let &last = ids.last().ok_or(Refused::OutOfMemory)?;
     let extent = Extent::of(owner, large);
     group.read = ids.iter().fold(group.read, |read, &id| extent.read(read, id));
     group.last = last;

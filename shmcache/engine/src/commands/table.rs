@@ -8,7 +8,7 @@ use super::reply_types::{self, Reply};
 pub const WRITE: u32 = 1;
 pub const READONLY: u32 = 2;
 pub const FAST: u32 = 4;
-/// May need memory.
+/// Refused at the memory limit, as in Redis; other commands may use the reserve (`owner/admission.rs`).
 pub const DENYOOM: u32 = 8;
 /// Doing it again leaves the same state: a client may repeat it when the answer was lost.
 pub const IDEMPOTENT: u32 = 16;
@@ -176,22 +176,22 @@ commands! {
     Getstamp    "GETSTAMP"     2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "string" "" STAMPED "" "[value, stamp] for SET ... IFSTAMP.";
     Hdel        "HDEL"        -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "hash" "hash" "RW delete" PLAIN "hdel" "Delete fields; how many there were.";
     Hexists     "HEXISTS"      3 (1 1 1) [READONLY | FAST | LOCAL] "none" "hash" "hash" "RO" TRUTH "" "Whether a field exists.";
-    Hexpire     "HEXPIRE"     -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hexpire" "Set fields' time to live, seconds [NX|XX|GT|LT] FIELDS n field ...; for each -2 no field, 0 not met, 1 set, 2 deleted.";
-    Hexpireat   "HEXPIREAT"   -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hexpire" "As HEXPIRE, a moment in unix seconds.";
+    Hexpire     "HEXPIRE"     -6 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "RW update" PLAIN "hexpire" "Set fields' time to live, seconds [NX|XX|GT|LT] FIELDS n field ...; for each -2 no field, 0 not met, 1 set, 2 deleted.";
+    Hexpireat   "HEXPIREAT"   -6 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "RW update" PLAIN "hexpire" "As HEXPIRE, a moment in unix seconds.";
     Hexpiretime "HEXPIRETIME" -5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "Deadlines of fields, unix seconds FIELDS n field ...; -1 none, -2 no field.";
     Hget        "HGET"         3 (1 1 1) [READONLY | FAST | LOCAL] "none" "hash" "hash" "" PLAIN "" "A field's value.";
     Hgetall     "HGETALL"      2 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" MAP "" "All fields and values.";
     Hgetdel     "HGETDEL"     -5 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "RW access delete" PLAIN "hdel" "Values of fields, deleting them FIELDS n field ....";
-    Hgetex      "HGETEX"      -5 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "" PLAIN "hexpire" "Values of fields, setting their deadline [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS n field ....";
+    Hgetex      "HGETEX"      -5 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "" PLAIN "hexpire" "Values of fields, setting their deadline [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS n field ....";
     Hincrby     "HINCRBY"      4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "" PLAIN "hincrby" "Add to a field's integer.";
     Hincrbyfloat "HINCRBYFLOAT" 4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "" FLOAT "hincrbyfloat" "Add to a field's number.";
     Hkeys       "HKEYS"        2 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" PLAIN "" "All fields.";
     Hlen        "HLEN"         2 (1 1 1) [READONLY | FAST | LOCAL] "none" "hash" "hash" "RO" PLAIN "" "Number of fields.";
     Hmget       "HMGET"       -3 (1 1 1) [READONLY | FAST | LOCAL] "none" "hash" "hash" "" PLAIN "" "Values of fields.";
     Hmset       "HMSET"       -4 (1 1 1) [WRITE | FAST | DENYOOM | IDEMPOTENT] "none" "hash" "hash" "RW update" TRUTH "hset" "Set fields.";
-    Hpersist    "HPERSIST"    -5 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hpersist" "Take fields' deadlines away FIELDS n field ...; for each 1 done, -1 none, -2 no field.";
-    Hpexpire    "HPEXPIRE"    -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hexpire" "As HEXPIRE, ms.";
-    Hpexpireat  "HPEXPIREAT"  -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hexpire" "As HEXPIRE, a moment in unix ms.";
+    Hpersist    "HPERSIST"    -5 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "RW update" PLAIN "hpersist" "Take fields' deadlines away FIELDS n field ...; for each 1 done, -1 none, -2 no field.";
+    Hpexpire    "HPEXPIRE"    -6 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "RW update" PLAIN "hexpire" "As HEXPIRE, ms.";
+    Hpexpireat  "HPEXPIREAT"  -6 (1 1 1) [WRITE | FAST] "none" "hash" "hash" "RW update" PLAIN "hexpire" "As HEXPIRE, a moment in unix ms.";
     Hpexpiretime "HPEXPIRETIME"-5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "Deadlines of fields, unix ms FIELDS n field ...; -1 none, -2 no field.";
     Hpttl       "HPTTL"       -5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "Fields' time to live, ms FIELDS n field ...; -1 none, -2 no field.";
     Hrandfield  "HRANDFIELD"  -2 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" SOME_FIELDS "" "A random field, or [count [WITHVALUES]] of them; a negative count may repeat some.";
@@ -226,7 +226,7 @@ commands! {
     Ltrim       "LTRIM"        4 (1 1 1) [WRITE] "none" "list" "list" "RW delete" OK "ltrim" "Keep the elements from one position to another, both included.";
     Memory      "MEMORY"      -2 (2 2 1) [READONLY] "none" "keyspace" "server" "" PLAIN "" "USAGE key [SAMPLES n]: bytes that a key takes with all its parts.";
     Mget        "MGET"        -2 (1 -1 1) [READONLY | FAST | LOCAL] "values" "read" "string" "" PLAIN "" "The values of keys.";
-    Move        "MOVE"         3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "keyspace" "generic" "" TRUTH "" "Give a key to another database of the Redis port, if that has none of the same name.";
+    Move        "MOVE"         3 (1 1 1) [WRITE | FAST] "none" "keyspace" "generic" "" TRUTH "" "Give a key to another database of the Redis port, if that has none of the same name.";
     Mset        "MSET"        -3 (1 -1 2) [WRITE | DENYOOM | IDEMPOTENT] "pairs" "write" "string" "OW update" OK "set" "Set several keys.";
     Msetnx      "MSETNX"      -3 (1 -1 2) [WRITE | DENYOOM] "none" "write" "string" "OW insert" TRUTH "set" "Set several keys if none exists.";
     Object      "OBJECT"      -2 (2 2 1) [READONLY] "none" "keyspace" "generic" "" PLAIN "" "What is known of a key: ENCODING, REFCOUNT, IDLETIME or FREQ of it; HELP.";
@@ -241,8 +241,8 @@ commands! {
     Psetex      "PSETEX"       4 (1 1 1) [WRITE | DENYOOM] "none" "write" "string" "OW update" OK "set" "Set a value with a time to live, ms.";
     Pttl        "PTTL"         2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "generic" "" PLAIN "" "A key's time to live, ms; -1 none, -2 no key.";
     Randomkey   "RANDOMKEY"    1 () [READONLY | LOCAL | ALL_SHARDS] "any" "scan" "generic" "" PLAIN "" "Some key.";
-    Rename      "RENAME"       3 (1 2 1) [WRITE | DENYOOM] "none" "keyspace" "generic" "RW access delete, OW update" OK "rename" "Give a key another name, atomically.";
-    Renamenx    "RENAMENX"     3 (1 2 1) [WRITE | FAST | DENYOOM] "none" "keyspace" "generic" "RW access delete, OW insert" TRUTH "rename" "Rename if the new name is free.";
+    Rename      "RENAME"       3 (1 2 1) [WRITE] "none" "keyspace" "generic" "RW access delete, OW update" OK "rename" "Give a key another name, atomically.";
+    Renamenx    "RENAMENX"     3 (1 2 1) [WRITE | FAST] "none" "keyspace" "generic" "RW access delete, OW insert" TRUTH "rename" "Rename if the new name is free.";
     Restore     "RESTORE"     -4 (1 1 1) [WRITE | DENYOOM] "none" "keyspace" "generic dangerous" "OW update" PLAIN "restore" "Make a key of what DUMP gave, with a time to live in ms (0: none) [REPLACE | APPEND] [ABSTTL] [IDLETIME s] [FREQ n].";
     Rpop        "RPOP"        -2 (1 1 1) [WRITE | FAST] "none" "list" "list" "RW access delete" ELEMENTS "rpop" "Take the last element, or the last ones [count].";
     Rpoplpush   "RPOPLPUSH"    3 (1 2 1) [WRITE | DENYOOM] "none" "list" "list" "RW access delete, RW insert" PLAIN "" "Move the last element of a list before the first of another.";
@@ -264,7 +264,7 @@ commands! {
     Sismember   "SISMEMBER"    3 (1 1 1) [READONLY | FAST | LOCAL] "none" "set" "set" "RO" PLAIN "" "Whether it is a member.";
     Smembers    "SMEMBERS"     2 (1 1 1) [READONLY | LOCAL] "none" "set" "set" "" SET "" "All members.";
     Smismember  "SMISMEMBER"  -3 (1 1 1) [READONLY | FAST | LOCAL] "none" "set" "set" "" PLAIN "" "Which are members.";
-    Smove       "SMOVE"        4 (1 2 1) [WRITE | FAST | DENYOOM] "none" "set" "set" "RW access delete, RW insert" TRUTH "" "Move a member to another set; 1 if it was there.";
+    Smove       "SMOVE"        4 (1 2 1) [WRITE | FAST] "none" "set" "set" "RW access delete, RW insert" TRUTH "" "Move a member to another set; 1 if it was there.";
     Sort        "SORT"        -2 (1 1 1 named SORTED) [WRITE | DENYOOM] "none" "keyspace" "generic dangerous list set sortedset" "" PLAIN "sortstore" "Elements of a list, set or sorted set, sorted [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE key].";
     SortRo      "SORT_RO"     -2 (1 1 1 named SORTED_ONLY) [READONLY] "none" "keyspace" "generic dangerous list set sortedset" "" PLAIN "" "As SORT without STORE.";
     Spop        "SPOP"        -2 (1 1 1) [WRITE | FAST] "none" "set" "set" "RW access delete" SOME_MEMBERS "spop" "Take away a random member, or [count] of them.";
@@ -286,7 +286,7 @@ commands! {
     Xautoclaim  "XAUTOCLAIM"  -6 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW delete" AUTOCLAIMED "" "As XCLAIM, the next entries that are pending for so long (key group consumer ms start) [COUNT n] [JUSTID]; [where to go on, entries, deleted ids].";
     Xclaim      "XCLAIM"      -6 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW update" CLAIMED "" "Give pending entries to another consumer (key group consumer ms id ...) [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id].";
     Xdel        "XDEL"        -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "stream" "stream" "RW delete" PLAIN "xdel" "Delete entries; how many there were.";
-    Xgroup      "XGROUP"      -2 (2 2 1) [WRITE | DENYOOM] "none" "stream" "stream" "" OK "" "CREATE, SETID or DESTROY a group, CREATECONSUMER or DELCONSUMER one of its consumers; HELP.";
+    Xgroup      "XGROUP"      -2 (2 2 1) [WRITE] "none" "stream" "stream" "" OK "" "CREATE, SETID or DESTROY a group, CREATECONSUMER or DELCONSUMER one of its consumers; HELP.";
     Xinfo       "XINFO"       -2 (2 2 1) [READONLY] "none" "stream" "stream" "" ABOUT_STREAM "" "What is known of a STREAM, its GROUPS, or the CONSUMERS of one; HELP.";
     Xlen        "XLEN"         2 (1 1 1) [READONLY | FAST] "none" "stream" "stream" "RO" PLAIN "" "Number of entries.";
     Xpending    "XPENDING"    -3 (1 1 1) [READONLY] "none" "stream" "stream" "" PENDING "" "What a group was given and has not acknowledged: a summary, or the entries [[IDLE ms] start end count [consumer]].";
@@ -583,6 +583,13 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 const NAME_MAX: usize = 24;
 
 impl Spec {
+    /// Whether the command, or its subcommand, is refused at the memory limit.
+    #[inline]
+    pub fn denies_oom(&self, args: &[&[u8]]) -> bool {
+        let creates = |word: &&[u8]| word.eq_ignore_ascii_case(b"CREATE") || word.eq_ignore_ascii_case(b"CREATECONSUMER");
+        self.flags & DENYOOM != 0 || self.command == Command::Xgroup && args.get(1).is_some_and(creates)
+    }
+
     #[inline]
     pub fn arity_fits(&self, arguments: usize) -> bool {
         let arity = self.arity as i64;

@@ -207,7 +207,7 @@ pub(super) fn check_length(bytes: usize) -> Result<(), Fail> {
 pub(super) fn grown_value(owner: &Owner, entry: Option<Entry>, bytes: usize) -> Result<Vec<u8>, Fail> {
     check_length(bytes)?;
     // Before memory is filled for a value that cannot be stored.
-    if bytes as u64 > owner.memory_bytes() {
+    if bytes as u64 > owner.granted_bytes() {
         return Err(Refused::LargerThanMemory.into());
     }
     let old = entry.map_or(&b""[..], |entry| owner.value(&entry));

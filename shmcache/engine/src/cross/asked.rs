@@ -55,8 +55,9 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
     let mut next = (first, payload);
     loop {
         let (message, payload) = next;
+        owner.script_flushes += u64::from(message.flushes_scripts);
         match message.kind {
-            ASK => match run(owner, &payload, message.event) {
+            ASK => match run(owner, &payload, &message) {
                 Ok(results) => {
                     pass(FailPoint::RunForAnother);
                     reply(line, owner, &message, DONE, &results)?;
@@ -110,11 +111,11 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
 
 /// Run the coordinator's commands. Workers change roles one by one, so a primary may ask a shard that is read-only. A
 /// READONLY result would fail one command and let the others commit; a refusal aborts the transaction in all shards.
-fn run(owner: &mut Owner, batch: &[u8], event: u8) -> Result<Vec<u8>, Refused> {
+fn run(owner: &mut Owner, batch: &[u8], message: &Message) -> Result<Vec<u8>, Refused> {
     if owner.is_replica() && has_write(batch) {
         return Err(Refused::Unavailable);
     }
-    owner.run_asked(batch, event).map_err(refused)
+    owner.run_asked(batch, message.event, message.reserve).map_err(refused)
 }
 
 fn refused(unfit: Unfit) -> Refused {
@@ -132,7 +133,7 @@ fn run_and_prepare(owner: &mut Owner, message: &Message, payload: &[u8]) -> Resu
     let mark = owner.mark_in(mark);
     let mut results = Vec::new();
     if message.kind == ASK_AND_PREPARE {
-        results = run(owner, batch, message.event)?;
+        results = run(owner, batch, message)?;
         if mark.as_ref().is_some_and(|mark| !owner.fits(mark)) {
             return Ok((RUN, results));
         }
@@ -156,6 +157,8 @@ fn reply(line: &mut Line, owner: &Owner, to: &Message, what: u8, payload: &[u8])
     let message = Message {
         kind: what,
         event: 0,
+        reserve: Default::default(),
+        flushes_scripts: false,
         decider: 0,
         mark_bytes: 0,
         token: to.token,

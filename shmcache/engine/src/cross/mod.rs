@@ -13,10 +13,12 @@ mod gather;
 mod parts;
 pub mod peers;
 mod sweep;
+mod workers;
 
 pub use answer::Answer;
 pub use asked::{refuse, serve, Ended};
-pub use peers::{Open, Peers};
+pub use peers::Peers;
+pub use workers::Workers;
 
 use crate::commands::reply::Sink;
 use crate::commands::table::{Command, Spec, ALL_SHARDS, WRITE};
@@ -116,7 +118,9 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
     if let ([shard], false) = (&shards[..], spec.named.is_some()) {
         return owner.at(*shard, args).map(|answer| answer.write(out));
     }
-    if !parts::asks_once(spec.command) {
+    if parts::asks_once(spec.command) {
+        owner.peers().check_responsive(&shards)?;
+    } else {
         // These do not ask in the order of shards.
         owner.hold(shards.iter().copied())?;
     }
@@ -189,6 +193,12 @@ impl Owner {
         self.hold(0..shards)
     }
 
+    /// Make the other workers forget their scripts. The open group locks all shards.
+    pub fn flush_scripts_of_peers(&mut self) -> Result<(), Refused> {
+        self.hold_all()?;
+        self.peers().flush_scripts()
+    }
+
     /// Have the open group hold the shards of all these commands.
     pub fn hold_for<'a>(&mut self, commands: impl Iterator<Item = impl AsRef<[&'a [u8]]>>) -> Result<(), Refused> {
         let peers = self.peers();
@@ -219,19 +229,25 @@ impl Owner {
             writes |= resolve(args)?.flags & WRITE != 0;
         }
         let batch = batch(commands);
+        let reserve = self.granted_reserve();
         let results = if shard == self.own_shard() {
             let outer = std::mem::replace(&mut self.is_asked, true);
-            let results = self.run_asked(&batch, event);
+            let results = self.run_asked(&batch, event, reserve);
             self.is_asked = outer;
             results.map_err(|_| Fail::err("a part of the command is too large"))?
         } else {
+            self.peers().reserve = reserve;
             self.peers().ask(shard, &batch, writes, event)?
         };
         let answers = Answer::all(&results)?;
         if answers.len() != commands.len() {
             return Err(answer::Malformed.into());
         }
-        answers.into_iter().map(Answer::checked).collect()
+        let answers: Vec<Answer> = answers.into_iter().map(Answer::checked).collect::<Result<_, _>>()?;
+        if writes {
+            self.note_write();
+        }
+        Ok(answers)
     }
 
     /// Commit the open group in all shards that it holds.

@@ -10,11 +10,16 @@
 //! COMMIT, or DROP at any time  ───────────────────► done; it serves others again
 //! ```
 //! Shards are held in ascending order, and the coordinator owns the lowest of them: who waits for a shard holds lower ones only, so nobody waits in a circle.
+//!
+//! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
+//! they lock any other, so that healthy shards do not wait for it again and again.
 
+use super::Workers;
 use crate::commands::reply::Sink;
 use crate::failpoint::{pass, FailPoint};
 use crate::lines::{Gone, Header, Line};
 use crate::log::mark::Mark;
+use crate::owner::admission::Reserve;
 use crate::owner::Refused;
 use crate::slots::slot_of;
 use std::borrow::Cow;
@@ -53,14 +58,18 @@ const ANSWER_TIME: Duration = Duration::from_secs(30);
 /// Longest sleep before the line is looked at again.
 const LOOK_MS: i32 = 100;
 
-/// Makes a line to a shard's worker; None if it takes none now.
-pub type Open = Box<dyn FnMut(u16) -> Option<Line> + Send + Sync>;
+/// In the headers' fourth byte, above the number of the reserve. Earlier releases send zero there, and ignore it.
+const FLUSHES_SCRIPTS: u8 = 0x80;
 
 /// Fields of a frame between workers.
 pub struct Message {
     pub kind: u8,
     /// Of an ASK: what its changes are called, 0 if their own commands say it.
     pub event: u8,
+    /// Of an ASK: how far its commands may exceed the memory limit.
+    pub reserve: Reserve,
+    /// Of an ASK: the transaction has run SCRIPT FLUSH.
+    pub flushes_scripts: bool,
     /// Of a request: the shard that decides.
     pub decider: u16,
     /// Of a request that prepares: so much of its payload, at the beginning, says which mark the part has (`told`).
@@ -76,6 +85,8 @@ impl Message {
         Message {
             kind: header[1],
             event: header[2],
+            reserve: Reserve::from_number(header[3] & !FLUSHES_SCRIPTS),
+            flushes_scripts: header[3] & FLUSHES_SCRIPTS != 0,
             decider: u16::from_le_bytes([header[4], header[5]]),
             mark_bytes: u16::from_le_bytes([header[6], header[7]]),
             token: word(8),
@@ -87,6 +98,7 @@ impl Message {
         let mut header = Header::default();
         (header[0], header[1]) = (VERSION, self.kind);
         header[2] = self.event;
+        header[3] = self.reserve as u8 | if self.flushes_scripts { FLUSHES_SCRIPTS } else { 0 };
         header[4..6].copy_from_slice(&self.decider.to_le_bytes());
         header[6..8].copy_from_slice(&self.mark_bytes.to_le_bytes());
         header[8..16].copy_from_slice(&self.token.to_le_bytes());
@@ -107,7 +119,12 @@ pub struct Peers {
     /// Slot -> shard.
     slots: Vec<u16>,
     lines: Vec<Option<Line>>,
-    open: Open,
+    workers: Box<dyn Workers>,
+    /// By shard. An unresponsive one has no line.
+    is_unresponsive: Vec<bool>,
+    /// For the next requests, as in `Message`.
+    pub reserve: Reserve,
+    flushes_scripts: bool,
     /// By the transaction under way, in ascending order.
     held: Vec<Held>,
     /// Of the transaction under way, or the last one.
@@ -128,13 +145,16 @@ pub struct Peers {
 
 impl Peers {
     /// `slots`: the shard of each slot.
-    pub fn new(own: u16, slots: Vec<u16>, open: Open) -> Peers {
+    pub fn new(own: u16, slots: Vec<u16>, workers: Box<dyn Workers>) -> Peers {
         let shards = slots.iter().max().map_or(1, |&last| last as usize + 1).max(own as usize + 1);
         Peers {
             own,
             slots,
             lines: (0..shards).map(|_| None).collect(),
-            open,
+            workers,
+            is_unresponsive: vec![false; shards],
+            reserve: Reserve::None,
+            flushes_scripts: false,
             held: Vec::new(),
             token: own as u64,
             is_announced: false,
@@ -185,12 +205,49 @@ impl Peers {
 
     /// Hold these shards, in ascending order, as far as they are not held yet.
     pub fn hold(&mut self, shards: impl Iterator<Item = u16>) -> Result<(), Refused> {
-        for shard in shards.filter(|&shard| shard != self.own).collect::<Vec<_>>() {
+        let shards: Vec<u16> = shards.filter(|&shard| shard != self.own).collect();
+        self.check_responsive(&shards)?;
+        for shard in shards {
             if !self.is_held(shard) {
                 self.ask(shard, b"\x90", false, 0)?;
             }
         }
         Ok(())
+    }
+
+    /// Fail the transaction at once if one of these shards is unresponsive.
+    pub fn check_responsive(&mut self, shards: &[u16]) -> Result<(), Refused> {
+        for &shard in shards {
+            if self.is_unresponsive[shard as usize] && !self.connect(shard) {
+                return Err(*self.failed.get_or_insert(Refused::Unavailable));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether there is a line to the shard. A worker that accepts one is responsive.
+    fn connect(&mut self, shard: u16) -> bool {
+        let place = &mut self.lines[shard as usize];
+        if place.is_none() {
+            *place = self.workers.open(shard);
+            self.is_unresponsive[shard as usize] &= place.is_none();
+        }
+        place.is_some()
+    }
+
+    /// Without its line the worker knows that its shard is not locked any more, and looks up the decision on a prepared part.
+    fn mark_unresponsive(&mut self, shard: u16) {
+        self.lines[shard as usize] = None;
+        self.is_unresponsive[shard as usize] = true;
+    }
+
+    /// Tell the workers of all locked shards to forget their scripts.
+    pub fn flush_scripts(&mut self) -> Result<(), Refused> {
+        let shards: Vec<u16> = self.held.iter().map(|held| held.shard).collect();
+        self.flushes_scripts = true;
+        let told = shards.into_iter().try_for_each(|shard| self.ask(shard, b"\x90", false, 0).map(drop));
+        self.flushes_scripts = false;
+        told
     }
 
     fn is_held(&self, shard: u16) -> bool {
@@ -205,7 +262,7 @@ impl Peers {
         let asked = if self.is_held(shard) {
             self.exchange(shard, ASK, event, batch)
         } else if shard > self.held.last().map_or(self.own, |held| held.shard) {
-            self.begin(shard, event, batch)
+            self.check_responsive(&[shard]).and_then(|()| self.begin(shard, event, batch))
         } else {
             Err(Refused::Wider)
         };
@@ -235,10 +292,7 @@ impl Peers {
         let asked_at = Instant::now();
         let until = asked_at + HOLD_TIME;
         loop {
-            let place = &mut self.lines[shard as usize];
-            if place.is_none() {
-                *place = (self.open)(shard);
-            }
+            self.connect(shard);
             let asked = self.send_marked(shard, kind, event, mark.len(), &payload);
             match asked.and_then(|()| self.answer(shard, until.saturating_duration_since(Instant::now()))) {
                 Ok(Some((done @ (DONE | RUN), _, results))) => {
@@ -256,9 +310,12 @@ impl Peers {
                     return Err(Refused::from_number(refused - 1));
                 }
                 // It may come to it yet, and find that nobody is there any more.
-                Ok(None) => self.lines[shard as usize] = None,
+                Ok(None) => {
+                    self.mark_unresponsive(shard);
+                    return Err(Refused::Unavailable);
+                }
                 Err(Gone) => {
-                    self.lines[shard as usize] = None;
+                    self.mark_unresponsive(shard);
                     std::thread::sleep(GONE_PAUSE);
                 }
             }
@@ -274,8 +331,7 @@ impl Peers {
             Ok(Some((DONE, _, results))) => Ok(results),
             Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
             Ok(None) | Err(Gone) => {
-                // Without a line it knows that it is held no more.
-                self.lines[shard as usize] = None;
+                self.mark_unresponsive(shard);
                 Err(Refused::Unavailable)
             }
         }
@@ -290,6 +346,8 @@ impl Peers {
         let message = Message {
             kind,
             event,
+            reserve: self.reserve,
+            flushes_scripts: self.flushes_scripts,
             decider: self.own,
             mark_bytes: mark_bytes as u16,
             token: self.token,
@@ -299,12 +357,17 @@ impl Peers {
         line.send(&message.header(), payload)
     }
 
-    /// The next answer to this transaction: what it says, a stamp, the payload. None if it is too late.
+    /// The next answer to this transaction: what it says, a stamp, the payload. None if it is too late, or the worker is stopped.
     fn answer(&mut self, shard: u16, time: Duration) -> Result<Option<(u8, u64, Vec<u8>)>, Gone> {
         let line = self.lines[shard as usize].as_mut().ok_or(Gone)?;
         let until = Instant::now() + time;
         while Instant::now() < until {
-            let Some(place) = line.listen_for(LOOK_MS)? else { continue };
+            let Some(place) = line.listen_for(LOOK_MS)? else {
+                if self.workers.is_stopped(shard) {
+                    break;
+                }
+                continue;
+            };
             let (header, payload) = line.frame(place);
             if header[0] != VERSION {
                 // A worker of an earlier release says that it does not know such frames.
@@ -350,7 +413,10 @@ impl Peers {
             let answer = match answer {
                 Ok(Some((DONE, ..))) => Ok(()),
                 Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
-                Ok(None) | Err(Gone) => Err(Refused::Unavailable),
+                Ok(None) | Err(Gone) => {
+                    self.mark_unresponsive(shard);
+                    Err(Refused::Unavailable)
+                }
             };
             result = result.and(answer);
         }
@@ -371,6 +437,11 @@ impl Peers {
         for held in held.iter().filter(|held| held.writes) {
             match self.answer(held.shard, ANSWER_TIME) {
                 Ok(Some((_, stamp, _))) => last = last.max(stamp),
+                // Its part is prepared, and intents keep readers off its keys until it continues and commits.
+                Ok(None) if self.workers.is_stopped(held.shard) => {
+                    self.mark_unresponsive(held.shard);
+                    last = last.max(self.last_stamp);
+                }
                 _ => gone.push(held.shard),
             }
             if !self.rests.contains(&held.shard) {
@@ -404,9 +475,16 @@ impl Peers {
     pub fn last_answers(&mut self, told: Vec<u16>) -> Vec<Option<Vec<u8>>> {
         let mut answers = Vec::new();
         for shard in told {
-            let answer = self.answer(shard, ANSWER_TIME).ok().flatten();
+            // A sweep cannot be aborted, so a stopped worker gets the full time, too.
+            let until = Instant::now() + ANSWER_TIME;
+            let answer = loop {
+                match self.answer(shard, until.saturating_duration_since(Instant::now())) {
+                    Ok(None) if Instant::now() < until => {}
+                    answer => break answer.ok().flatten(),
+                }
+            };
             if answer.is_none() {
-                self.lines[shard as usize] = None;
+                self.mark_unresponsive(shard);
             } else if !self.rests.contains(&shard) {
                 self.rests.push(shard);
             }

@@ -10,6 +10,7 @@ use crate::commands::reply::Sink;
 use crate::commands::sweep::Sweep;
 use crate::commands::Fail;
 use crate::intents::Intents;
+use crate::owner::admission::Reserve;
 use crate::owner::{Owner, Refused};
 
 impl Owner {
@@ -38,7 +39,9 @@ impl Owner {
 
     fn sweep_here(&mut self, sweep: Sweep) -> Result<(), Fail> {
         self.set_intents(Intents::ALL);
+        let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
         let result = sweep.run(self);
+        self.end_admission(outer);
         self.event = 0;
         self.publish_gauges();
         self.set_intents(Intents::default());

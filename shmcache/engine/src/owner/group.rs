@@ -4,6 +4,7 @@
 //! but no index word points at them. Commit publishes all records in one store and then links; a kill before that leaves nothing, a kill
 //! after it is redone from the log.
 
+use super::admission::GroupAdmission;
 use super::{Owner, Refused};
 use crate::failpoint::{pass, FailPoint};
 use crate::index::EXPECTED;
@@ -16,7 +17,7 @@ use smallvec::SmallVec;
 use std::collections::{HashMap, HashSet};
 
 /// Writes of one command above this are not made one group.
-const MANY: usize = 1000;
+pub(super) const MANY: usize = 1000;
 
 /// A write that waits for its group's commit.
 #[derive(Clone, Copy)]
@@ -41,6 +42,7 @@ pub struct Group {
     undo: Option<Vec<(Vec<u8>, Option<Pending>)>>,
     /// If it is a part of a transaction over several shards.
     pub(super) mark: Option<Mark>,
+    pub(super) admission: GroupAdmission,
 }
 
 impl Group {
@@ -110,6 +112,9 @@ impl Owner {
         if self.in_group() {
             return self.nested(writes);
         }
+        if count > MANY {
+            self.must_complete();
+        }
         if count <= 1 || count > MANY {
             return writes(self);
         }
@@ -171,6 +176,7 @@ impl Owner {
         if self.overwrite_all(&pairs) {
             return Ok(());
         }
+        pairs.iter().for_each(|(key, _)| self.expire_if_due(key));
         self.expect_room(pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum())?;
         let mut entries: Vec<(&[u8], Offset)> = Vec::with_capacity(pairs.len());
         let written = pairs.iter().try_for_each(|(key, value)| {
@@ -350,6 +356,7 @@ impl Owner {
 
     /// Make the open group's writes real, all or none.
     pub fn commit_group(&mut self) -> Result<(), Refused> {
+        self.check_admitted()?;
         if self.holds_others() {
             return self.commit_with_others();
         }

@@ -38,6 +38,7 @@ impl Owner {
         while self.evictor.shrinks {
             self.evictor.shrinks = self.used_bytes() > self.memory_bytes && self.evict_one();
             self.ceiling_bytes = if self.evictor.shrinks { self.used_bytes() } else { 0 };
+            self.limit_pages();
             if begun.elapsed() > budget {
                 more = true;
                 break;

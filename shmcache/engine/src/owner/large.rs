@@ -34,7 +34,7 @@ pub struct CompactLimits {
 
 const STREAM_NODE_ENTRIES: usize = 100;
 /// What a part takes beside name and value: head and name of its entry, its share of the index, rounding.
-const PART_BYTES: u64 = 64;
+pub(super) const PART_BYTES: u64 = 64;
 
 impl Default for CompactLimits {
     fn default() -> CompactLimits {
@@ -434,6 +434,7 @@ impl Owner {
         bytes: u64,
         fill: impl FnOnce(&mut Owner, &Large) -> Result<(), E>,
     ) -> Result<Large, E> {
+        self.expire_if_due(key);
         self.make_room_for(key, bytes)?;
         let large = self.new_large(key, kind, deadline);
         let result = self.within(|owner| {

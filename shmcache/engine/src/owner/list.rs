@@ -1,7 +1,7 @@
 //! Large lists: reading and changing elements by their ranks. Each part has a chunk of them (`chunk.rs`), at a position of its own (`positions.rs`).
 
 use super::chunk::{chunks, fit, fitting, join, Chunk, CHUNK_BYTES};
-use super::large::{Element, Large};
+use super::large::{Element, Large, PART_BYTES};
 use super::order::{Item, Order};
 use super::positions::name_of;
 use super::{Owner, Refused};
@@ -73,9 +73,11 @@ impl Owner {
 
     /// Put elements to an end, one after the other; the new length.
     pub fn push_elements(&mut self, key: &[u8], large: Large, elements: &[&[u8]], end: End) -> Result<usize, Refused> {
-        self.expect_room(elements.iter().map(|element| element.len() as u64).sum())?;
-        let large = self.make_room(key, large, end, elements.len())?;
         let most_bytes = self.chunk_bytes();
+        // Elements share a part, and its overhead, as far as they fit into one.
+        let share = |bytes: usize| bytes as u64 + PART_BYTES.div_ceil((most_bytes / (bytes + 1)).max(1) as u64);
+        self.expect_room(elements.iter().map(|element| share(element.len())).sum())?;
+        let large = self.make_room(key, large, end, elements.len())?;
         let order = self.known_order(&large);
         let (mut rest, mut outermost) = (elements, None);
         if let Some(item) = if end == End::Left { order.first() } else { order.last() } {

@@ -10,6 +10,7 @@
 //! APPLIED_POSITION. A group of records (a transaction) is published by one store, so it is redone whole or never was.
 //! (`overwrite.rs` is the short way for a value of the same size.)
 
+pub mod admission;
 mod apply;
 mod aside;
 mod chunk;
@@ -180,6 +181,8 @@ pub struct Owner {
     pub(crate) is_asked: bool,
     /// Commands come from a script, which gets sets in an order that does not change.
     pub(crate) in_script: bool,
+    /// How many transactions of other workers have flushed the script cache.
+    pub script_flushes: u64,
     /// The open group has copies of other shards' keys.
     pub(crate) gathers: bool,
     /// The walk of the index after an attach; None when it is through. `keys` and the heap's used bytes are estimates until then.
@@ -219,6 +222,7 @@ pub struct Owner {
     memory_bytes: u64,
     /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
     ceiling_bytes: u64,
+    pub(crate) admission: admission::Admission,
     /// Until then a walk over the buckets in several steps may be under way, unix ms.
     walked_until_ms: u64,
     pins_reviewed_ms: u64,
@@ -333,6 +337,15 @@ impl Owner {
             return None;
         }
         Some(entry)
+    }
+
+    /// Delete a key that has expired before a write replaces it, so that the log records the expiry.
+    #[inline]
+    pub fn expire_if_due(&mut self, key: &[u8]) {
+        // Until the walk after an attach ends, the count is an estimate.
+        if self.expires != 0 || self.walk.is_some() {
+            self.lookup(key);
+        }
     }
 
     /// The key's hash in this shard.

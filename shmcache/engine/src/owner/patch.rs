@@ -34,7 +34,7 @@ impl Owner {
         let old_bytes = old.map_or(0, |old| old.meta.value_bytes() as usize);
         let length = old_bytes.max(at + bytes.len());
         // Before memory is filled for a value that cannot be stored.
-        if length as u64 > self.memory_bytes() {
+        if length as u64 > self.granted_bytes() {
             return Err(Refused::LargerThanMemory);
         }
         // Among several writers a change travels with its value: another node may have an older or newer one. (See also `set_deadline`.)

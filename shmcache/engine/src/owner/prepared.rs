@@ -57,6 +57,7 @@ impl Owner {
         if let Some(group) = &mut self.group {
             group.mark.clone_from(&mark);
         }
+        self.check_admitted()?;
         self.check_group()?;
         if mark.as_ref().is_some_and(|mark| mark.stamp <= self.last_stamp) {
             // To make room took more deletions than there are stamps for.

@@ -60,15 +60,16 @@ impl Owner {
         if self.replica {
             u64::MAX
         } else {
-            self.memory_bytes.max(self.ceiling_bytes)
+            self.memory_bytes.max(self.ceiling_bytes).max(self.admission.raised_limit)
         }
     }
 
     pub(super) fn limit_pages(&mut self) {
+        self.admission.base_bytes = self.memory_bytes.max(self.used_bytes());
         self.heap.page_limit = if self.replica {
             u64::MAX
         } else {
-            page_limit(self.memory_bytes)
+            page_limit(self.admission.base_bytes)
         };
     }
 }

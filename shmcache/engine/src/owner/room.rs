@@ -4,8 +4,10 @@
 //! counts as room for the new one. Where both fit, beside each other, the old one goes last, as always. Else it goes first, when the new one can no longer fail:
 //! its deletion is logged, and its bucket stays closed to readers until the new value is there. After a kill in between the key is missing.
 
+use super::admission::Reserve;
 use super::collections::rooted_at;
-use super::large::Large;
+use super::group::MANY;
+use super::large::{Large, PART_BYTES};
 use super::{Owner, Policy, Refused};
 use crate::failpoint::{pass, FailPoint};
 use crate::heap::{Full, Heap};
@@ -16,6 +18,11 @@ use smallvec::SmallVec;
 
 /// Below this a command that adds to a collection is not looked at as a whole: what it may cost others in vain is not worth it.
 const LARGE_COMMAND_BYTES: u64 = 1 << 20;
+
+/// What a part with so many bytes of name and value takes.
+pub(super) fn part_footprint(bytes: usize) -> u64 {
+    Heap::footprint(bytes as u64 + PART_BYTES)
+}
 
 /// The old value of a key.
 #[derive(Clone, Copy)]
@@ -35,10 +42,18 @@ impl Owner {
                 return Ok(offset);
             }
         }
-        self.allocate_in_full(bytes, replaced)
+        self.allocate_at_limit(bytes, replaced)
     }
 
+    /// Evict first; the command's reserve is the last resort.
     #[cold]
+    fn allocate_at_limit(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
+        match self.allocate_in_full(bytes, replaced) {
+            Err(Refused::OutOfMemory | Refused::LargerThanMemory) if self.open_reserve() => self.allocate_in_full(bytes, replaced),
+            result => result,
+        }
+    }
+
     fn allocate_in_full(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
         let is_large = bytes > MAX_SLAB_ENTRY_BYTES;
         if is_large {
@@ -81,11 +96,20 @@ impl Owner {
 
     /// See at once whether entries of `bytes` in all, which a command is about to write, can fit.
     pub(super) fn expect_room(&self, bytes: u64) -> Result<(), Refused> {
-        if bytes <= MAX_SLAB_ENTRY_BYTES || self.can_make_room(bytes, self.memory_limit()) {
+        if bytes <= MAX_SLAB_ENTRY_BYTES || self.can_make_room(bytes, self.limit_with(self.granted_reserve())) {
             Ok(())
         } else {
             Err(self.lack(bytes))
         }
+    }
+
+    /// How many of `count` new parts fit into the reserve for growth. Each has `bytes` of name and value.
+    pub fn parts_that_fit(&self, mut count: usize, bytes: usize) -> usize {
+        let limit = self.limit_with(Reserve::Growth);
+        while count > 0 && !self.can_make_room(count as u64 * part_footprint(bytes), limit) {
+            count /= 2;
+        }
+        count
     }
 
     /// Why so many bytes have no room.
@@ -99,12 +123,27 @@ impl Owner {
 
     /// As `expect_room`, of names and lengths of values that a large collection gets. What it has already takes no more.
     pub fn expect_parts<'a>(&self, large: &Large, parts: impl Iterator<Item = (&'a [u8], usize)> + Clone) -> Result<(), Refused> {
-        let bytes = |(name, length): (&[u8], usize)| (name.len() + length) as u64;
-        if parts.clone().map(bytes).sum::<u64>() <= LARGE_COMMAND_BYTES {
+        let sizes = parts.clone().map(|(name, length)| name.len() + length);
+        let (count, bytes) = sizes.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes as u64));
+        // Up to MANY parts are one group, which a refusal undoes.
+        if count <= MANY && bytes <= LARGE_COMMAND_BYTES {
             return Ok(());
         }
-        let new = parts.filter(|(name, _)| self.part_value(large, name).is_none());
-        self.expect_room(new.map(bytes).sum())
+        // Rounding adds a quarter at most.
+        if self.expect_room((bytes + count as u64 * PART_BYTES) / 4 * 5).is_ok() {
+            return Ok(());
+        }
+        let growth = |(name, length): (&[u8], usize)| {
+            let old = self.part_value(large, name).map_or(0, |old| part_footprint(name.len() + old.len()));
+            part_footprint(name.len() + length).saturating_sub(old)
+        };
+        let growth = parts.map(growth).sum();
+        // Also without any growth: a shard that is over its limit refuses the write.
+        if self.can_make_room(growth, self.limit_with(self.granted_reserve())) {
+            Ok(())
+        } else {
+            Err(self.lack(growth))
+        }
     }
 
     /// As `expect_room`, of a collection that the key gets in place of what it has. If both do not fit beside each other the old one goes first.
@@ -119,12 +158,16 @@ impl Owner {
         let old_bytes = old.map_or(0, |old| self.bytes_of(&old));
         self.keep(key);
         if !self.can_make_room(bytes, self.memory_limit().saturating_add(old_bytes)) {
+            if self.open_reserve() {
+                return self.make_room_for(key, bytes);
+            }
             return Err(self.lack(bytes));
         }
         if let Some(old) = old.filter(|_| old_bytes > MAX_SLAB_ENTRY_BYTES) {
             // Its elements have been copied, or are not wanted.
             self.unpin();
             self.erase(&old, Effect::Delete);
+            self.must_complete();
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use crate::intents::Intents;
 use crate::layout::*;
 use crate::log::record::{FLAG_CREATED, FLAG_MORE};
 use crate::log::{Effect, Record};
+use crate::parts::is_part_key;
 use smallvec::SmallVec;
 
 impl Owner {
@@ -44,10 +45,13 @@ impl Owner {
     pub fn put(&mut self, key: &[u8], kind: Kind, value: &[u8], deadline: u64) -> Result<u64, Refused> {
         // Other kinds are not written over, or have been looked up.
         if kind != Kind::String || self.in_group() {
+            if !is_part_key(key) {
+                self.expire_if_due(key);
+            }
             return self.put_anew(key, kind, value, deadline, true);
         }
-        let found = self.index.find(&self.map, self.index.hash(key), key);
-        self.put_over(found.map(Entry::from).as_ref(), key, kind, value, deadline)
+        let old = self.lookup(key);
+        self.put_over(old.as_ref(), key, kind, value, deadline)
     }
 
     /// As `put`, of a key that was looked up just now.
