@@ -232,6 +232,8 @@ class Relay:
         self._drop_links()
         link = self._add_link(address, merge=False)
         link.is_held = True
+        if self.region.word(Word.STALE_MARKS):
+            self._change(syncing=True)
 
         def told() -> None:
             link.is_held = False
@@ -255,7 +257,7 @@ class Relay:
                 self._log.error("stays the primary: who it was told to follow follows it", upstream=link.address)
                 self._may_return = False
                 self._drop_links()
-                self._change(role="primary", upstream="")
+                self._change(role="primary", upstream="", syncing=False)
                 self._tell_workers()
             case "greeting":
                 self.save()
@@ -301,6 +303,7 @@ class Relay:
         if link.merge:
             self._change(followed=self.identity.followed | {link.address: followed})
             return
+        self.region.store(Word.STALE_MARKS, 0)
         # What the own logs hold no longer leads from their beginning to these data: another lineage.
         self._change(syncing=False, followed={link.address: followed}, history=new_identity().history, fork=None)
 
@@ -381,6 +384,7 @@ class Relay:
             fork = Fork(followed.history, epoch, followed.positions, self.heads(), followed.exact)
         if self.identity.syncing:
             self._log.warning("promoted in the middle of a full copy: the data are a mixture of old and new")
+            self.region.store(Word.STALE_MARKS, 1)
         self._drop_links()
         self.source, self._is_promoting = None, False
         self._change(role="primary", upstream="", epoch=epoch, followed={}, fork=fork, syncing=False, fence=upstream)

@@ -73,6 +73,8 @@ class Word(IntEnum):
     """One more than must be good for a write to be taken; 0: what the instance was started with."""
     REPLICAS_SILENCE_MS = 9
     """After which a replica is not good any more; 0: none are needed."""
+    STALE_MARKS = 10
+    """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync."""
 
 
 @dataclass(frozen=True, slots=True)

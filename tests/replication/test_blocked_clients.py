@@ -10,6 +10,8 @@ import redis
 
 import shmcache
 from cli.replication import relay_call
+from shmcache.client import aio, blocking
+from shmcache.client.waiting import waiting_steps
 from shmcache.errors import ReadOnly
 from tests.replication.pairs import pair
 from tests.support.instance import wait_until
@@ -52,7 +54,6 @@ def call_async(url, name, key):
 
 def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
     polled = set()
-    waiting_steps = shmcache.client.waiting.waiting_steps
 
     def noting(args, *rest):
         steps, result = waiting_steps(args, *rest), None
@@ -62,8 +63,8 @@ def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
                 polled.add(steps)
             result = yield step
 
-    monkeypatch.setattr(shmcache.client.blocking, "waiting_steps", noting)
-    monkeypatch.setattr(shmcache.client.aio, "waiting_steps", noting)
+    monkeypatch.setattr(blocking, "waiting_steps", noting)
+    monkeypatch.setattr(aio, "waiting_steps", noting)
     with (
         pair({"workers": 2, "resp": "127.0.0.1:0"}, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two),
         redis.Redis(port=one.resp_port) as admin,

@@ -1,13 +1,18 @@
 """A full sync leaves exactly the primary's keys, whatever the number of workers on each side."""
 
+from dataclasses import replace
+
 import pytest
 
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
-from tests.replication.pairs import primary, status, wait_caught_up
+from shmcache.protocol.replication import ReplicationRegion
+from tests.replication.pairs import primary, replica, status, wait_caught_up, wait_equal
 from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until
+from tests.support.ports import free_port
+from tests.support.wire import wire
 
 
 class SlowWorkers(Workers):
@@ -67,3 +72,26 @@ def test_keys_that_the_primary_lacks_are_deleted(theirs, own):
             wait_caught_up(two)
             assert client.mget(client.keys()) == [b"new"] * 60
             assert client.dbsize() == 60
+
+
+@pytest.mark.long
+def test_marks_of_a_sync_that_a_promotion_interrupted_do_no_harm_later():
+    """A marked entry ignores a record that changes only its TTL."""
+    with primary(ephemeral=False) as one:
+        with shmcache.connect(one.url) as client:
+            client.set("key", "value", ex=1000)
+        one.stop()
+        region = ReplicationRegion.take(one.name, 1)
+        nobody = f"tcp://127.0.0.1:{free_port()}"
+        region.store_identity(replace(region.identity(), role="replica", upstream=nobody, syncing=True))
+        region.close()
+        one.start()
+        with wire(one.snapshot().shards[0].endpoints[0]) as worker:
+            assert worker.control("mark", cursor=0, slots=None) == {"cursor": 0}
+        relay_call(one.name, "promote", timeout=30)
+        with replica(one, relay_listen="tcp://127.0.0.1:0") as two:
+            relay_call(one.name, "switchover", {"to": two.name}, 30)
+            wait_caught_up(one)
+            with shmcache.connect(two.url) as client:
+                client.expire("key", 5000)
+            wait_equal(one, two)

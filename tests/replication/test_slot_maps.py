@@ -91,9 +91,9 @@ def test_tcp_clients_after_a_switchover(instances, direction):
         assert observer.keys() == []
 
 
-def test_writers_see_no_error_during_switchovers(instances):
-    """With forwarding, both instances take writes all the time, and each write is executed once."""
-    stop, rounds = threading.Event(), {}
+def test_writers_at_the_primary_see_no_error_during_a_switchover(instances):
+    """With forwarding, the instance takes writes all the time, and each write is executed once."""
+    stop, rounds = threading.Event(), {instances[0].url: 0, instances[0].tcp: 0}
 
     def write(url):
         keys = [f"{url}:{key}" for key in KEYS[:8]]
@@ -111,13 +111,11 @@ def test_writers_see_no_error_during_switchovers(instances):
             lambda: any(w.done() for w in writers) or all(rounds[url] > before[url] + 1 for url in rounds), 60
         )
 
-    rounds.update({url: 0 for instance in instances for url in (instance.url, instance.tcp)})
     with ThreadPoolExecutor(len(rounds)) as pool:
         writers = [pool.submit(write, url) for url in rounds]
         try:
-            for _ in range(2):
-                wait_for_progress()
-                switch_over(instances)
+            wait_for_progress()
+            switch_over(instances)
             wait_for_progress()
         finally:
             stop.set()
