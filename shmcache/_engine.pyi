@@ -997,11 +997,15 @@ VALUE_PICKLE: Final[int]
 MAX_ENVELOPE_BYTES: Final[int]
 MAX_DIMENSIONS: Final[int]
 
-def has_shared_parts(value: object, array_type: type | None) -> bool:
-    """Whether msgpack would change the value's shape, multiply its size, or fail at its depth.
+TUPLE_CODE: Final[int]
 
-    That is so if a list, dict, set, bytearray or `array_type` occurs twice, or if repeated strings and tuples make
-    up most of a large value.
+def pack_value(
+    value: object, fields: Callable[[Any], bytes | tuple[int, tuple[Any, ...]]], array_type: type | None, expands: bool
+) -> bytes | None:
+    """The value as msgpack. For a type that it does not know, `fields` returns msgpack, or a code and the fields.
+
+    None if the value is nested too deeply. Unless it `expands`, also if a list, dict, set, bytearray or `array_type`
+    occurs twice, or if repeated strings and tuples make up most of a large value.
     """
 
 def plain_value(data: bytes) -> int | str | bytes:

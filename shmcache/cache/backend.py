@@ -57,6 +57,9 @@ def pickle_errors() -> Iterator[None]:
 
 
 class BackendCache(Cache):
+    _checks_pickles = False
+    """The frameworks' `set` raises only if pickle cannot write the value. One that it cannot load is a miss."""
+
     def peek(self, key: Key) -> Any:
         """The value, MISSING or UNSURE, from shared memory alone. It never waits."""
         return self._state.fetch(key)

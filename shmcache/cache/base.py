@@ -16,6 +16,8 @@ from .store import Store
 
 
 class BaseCache:
+    _checks_pickles = True
+
     def __init__(
         self,
         url: str | None = None,
@@ -40,7 +42,7 @@ class BaseCache:
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
         url = given_url(url)
         options = {"start": url is None if start is None else start, **keys}
-        self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near)
+        self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles)
         self._loop_driver = LoopDriver(self._state)
         self._threads, self._loops = Store(ThreadDriver(self._state)), Store(self._loop_driver)
         self._made = partial(

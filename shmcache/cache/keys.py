@@ -40,7 +40,7 @@ def _normalized(part: object, depth: int) -> Any:
 def packed_key(key: tuple[Any, ...] | UUID) -> bytes:
     """Raises DataError."""
     try:
-        return _START + packing.pack_tree(_normalized(key, 0))
+        return _START + packing.pack(_normalized(key, 0))
     except packing.Unpackable as error:
         raise DataError(f"a key cannot hold a {type(error.item).__name__}") from None
 

@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 
 import msgpack
 
-from .._engine import has_shared_parts
+from .._engine import TUPLE_CODE, pack_value
 from . import graphs
 
 
@@ -36,16 +36,20 @@ class _Type(NamedTuple):
     make: Callable[..., Any]
 
 
+def _is_numpys(dtype: Any) -> Any:
+    return dtype.isbuiltin == 1 or dtype.type.__module__ == "numpy"
+
+
 def is_plain_array(array: Any) -> bool:
     """Whether the text of its dtype, its shape and its bytes say all about a numpy array."""
     dtype = array.dtype
-    is_known = (package := dtype.type.__module__) == "numpy" or (package == "ml_dtypes" and dtype.isnative)
+    is_known = _is_numpys(dtype) or (dtype.type.__module__ == "ml_dtypes" and dtype.isnative)
     return bool(dtype.kind in "biufcmMSU" and dtype.itemsize and dtype.metadata is None and is_known)
 
 
 def dtype_text(dtype: Any) -> str:
     """The `str` of a dtype from another package does not identify it: float8_e5m2 has `<f1`."""
-    return str(dtype.str if dtype.type.__module__ == "numpy" else dtype.name)
+    return dtype.str if _is_numpys(dtype) else dtype.name  # type: ignore[no-any-return]
 
 
 def flat_array(data: Any, dtype: str) -> Any:
@@ -82,7 +86,7 @@ def _clock(value: datetime | time) -> Iterable[Any]:
 
 
 _TYPES: Final[dict[Any, _Type]] = {
-    tuple: _Type(100, iter, lambda *items: items),
+    tuple: _Type(TUPLE_CODE, iter, lambda *items: items),
     set: _Type(101, iter, lambda *items: set(items)),
     frozenset: _Type(102, iter, lambda *items: frozenset(items)),
     int: _Type(
@@ -107,13 +111,28 @@ _TYPES: Final[dict[Any, _Type]] = {
     "numpy scalar": _Type(114, _array_fields, lambda *fields: _array(*fields)[()]),
 }
 _BY_CODE: Final = {known.code: known for known in _TYPES.values()}
-_MARKS: Final = {code: msgpack.ExtType(code, b"") for code in _BY_CODE}
+_BUILT_INTO_MSGPACK: Final = frozenset({str, bytearray, memoryview, msgpack.ExtType, msgpack.Timestamp})
+_UINT64: Final = range(1 << 64)
 _MARK_START: Final = b"\xc7\x00"
 _GRAPH_START: Final = b"\xc1"
 """No msgpack value starts with this byte, so a graph is a miss for earlier releases, never a wrong value."""
 
 
-def _fields(item: object) -> list[Any]:
+def _built_in(item: Any) -> bytes:
+    if type(item) is msgpack.ExtType and item.code in _BY_CODE and not item.data:
+        raise Unpackable(item)
+    try:
+        packed: bytes = msgpack.packb(item, unicode_errors="surrogatepass")
+    except (ValueError, BufferError):
+        # A buffer with gaps.
+        raise Unpackable(item) from None
+    return packed
+
+
+def _fields(item: object) -> bytes | tuple[int, tuple[Any, ...]]:
+    """What `pack_value` leaves to Python. Of str and int, those with surrogates and those beyond int64."""
+    if type(item) in _BUILT_INTO_MSGPACK or (type(item) is int and item in _UINT64):
+        return _built_in(item)
     known = _TYPES.get(type(item))
     if known is None and (numpy := sys.modules.get("numpy")):
         if type(item) is numpy.ndarray:
@@ -122,7 +141,7 @@ def _fields(item: object) -> list[Any]:
             known = _TYPES["numpy scalar"]
     if known is None:
         raise Unpackable(item)
-    return [_MARKS[known.code], *known.fields(item)]
+    return known.code, tuple(known.fields(item))
 
 
 def _extension(code: int, data: bytes) -> Any:
@@ -133,27 +152,17 @@ def _made(items: list[Any]) -> Any:
     return items[0].make(*items[1:]) if items and type(items[0]) is _Type else items
 
 
-def pack(value: object) -> bytes:
-    """Raises Unpackable or NotATree."""
-    if has_shared_parts(value, getattr(sys.modules.get("numpy"), "ndarray", None)):
+def pack(value: object, *, expands: bool = True) -> bytes:
+    """Raises Unpackable. `expands`: a shared part is packed each time it occurs, instead of raising NotATree."""
+    if (packed := pack_value(value, _fields, getattr(sys.modules.get("numpy"), "ndarray", None), expands)) is None:
         raise NotATree(value)
-    return pack_tree(value)
-
-
-def pack_tree(value: object) -> bytes:
-    """Each occurrence of a shared part is packed in full. Raises Unpackable."""
-    try:
-        packed: bytes = msgpack.packb(value, default=_fields, strict_types=True, unicode_errors="surrogatepass")
-    except (ValueError, BufferError):
-        # It has a buffer with gaps.
-        raise Unpackable(value) from None
     return packed
 
 
 def pack_graph(value: object) -> bytes:
     """As `pack`, and parts that are shared come back shared. Raises Unpackable."""
     try:
-        return _GRAPH_START + pack_tree(graphs.flatten(value))
+        return _GRAPH_START + pack(graphs.flatten(value))
     except (ValueError, RecursionError):
         raise Unpackable(value) from None
 

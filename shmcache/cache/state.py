@@ -82,6 +82,7 @@ class State:
         timeout: float,
         options: dict[str, Any],
         near: int = 0,
+        checks_pickles: bool = True,
     ) -> None:
         if when_down not in ("load", "raise"):
             raise ConfigError(f'when_down is "load" or "raise", not {when_down!r:.40}')
@@ -97,7 +98,7 @@ class State:
         self.client_options: dict[str, Any] = {"timeout": self.timeout, **options}
         self.client = Client(url, **self.client_options)
         self.raises_when_down = when_down == "raise"
-        self._secrets = pickles.secret_keys(pickle)
+        self._new_codec = partial(Codec, pickles.secret_keys(pickle), checks_pickles=checks_pickles)
         self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
         self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused", "dropped"), 0)
         self._warned_at: dict[str, float] = {}
@@ -127,7 +128,7 @@ class State:
 
     def _detach(self) -> None:
         self._reader: Reader | None = None
-        self.codec = Codec(self._secrets, awaits_attachment=self._is_local)
+        self.codec = self._new_codec(awaits_attachment=self._is_local)
         source = self.near.table if self.near else self._detached
         self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view
         self._expose_readers()
@@ -150,7 +151,7 @@ class State:
         """Read from the instance that this client has just reached."""
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
-            self.codec = codec = Codec(self._secrets, attachment.is_private)
+            self.codec = codec = self._new_codec(attachment.is_private)
             hints_paths = [f"/dev/shm{shard.hints_name}" for shard in attachment.snapshot.shards]
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, hints_paths)
             self._readers = fetcher.fetch, fetcher.fetch_matching, fetcher.view

@@ -263,7 +263,8 @@ class Store:
                 return True
         except UNREACHED as error:
             self.state.tolerate(error)
-            if life_ms == 0:
+            if life_ms is not None:
+                # The value would outlive its new TTL.
                 self._drop([name], error)
         return False
 

@@ -83,7 +83,7 @@ def _payload(value: Any) -> tuple[int, Any, Shape | None]:
         return _engine.VALUE_ARRAY, flat, (packing.dtype_text(value.dtype), is_fortran, value.shape)
     if pyarrow and kind is pyarrow.Table:
         return _engine.VALUE_ARROW, table_bytes(value), None
-    return _engine.VALUE_MSGPACK, packing.pack(value), None
+    return _engine.VALUE_MSGPACK, packing.pack(value, expands=False), None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +95,7 @@ class Codec:
     """Whether only this user can have written there."""
     awaits_attachment: bool = False
     """The instance is on this host, and whether it is private is not known yet."""
+    checks_pickles: bool = True
 
     def encode(
         self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = (), fingerprint: bytes | None = None
@@ -136,7 +137,8 @@ class Codec:
             payload = pickle.dumps(value, 5)
         except Exception as error:
             raise DataError(f"cannot store a {type(value).__qualname__}: {error}") from error
-        pickles.check_readable(payload, type(value), type(item))
+        if self.checks_pickles:
+            pickles.check_readable(payload, type(value), type(item))
         return payload
 
     def decode(self, name: bytes, data: bytes) -> Any:

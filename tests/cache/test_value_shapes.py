@@ -2,11 +2,12 @@
 
 import decimal
 import io
+import json
 import pickle
 import subprocess
 import sys
 import zoneinfo
-from datetime import datetime
+from datetime import date, datetime
 from pathlib import Path
 
 import ml_dtypes
@@ -20,8 +21,10 @@ from hypothesis import strategies as st
 import shmcache
 from shmcache import _engine
 from shmcache.cache import packing
+from shmcache.cache.backend import BackendCache
 from shmcache.cache.values import Codec, Envelope, envelope_of
 from shmcache.errors import DataError
+from tests.cache.test_values import EVERYDAY, FIXTURE
 
 CODECS = {"msgpack": Codec(()), "pickle": Codec((b"secret",))}
 CONTAINERS = (list, dict, set, np.ndarray)
@@ -125,8 +128,39 @@ def test_shapes_are_kept_on_every_way(cache):
 def test_trees_keep_the_format_of_earlier_releases():
     label, pair = "a label that is long enough to be tracked", (1, 2)
     value = [{"label": label, "pair": pair, "own": []} for _ in range(100)]
-    assert len(msgpack.unpackb(packing.pack(value))) == 100
+    assert len(msgpack.unpackb(packing.pack(value, expands=False))) == 100
     assert envelope_of(CODECS["pickle"].encode(b"k", value))[0].kind == _engine.VALUE_MSGPACK
+
+
+@pytest.mark.parametrize("size", [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536])
+def test_values_are_packed_as_msgpack_packs_them(size):
+    numbers = [sign * 2**bits + step for bits in range(64) for sign in (1, -1) for step in (0, 1)]
+    others = [
+        None,
+        True,
+        1.5,
+        "\udc80ä",
+        bytearray(b"a"),
+        memoryview(b"b"),
+        msgpack.ExtType(5, b"c"),
+        2**64 - 1,
+    ]
+    value = ["x" * size, bytes(size), [0] * size, dict.fromkeys(range(size)), numbers, others]
+    assert packing.pack(value, expands=False) == msgpack.packb(value, unicode_errors="surrogatepass")
+
+
+def test_values_are_written_as_version_1_has_them():
+    stored = [bytes.fromhex(text) for text in json.loads(FIXTURE.read_text())]
+    pairs = [
+        (value, data) for value, data in zip(EVERYDAY, stored, strict=False) if type(value) is not pa.Table
+    ]
+    assert [Codec(()).encode(b"k", value) for value, _ in pairs] == [data for _, data in pairs]
+
+
+@pytest.mark.parametrize("value", [[date.min, 1], {1: date.min, 2: 2}], ids=["list", "dict"])
+def test_a_container_that_changes_meanwhile(value):
+    with pytest.raises(RuntimeError, match="changed"):
+        _engine.pack_value(value, lambda _: value.clear() or b"\xc0", None, False)
 
 
 def test_the_graph_format_is_fixed():
@@ -209,6 +243,9 @@ def test_a_pickle_that_cannot_be_loaded_is_refused(instance, prefix):
         cache.set("k", [range(3)])
         with pytest.raises(DataError, match="cannot load it again"):
             cache.set("k", [RowError("users", 7)])
+        assert cache.get_or_compute("other", lambda: RowError("users", 7)) and cache.stats()["dropped"] == 1
+    with BackendCache(instance.url, prefix=prefix, pickle="secret") as backend:
+        assert (backend.store({"k": RowError("users", 7)}, None), backend.get("k")) == (set(), None)
 
 
 def test_a_time_zone_from_a_file_is_refused():

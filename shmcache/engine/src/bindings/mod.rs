@@ -26,8 +26,8 @@ mod results;
 mod rows;
 mod samples;
 mod scripts;
-mod sharing;
 mod survey;
+mod value_packer;
 mod views;
 mod workers;
 
@@ -148,7 +148,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     samples::register(module)?;
     quick_scripts::register(module)?;
     scripts::register(module)?;
-    sharing::register(module)?;
+    value_packer::register(module)?;
     log::register(module)?;
     Ok(())
 }
