@@ -1,6 +1,5 @@
 """What is installed is what is tested: the contents of wheel and sdist, and the wheel in an environment of its own."""
 
-import os
 import re
 import subprocess
 import sys
@@ -14,8 +13,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
-BUILD_S_MAX = 600
+from tests.support.wheels import BUILD_S_MAX, ROOT, build, run
 
 
 def tracked(*folders: str) -> set[str]:
@@ -32,32 +30,9 @@ EXPECTED = tracked("shmcache", "cli", "replication") | {"shmcache/_engine.pyi"}
 EXPECTED |= {f"shmcache/server/metrics/page/static/{name}" for name in ("index.html", "page.css", "page.js")}
 
 
-def run(*words: str, cwd: Path, **variables: str) -> str:
-    cargo = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / "bin"
-    environment = os.environ | {"PATH": f"{os.environ['PATH']}{os.pathsep}{cargo}"} | variables
-    done = subprocess.run(words, cwd=cwd, env=environment, capture_output=True, text=True, timeout=BUILD_S_MAX, check=False)
-    assert done.returncode == 0, f"{words}:\n{done.stdout}\n{done.stderr}"
-    return done.stdout
-
-
-def build(source: Path, out: Path) -> Path:
-    """Not optimised: that would take minutes, and all other tests use an optimised engine."""
-    quick = {"OPT_LEVEL": "0", "LTO": "off", "CODEGEN_UNITS": "16"}
-    variables = {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in quick.items()}
-    variables["CARGO_TARGET_DIR"] = os.environ.get("CARGO_TARGET_DIR", str(ROOT / "target/test-wheels"))
-    run("bash", "packaging/wheels", "--out", str(out), cwd=source, PYTHON=sys.executable, **variables)
-    (built,) = out.glob("*.whl")
-    return built
-
-
 def contents(wheel: Path) -> set[str]:
     with zipfile.ZipFile(wheel) as archive:
         return {name for name in archive.namelist() if not name.endswith("/")}
-
-
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build(ROOT, tmp_path_factory.mktemp("wheel"))
 
 
 @pytest.mark.timeout(BUILD_S_MAX)

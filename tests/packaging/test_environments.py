@@ -1,0 +1,116 @@
+"""The wheel with the lowest versions of its dependencies, and on the newest Python with the newest ones."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.version import Version
+
+from tests.support.programs import find_program
+from tests.support.wheels import BUILD_S_MAX, ROOT, Environment, run
+
+SUITE_S_MAX = 3600
+TEST_TOOLS = "pytest", "pytest-timeout", "hypothesis", "gevent", "eventlet", "hiredis"
+CLIENT_AND_CACHE = "tests/client", "tests/cache"
+USERS_OF_REDIS_PY = "tests/cli/test_import_redis.py", "tests/resp/test_clients.py"
+USERS_OF_DEPENDENCIES = (
+    *(f"tests/cli/test_{name}.py" for name in ("commands", "instances", "progress", "stats_clients", "top")),
+    *(f"tests/persistence/test_{name}.py" for name in ("archive", "encryption", "fixtures")),
+    *(f"tests/cache/test_{name}.py" for name in ("values", "views", "memoize")),
+    "tests/client/test_codec.py",
+    "tests/client/test_conformance.py",
+    "tests/metrics/test_endpoint.py",
+    "tests/metrics/test_histograms.py",
+    "tests/resp/test_tls.py",
+    "tests/security/test_curve.py",
+    "tests/server/test_config.py",
+    *USERS_OF_REDIS_PY,
+)
+
+
+def environment(folder, python):
+    """The tests are copied without the package, so that they import the installed one."""
+    for name in ("tests", "docs", "cli", "replication"):
+        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "README.md"):
+        shutil.copy(ROOT / name, folder)
+    return Environment(folder, python)
+
+
+def lowest_environment(folder, wheel, *tools):
+    """Each dependency has exactly the version of its lower bound, from a wheel."""
+    found = environment(folder, sys.executable)
+    lowest = "--resolution", "lowest-direct", "--only-binary", ":all:"
+    found.pip("install", *lowest, "-r", ROOT / "pyproject.toml", "--extra", "redis")
+    (folder / "pins.txt").write_text(found.pip("freeze"))
+    found.pip("install", "--constraint", "pins.txt", wheel, *tools)
+    installed = {row["name"]: row["version"] for row in json.loads(found.pip("list", "--format", "json"))}
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    for requirement in map(Requirement, project["dependencies"] + project["optional-dependencies"]["redis"]):
+        (bound,) = (each.version for each in requirement.specifier if each.operator == ">=")
+        assert Version(installed[requirement.name]) == Version(bound), requirement
+    return found
+
+
+def newest_installed_python():
+    """SHMCACHE_TEST_PYTHON, else the newest CPython on PATH or of pyenv, if it is newer than this one."""
+    if named := os.environ.get("SHMCACHE_TEST_PYTHON"):
+        return named
+    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
+    found = {}
+    for folder in (*map(Path, os.get_exec_path()), *pyenv.glob("versions/*/bin")):
+        for path in folder.glob("python3.*"):
+            if minor := re.fullmatch(r"python3\.(\d+)", path.name):
+                found.setdefault(int(minor[1]), []).append(path)
+    # A shim of pyenv may not run, and the wheel does not fit a free-threaded build.
+    check = "import sys; assert 't' not in sys.abiflags"
+    for minor in sorted(found, reverse=True):
+        for path in found[minor] if minor > sys.version_info.minor else ():
+            if not subprocess.run([path, "-c", check], capture_output=True, check=False).returncode:
+                return path
+    pytest.skip("no newer Python is installed; SHMCACHE_TEST_PYTHON can name one")
+
+
+def newest_python(folder):
+    """As `newest_installed_python`, but micromamba installs the newest release if it is there."""
+    if "SHMCACHE_TEST_PYTHON" in os.environ or not (micromamba := find_program("micromamba")):
+        return newest_installed_python()
+    run(micromamba, "create", "-y", "-p", folder / "conda", "-c", "conda-forge", "python", cwd=folder)
+    return folder / "conda/bin/python"
+
+
+@pytest.mark.timeout(2 * BUILD_S_MAX)
+def test_smoke_with_the_lowest_versions(wheel, tmp_path):
+    lowest_environment(tmp_path, wheel).run("-m", "tests.packaging.smoke")
+
+
+@pytest.mark.timeout(2 * BUILD_S_MAX)
+def test_smoke_on_a_newer_python(wheel, tmp_path):
+    found = environment(tmp_path, newest_installed_python())
+    found.pip("install", f"{wheel}[redis]")
+    found.run("-W", "error", "-m", "tests.packaging.smoke")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * SUITE_S_MAX)
+def test_suites_with_the_lowest_versions(wheel, tmp_path):
+    # Later releases of pyarrow need numpy 2.
+    found = lowest_environment(tmp_path, wheel, *TEST_TOOLS, "moto[server]", "pyarrow==15.*", "pyte")
+    # An old typer uses what the newest click deprecates.
+    options = "-q", "-W", "ignore::DeprecationWarning"
+    print(found.run("-m", "pytest", *options, *USERS_OF_DEPENDENCIES, timeout=SUITE_S_MAX))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * SUITE_S_MAX)
+def test_client_and_cache_on_the_newest_python(wheel, tmp_path):
+    found = environment(tmp_path, newest_python(tmp_path))
+    found.pip("install", f"{wheel}[redis]", *TEST_TOOLS, "pyarrow")
+    print(found.run("-m", "pytest", "-q", *CLIENT_AND_CACHE, *USERS_OF_REDIS_PY, timeout=SUITE_S_MAX))

@@ -1,0 +1,58 @@
+"""The abi3 wheel, and virtual environments that have it installed."""
+
+import fcntl
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+BUILD_S_MAX = 600
+
+
+def run(*words, cwd, timeout=BUILD_S_MAX, **variables):
+    """Returns the program's output; fails with it if the exit code is not 0."""
+    cargo = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / "bin"
+    environment = os.environ | {"PATH": f"{os.environ['PATH']}{os.pathsep}{cargo}"} | variables
+    done = subprocess.run(
+        words, cwd=cwd, env=environment, capture_output=True, text=True, timeout=timeout, check=False
+    )
+    assert done.returncode == 0, f"{words}:\n{done.stdout}\n{done.stderr}"
+    return done.stdout
+
+
+def build(source, out):
+    """Not optimised: that would take minutes, and all other tests use an optimised engine."""
+    quick = {"OPT_LEVEL": "0", "LTO": "off", "CODEGEN_UNITS": "16"}
+    variables = {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in quick.items()}
+    variables["CARGO_TARGET_DIR"] = os.environ.get("CARGO_TARGET_DIR", str(ROOT / "target/test-wheels"))
+    run("bash", "packaging/wheels", "--out", str(out), cwd=source, PYTHON=sys.executable, **variables)
+    (built,) = out.glob("*.whl")
+    return built
+
+
+def shared_wheel(tmp_path_factory):
+    """Built once per run, also with pytest-xdist, whose workers have their directories side by side."""
+    base = tmp_path_factory.getbasetemp()
+    out = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "wheel"
+    with open(out.with_suffix(".lock"), "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return next(out.glob("*.whl"), None) or build(ROOT, out)
+
+
+class Environment:
+    """A virtual environment in `folder`, made by uv."""
+
+    def __init__(self, folder, python):
+        self.folder, self.python = folder, folder / "env/bin/python"
+        run(sys.executable, "-m", "uv", "venv", "--python", python, "env", cwd=folder)
+
+    def pip(self, *words):
+        command = sys.executable, "-m", "uv", "pip", *words, "--python", self.python
+        # A new Python may have no wheel of lupa yet, which takes minutes to optimise.
+        return run(*command, cwd=self.folder, timeout=3 * BUILD_S_MAX, CFLAGS="-O0 -g0")
+
+    def run(self, *words, timeout=BUILD_S_MAX):
+        path = f"{self.python.parent}{os.pathsep}{os.environ['PATH']}"
+        variables = {"PATH": path, "PYTHONPATH": "", "PYTHONDONTWRITEBYTECODE": ""}
+        return run(self.python, *words, cwd=self.folder, timeout=timeout, **variables)
