@@ -6,7 +6,7 @@ all sizes bytes, unless a name says otherwise. Keys are `bytes` of 0..=MAX_KEY_B
 0..=MAX_VALUE_BYTES. A `str` key or value is its UTF-8 encoding; an `int` its decimal digits.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, final
 
 LAYOUT_VERSION: Final[int]
@@ -412,6 +412,11 @@ class Line:
     taken: int
     """Position behind what the other side has taken: a frame that ends behind it was not seen, and when the line has ended never will be."""
 
+    may_hold_leases: bool
+    """Whether closing it could end a lease. Always true with a worker of an earlier release, which does not say."""
+    waits_to_write: bool
+    """Whether `take` can send more once the descriptor is writable."""
+
     def send(self, header: bytes, payload: bytes) -> bool:
         """Send a frame. False: there was no room for all of it; `wait` and `take` send the rest. Raises `LineGone`."""
 
@@ -431,8 +436,25 @@ class LinePool:
     def __init__(self) -> None: ...
     def take(self) -> Line | None: ...
     def give(self, line: Line) -> None: ...
+    def close_one(self) -> bool:
+        """Drop the least recently used line that holds no lease. False if there is none."""
     def close(self) -> None:
         """Drop them, and all that are given from now on."""
+
+@final
+class SocketGuard:
+    """Owns a socket's descriptor and closes it when it is dropped, unless the program has closed or reused that number."""
+
+    def __init__(self, fd: int) -> None: ...
+
+    is_whole: bool
+    """Whether the number still stands for that socket."""
+
+def open_lines() -> int:
+    """The number of `Line` objects in this process. Each has one descriptor."""
+
+def is_interrupt(error: BaseException, /) -> bool:
+    """Whether a signal handler raised it, or it is no `Exception`. Code that recovers from errors must raise it again."""
 
 def finish(args: Sequence[Any], result: Any, decode: bool) -> Any:
     """The result of a command as the client's method gives it; `result` as it was on the wire. `decode`: bytes become str. Errors stay as they are."""
@@ -735,8 +757,8 @@ def region_info(data_fd: int) -> dict[str, Any]:
 class Reader:
     """Lock-free, read-only view of all shards of one instance on this host. Thread-safe; survives fork."""
 
-    def __init__(self, shards: Sequence[tuple[int, int]], slots: bytes, decode: bool = False) -> None:
-        """`shards`: (data_fd, hints_fd) of shard 0, 1, ...; `slots`: 16384 little-endian uint16, slot -> shard.
+    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False) -> None:
+        """`shards`: (data_fd, hints_fd) of shard 0, 1, ..., each mapped before the next is taken; `slots`: 16384 little-endian uint16, slot -> shard.
         `decode`: values come back as `str` (UTF-8, strict) instead of `bytes`. The descriptors may be closed afterwards."""
     def get(self, key: bytes | str | int, /) -> Any:
         """Value or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""

@@ -23,6 +23,14 @@ WAIT_MARGIN_MS: Final = 50
 """WAIT ends this long before its call does, so that its answer still comes."""
 CLIENT_POLL_MS: Final = 50
 """How often a waiting local client looks whether the worker it waits for was replaced."""
+CLIENT_PARKED_POLL_MS: Final = 1_000
+"""The same while its request waits for a lock or a lease. The end of the worker's line wakes it sooner."""
+CLIENT_LINES_MAX: Final = 8_192
+"""Lines that a process keeps, at most half of its descriptor limit (client/budget.py)."""
+CLIENT_SHORTAGE_S: Final = 10.0
+"""How long a process keeps fewer lines after it has run out of descriptors."""
+CLIENT_IDLE_SOCKETS_MAX: Final = 64
+"""Idle ZeroMQ sockets, or connections to the hub, that a client keeps per endpoint."""
 CLIENT_RETRY_DELAY_MS: Final = 10
 """First pause before a request is tried again; doubles up to CLIENT_RETRY_DELAY_MAX_MS."""
 CLIENT_RETRY_DELAY_MAX_MS: Final = 100
@@ -753,8 +761,14 @@ REFRESHES_MAX: Final = 1_000
 """Keys that wait for a refresh in one cache object; further stale values stay as they are."""
 REFRESH_REST_MS: Final = 100
 """A process does not ask again for so long while another one refreshes a key."""
+RENEWAL_BURST_COUNT: Final = 50
+"""After so many renewals in quick succession the renewal thread waits for the next one. Otherwise it ends with the last one."""
+RENEWAL_BURST_GAP_S: Final = 0.01
+"""The longest pause within such a burst, and how long the idle thread waits."""
 LOCK_TTL_S: Final = 10
 LOCK_TTL_S_MIN: Final = 0.01
+PERMIT_TTL_S_MAX: Final = 600
+"""The longest `hold_ms` that a worker takes."""
 LOCK_WAIT_MS: Final = 60_000
 """One wait for a lock or permit; a caller that waits longer goes to the end of the queue again."""
 OUTAGE_PROBE_S: Final = 0.05

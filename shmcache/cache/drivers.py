@@ -11,6 +11,7 @@ from functools import partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final, TypeVar
 
+from .._engine import is_interrupt
 from ..client import aio
 from ..client.core import ClientCore
 from ..errors import DataError, ShmcacheError, Unavailable
@@ -246,8 +247,9 @@ class ThreadDriver(Driver):
     async def join(self, flight: Flight, seconds: float) -> None:
         try:
             flight.result(seconds)
-        except TimeoutError:
-            return
+        except TimeoutError as error:
+            if is_interrupt(error):
+                raise
 
     def spawn(self, job: Job, ended: Callable[[], None], until: float) -> None:
         context, untrack = contextvars.copy_context(), exits.track(self.state, until)

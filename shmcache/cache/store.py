@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from .._engine import is_interrupt
 from ..errors import CommandFailed, DataError, ShmcacheError
 from ..limits import CACHE_SCAN_KEYS, FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
@@ -100,6 +101,8 @@ class Store:
                 try:
                     value = codec.decode(name, one[0])
                 except Exception as error:
+                    if is_interrupt(error):
+                        raise
                     self.state.counts["refused"] += 1
                     self.state.warn("a value cannot be read, and counts as missing", (name, error))
             entries.append(Entry(one[1] if one else 0, value, envelope))

@@ -136,6 +136,8 @@ class Codec:
         try:
             payload = pickle.dumps(value, 5)
         except Exception as error:
+            if _engine.is_interrupt(error):
+                raise
             raise DataError(f"cannot store a {type(value).__qualname__}: {error}") from error
         if self.checks_pickles:
             pickles.check_readable(payload, type(value), type(item))

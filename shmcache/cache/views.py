@@ -51,6 +51,8 @@ async def _copy(store: Store, name: bytes) -> Any:
     try:
         view = view_of(memoryview(data)[at:], envelope)
     except Exception as error:
+        if _engine.is_interrupt(error):
+            raise
         state.counts["refused"] += 1
         state.warn("a value cannot be read, and counts as missing", (name, error))
         return MISSING

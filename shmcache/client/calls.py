@@ -51,6 +51,6 @@ def go_on(route: LocalRoute | RouterRoute, channels: Channels, args: Args, timeo
     request = one_request(shard, slot_of_key(args[1]), args)
     request.number = number
     request.is_sent(target, until - timeout)
-    channel = LineChannel(target.endpoint, line, number)
+    channel = LineChannel(target.endpoint, line, number if reply is None else 0)
     channels.go_on(route, request, Deadline(until, timeout), channel, None if reply is None else Reply(*reply))
     return request

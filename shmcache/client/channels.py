@@ -1,23 +1,24 @@
 """Carries out the steps of an exchange with blocking sockets.
 
-Thread-safe: every call has its own sockets, from a pool.
+Thread-safe: every call has its own sockets, from a pool that `budget` limits.
 """
 
 import time
-from collections import defaultdict
-from collections.abc import Callable, Generator
+from collections import defaultdict, deque
+from collections.abc import Generator
 from itertools import chain
 from typing import TypeVar
 
 import zmq
 
 from .._engine import LinePool
-from ..limits import CLIENT_POLL_MS
+from ..limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS
 from ..protocol.frames import request_id_of
 from ..protocol.lines import SCHEME as LINE
 from ..protocol.lines import same_path
 from ..protocol.zmtp import SCHEMES as ZMTP
 from .access import Access
+from .budget import BUDGET
 from .exchange import Deadline, Reply, Request, Route, Send, Step, Target, answers, exchange, refuse_too_large
 from .lines import LineChannel
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
@@ -25,6 +26,7 @@ from .streams import SCHEME, StreamChannel
 
 _Result = TypeVar("_Result")
 _POLL_S = CLIENT_POLL_MS / 1000
+_READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
 
 
 class _Channel:
@@ -99,7 +101,7 @@ class Channels:
     def __init__(self, access: Access | None = None) -> None:
         self._access = access
         self._free: defaultdict[str, list[AnyChannel]] = defaultdict(list)
-        self._lines: defaultdict[str, LinePool] = defaultdict(LinePool)
+        self._lines: defaultdict[str, LinePool] = defaultdict(BUDGET.new_pool)
         """Those that are in no call. The native way of a command takes them from there as well."""
         self._closed = False
 
@@ -130,7 +132,7 @@ class Channels:
             return
         try:
             if target is not None and timeout >= _POLL_S:
-                channel = used[target.endpoint] = self._take(target.endpoint)
+                channel = used[target.endpoint] = self._take(target.endpoint) or self._new(target.endpoint)
                 header = request.header(route, now + timeout, target.endpoint)
                 if channel.send(request.number, header, request.payload):
                     reply = channel.receive()
@@ -139,7 +141,7 @@ class Channels:
                         return
                     request.is_sent(target, now)
             deadline = Deadline(now + timeout, timeout)
-            _drive(exchange(route, (request,), deadline, reply), used, self._take)
+            self._drive(exchange(route, (request,), deadline, reply), used)
         finally:
             for channel in used.values():
                 self._give_back(channel)
@@ -148,7 +150,7 @@ class Channels:
         """Fill in the `outcome` of a request that was sent by this channel, and of which no plain reply has come."""
         used: dict[str, AnyChannel] = {channel.endpoint: channel}
         try:
-            _drive(exchange(route, (request,), deadline, reply), used, self._take)
+            self._drive(exchange(route, (request,), deadline, reply), used)
         finally:
             for one in used.values():
                 self._give_back(one)
@@ -157,21 +159,55 @@ class Channels:
         """Drive an exchange to its end."""
         used: dict[str, AnyChannel] = {}
         try:
-            return _drive(steps, used, self._take)
+            return self._drive(steps, used)
         finally:
             for channel in used.values():
                 self._give_back(channel)
 
-    def _take(self, endpoint: str) -> AnyChannel:
+    def _drive(self, steps: Generator[Step, object, _Result], used: dict[str, AnyChannel]) -> _Result:
+        answer: object = None
+        early: deque[Reply] = deque()
+        try:
+            while True:
+                step = steps.send(answer)
+                if type(step) is Send:
+                    channel = used.get(step.endpoint) or self._add(step.endpoint, used, early)
+                    answer = channel is not None and channel.send(step.request_id, step.header, step.payload)
+                else:
+                    answer = early.popleft() if early else _receive(used, step.until)
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
+
+    def _add(self, endpoint: str, used: dict[str, AnyChannel], early: deque[Reply]) -> AnyChannel | None:
+        """Give a call another channel; None if it has to try later. `early` gets the replies that it collects to free a line."""
+        channel = self._take(endpoint)
+        if channel is None and used:
+            until = time.monotonic() + _POLL_S
+            while not _settled(used) and any(one.owed for one in used.values()) and time.monotonic() < until:
+                if (reply := _receive(used, until)) is not None:
+                    early.append(reply)
+            for settled in _settled(used):
+                self._give_back(used.pop(settled))
+            channel = self._take(endpoint)
+            if channel is None and used and not BUDGET.is_below_ceiling():
+                return None
+        channel = used[endpoint] = channel or self._new(endpoint)
+        return channel
+
+    def _take(self, endpoint: str) -> AnyChannel | None:
+        """An idle channel, or a new one. None if that would be a line beyond the budget's target."""
         if self.has_lines(endpoint) and (line := self.lines(endpoint).take()) is not None:
             return LineChannel(endpoint, line)
         try:
             return self._free[endpoint].pop()
         except IndexError:
-            if self.has_lines(endpoint):
-                self._close_predecessors(endpoint)
-                return LineChannel(endpoint)
-            return StreamChannel(endpoint) if endpoint.startswith(SCHEME) else _Channel(endpoint, self._access)
+            return self._new(endpoint) if not self.has_lines(endpoint) or BUDGET.make_room() else None
+
+    def _new(self, endpoint: str) -> AnyChannel:
+        if self.has_lines(endpoint):
+            self._close_predecessors(endpoint)
+            return LineChannel(endpoint)
+        return StreamChannel(endpoint) if endpoint.startswith(SCHEME) else _Channel(endpoint, self._access)
 
     def _close_predecessors(self, endpoint: str) -> None:
         """Lines to workers that this one has replaced will not be used again."""
@@ -184,8 +220,14 @@ class Channels:
             channel.close()
         elif type(channel) is LineChannel and (line := channel.part()) is not None:
             self.lines(channel.endpoint).give(line)
+            del line
+            BUDGET.trim()
+        elif type(channel) is LineChannel and not (channel.is_opening and BUDGET.is_below_target()):
+            channel.close()
+        elif len(free := self._free[channel.endpoint]) < CLIENT_IDLE_SOCKETS_MAX:
+            free.append(channel)
         else:
-            self._free[channel.endpoint].append(channel)
+            channel.close()
 
     def after_fork(self) -> None:
         """In a child: the parent's sockets stay the parent's."""
@@ -210,22 +252,9 @@ class Channels:
                 channels.pop().close()
 
 
-def _drive(
-    steps: Generator[Step, object, _Result], used: dict[str, AnyChannel], take: Callable[[str], AnyChannel]
-) -> _Result:
-    answer: object = None
-    try:
-        while True:
-            step = steps.send(answer)
-            if type(step) is Send:
-                channel = used.get(step.endpoint)
-                if channel is None:
-                    channel = used[step.endpoint] = take(step.endpoint)
-                answer = channel.send(step.request_id, step.header, step.payload)
-            else:
-                answer = _receive(used, step.until)
-    except StopIteration as stop:
-        return stop.value  # type: ignore[no-any-return]
+def _settled(used: dict[str, AnyChannel]) -> list[str]:
+    """The endpoints whose channels the call does not need at present."""
+    return [name for name, one in used.items() if not one.owed and not (type(one) is LineChannel and one.is_opening)]
 
 
 def _receive(used: dict[str, AnyChannel], until: float) -> Reply | None:
@@ -235,7 +264,7 @@ def _receive(used: dict[str, AnyChannel], until: float) -> Reply | None:
     if not owed:
         time.sleep(max(0.0, left))
         return None
-    if len(owed) == 1 and left > 0.9 * _POLL_S:
+    if len(owed) == 1 and left > 0.9 * _POLL_S and (left <= _POLL_S or owed[0].socket == -1):
         # The usual case: no poller, one system call. It waits as long as the socket's own timeout says.
         return owed[0].receive()
     for channel in owed:
@@ -244,7 +273,10 @@ def _receive(used: dict[str, AnyChannel], until: float) -> Reply | None:
             return reply
     poller = zmq.Poller()
     for channel in owed:
-        poller.register(channel.socket, zmq.POLLIN)
+        socket = channel.socket
+        if socket == -1:
+            left = min(left, _POLL_S)
+        poller.register(socket, _READABLE | _WRITABLE if type(channel) is LineChannel and channel.waits_to_write else _READABLE)
     ready = {socket for socket, _ in poller.poll(max(0, int(left * 1000) + 1))}
     for channel in owed:
         if channel.socket in ready:

@@ -34,13 +34,15 @@ from .url import OPTIONS, given_url, parse
 if DEBUG_BUILD:
     warnings.warn("shmcache's engine is a debug build: many times slower", RuntimeWarning, stacklevel=2)
 
-_clients: "weakref.WeakSet[ClientCore]" = weakref.WeakSet()
+_clients: "set[weakref.ref[ClientCore]]" = set()
+"""No WeakSet: its callback is Python code, in which an exception of a signal handler would be lost."""
 _numbers = count(1)
 
 
 def _after_fork() -> None:
-    for client in list(_clients):
-        client._after_fork()
+    for reference in list(_clients):
+        if (client := reference()) is not None:
+            client._after_fork()
 
 
 os.register_at_fork(after_in_child=_after_fork)
@@ -107,7 +109,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self._name: str | None = None
         """As `client_setname` says."""
         self._leave_reader()
-        _clients.add(self)
+        _clients.add(weakref.ref(self, _clients.discard))
 
     @classmethod
     def from_url(cls, url: str, **options: Any) -> Self:
@@ -141,7 +143,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         view._options = replace(self._options, **{name: value for name, value in given.items() if value is not None})
         view._leave_reader()
         view._use_reader()
-        _clients.add(view)
+        _clients.add(weakref.ref(view, _clients.discard))
         return view
 
     def wait(self, num_replicas: int, timeout: int) -> Any:

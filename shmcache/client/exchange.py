@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol, Self, final
 from ..errors import CacheTimeout, LimitExceeded, ShmcacheError, StalePlan, Unavailable
 from ..limits import (
     ARRIVAL_POLL_MS,
+    CLIENT_PARKED_POLL_MS,
     CLIENT_POLL_MS,
     CLIENT_RESEND_BYTES_PER_S,
     CLIENT_RESEND_MS,
@@ -47,7 +48,10 @@ class Send(NamedTuple):
 
 @final
 class Receive(NamedTuple):
-    """Wait for a reply until a moment of the monotonic clock. Answered by a `Reply` or None."""
+    """Wait for a reply until a moment of the monotonic clock. Answered by a `Reply` or None, which may come sooner.
+
+    While a line that owes a reply has ended, the wait takes CLIENT_POLL_MS at most.
+    """
 
     until: float
 
@@ -227,13 +231,14 @@ def exchange(
     """Fill in every request's `outcome`. Some may be out already, and a `reply` to one of them have come."""
     waiting = {request.number: request for request in requests if request.sent_to is not None}
     idle = [request for request in requests if request.sent_to is None]
+    pause = POLL_S
     while idle or waiting:
         if idle:
             idle = yield from _send_all(route, idle, waiting, deadline)
         if not idle and not waiting:
             break
         if reply is None:
-            until = min([deadline.at, _clock() + POLL_S if waiting else math.inf, *(request.not_before for request in idle)])
+            until = min([deadline.at, _clock() + pause if waiting else math.inf, *(request.not_before for request in idle)])
             reply = yield Receive(until)
         if reply is not None:
             request = waiting.pop(frames.request_id_of(reply.header), None)
@@ -241,8 +246,31 @@ def exchange(
                 _take(route, request, reply, idle, deadline)
         else:
             _review(route, waiting, idle, deadline)
+        pause = POLL_S if reply is not None or idle else _pause(route, waiting)
         reply = None
     yield from _see_own_writes(route, requests, deadline)
+
+
+def _pause(route: Route, waiting: dict[int, Request]) -> float:
+    """Seconds until the next review. A request that the worker has parked (WAIT) sleeps until it is due to be sent again."""
+    if len(waiting) != 1:
+        return POLL_S
+    (request,) = waiting.values()
+    if not wait_ms(request.commands):
+        return POLL_S
+    left = (_resend_at(route, request) or math.inf) - _clock()
+    return max(POLL_S, min(left, CLIENT_PARKED_POLL_MS / 1000))
+
+
+def _resend_at(route: Route, request: Request) -> float | None:
+    """When a request without a reply is sent again. None where the directory tells that its worker was replaced."""
+    assert request.sent_to is not None
+    # A replica's directory tells nothing of the primary's workers.
+    if route.sees_workers and not (request.sent_to.worker == (0, 0) and wait_ms(request.commands)):
+        return None
+    # A waiter's silence is no sign of overload, and only its next copy finds a new worker.
+    pauses = min(request.attempts, 2) if request.waits_until else request.attempts
+    return request.sent_at + CLIENT_RESEND_MS * pauses / 1000 + len(request.payload) / CLIENT_RESEND_BYTES_PER_S
 
 
 def _see_own_writes(route: Route, requests: Sequence[Request], deadline: Deadline) -> Generator[Step, Any, None]:
@@ -345,11 +373,7 @@ def _review(route: Route, waiting: dict[int, Request], idle: list[Request], dead
         is_replaced = route.sees_workers and route.replaced(sent_to, request.slot, request.flags)
         if not is_replaced and deadline.is_renewed(sent_to):
             continue
-        # A waiter's silence is no sign of overload, and only its next copy finds a new worker.
-        pauses = min(request.attempts, 2) if request.waits_until else request.attempts
-        # A replica's directory tells nothing of the primary's workers.
-        is_seen = route.sees_workers and not (sent_to.worker == (0, 0) and wait_ms(request.commands))
-        resend = None if is_seen else request.sent_at + CLIENT_RESEND_MS * pauses / 1000 + len(request.payload) / CLIENT_RESEND_BYTES_PER_S
+        resend = _resend_at(route, request)
         step = after_silence(
             Silence(
                 now,
@@ -363,7 +387,7 @@ def _review(route: Route, waiting: dict[int, Request], idle: list[Request], dead
             continue
         if step is Next.SEND_AGAIN and not request.flags & (frames.READ_ONLY | frames.CONTROL):
             request.may_have_happened = True
-        if step is Next.SEND_AGAIN and not is_seen:
+        if step is Next.SEND_AGAIN and resend is not None:
             if request not in idle:
                 idle.append(request)
             continue

@@ -4,12 +4,13 @@ import time
 from collections import deque
 from typing import Final
 
-from .._engine import EngineError, Line, LineGone
+from .._engine import EngineError, Line, LineGone, is_interrupt
 from ..errors import NotAuthorized
 from ..limits import CLIENT_RETRY_DELAY_MAX_MS
 from ..protocol import codec, frames
 from ..protocol.lines import SCHEME, Opening
 from ..protocol.zmtp import Dialing
+from .budget import BUDGET
 from .exchange import Reply
 
 _GONE_PAUSE_S: Final = 0.002
@@ -50,6 +51,15 @@ class LineChannel:
         """For a poller: the bell's descriptor, -1 (which is never readable) without a line."""
         return -1 if self._line is None else self._line.fileno()
 
+    @property
+    def waits_to_write(self) -> bool:
+        """Whether a poller has to wake the caller when the socket is writable, too."""
+        return self._line is not None and self._line.waits_to_write
+
+    @property
+    def is_opening(self) -> bool:
+        return self._opening is not None
+
     def send(self, number: int, header: bytes, payload: bytes) -> bool:
         if self._line is None and not self._open():
             return False
@@ -66,12 +76,14 @@ class LineChannel:
         try:
             if self._opening is None:
                 self._opening = Opening(self.endpoint, waits=True) if self._is_of_worker else Dialing(self.endpoint)
+                BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
-        except NotAuthorized:
+        except BaseException as error:
+            # A handshake that a signal has interrupted cannot go on either.
             self.close()
-            raise
-        except (OSError, EngineError):
-            self.close()
+            if not isinstance(error, OSError | EngineError) or isinstance(error, NotAuthorized) or is_interrupt(error):
+                raise
+            BUDGET.note_failure()
         if self._line is not None:
             self._opening = None
             self.owed.clear()

@@ -11,13 +11,14 @@ from typing import Any, TypeVar
 
 import zmq
 
-from .._engine import EngineError, Line, LineGone
+from .._engine import EngineError, Line, LineGone, is_interrupt
 from ..errors import NotAuthorized
 from ..protocol.frames import request_id_of
 from ..protocol.lines import SCHEME as LINE
 from ..protocol.lines import Opening, same_path
 from .access import Access
-from .exchange import Reply, Send, Step
+from .budget import BUDGET
+from .exchange import POLL_S, Reply, Send, Step
 from .lines import refusals
 from .loop_stream import LoopStream
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
@@ -42,13 +43,13 @@ class _Inbox:
 
     def put(self, reply: Reply) -> None:
         self.replies.append(reply)
-        self._wake()
+        self.wake()
 
     def refuse(self, error: NotAuthorized) -> None:
         self.refusal = error
-        self._wake()
+        self.wake()
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
 
@@ -74,6 +75,7 @@ class _Channel:
         except zmq.Again:
             if self.watch is not None:
                 self._look()
+            self.drain()
             return False
         self.waiting[request_id] = inbox
         self.drain()
@@ -120,6 +122,19 @@ class _LineChannel:
         self._ends: dict[int, int] = {}
         """Where each request that is not answered ends in the line."""
 
+    @property
+    def has_line(self) -> bool:
+        return self._line is not None
+
+    @property
+    def has_descriptor(self) -> bool:
+        return self._line is not None or self._opening is not None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has a line that can be closed without losing a reply or a lease."""
+        return self._line is not None and not self._ends and not self._line.may_hold_leases
+
     def send(self, request_id: int, header: bytes, payload: bytes, inbox: Any) -> bool:
         if self._line is None and not self._open():
             return False
@@ -140,9 +155,13 @@ class _LineChannel:
         try:
             if self._opening is None:
                 self._opening = Opening(self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS)
+                BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
-        except (OSError, EngineError):
+        except BaseException as error:
             self._give_up_opening()
+            if not isinstance(error, OSError | EngineError) or is_interrupt(error):
+                raise
+            BUDGET.note_failure()
         if self._line is None:
             return False
         self._opening = None
@@ -174,6 +193,9 @@ class _LineChannel:
     def _hang_up(self) -> None:
         if self._line is not None and not self._loop.is_closed():
             self._loop.remove_reader(self._line.fileno())
+            for inbox in self.waiting.values():
+                if type(inbox) is _Inbox:
+                    inbox.wake()
         self._line = None
 
     def _give_up_opening(self) -> None:
@@ -213,7 +235,12 @@ class LoopChannels:
                     channel = used.get(step.endpoint)
                     if channel is None:
                         channel = used[step.endpoint] = self.channel(step.endpoint)
-                    answer = channel.send(step.request_id, step.header, step.payload, inbox)
+                    may_send = True
+                    if type(channel) is _LineChannel and not channel.has_descriptor:
+                        may_send = await self._make_room(used, inbox)
+                        # Another task may have replaced it meanwhile.
+                        channel = used[step.endpoint] = self.channel(step.endpoint)
+                    answer = may_send and channel.send(step.request_id, step.header, step.payload, inbox)
                     if answer:
                         sent.append((channel, step.request_id))
                     elif channel.refused and not sent:
@@ -222,7 +249,8 @@ class LoopChannels:
                 elif inbox.replies:
                     answer = inbox.replies.pop(0)
                 else:
-                    answer = await _receive(inbox, step.until)
+                    await _wait(inbox, _next_review(step.until, used))
+                    answer = inbox.replies.pop(0) if inbox.replies else None
                 if inbox.refusal is not None:
                     raise inbox.refusal
         except StopIteration as stop:
@@ -231,6 +259,23 @@ class LoopChannels:
             steps.close()
             for channel, request_id in sent:
                 channel.waiting.pop(request_id, None)
+
+    async def _make_room(self, used: dict[str, Channel], inbox: _Inbox) -> bool:
+        """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
+        if self._speaks_for_many or BUDGET.make_room() or self._close_idle():
+            return True
+        lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
+        if any(inbox in channel.waiting.values() for channel in lines):
+            await _wait(inbox, time.monotonic() + POLL_S)
+        is_under_way = any(channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line) for channel in lines)
+        return self._close_idle() or BUDGET.is_below_ceiling() or not is_under_way
+
+    def _close_idle(self) -> bool:
+        for channel in self._channels.values():
+            if type(channel) is _LineChannel and channel.is_idle:
+                channel.close()
+                return True
+        return False
 
     def withdraw(self, endpoint: str, request_id: int) -> None:
         """The reply to that message is not wanted any more."""
@@ -278,7 +323,15 @@ class LoopChannels:
         self._channels.clear()
 
 
-async def _receive(inbox: _Inbox, until: float) -> Reply | None:
+def _next_review(until: float, used: dict[str, Channel]) -> float:
+    """Nothing wakes a call whose line has ended: it polls the directory for the next worker."""
+    soon = time.monotonic() + POLL_S
+    if until > soon and any(type(channel) is _LineChannel and not channel.has_line for channel in used.values()):
+        return soon
+    return until
+
+
+async def _wait(inbox: _Inbox, until: float) -> None:
     inbox.waiter = waiter = asyncio.get_running_loop().create_future()
     timer = waiter.get_loop().call_later(max(0.0, until - time.monotonic()), _wake, waiter)
     try:
@@ -286,7 +339,6 @@ async def _receive(inbox: _Inbox, until: float) -> Reply | None:
     finally:
         inbox.waiter = None
         timer.cancel()
-    return inbox.replies.pop(0) if inbox.replies else None
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:

@@ -152,7 +152,7 @@ class LocalRoute:
         self._replication = (None, -1)
         # The mark comes first: it is cleared before other regions take these names.
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
-        reader = open_reader(snapshot, self._decode, as_client=self._as_client)
+        reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
 

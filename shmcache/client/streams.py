@@ -11,9 +11,9 @@ import time
 from collections import deque
 from typing import Final
 
+from .._engine import SocketGuard, is_interrupt
 from ..errors import ProtocolError
 from ..limits import CHANNEL_STREAM_READ_BYTES, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
-from ..protocol.descriptors import inode_of
 from ..protocol.frames import request_id_of
 from ..protocol.plain_sockets import PlainSocket, await_events
 from ..protocol.streams import (
@@ -39,20 +39,21 @@ _POLL: Final = struct.pack("@ll", 0, CLIENT_POLL_MS * 1000)
 class HubSocket(PlainSocket):
     """A socket that never closes another file, if the program has closed this one and uses its number for something else."""
 
+    # The guard closes the descriptor. A finalizer in Python would lose an exception that a signal handler raises inside it.
+    __del__ = PlainSocket.detach  # type: ignore[assignment]
+
     def __init__(self) -> None:
         super().__init__(sockets.AF_UNIX)
-        self._inode = inode_of(self.fileno())
+        self._guard: SocketGuard | None = SocketGuard(self.fileno())
 
     @property
     def is_whole(self) -> bool:
         """Whether the descriptor is still this socket."""
-        return inode_of(self.fileno()) == self._inode
+        return self._guard is not None and self._guard.is_whole
 
     def close(self) -> None:
-        if self.is_whole:
-            super().close()
-        else:
-            self.detach()
+        self.detach()
+        self._guard = None
 
 
 def connect(path: str) -> HubSocket | None:
@@ -62,8 +63,10 @@ def connect(path: str) -> HubSocket | None:
     socket.setsockopt(sockets.SOL_SOCKET, sockets.SO_SNDTIMEO, _POLL)
     try:
         socket.connect(path)
-    except OSError:
+    except OSError as error:
         socket.close()
+        if is_interrupt(error):
+            raise
         return None
     return socket
 
@@ -102,8 +105,10 @@ class StreamChannel:
             try:
                 self._stream.sendall(data)
                 return True
-            except OSError:
+            except OSError as error:
                 self._break()
+                if is_interrupt(error):
+                    raise
         self.owed.remove(number)
         return False
 
@@ -119,7 +124,9 @@ class StreamChannel:
                 data = self._stream.recv(CHANNEL_STREAM_READ_BYTES, sockets.MSG_DONTWAIT if flags else 0) if self._stream.is_whole else b""
             except BlockingIOError:
                 return None
-            except OSError:
+            except OSError as error:
+                if is_interrupt(error):
+                    raise
                 data = b""
             try:
                 if not data:
@@ -208,8 +215,10 @@ class StreamSub:
                 return
         except BlockingIOError:
             raise
-        except (OSError, ProtocolError):
-            pass
+        except (OSError, ProtocolError) as error:
+            if is_interrupt(error):
+                self._break()
+                raise
         self._break()
 
     def poll(self, timeout_ms: int) -> bool:
@@ -252,8 +261,10 @@ class StreamSub:
                 self._stalled = False
             except BlockingIOError:
                 pass
-            except OSError:
+            except OSError as error:
                 self._break()
+                if is_interrupt(error):
+                    raise
 
     def _break(self) -> None:
         if self._stream is not None:

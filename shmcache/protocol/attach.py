@@ -1,6 +1,10 @@
 """Mapping an instance's regions by the names in its directory."""
 
+import contextlib
 import os
+import threading
+import weakref
+from collections.abc import Generator
 from typing import Literal
 
 from .._engine import EngineError, LogTailer, Overtaken, Reader
@@ -8,29 +12,65 @@ from .._engine import LayoutMismatch as EngineLayoutMismatch
 from ..errors import InstanceNotFound, LayoutMismatch, Unavailable
 from .directory import DirectorySnapshot
 from .presence import join
-from .regions import open_region, opened
+from .regions import opened
+
+_shared: "dict[tuple[object, ...], weakref.ref[Reader]]" = {}
+"""The readers of this process's clients, by the identity of their regions."""
+_sharing = threading.RLock()
+"""Reentrant, because a signal handler or a finalizer may call a client while its thread attaches."""
 
 
-def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client: bool = False) -> Reader:
-    """Map all shards. Raises InstanceNotFound (not created yet, or gone), LayoutMismatch, Unavailable."""
-    fds: list[int] = []
+def _after_fork() -> None:
+    """A child that attaches counts as a client of its own."""
+    global _sharing
+    _sharing = threading.RLock()
+    _shared.clear()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client: bool = False, replaces: Reader | None = None) -> Reader:
+    """Map all shards. Raises InstanceNotFound (not created yet, or gone), LayoutMismatch, Unavailable.
+
+    The clients of a process share one reader of the same regions. `replaces`: a reader that is not to be returned again.
+    """
     try:
-        for record in snapshot.shards:
-            fds.append(open_region(record.data_name))
-            fds.append(open_region(record.hints_name, writable=True))
-        reader = Reader(list(zip(fds[::2], fds[1::2], strict=True)), snapshot.slots, decode)
-        if as_client and not join(fds[0], fds[1]):
-            raise Unavailable(f"instance {snapshot.instance!r} is stopping")
-        return reader
+        return _shared_reader(snapshot, decode, replaces) if as_client else _new_reader(snapshot, decode, as_client=False)
     except FileNotFoundError:
         raise InstanceNotFound(f"instance {snapshot.instance!r} has no regions (yet)") from None
     except EngineLayoutMismatch as error:
         raise LayoutMismatch(str(error)) from error
     except EngineError as error:
         raise Unavailable(f"instance {snapshot.instance!r}: {error}") from error
-    finally:
-        for fd in fds:
-            os.close(fd)
+
+
+def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader | None) -> Reader:
+    with _sharing:
+        # An inode number is not used again while its object is mapped.
+        inodes = [os.lstat(f"/dev/shm{name}").st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
+        key = (snapshot.instance, bytes(snapshot.slots), decode, *inodes)
+        reader = _shared[key]() if key in _shared else None
+        if reader is None or reader is replaces:
+            reader = _new_reader(snapshot, decode, as_client=True)
+            for unmapped in [known for known, reference in list(_shared.items()) if reference() is None]:
+                _shared.pop(unmapped, None)
+            _shared[key] = weakref.ref(reader)
+        return reader
+
+
+def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -> Reader:
+    with contextlib.closing(_descriptors(snapshot, as_client)) as shards:
+        return Reader(shards, snapshot.slots, decode)
+
+
+def _descriptors(snapshot: DirectorySnapshot, as_client: bool) -> Generator[tuple[int, int], None, None]:
+    """Opens one shard at a time, so attaching needs the same few descriptors for any number of shards."""
+    for shard, record in enumerate(snapshot.shards):
+        with opened(record.data_name) as data, opened(record.hints_name, writable=True) as hints:
+            yield data, hints
+            if as_client and shard == 0 and not join(data, hints):
+                raise Unavailable(f"instance {snapshot.instance!r} is stopping")
 
 
 def open_tailer(log_name: str, name: str, position: int | Literal["oldest"] | None) -> LogTailer:

@@ -5,12 +5,16 @@ import os
 from collections.abc import Collection
 from typing import Final
 
+from .._engine import is_interrupt
+
 
 def inode_of(fd: int) -> int:
     """Tells whether a number still stands for the same socket; 0 if it stands for nothing."""
     try:
         return os.fstat(fd).st_ino
-    except OSError:
+    except OSError as error:
+        if is_interrupt(error):
+            raise
         return 0
 
 

@@ -11,8 +11,8 @@ class PlainSocket(_socket.socket):
         super().__init__(family, _socket.SOCK_STREAM)
         self.setblocking(True)
 
-    def __del__(self) -> None:
-        self.close()
+    # No Python code: an exception that a signal handler raises inside a finalizer is lost.
+    __del__ = _socket.socket.close
 
 
 def await_events(socket: PlainSocket, events: int, timeout_ms: float) -> bool:

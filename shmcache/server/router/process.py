@@ -91,13 +91,15 @@ class Router:
             # Who had a reply just now sends its next request: that has come, too, when nothing comes any more.
             if until and ((not is_woken and not self._routing.forwarded) or now >= until):
                 break
+            if now >= tidy_at:
+                tidy_at = now + ROUTER_TIDY_MS / 1000
+                self._tidy()
+                self._workers.look()
+                self._has_answered = True
             if self._observers.answer() or self._has_answered:
                 self._has_answered = False
                 for front in self._takers:
                     self._selector.used(front)
-            if now >= tidy_at:
-                tidy_at = now + ROUTER_TIDY_MS / 1000
-                self._tidy()
         # What has come meanwhile is refused with all else, right before the connections end.
         for front, take in self._takers.items():
             with contextlib.suppress(zmq.Again):
@@ -129,6 +131,10 @@ class Router:
     def _answered(self, shard: int, header: bytes, payload: bytes) -> None:
         self._has_answered = True
         self._routing.answered(shard, header, payload)
+
+    def _answered_by_primary(self, message: list[bytes]) -> None:
+        self._has_answered = True
+        self._routing.reply(message)
 
     def _request(self, message: list[bytes]) -> None:
         if self._directory.version != self._version:
@@ -191,7 +197,7 @@ class Router:
                 return
             back.connect(upstream)
             self._back = back
-            self._selector.add(back, self._routing.reply)
+            self._selector.add(back, self._answered_by_primary)
         self._routing.set_forwarding(bool(upstream))
 
     def _start_relay(self) -> None:

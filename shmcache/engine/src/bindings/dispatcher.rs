@@ -2,6 +2,7 @@
 
 use super::convert::{slot_table, PySink};
 use super::errors::Detour;
+use super::interrupts::keep_interrupt;
 use super::lines::PyLine;
 use super::pages::PyPages;
 use super::reader::PyReader;
@@ -23,7 +24,7 @@ const WAIT: Duration = Duration::from_millis(50);
 const SCRATCH_BYTES: usize = 1 << 20;
 
 /// Lines to one worker that are in no call. None: closed, what is given is dropped.
-#[pyclass(name = "LinePool", module = "shmcache._engine", frozen)]
+#[pyclass(name = "LinePool", module = "shmcache._engine", frozen, weakref)]
 pub struct PyLinePool(Mutex<Option<Vec<Py<PyLine>>>>);
 
 impl PyLinePool {
@@ -53,6 +54,13 @@ impl PyLinePool {
             }
             None => Some(line),
         };
+    }
+
+    fn close_one(&self, py: Python) -> bool {
+        let may_close = |line: &Py<PyLine>| line.try_borrow(py).is_ok_and(|line| !line.line.may_hold_leases());
+        // Dropped after the lock is released.
+        let line = self.free().as_mut().and_then(|lines| Some(lines.remove(lines.iter().position(may_close)?)));
+        line.is_some()
     }
 
     fn close(&self) {
@@ -125,10 +133,10 @@ impl PyDispatcher {
         spec: &Spec,
         args: &Bound<'py, PyTuple>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let Ok(result) = reader.get().command(py, args) else {
-            return detour();
-        };
-        result_of(Some(spec), args, result, self.decode)
+        match reader.get().command(py, args) {
+            Ok(result) => result_of(Some(spec), args, result, self.decode),
+            Err(error) => keep_interrupt(py, error).and_then(|()| detour()),
+        }
     }
 
     /// The result in a reply. None: it is an error, or no result.
@@ -227,7 +235,11 @@ impl PyDispatcher {
                 break;
             }
             found = py.detach(|| if sleeps { asked.sleep(own) } else { asked.wait(own) });
-            if let (Ok(None), Err(error)) = (&found, py.check_signals()) {
+            // The interpreter runs pending signal handlers when this call returns.
+            if found != Ok(None) {
+                break;
+            }
+            if let Err(error) = py.check_signals() {
                 // The answer is thrown away by who uses the line next.
                 let is_whole = own.is_pushed();
                 drop(borrowed);

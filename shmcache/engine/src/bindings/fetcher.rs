@@ -1,6 +1,7 @@
 //! `Fetcher`: a hit of `shmcache.Cache` in one call. It finds the key, checks freshness and tags, and makes the value.
 
 use super::envelopes::plain_value;
+use super::interrupts::keep_interrupt;
 use super::reader::PyReader;
 use super::views::{wrap, Viewers};
 use crate::clock::now_ms;
@@ -173,9 +174,9 @@ impl PyFetcher {
     fn or_unsure<'py>(&self, py: Python<'py>, found: PyResult<Option<Bound<'py, PyAny>>>) -> PyResult<Bound<'py, PyAny>> {
         match found {
             Ok(Some(value)) => Ok(value),
-            Err(error) if !error.is_instance_of::<pyo3::exceptions::PyException>(py) => Err(error),
+            Ok(None) => Ok(self.cache.unsure.bind(py).clone()),
             // The long way meets a value that cannot be decoded again, and counts it.
-            _ => Ok(self.cache.unsure.bind(py).clone()),
+            Err(error) => keep_interrupt(py, error).map(|()| self.cache.unsure.bind(py).clone()),
         }
     }
 }

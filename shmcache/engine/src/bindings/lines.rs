@@ -1,10 +1,10 @@
 //! `Line` and `Lines`: both sides of `crate::lines`.
 
-use super::convert::borrow_fd;
+use super::convert::{borrow_fd, owned_fd};
 use super::errors::{EngineError, LineGone};
 use super::owner::PyOwner;
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
-use crate::lines::{self, has_scripts_alone, reply_header, Gone, Header, Line, Lines, Link, Mode, Passed as Frames, Rule, Wire};
+use crate::lines::{self, has_scripts_alone, reply_header, Bell, Gone, Header, Line, Lines, Link, Mode, Passed as Frames, Rule, Wire};
 use crate::owner::lease_table::SHARED_LINE;
 use crate::sockets::{Events, ENDED};
 use pyo3::prelude::*;
@@ -12,6 +12,7 @@ use pyo3::types::PyBytes;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 pub type Frame<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
@@ -35,6 +36,14 @@ fn format_line(memory_fd: i32) -> PyResult<()> {
     lines::format(borrow_fd(memory_fd)?).map_err(io)
 }
 
+/// The `Line` objects of this process. Each has one descriptor.
+static OPEN_LINES: AtomicUsize = AtomicUsize::new(0);
+
+#[pyfunction]
+fn open_lines() -> usize {
+    OPEN_LINES.load(Relaxed)
+}
+
 /// The client's side.
 #[pyclass(name = "Line", module = "shmcache._engine")]
 pub struct PyLine {
@@ -43,7 +52,18 @@ pub struct PyLine {
     pub scratch: Vec<u8>,
 }
 
+impl Drop for PyLine {
+    fn drop(&mut self) {
+        OPEN_LINES.fetch_sub(1, Relaxed);
+    }
+}
+
 impl PyLine {
+    fn of(line: Link) -> PyLine {
+        OPEN_LINES.fetch_add(1, Relaxed);
+        PyLine { line, scratch: Vec::new() }
+    }
+
     fn found<'py>(&self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {
         let (header, payload) = self.line.frame(place?);
         Some((PyBytes::new(py, header), PyBytes::new(py, payload)))
@@ -55,19 +75,14 @@ impl PyLine {
     #[new]
     fn new(memory_fd: i32, bell_fd: i32, frame_bytes_max: usize) -> PyResult<PyLine> {
         let bell = borrow_fd(bell_fd)?.try_clone_to_owned().map_err(io)?;
-        Ok(PyLine {
-            line: Link::Line(Line::client(borrow_fd(memory_fd)?, bell, frame_bytes_max).map_err(io)?),
-            scratch: Vec::new(),
-        })
+        let line = Line::client(borrow_fd(memory_fd)?, bell, frame_bytes_max).map_err(io)?;
+        Ok(PyLine::of(Link::Line(line)))
     }
 
     #[staticmethod]
     fn of_connection(fd: i32, frame_bytes_max: usize, came: &[u8]) -> PyResult<PyLine> {
         let connection = borrow_fd(fd)?.try_clone_to_owned().map_err(io)?;
-        Ok(PyLine {
-            line: Link::Wire(Wire::new(connection, frame_bytes_max, came)),
-            scratch: Vec::new(),
-        })
+        Ok(PyLine::of(Link::Wire(Wire::new(connection, frame_bytes_max, came))))
     }
 
     fn fileno(&self) -> i32 {
@@ -82,6 +97,16 @@ impl PyLine {
     #[getter]
     fn taken(&self) -> u64 {
         self.line.taken()
+    }
+
+    #[getter]
+    fn may_hold_leases(&self) -> bool {
+        self.line.may_hold_leases()
+    }
+
+    #[getter]
+    fn waits_to_write(&self) -> bool {
+        matches!(&self.line, Link::Wire(wire) if !wire.is_pushed())
     }
 
     /// Whether all of it is on its way.
@@ -104,6 +129,23 @@ impl PyLine {
     fn take<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Frame<'py>>> {
         let place = self.line.take().map_err(gone)?;
         Ok(self.found(py, place))
+    }
+}
+
+#[pyclass(name = "SocketGuard", module = "shmcache._engine", frozen)]
+struct PySocketGuard(Bell);
+
+#[pymethods]
+impl PySocketGuard {
+    #[new]
+    fn new(fd: i32) -> PyResult<PySocketGuard> {
+        borrow_fd(fd)?;
+        Ok(PySocketGuard(Bell::of_client(owned_fd(fd))))
+    }
+
+    #[getter]
+    fn is_whole(&self) -> bool {
+        self.0.as_raw_fd() >= 0
     }
 }
 
@@ -323,6 +365,7 @@ impl PyLines {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(format_line, module)?)?;
+    module.add_function(wrap_pyfunction!(open_lines, module)?)?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
     module.add("LINES_ANSWER", ANSWERS)?;
@@ -332,5 +375,6 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("PEERS_VERSION", crate::cross::peers::VERSION)?;
     module.add("PEERS_RESTING", crate::cross::RESTING)?;
     module.add_class::<PyLine>()?;
+    module.add_class::<PySocketGuard>()?;
     module.add_class::<PyLines>()
 }

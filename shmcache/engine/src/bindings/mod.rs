@@ -12,6 +12,7 @@ mod envelopes;
 mod errors;
 mod fast_path;
 mod fetcher;
+mod interrupts;
 mod lines;
 mod local;
 mod log;
@@ -131,6 +132,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     errors::register(module)?;
     survey::register(module)?;
     fetcher::register(module)?;
+    interrupts::register(module)?;
     fast_path::register(module)?;
     decisions::register(module)?;
     dispatcher::register(module)?;

@@ -1,8 +1,8 @@
 //! `NearTable`: a hit of the near cache in one call. `cache/near.py` decides what the table holds.
 
+use super::interrupts::keep_interrupt;
 use crate::clock::boot_us;
 use crate::envelope::{self, Fingerprint};
-use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyString};
 use std::collections::HashMap;
@@ -66,7 +66,10 @@ impl PyNearTable {
             Some((value, false)) => return Ok(value),
             Some((factory, true)) => match factory.call0() {
                 // The read from the server meets the error again, and reports it.
-                Err(error) if error.is_instance_of::<PyException>(py) => self.table().hits -= 1,
+                Err(error) => {
+                    keep_interrupt(py, error)?;
+                    self.table().hits -= 1;
+                }
                 made => return made,
             },
             None => {}

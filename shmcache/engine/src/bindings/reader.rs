@@ -29,7 +29,7 @@ use std::time::Instant;
 
 /// How many keys before its turn an entry of MGET is fetched into the processor's cache.
 const ENTRIES_AHEAD: usize = 4;
-#[pyclass(name = "Reader", module = "shmcache._engine", frozen)]
+#[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref)]
 pub struct PyReader {
     pub(super) shards: Vec<ShardReader>,
     pub(super) slots: Vec<u16>,
@@ -258,12 +258,13 @@ fn copy_value(map: &ReaderMap, glimpse: Glimpse) -> Vec<u8> {
 impl PyReader {
     #[new]
     #[pyo3(signature = (shards, slots, decode = false))]
-    fn new(shards: Vec<(i32, i32)>, slots: &[u8], decode: bool) -> PyResult<PyReader> {
+    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool) -> PyResult<PyReader> {
+        let open = |pair: PyResult<Bound<PyAny>>| {
+            let (data, hints) = pair?.extract()?;
+            ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)
+        };
+        let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;
         let slots = slot_table(slots, shards.len())?;
-        let shards = shards
-            .into_iter()
-            .map(|(data, hints)| ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own))
-            .collect::<PyResult<Vec<_>>>()?;
         Ok(PyReader { shards, slots, decode })
     }
 

@@ -16,6 +16,8 @@
 
 pub const MAGIC: u64 = 0;
 pub const LAYOUT_VERSION: u64 = 8;
+/// The owner's. 1: no lease ends with this line, so its client may close it. Earlier releases leave it 0.
+pub const HAS_NO_LEASES: u64 = 16;
 
 /// The two rings' control words.
 pub const REQUESTS: u64 = 64;

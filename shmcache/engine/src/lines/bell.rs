@@ -4,9 +4,12 @@
 
 use crate::sockets;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::mem::{ManuallyDrop, MaybeUninit};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+
+/// More than a socket of the default size holds: the kernel charges some 750 bytes for each ring.
+const RINGS_PER_READ: usize = 512;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Heard {
@@ -50,8 +53,9 @@ impl Bell {
     pub fn ring(&self) {
         if self.is_whole() {
             // Not by `write`: that may end a process (SIGPIPE) when the other side is gone.
+            let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
             // SAFETY: the call reads the one byte that it is given.
-            unsafe { libc::send(self.file.as_raw_fd(), [0u8].as_ptr().cast(), 1, libc::MSG_NOSIGNAL) };
+            unsafe { libc::send(self.file.as_raw_fd(), [0u8].as_ptr().cast(), 1, flags) };
         }
     }
 
@@ -103,18 +107,31 @@ impl Bell {
         }
     }
 
-    /// Take note of all rings so far.
+    /// Take note of all rings so far. Without any it waits as long as the descriptor does: only for a side that has announced its sleep.
     #[inline]
     pub fn hear(&self) -> Heard {
+        self.read_rings(0)
+    }
+
+    /// As `hear`, without waiting.
+    #[inline]
+    pub fn hear_now(&self) -> Heard {
+        self.read_rings(libc::MSG_DONTWAIT)
+    }
+
+    #[inline]
+    #[allow(unsafe_code)]
+    fn read_rings(&self, flags: i32) -> Heard {
         if !self.is_whole() {
             return Heard::Gone;
         }
-        let mut rings = [0; 64];
-        match (&*self.file).read(&mut rings) {
-            Ok(0) => Heard::Gone,
-            Ok(_) => Heard::Ring,
-            Err(error) if is_for_later(&error) => Heard::Nothing,
-            Err(_) => Heard::Gone,
+        let mut rings = MaybeUninit::<[u8; RINGS_PER_READ]>::uninit();
+        // SAFETY: the call writes into the room that it is given, which is never read.
+        match unsafe { libc::recv(self.file.as_raw_fd(), rings.as_mut_ptr().cast(), RINGS_PER_READ, flags) } {
+            0 => Heard::Gone,
+            1.. => Heard::Ring,
+            _ if is_for_later(&io::Error::last_os_error()) => Heard::Nothing,
+            _ => Heard::Gone,
         }
     }
 }

@@ -69,6 +69,11 @@ impl Link {
         }
     }
 
+    /// As of `Line`. Leases that were taken through a router do not end with the connection.
+    pub fn may_hold_leases(&self) -> bool {
+        matches!(self, Link::Line(line) if line.may_hold_leases())
+    }
+
     #[inline]
     pub fn begin(&mut self) -> Spin {
         match self {

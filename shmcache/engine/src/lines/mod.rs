@@ -17,13 +17,14 @@ mod wire;
 use crate::layout::line::{self, FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT};
 use crate::layout::{padded, LAYOUT_VERSION, MAGIC_LINE, WORD};
 use crate::memory::{object_bytes, SharedMap};
-use bell::{Bell, Heard};
+use bell::Heard;
 use patience::Patience;
 use ring::{Broken, Place, Reader, Writer};
 use std::io;
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+pub use bell::Bell;
 pub use held::Held;
 pub use link::Link;
 pub use patience::Spin;
@@ -76,6 +77,7 @@ const NUMBERS_FROM: u64 = 1 << 63;
 pub fn format(memory: BorrowedFd) -> io::Result<()> {
     let map = SharedMap::fixed(memory, object_bytes(memory)?)?;
     map.store(line::LAYOUT_VERSION, LAYOUT_VERSION);
+    map.store(line::HAS_NO_LEASES, 1);
     map.store(line::MAGIC, MAGIC_LINE);
     Ok(())
 }
@@ -185,6 +187,16 @@ impl Line {
     /// Position behind what the other side has taken. A frame that ends behind it was never seen whole.
     pub fn taken(&self) -> u64 {
         self.writer.taken(&self.map)
+    }
+
+    /// Whether closing the line could end a lease.
+    pub fn may_hold_leases(&self) -> bool {
+        self.map.load(line::HAS_NO_LEASES) != 1
+    }
+
+    /// For the owner. It sets this before it sends the reply that grants a lease, which publishes the word, too.
+    fn set_may_hold_leases(&self, may_hold: bool) {
+        self.map.store(line::HAS_NO_LEASES, u64::from(!may_hold));
     }
 
     /// Whether all that was sent is in the ring.
@@ -330,7 +342,7 @@ impl Line {
         if let Some(found) = self.next_frame()? {
             return Ok(Some(found));
         }
-        let heard = self.bell.hear();
+        let heard = self.bell.hear_now();
         loop {
             self.push()?;
             let found = self.next_frame()?;
@@ -367,10 +379,10 @@ impl Line {
         self.unheard >= UNHEARD_MAX && self.listen() == Heard::Gone
     }
 
-    /// Take note of all rings.
+    /// Take note of all rings. They may be more than `unheard`, since epoll reports rings that come together once, and a full socket wakes nobody.
     fn listen(&mut self) -> Heard {
         self.unheard = 0;
-        self.bell.hear()
+        self.bell.hear_now()
     }
 
     /// What to wait with for the other side's ring.

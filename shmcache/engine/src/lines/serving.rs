@@ -64,6 +64,8 @@ pub struct Lines {
     awake: Vec<u64>,
     /// Lines whose leases are yet to be ended.
     ended: Vec<u64>,
+    /// Lines that are marked as holding leases because their last reply came by `reply`.
+    unchecked: Vec<u64>,
     held: HeldReplies,
     patience: Patience,
 }
@@ -114,11 +116,16 @@ impl Lines {
         self.awake.retain(|&other| other != number);
     }
 
-    /// End the leases and waits of the lines that have ended.
+    /// End the leases and waits of the lines that have ended, and tell the other lines when they have no lease left.
     #[inline]
     pub fn end_leases(&mut self, owner: &mut Owner) {
         while let Some(number) = self.ended.pop() {
             owner.leases.end_line(number);
+        }
+        while let Some(number) = self.unchecked.pop().or_else(|| owner.leases.next_released_line()) {
+            if let Some(line) = self.lines.get(&number) {
+                line.set_may_hold_leases(owner.leases.has_line(number));
+            }
         }
     }
 
@@ -136,6 +143,8 @@ impl Lines {
             // The frame may have got a lease after the end of its line.
             return self.ended.push(number);
         };
+        line.set_may_hold_leases(true);
+        self.unchecked.push(number);
         if line.send(header, payload).is_err() {
             self.remove(number);
         } else if !line.is_pushed() && !self.awake.contains(&number) {
@@ -289,6 +298,9 @@ fn answer(
             }
             if waits && (owner.log_position() != before || header[1] & header::READ_ONLY == 0 && !is_refused(&reply)) {
                 return Ok(Answered::Held(queue, answer, reply));
+            }
+            if owner.leases.has_line(number) {
+                line.set_may_hold_leases(true);
             }
             line.send(&answer, &reply)?;
             return Ok(Answered::Done);

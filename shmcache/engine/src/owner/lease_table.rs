@@ -113,6 +113,8 @@ pub struct LeaseTable {
     ends: BTreeSet<(u64, u64)>,
     /// (line, token)
     line_tokens: BTreeSet<(u64, u64)>,
+    /// Lines that have lost a lease since the last turn of the owner's loop.
+    released_lines: BTreeSet<u64>,
     waiters: HashMap<u64, Waiter>,
     /// (when, ticket)
     due: BTreeSet<(u64, u64)>,
@@ -187,7 +189,9 @@ impl LeaseTable {
             return self.end(token);
         };
         self.ends.remove(&(lease.end_us, token));
-        self.line_tokens.remove(&(lease.line, token));
+        if self.line_tokens.remove(&(lease.line, token)) {
+            self.released_lines.insert(lease.line);
+        }
         let (key, holder) = (lease.key.clone(), lease.holder.clone());
         self.shorten_queue(Want::Load, &key, |queue| {
             queue.tokens.remove(&holder);
@@ -282,7 +286,9 @@ impl LeaseTable {
         let Some(lease) = self.leases.remove(&token) else { return };
         self.loads.remove(&token);
         self.ends.remove(&(lease.end_us, token));
-        self.line_tokens.remove(&(lease.line, token));
+        if self.line_tokens.remove(&(lease.line, token)) {
+            self.released_lines.insert(lease.line);
+        }
         self.keys_bytes -= lease.key.len() + lease.failure.map_or(0, |failure| failure.detail.len());
         self.shorten_queue(lease.want, &lease.key, |queue| {
             queue.tokens.remove(&lease.holder);
@@ -305,7 +311,9 @@ impl LeaseTable {
         self.keys_bytes += failure.detail.len();
         let key = lease.key.clone();
         (lease.failure, lease.is_kept) = (Some(failure.clone()), false);
-        self.line_tokens.remove(&(lease.line, token));
+        if self.line_tokens.remove(&(lease.line, token)) {
+            self.released_lines.insert(lease.line);
+        }
         while let Some(ticket) = self.first(Want::Load, &key) {
             self.dismiss(ticket, Dismissal::Failed(failure.clone()));
         }
@@ -371,6 +379,18 @@ impl LeaseTable {
             }
         }
         is_known
+    }
+
+    /// Whether a lease would end with this line.
+    #[inline]
+    pub fn has_line(&self, line: u64) -> bool {
+        !self.line_tokens.is_empty() && self.line_tokens.range((line, 0)..=(line, u64::MAX)).next().is_some()
+    }
+
+    /// A line that has lost a lease. Each is named once.
+    #[inline]
+    pub fn next_released_line(&mut self) -> Option<u64> {
+        self.released_lines.pop_first()
     }
 
     pub fn end_line(&mut self, line: u64) {
