@@ -5,8 +5,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from typing import Any, Self, TypeVar, Unpack
 
 from ..client.aio import Client
-from .arguments import DEFAULT, Key, LoadOptions, Tags, Ttl
+from ..limits import LOCK_TTL_S
+from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
+from .holds import AsyncLock, AsyncSemaphore
 from .keys import key_from
 from .listing import next_keys, remaining_ttl
 from .loads import compute, compute_many
@@ -109,6 +111,12 @@ class Cache(BaseCache):
 
     async def clear(self) -> None:
         await self._loops.clear()
+
+    def lock(self, name: Key, ttl: Seconds = LOCK_TTL_S, *, timeout: Seconds | None = None) -> AsyncLock:
+        return AsyncLock(self._threads.driver, self._loop_driver, name, ttl, timeout)
+
+    def semaphore(self, name: Key, most: int, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> AsyncSemaphore:
+        return AsyncSemaphore(self._threads.driver, self._loop_driver, name, most, ttl, timeout)
 
     async def close(self) -> None:
         await self._loop_driver.close()

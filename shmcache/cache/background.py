@@ -2,17 +2,22 @@
 
 import contextlib
 import math
+import os
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from .._engine import is_interrupt
 from ..errors import ShmcacheError
+from ..limits import RENEWAL_BURST_COUNT, RENEWAL_BURST_GAP_S
 
 Command = tuple[Any, ...]
-_LINGER_S: Final = 1.0
+_THREAD_END_S: Final = 1.0
+"""The longest wait for a thread that was told to end."""
 _WITHDRAWAL_DELAYS_S: Final = (0, 0.1, 1.0)
 
 
@@ -61,22 +66,47 @@ class Renewal:
 
 
 class Renewals:
-    """One thread sends them all, for asyncio too: a busy event loop loses no lock."""
+    """One thread sends them all, for asyncio too: a busy event loop loses no lock.
+
+    The thread ends with the last renewal, because `os.fork` warns about threads since Python 3.12. Starting it costs more than
+    a lock does, so during a burst it waits RENEWAL_BURST_GAP_S for the next renewal, or until the process forks.
+    """
 
     def __init__(self, send: Callable[[Sequence[Command]], object]) -> None:
         self._send = send
         self._due: dict[Renewal, float] = {}
-        self._changed = threading.Condition()
-        self._wakes_at: float | None = None
-        """None while there is no thread."""
+        # Entered directly: a signal can interrupt `Condition.__enter__` after it has taken the lock.
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
+        self._thread: threading.Thread | None = None
+        self._ended: int | None = None
+        """The kernel's id of the last thread that has ended."""
+        self._wakes_at = 0.0
+        self._is_sending = False
+        self._burst, self._idle_since = 0, -math.inf
+        _all_renewals.add(weakref.ref(self, _all_renewals.discard))
 
     def add(self, renewal: Renewal) -> None:
-        with self._changed:
-            due = self._due[renewal] = time.monotonic() + renewal.every_s
-            if self._wakes_at is None:
-                self._wakes_at = due if start_thread(self._work, "renewals") else None
+        with self._lock:
+            now = time.monotonic()
+            if not self._due:
+                self._burst = self._burst + 1 if now - self._idle_since < RENEWAL_BURST_GAP_S else 0
+            due = self._due[renewal] = now + renewal.every_s
+            if self._thread is None:
+                self._start()
             elif due < self._wakes_at:
-                self._changed.notify()
+                self._changed.notify_all()
+
+    def _start(self) -> None:
+        thread: threading.Thread = threading.Thread(target=lambda: self._work(thread), name="shmcache renewals", daemon=True)
+        self._thread, self._wakes_at, self._is_sending = thread, 0.0, False
+        try:
+            thread.start()
+        except BaseException as error:
+            self._thread = None
+            # RuntimeError: the process has no more threads, or is ending.
+            if not isinstance(error, RuntimeError) or is_interrupt(error):
+                raise
 
     def withdraw(self, commands: Sequence[Command]) -> None:
         """For a caller that was interrupted. They are repeated, since they may overtake the caller's own request."""
@@ -84,25 +114,50 @@ class Renewals:
             self.add(Renewal(commands, delay_s, 0))
 
     def remove(self, renewal: Renewal) -> None:
-        with self._changed:
+        with self._lock:
             self._due.pop(renewal, None)
+            if self._due:
+                return
+            self._idle_since = time.monotonic()
+            if self._burst >= RENEWAL_BURST_COUNT:
+                if self._wakes_at > self._idle_since + RENEWAL_BURST_GAP_S:
+                    self._changed.notify_all()
+                return
+        self.end_idle_thread()
 
-    def _work(self) -> None:
-        while commands := self._next():
+    def end_idle_thread(self) -> None:
+        """End the thread if nothing is to be renewed. Waits for its end unless it is sending, which may take a timeout."""
+        with self._lock:
+            thread, is_sending = self._thread, self._is_sending
+            if self._due or thread is None:
+                return
+            self._changed.notify_all()
+            self._thread = None
+            self._ended = None if is_sending else thread.native_id
+        if not is_sending and thread is not threading.current_thread():
+            thread.join(_THREAD_END_S)
+
+    def before_fork(self) -> None:
+        """Python counts the kernel's threads, and a joined thread stays there for a moment."""
+        self.end_idle_thread()
+        ended, self._ended, until = self._ended, None, time.monotonic() + _THREAD_END_S
+        # A greenlet has the id of the thread that runs it.
+        if ended in (None, os.getpid(), threading.get_native_id()):
+            return
+        while os.path.exists(f"/proc/self/task/{ended}") and time.monotonic() < until:
+            time.sleep(0.0001)
+
+    def _work(self, thread: threading.Thread) -> None:
+        while commands := self._next(thread):
             # A holder learns at its end that its lease or lock was lost.
             with contextlib.suppress(ShmcacheError, OSError):
                 self._send(commands)
 
-    def _next(self) -> list[Command]:
+    def _next(self, thread: threading.Thread) -> list[Command]:
         """Wait for commands that are due; none when the thread is to end."""
         commands: list[Command] = []
-        with self._changed:
-            while not commands:
-                self._wakes_at = min([time.monotonic() + _LINGER_S, *self._due.values()])
-                self._changed.wait(self._wakes_at - time.monotonic())
-                if not self._due:
-                    self._wakes_at = None
-                    break
+        with self._lock:
+            while self._thread is thread:
                 now = time.monotonic()
                 # Those that are nearly due go along, so that many holders cost few messages.
                 for renewal in [one for one, due in self._due.items() if due <= now + one.every_s / 4]:
@@ -110,4 +165,27 @@ class Renewals:
                     self._due[renewal] = now + renewal.every_s
                     if now >= renewal.until:
                         del self._due[renewal]
+                self._is_sending = bool(commands)
+                if commands:
+                    break
+                idle_until = self._idle_since + RENEWAL_BURST_GAP_S
+                if not self._due and now >= idle_until:
+                    self._thread, self._ended = None, threading.get_native_id()
+                    break
+                # During a burst it polls, so that `remove` need not wake it each time.
+                is_burst = now < idle_until and self._burst >= RENEWAL_BURST_COUNT
+                self._wakes_at = min([idle_until if is_burst or not self._due else math.inf, *self._due.values()])
+                self._changed.wait(min(self._wakes_at - now, threading.TIMEOUT_MAX))
         return commands
+
+
+_all_renewals: "set[weakref.ref[Renewals]]" = set()
+
+
+def _before_fork() -> None:
+    for reference in list(_all_renewals):
+        if (renewals := reference()) is not None:
+            renewals.before_fork()
+
+
+os.register_at_fork(before=_before_fork, after_in_child=_all_renewals.clear)

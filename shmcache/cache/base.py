@@ -5,10 +5,9 @@ from functools import partial
 from typing import Any, Literal, Unpack, overload
 
 from ..client.url import OPTIONS, given_url
-from ..limits import CLIENT_TIMEOUT_S, LOCK_TTL_S
-from .arguments import DEFAULT, Key, LoadOptions, Seconds, Ttl
+from ..limits import CLIENT_TIMEOUT_S
+from .arguments import DEFAULT, LoadOptions, Seconds, Ttl
 from .drivers import LoopDriver, ThreadDriver
-from .holds import Lock, Semaphore
 from .memoize import Decorator, Memoized, Parameters, Result, memoized
 from .pickles import Keys
 from .state import State
@@ -70,18 +69,6 @@ class BaseCache:
         if callable(ttl):
             return memoized(self._threads, self._loops, DEFAULT, key, how, ttl)
         return partial(memoized, self._threads, self._loops, ttl, key, how)
-
-    def lock(self, name: Key, ttl: Seconds = LOCK_TTL_S, *, timeout: Seconds | None = None) -> Lock:
-        """A context manager that one caller at a time is in, first come first served. It is not reentrant.
-
-        It is renewed while it is held, and free `ttl` seconds after its holder was killed. Entering raises
-        LockTimeout after `timeout` seconds; leaving raises LockLost if the lock had ended before.
-        """
-        return Lock(self._threads.driver, self._loop_driver, name, ttl, timeout)
-
-    def semaphore(self, name: Key, most: int, *, timeout: Seconds | None = None) -> Semaphore:
-        """A context manager that at most so many callers are in. A permit ends with its process."""
-        return Semaphore(self._threads.driver, self._loop_driver, name, most, timeout)
 
     def stats(self) -> dict[str, int]:
         """Counters of this object: hits, misses, loads, waits, stale, refused, dropped."""

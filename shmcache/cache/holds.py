@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
 
 from ..errors import CommandFailed, DataError, LockError, LockLost, LockTimeout, OutcomeUnknown, ShmcacheError
-from ..limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_TTL_S_MIN, LOCK_WAIT_MS
+from ..limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_TTL_S_MIN, LOCK_WAIT_MS, PERMIT_TTL_S_MAX
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
 from .drivers import Driver, run
@@ -63,56 +63,106 @@ class _Guard(ABC):
             raise LockError(f"{self.name!r:.80} is not held", self.name)
         return next((hold for hold in holds if hold.owner == owner), holds[0])
 
-    async def _acquire(self, driver: Driver) -> Self:
+    def _wait_ms(self, blocking: bool, timeout: Seconds | None) -> float:
+        """The arguments of `acquire` as a time. -1 is no limit, as in `threading`."""
+        if not blocking:
+            if timeout not in (None, -1):
+                raise DataError("acquire takes no timeout with blocking=False")
+            return 0
+        return self._timeout_ms if timeout is None else math.inf if timeout == -1 else milliseconds(timeout, "timeout")
+
+    async def _enter(self, driver: Driver) -> Self:
+        if not await self._acquire(driver, self._timeout_ms):
+            raise LockTimeout(f"{self.name!r:.80} was not free within {self._timeout_ms / 1000:g} s", self.name)
+        return self
+
+    async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
         # The first try does not wait, so that a server that is down is told after the cache's timeout.
         holder, began, wait_ms = new_holder(), time.monotonic(), 0
+        hold = None
         try:
             while (taken := await self._try(driver, holder, wait_ms)) is None:
-                left_ms = self._timeout_ms - (time.monotonic() - began) * 1000
+                left_ms = timeout_ms - (time.monotonic() - began) * 1000
                 if left_ms < 1:
-                    raise LockTimeout(f"{self.name!r:.80} was not free within {self._timeout_ms / 1000:g} s", self.name)
+                    return False
                 if wait_ms:
                     await driver.join(Future(), min(_QUEUE_FULL_PAUSE_S, left_ms / 1000))
                 wait_ms = driver.begin_wait(int(min(left_ms, LOCK_WAIT_MS)))
-        except LockTimeout:
-            raise
+            hold = _Hold(holder, *taken, _owner(), os.getpid())
+            self._holds.append(hold)
+            self._state.renewals.add(hold.renewal)
+            catch_up()
         except BaseException as error:
             if isinstance(error, CommandFailed) and any(text in error.message for text in ("syntax error", "unknown command")):
                 raise CommandFailed(error.code, "the server is of an older release without locks and semaphores: upgrade it") from error
-            self._state.renewals.withdraw(self._withdrawal(holder))
+            self._abandon(holder, hold)
             raise
-        self._holds.append(_Hold(holder, *taken, _owner(), os.getpid()))
-        self._state.renewals.add(taken[1])
-        catch_up()
-        return self
+        return True
+
+    def _abandon(self, holder: bytes, hold: _Hold | None) -> None:
+        """After an interruption: the renewal thread frees whatever the holder has."""
+        self._state.renewals.withdraw(self._withdrawal(holder))
+        if hold is not None:
+            self._state.renewals.remove(hold.renewal)
+            self._forget(hold)
+
+    def _forget(self, hold: _Hold) -> bool:
+        """False if another thread has released it first."""
+        try:
+            self._holds.remove(hold)
+        except ValueError:
+            return False
+        return True
 
     async def _release(self, driver: Driver, error: object) -> None:
         hold = self._own()
-        self._holds.remove(hold)
-        if hold.pid != os.getpid():
-            return
-        self._state.renewals.remove(hold.renewal)
         try:
+            while not self._forget(hold):
+                hold = self._own()
+            if hold.pid != os.getpid():
+                return
+            self._state.renewals.remove(hold.renewal)
             await self._give_back(driver, hold.holder)
         except ShmcacheError:
             # The block's own exception says more.
             if error is None:
                 raise
         except BaseException:
-            self._state.renewals.withdraw(self._withdrawal(hold.holder))
+            if hold.pid == os.getpid():
+                self._abandon(hold.holder, hold)
             raise
 
     def __enter__(self) -> Self:
-        return run(self._acquire(self._threads))
+        return run(self._enter(self._threads))
 
     def __exit__(self, error: object, *_: object) -> None:
         run(self._release(self._threads, error))
 
     async def __aenter__(self) -> Self:
-        return await self._acquire(self._loops)
+        return await self._enter(self._loops)
 
     async def __aexit__(self, error: object, *_: object) -> None:
         await self._release(self._loops, error)
+
+
+class _BlockingGuard(_Guard):
+    def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> bool:
+        """Whether it was acquired. Waits up to `timeout` seconds, by default the object's own; -1 is no limit."""
+        return run(self._acquire(self._threads, self._wait_ms(blocking, timeout)))
+
+    def release(self) -> None:
+        """Raises LockError if this object does not hold it, LockLost if it had ended before."""
+        run(self._release(self._threads, None))
+
+
+class _AsyncGuard(_Guard):
+    async def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> bool:
+        """Whether it was acquired. Waits up to `timeout` seconds, by default the object's own; -1 is no limit."""
+        return await self._acquire(self._loops, self._wait_ms(blocking, timeout))
+
+    async def release(self) -> None:
+        """Raises LockError if this object does not hold it, LockLost if it had ended before."""
+        await self._release(self._loops, None)
 
 
 class Lock(_Guard):
@@ -148,23 +198,47 @@ class Lock(_Guard):
 class Semaphore(_Guard):
     """See `Cache.semaphore`."""
 
-    def __init__(self, threads: Driver, loops: Driver, name: Key, most: int, timeout: Seconds | None) -> None:
+    def __init__(self, threads: Driver, loops: Driver, name: Key, most: int, ttl: Seconds | None, timeout: Seconds | None) -> None:
         super().__init__(threads, loops, key_bytes(name, threads.state.prefix + b"limit:"), timeout)
         if type(most) is not int or most < 1:
             raise DataError(f"most is a number of holders, 1 or more, not {most!r:.40}")
         self._most = most
+        self._ttl_ms = None if ttl is None else milliseconds(ttl, "ttl", LOCK_TTL_S_MIN, PERMIT_TTL_S_MAX)
 
     async def _try(self, driver: Driver, holder: bytes, wait_ms: int) -> tuple[int, Renewal] | None:
         if not driver.client.writes_by_line:
             await driver.open(needed=True)
         is_direct = driver.client.writes_by_line
         hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (LEASE_REMOTE_MS, LEASE_RENEW_MS)
-        lease = ("LEASE", self.name, holder, hold_ms)
+        if self._ttl_ms is not None:
+            hold_ms, every_ms = self._ttl_ms, self._ttl_ms // 3
+        lease, began = ("LEASE", self.name, holder, hold_ms), time.monotonic()
         word, *rest = await driver.call(*lease, "PERMITS", self._most, "WAIT", wait_ms, wait_ms=wait_ms, needed=True)
+        if word == LOAD and (time.monotonic() - began) * 1000 > every_ms:
+            # The grant may be old, if this process was stopped or its event loop was blocked.
+            word, *rest = await driver.call(*lease, "RENEW", rest[0], needed=True)
         return (rest[0], Renewal([(*lease, "RENEW", rest[0])], every_ms / 1000)) if word == LOAD else None
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder)]
 
     async def _give_back(self, driver: Driver, holder: bytes) -> None:
-        await driver.batch(self._withdrawal(holder), needed=True)
+        (was_held,) = await driver.batch(self._withdrawal(holder), needed=True)
+        if not was_held and self._ttl_ms is not None:
+            raise LockLost(f"a permit of {self.name!r:.80} had expired before it was released", self.name)
+
+
+class BlockingLock(Lock, _BlockingGuard):
+    """A lock of `shmcache.Cache`."""
+
+
+class AsyncLock(Lock, _AsyncGuard):
+    """A lock of `shmcache.aio.Cache`."""
+
+
+class BlockingSemaphore(Semaphore, _BlockingGuard):
+    """A semaphore of `shmcache.Cache`."""
+
+
+class AsyncSemaphore(Semaphore, _AsyncGuard):
+    """A semaphore of `shmcache.aio.Cache`."""

@@ -5,9 +5,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.blocking import Client
-from .arguments import DEFAULT, Key, LoadOptions, Tags, Ttl
+from ..limits import LOCK_TTL_S
+from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
 from .drivers import run
+from .holds import BlockingLock, BlockingSemaphore
 from .keys import key_from
 from .listing import next_keys, remaining_ttl
 from .loads import compute, compute_many
@@ -130,6 +132,21 @@ class Cache(BaseCache):
     def clear(self) -> None:
         """Delete all keys with this cache's prefix; without a prefix, all of database 0."""
         run(self._threads.clear())
+
+    def lock(self, name: Key, ttl: Seconds = LOCK_TTL_S, *, timeout: Seconds | None = None) -> BlockingLock:
+        """A lock for `with`, `async with`, or `acquire` and `release`; first come first served. It is not reentrant.
+
+        It is renewed while it is held, and free `ttl` seconds after its holder was killed. Entering raises
+        LockTimeout after `timeout` seconds; leaving raises LockLost if the lock had ended before.
+        """
+        return BlockingLock(self._threads.driver, self._loop_driver, name, ttl, timeout)
+
+    def semaphore(self, name: Key, most: int, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> BlockingSemaphore:
+        """As `lock`, for up to `most` holders. A permit ends with its process.
+
+        With `ttl` it also ends so many seconds after its holder was stopped, and releasing it then raises LockLost.
+        """
+        return BlockingSemaphore(self._threads.driver, self._loop_driver, name, most, ttl, timeout)
 
     def close(self) -> None:
         """Finish background refreshes, and give up connections and mappings. A cache that is used again connects again."""

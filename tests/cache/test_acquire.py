@@ -1,0 +1,119 @@
+"""`acquire` and `release`, permits with a TTL, and the renewal thread's life."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import threading
+
+import pytest
+
+import shmcache
+from shmcache.cache import background
+from shmcache.errors import DataError, LockError, LockLost
+
+GUARDS = pytest.mark.parametrize(("kind", "argument"), [("lock", 60), ("semaphore", 1)])
+
+
+@GUARDS
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_acquire_and_release(instance, prefix, way, kind, argument):
+    with shmcache.Cache(getattr(instance, way), prefix=prefix, timeout=20) as cache:
+        first, second = (getattr(cache, kind)("g", argument, timeout=0.01) for _ in range(2))
+        assert first.acquire() is True
+        assert [second.acquire(), second.acquire(False), second.acquire(timeout=0.02)] == [False] * 3
+        with pytest.raises(LockError):
+            second.release()
+        with pytest.raises(DataError):
+            second.acquire(False, 1)
+        releaser = threading.Timer(0.05, first.release)
+        releaser.start()
+        assert second.acquire(timeout=-1) is True
+        releaser.join()
+        second.release()
+        with pytest.raises(LockError):
+            second.release()
+
+
+@GUARDS
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_acquire_and_release_with_asyncio(instance, prefix, way, kind, argument):
+    async def main():
+        async with shmcache.aio.Cache(getattr(instance, way), prefix=prefix, timeout=20) as cache:
+            first, second = (getattr(cache, kind)("g", argument) for _ in range(2))
+            assert await first.acquire() is True
+            assert [await second.acquire(False), await second.acquire(timeout=0.02)] == [False] * 2
+            waiter = asyncio.create_task(second.acquire())
+            await first.release()
+            assert await waiter is True
+            await second.release()
+            with pytest.raises(LockError):
+                await second.release()
+
+    asyncio.run(main())
+
+
+def test_the_permit_of_a_stopped_holder_expires(local, instance, prefix):
+    program = f"""import shmcache
+try:
+    with shmcache.Cache({instance.url!r}, prefix={prefix!r}).semaphore("s", 1, ttl=0.3):
+        input("holds\\n")
+except shmcache.errors.LockLost:
+    print("lost")"""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
+        assert process.stdout.readline() == b"holds\n"
+        process.send_signal(signal.SIGSTOP)
+        try:
+            with local.semaphore("s", 1, timeout=20):
+                pass
+        finally:
+            process.send_signal(signal.SIGCONT)
+        assert process.communicate(b"\n")[0] == b"lost\n"
+
+
+def test_a_permit_is_renewed_beyond_its_ttl(local):
+    with local.semaphore("s", 1, ttl=1.5):
+        assert not local.semaphore("s", 1).acquire(timeout=1.7)
+    for ttl in (0, 601, "1"):
+        with pytest.raises(DataError):
+            local.semaphore("s", 1, ttl=ttl)
+
+
+def test_release_raises_if_the_lock_was_lost(local):
+    lock = local.lock("l")
+    lock.acquire()
+    local.delete("lock:l")
+    with pytest.raises(LockLost):
+        lock.release()
+
+
+def new_threads(before):
+    return [thread for thread in threading.enumerate() if thread not in before]
+
+
+@GUARDS
+def test_the_renewal_thread_ends_with_the_last_hold(local, kind, argument):
+    before = threading.enumerate()
+    with getattr(local, kind)("outer", argument):
+        with getattr(local, kind)("inner", argument):
+            pass
+        assert len(new_threads(before)) == 1
+    assert new_threads(before) == []
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_burst_of_locks_shares_one_thread_which_a_fork_ends(local, monkeypatch):
+    monkeypatch.setattr(background, "RENEWAL_BURST_COUNT", 3, raising=False)
+    monkeypatch.setattr(background, "RENEWAL_BURST_GAP_S", 60, raising=False)
+    before, used = threading.enumerate(), set()
+    for _ in range(20):
+        with local.lock("l"):
+            used.update(new_threads(before))
+    assert len(used) <= 4
+    (thread,) = new_threads(before)
+    if not (child := os.fork()):
+        os._exit(0)
+    assert not os.path.exists(f"/proc/self/task/{thread.native_id}")
+    os.waitpid(child, 0)
