@@ -1,0 +1,37 @@
+"""`shmcache bench slowest` and `shmcache bench against`."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from shmcache.cli.bench.against import interval, verdict
+
+
+def bench(*words):
+    command = [sys.executable, "-m", "shmcache.cli", "bench", *words, "--json", "--seconds", "0.001"]
+    return json.loads(subprocess.check_output(command))
+
+
+def test_every_kind_of_call_has_its_slowest():
+    rows = bench("slowest", "--workers", "2", "--ways", "shm,tcp-asyncio")["rows"]
+    assert all(row["value"] >= row["p50_us"] > 0 for row in rows)
+    works = {row["work"] for row in rows}
+    for kind in ("GET", "pipeline of 100 SETs", "PUBLISH", "Cache miss", "Cache.lock"):
+        assert {f"{kind} (shm, 2 workers)", f"{kind} (tcp-asyncio, 2 workers)"} <= works
+
+
+@pytest.mark.long
+def test_a_release_is_compared_with_another():
+    found = bench("against", sys.executable, "--pairs", "2")
+    assert [row["work"] for row in found["rows"]] == ["SET", "GET", "memoize hit"]
+    assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
+
+
+def test_the_interval_narrows_with_more_pairs():
+    low, mean, high = interval([1.1, 1 / 1.1] * 3)
+    assert (low, mean, high) == pytest.approx((0.8962, 1, 1.1158), abs=1e-4)
+    assert verdict(low, high).startswith("undecided")
+    assert verdict(*interval([1.1, 1 / 1.1] * 30)[::2]) == "within the target"
+    assert verdict(*interval([1.04, 1.05] * 3)[::2]) == "slower"
