@@ -5,6 +5,7 @@ import pickle
 from collections.abc import Sequence
 from typing import Final
 
+from .._engine import is_interrupt
 from ..errors import ConfigError, DataError
 from ..limits import CACHE_CHECKED_TYPES_MAX
 
@@ -24,6 +25,8 @@ def check_readable(payload: bytes, outer: type, inner: type) -> None:
     try:
         pickle.loads(payload)
     except Exception as error:
+        if is_interrupt(error):
+            raise
         raise Unreadable(f"cannot store a {outer.__qualname__}, because pickle cannot load it again: {error}") from error
     if len(_readable) >= CACHE_CHECKED_TYPES_MAX:
         _readable.clear()
