@@ -60,6 +60,11 @@ class _Passed(io.RawIOBase):
         return count
 
 
+def prefixed(head: bytes, file: io.BufferedReader) -> io.BufferedReader:
+    """A file with bytes put back that were read from it."""
+    return io.BufferedReader(_Passed(head, file, None), MOVED_READ_BYTES)
+
+
 def plain(file: Any) -> io.BufferedReader:
     """What there is in an open file."""
     while True:

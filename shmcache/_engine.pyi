@@ -863,9 +863,14 @@ class DumpFile:
         """More of the file; empty: that was all."""
     def next(self) -> tuple[str, int, bytes, bytes | None, int] | None:
         """Type, database, key, payload of DUMP and deadline (unix ms, 0: none) of the next key; None: feed more, or it `is_done`. The payload is None if the
-        type is a module's; that of a `library` of functions is its text. Raises `EngineError` with `offset`."""
+        type is `array` or a module's; that of a `library` of functions is its text. Raises `EngineError` with `offset`."""
     @property
     def is_done(self) -> bool: ...
+    @property
+    def aof_role(self) -> str:
+        """`aof-base` in a multi-part AOF, `aof-preamble` in a single-file AOF, else empty. Known from the first key on."""
+    def rest(self) -> tuple[int, bytes]:
+        """The file offset up to which the input is parsed, and the bytes that were fed beyond it."""
 
 def dump_libraries(texts: list[bytes]) -> bytes:
     """Libraries of functions as FUNCTION DUMP gives them."""

@@ -51,6 +51,8 @@ assert REQUEST_BYTES_SOFT_MAX < MESSAGE_BYTES_MAX
 # --- a server that a client starts ------------------------------------------------------------------
 START_WAIT_S_MAX: Final = 30.0
 """A call waits so long for a server to start, on top of its own timeout."""
+OPTIONS_CHECK_TIMEOUT_S: Final = 1.0
+"""How long a client waits for an auto-started server to compare their SHMCACHE_* options."""
 START_ATTEMPTS_MAX: Final = 3
 """Servers that one call starts, if each is killed before it serves."""
 START_FAILURE_S: Final = 10.0
@@ -652,6 +654,15 @@ EXPORT_TIMEOUT_S: Final = 60.0
 IMPORT_BATCH_COMMANDS: Final = 1_000
 IMPORT_BATCH_BYTES: Final = 4 << 20
 """Keys and values of one batch of an import, a larger single one excepted."""
+IMPORT_KEY_LIST_BYTES_MAX: Final = 16 << 20
+"""An import lists the keys that it wrote, to check them at the end. A longer list goes to a temporary file."""
+IMPORT_NAMED_KEYS_MAX: Final = 20
+"""Keys that an import names on stderr because they did not arrive. All of them are counted."""
+AOF_MANIFEST_BYTES_MAX: Final = 1 << 20
+AOF_TRANSACTION_BYTES_MAX: Final = 4 << 30
+"""One MULTI of a Redis AOF, which an import holds in memory until its EXEC."""
+REDIS_DATABASES_MAX: Final = 1 << 16
+"""Databases of a Redis that an import probes for keys."""
 REDIS_PAGE_KEYS_MAX: Final = 10_000
 """Keys that one SCAN of a Redis is asked for."""
 IMPORT_STATE_S: Final = 1.0

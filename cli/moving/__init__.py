@@ -4,6 +4,11 @@
     stream.py      the stream of records (docs/operations/import-export.md)
     reading.py     records of a running instance, or of a data folder
     rdb.py         records of a Redis dump file
+    aof_files.py   the manifest and the commands of a Redis AOF
+    aof_commands.py  those commands, rewritten for the replay
+    aof_replay.py  records of an AOF, by a replay in a private engine
+    sources.py     which of these formats a file has
+    arrival.py     the check that written keys are still there
     loading.py     records into an instance, in batches
     redis_copy.py  a running Redis into an instance, page by page
     command.py     `shmcache snapshot export`, `import`

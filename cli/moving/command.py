@@ -92,44 +92,57 @@ def _output(file: str) -> Iterator[BinaryIO]:
 
 
 def import_(
-    file: File,
+    file: Annotated[str, typer.Argument(metavar="FILE|DIR|-", help="An export, an RDB file or an AOF, or an append-only directory; - is stdin.")],
     url: UrlOrName = None,
     keep: Keep = False,
     as_json: Json = False,
     timeout: Annotated[float, typer.Option("--timeout", help="Seconds for one batch.", min=0.001, callback=finite)] = 30.0,
 ) -> None:
-    """Write the records of a stream, or of a Redis dump file, into an instance. Exit code 1 if some could not be stored."""
-    from shmcache.errors import DamagedFile
+    """Write an export, or the RDB file or AOF of Redis or Valkey, into an instance. Exit code 1 unless everything arrived."""
+    from shmcache.errors import DamagedFile, ShmcacheError
 
     from ..connection import open_client
-    from ..files import opened
+    from ..outcome import exit_code_of, fail
     from ..progress import progress_bar
     from .loading import Loader
-    from .rdb import is_rdb, read_rdb
-    from .stream import BadStream, read_stream
+    from .sources import open_source
+    from .stream import BadStream
 
-    with opened(file) as (source, size, tell), open_client(url, timeout) as client, progress_bar("import", size or None) as update:
+    with open_source(file) as source, open_client(url, timeout) as client:
         loader = Loader(client, keep=keep, timeout=timeout)
-        word, records = ("key", read_rdb(source, file)) if is_rdb(source) else ("line", read_stream(source, file))
-        seen = 0
         try:
-            for place, record in records:
-                loader.add(f"{word} {place}", record)
-                seen += 1
-                if seen % 1_000 == 0 and size:
-                    update(tell())
-        except (BadStream, DamagedFile):
-            # What stands before the bad line is good.
-            loader.flush()
-            raise
+            with loader, progress_bar("import", source.size or None) as update:
+                try:
+                    for place, record in source.records(update):
+                        loader.add(place, record)
+                except (BadStream, DamagedFile):
+                    # What stands before the bad line is good.
+                    loader.flush()
+                    raise
+                loader.finish()
         except KeyboardInterrupt:
             print(f"shmcache: interrupted: {loader.counts.text()}; the rest is missing", file=sys.stderr)
             raise
-        loader.flush()
-    report(loader.counts, as_json)
+        except ShmcacheError as error:
+            fail(f"{error} ({loader.counts.text()}; the rest is missing)", exit_code_of(error))
+    loader.counts.other += source.skipped
+    report(loader, as_json)
 
 
-def report(counts: Any, as_json: bool, **more: Any) -> None:
+def report(loader: Any, as_json: bool, **more: Any) -> None:
     """What became of it, and the exit code."""
-    print(json.dumps(counts.to_json() | more) if as_json else counts.text())
+    from shmcache.protocol.databases import split
+    from shmcache.protocol.shown import shown
+
+    from ..reply import quoted
+    from .loading import EVICTED
+
+    counts = loader.counts
+    for stored, reason in loader.named:
+        database, key = split(stored)
+        where = f" of database {database}" if database else ""
+        print(f"shmcache: not copied: {quoted(key[:200])}{where}: {shown(reason)}", file=sys.stderr)
+    if counts.other[EVICTED]:
+        print("shmcache: the data does not fit: give the instance more memory and import again", file=sys.stderr)
+    print(json.dumps(counts.to_json() | more) if as_json else shown(counts.text()))
     raise typer.Exit(REFUSED if counts.other else 0)

@@ -99,7 +99,9 @@ class FolderSource:
     def __iter__(self) -> Iterator[Record]:
         slots = even_slots(self._shards)
         for shard in range(self._shards):
-            with _engine_of_own(self._memory) as (owner, reader):
+            with private_engine(self._memory) as (owner, reader):
+                # A replica neither expires nor evicts, and may take more than it was given.
+                owner.configure(replica=True)
                 try:
                     load(self._restore, shard, self._shards, slots, owner.apply, self._cipher)
                 except _engine.EngineError as error:
@@ -108,13 +110,11 @@ class FolderSource:
 
 
 @contextlib.contextmanager
-def _engine_of_own(memory_bytes: int) -> Iterator[tuple[_engine.Owner, _engine.Reader]]:
+def private_engine(memory_bytes: int) -> Iterator[tuple[_engine.Owner, _engine.Reader]]:
     fds = [kernel.memfd_create(f"shmcache-export-{kind}", kernel.MFD_CLOEXEC) for kind in ("data", "hints", "log")]
     owner = None
     try:
         owner = _engine.Owner.create(*fds, memory_bytes=memory_bytes)
-        # A replica neither expires nor evicts, and may take more than it was given.
-        owner.configure(replica=True)
         yield owner, _engine.Reader([(fds[0], fds[1])], bytes(2 * _engine.SLOT_COUNT))
     finally:
         if owner is not None:

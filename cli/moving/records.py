@@ -9,6 +9,8 @@ from shmcache.limits import MOVED_PAGE_BYTES, MOVED_PAGE_ELEMENTS
 COLLECTIONS: Final = frozenset(("hash", "list", "set", "zset", "stream"))
 LIBRARY: Final = "library"
 """Type of a record whose value is the text of a library of functions."""
+_FIELD_TTL_TYPES: Final = range(22, 26)
+"""RDB types of hashes whose fields may have TTLs."""
 
 
 class Record(NamedTuple):
@@ -29,6 +31,11 @@ def stored_key(database: int, key: bytes) -> bytes | None:
     if database >= len(DATABASE_PREFIXES) or key.startswith((PART_PREFIX, *DATABASE_PREFIXES[1:])):
         return None
     return DATABASE_PREFIXES[database] + key
+
+
+def has_field_ttls(payload: bytes) -> bool:
+    """Whether a DUMP payload is a hash in an encoding with field TTLs."""
+    return bool(payload) and payload[0] in _FIELD_TTL_TYPES
 
 
 def pages(key: bytes, kind: str, payload: bytes, expires_ms: int) -> Iterator[Record]:

@@ -60,9 +60,10 @@ def import_(
     began = time.monotonic()
     with open_client(url, timeout) as client:
         origin.open()
+        for warning in origin.warnings:
+            say(warning)
         # How many of the keys match is not known before the end.
-        with progress_bar("import", None if match else origin.keys, "keys") as update:
-            loader = Loader(client, keep=keep, timeout=timeout)
+        with progress_bar("import", None if match else origin.keys, "keys") as update, Loader(client, keep=keep, timeout=timeout) as loader:
             try:
                 copy(origin, loader, progress, path, update, say, page=min(page, rate) if rate else page, rate=rate)
             except BaseException:
@@ -71,4 +72,4 @@ def import_(
                 raise
             finally:
                 origin.close()
-    report(loader.counts, as_json, seconds=round(time.monotonic() - began, 3), source=origin.shown)
+    report(loader, as_json, seconds=round(time.monotonic() - began, 3), source=origin.shown)

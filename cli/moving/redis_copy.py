@@ -7,7 +7,9 @@ to one process of Redis only: after a restart of Redis a copy begins anew.
 import contextlib
 import json
 import os
+import re
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -16,9 +18,10 @@ from urllib.parse import urlsplit
 
 from shmcache._engine import CommandError
 from shmcache.errors import ConfigError, NotAuthorized, Unavailable
-from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_TIMEOUT_S
+from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_MAX, REDIS_TIMEOUT_S
 
 from ..files import naming
+from .arrival import TargetState
 from .loading import Counts, ImportFailed, Loader
 from .records import COLLECTIONS, LIBRARY, Record, moved
 
@@ -33,6 +36,8 @@ _PASSWORD: Final = "REDISCLI_AUTH"
 _VERSION: Final = 1
 _STATE_BYTES_MAX: Final = 1 << 16
 _RETRIES: Final = 3
+_PROBED_TOGETHER: Final = 16
+_NO_SUCH_COMMAND: Final = re.compile(r"unknown|unsupported|not (supported|implemented|available)|invalid command", re.IGNORECASE)
 _KINDS: Final = COLLECTIONS | {"string"}
 
 
@@ -70,6 +75,7 @@ class State:
                 raise ConfigError(f"{path}: this state is of another release; remove it, and begin anew")
             noted = State(**found)
             Counts.from_json(noted.counts)
+            _ = noted.target_state
         except FileNotFoundError:
             raise ConfigError(f"there is nothing to go on with: no {path}") from None
         except (ValueError, KeyError, TypeError, AttributeError):
@@ -80,8 +86,25 @@ class State:
         self.run_id, self.database, self.cursor, self.seen, self.counts = noted.run_id, noted.database, noted.cursor, noted.seen, noted.counts
 
     @property
+    def target_state(self) -> TargetState | None:
+        """When the import began. It is kept among the counts, where earlier releases ignore it."""
+        return TargetState(*map(int, self.counts["target"])) if "target" in self.counts else None
+
+    @property
     def is_begun(self) -> bool:
         return bool(self.database or self.cursor)
+
+
+def _answers(client: Any, commands: list[tuple[Any, ...]]) -> list[Any]:
+    """The replies of a pipeline, with error replies as exception objects."""
+    pipeline = client.pipeline(transaction=False)
+    for command in commands:
+        pipeline.execute_command(*command)
+    return list(pipeline.execute(raise_on_error=False))
+
+
+def _is_denied(answer: Any) -> bool:
+    return isinstance(answer, redis.exceptions.NoPermissionError)
 
 
 class RedisSource:
@@ -117,6 +140,9 @@ class RedisSource:
         """Those to copy."""
         self._database = 0
         """That of the keys that are read, here."""
+        self.unreadable: Counter[str] = Counter()
+        """Reason -> count, of what the user may not even list."""
+        self.warnings: list[str] = []
 
     @contextlib.contextmanager
     def _asking(self) -> Iterator[None]:
@@ -132,13 +158,53 @@ class RedisSource:
     def open(self) -> None:
         """Connect, and learn what there is."""
         with self._asking():
-            self.keys = int(self._redis.dbsize())
-            with contextlib.suppress(redis.ResponseError):
-                # Where INFO is not allowed, nobody can tell whether a cursor is still good.
-                self.run_id = str(self._redis.info("server").get("run_id", ""))
-                if self._chosen is None:
-                    found = {int(name[2:]): int(about["keys"]) for name, about in self._redis.info("keyspace").items() if name.startswith("db")}
-                    self.databases, self.keys = sorted({0, *found}), sum(found.values())
+            try:
+                info = self._redis.info()
+            except redis.ResponseError:
+                # INFO is @dangerous. Without its run_id a cursor cannot be resumed.
+                info = {}
+            self.run_id = str(info.get("run_id", ""))
+            if info.get("master_link_status") == "down":
+                self.warnings.append(f"{self.shown} is a replica without a link to its primary: its data may be outdated")
+            is_cluster = bool(info.get("cluster_enabled"))
+            if self._chosen is None:
+                is_cluster |= self._find_databases(info)
+            else:
+                self.keys = int(self._redis.dbsize())
+            if is_cluster:
+                self.warnings.append(f"{self.shown} is one node of a cluster: repeat the import for each primary")
+
+    def _probe(self) -> Iterator[tuple[int, Any, Any]]:
+        """Database numbers with the replies to SELECT and DBSIZE, up to the first number that does not exist."""
+        with redis.Redis.from_url(self._url, **self._options) as probe:
+            yield 0, True, _answers(probe, [("DBSIZE",)])[0]
+            for first in range(1, REDIS_DATABASES_MAX, _PROBED_TOGETHER):
+                numbers = range(first, first + _PROBED_TOGETHER)
+                answers = _answers(probe, [command for number in numbers for command in (("SELECT", number), ("DBSIZE",))])
+                for number, selected, size in zip(numbers, answers[::2], answers[1::2], strict=True):
+                    yield number, selected, size
+                    if isinstance(selected, Exception) and not _is_denied(selected):
+                        return
+                if all(map(_is_denied, answers[::2])):
+                    return
+
+    def _find_databases(self, info: dict[str, Any]) -> bool:
+        """Probe for the databases with keys, since INFO may be refused. True if SELECT shows a cluster node."""
+        listed = {int(name[2:]): int(about["keys"]) for name, about in info.items() if name[:2] == "db" and name[2:].isdecimal()}
+        sizes: dict[int, int] = {}
+        is_cluster = has_denied = False
+        for number, selected, size in self._probe():
+            if not isinstance(selected, Exception):
+                # Without DBSIZE only a SCAN can tell.
+                sizes[number] = listed.get(number, 1) if isinstance(size, Exception) else int(size)
+            has_denied |= _is_denied(selected)
+            is_cluster |= "cluster mode" in str(selected)
+        self.databases, self.keys = [0, *(number for number, size in sizes.items() if number and size)], sum(sizes.values())
+        for number in listed.keys() - sizes.keys():
+            self.unreadable[f"keys of database {number} (SELECT is refused)"] = listed[number]
+        if has_denied and not info:
+            self.unreadable["list of databases (INFO and SELECT are refused; name one database in the address)"] = 1
+        return is_cluster
 
     def enter(self, database: int) -> None:
         """Read a database from now on: its keys go into that of the same number. (What the URL names goes into database 0.)"""
@@ -149,12 +215,13 @@ class RedisSource:
 
     def libraries(self) -> Iterator[Record]:
         """Of functions, where there are some: a Redis before 7.0 knows none."""
-        try:
-            found = self._redis.execute_command("FUNCTION", "LIST", "WITHCODE")
-        except redis.exceptions.NoPermissionError:
-            yield Record(b"", "libraries of functions (FUNCTION LIST is not allowed)", None, 0)
-            return
-        except redis.ResponseError:
+        with self._asking():
+            (found,) = _answers(self._redis, [("FUNCTION", "LIST", "WITHCODE")])
+        if isinstance(found, Exception):
+            if _is_denied(found):
+                yield Record(b"", "libraries of functions (FUNCTION LIST is not allowed)", None, 0)
+            elif not _NO_SUCH_COMMAND.search(str(found)):
+                yield Record(b"", f"libraries of functions (FUNCTION LIST: {found})", None, 0)
             return
         for library in found:
             about = library if isinstance(library, dict) else dict(zip(library[::2], library[1::2], strict=True))
@@ -172,13 +239,16 @@ class RedisSource:
         chunk: list[tuple[bytes, str]] = []
         size = 0
         for key, (kind, length) in zip(keys, answers, strict=True):
+            if _is_denied(kind):
+                yield Record(key, "key that the Redis user may not read", None, 0)
+                continue
             if isinstance(kind, Exception):
                 with self._asking():
                     raise kind
             name = (kind if isinstance(kind, str) else kind.decode("utf-8", "replace")).lower()
             if name not in _KINDS:
                 if name != "none":
-                    yield Record(key, name, None, 0)
+                    yield from moved(self._database, key, name, None, 0)
                 continue
             # A Redis before 4.0 does not tell: then each is asked for by itself.
             length = length if isinstance(length, int) else IMPORT_BATCH_BYTES
@@ -192,11 +262,7 @@ class RedisSource:
     def _ask(self, questions: Iterable[tuple[tuple[Any, ...], tuple[Any, ...]]]) -> list[tuple[Any, Any]]:
         """Two answers, or errors, for each pair of commands."""
         with self._asking():
-            asked = self._redis.pipeline(transaction=False)
-            for pair in questions:
-                for command in pair:
-                    asked.execute_command(*command)
-            answers = asked.execute(raise_on_error=False)
+            answers = _answers(self._redis, [command for pair in questions for command in pair])
         return list(zip(answers[::2], answers[1::2], strict=True))
 
     def _values(self, keys: list[tuple[bytes, str]]) -> Iterator[Record]:
@@ -208,6 +274,9 @@ class RedisSource:
             if isinstance(value, redis.ResponseError):
                 if str(value).startswith("WRONGTYPE"):
                     yield from self.records([key])
+                    continue
+                if kind == "string" and _is_denied(value):
+                    yield Record(key, "key that the Redis user may not read", None, 0)
                     continue
                 if kind != "string":
                     # Not every server that speaks as Redis does has it, or allows it.
@@ -241,11 +310,15 @@ def copy(
     rate: int,
 ) -> None:
     """Copy what is left. `state` is noted in `path` however this ends; at the end of the copy the file goes. `rate`: keys/s, 0: any."""
-    if state.is_begun and (not source.run_id or source.run_id != state.run_id):
-        say(f"{source.shown} is another process than the one that the copy was begun from: it begins anew")
+    target = state.target_state or loader.target
+    is_other_source = not source.run_id or source.run_id != state.run_id
+    if state.is_begun and (is_other_source or target.process_id != loader.target.process_id):
+        # A restarted instance may have lost what was copied.
+        say(f"{source.shown if is_other_source else state.target} is another process than the one that the copy was begun from: it begins anew")
         state.database, state.cursor, state.seen, state.counts = 0, 0, 0, {}
     state.run_id = source.run_id
-    loader.counts = Counts.from_json(state.counts)
+    if state.is_begun:
+        loader.resume(Counts.from_json(state.counts), target)
     began, seen_before, noted = time.monotonic(), state.seen, 0.0
     try:
         if not state.is_begun and not state.match:
@@ -260,8 +333,8 @@ def copy(
                 cursor, keys = source.scan(state.cursor, state.match, page)
                 for record in source.records(keys):
                     loader.add(f"after {state.seen} keys", record)
-                loader.flush()
-                state.counts = loader.counts.to_json()
+                loader.checkpoint()
+                state.counts = loader.counts.to_json() | {"target": loader.target}
                 state.seen += len(keys)
                 state.cursor = cursor
                 progress(state.seen)
@@ -277,3 +350,5 @@ def copy(
             state.save(path)
         raise
     path.unlink(missing_ok=True)
+    loader.finish()
+    loader.counts.other += source.unreadable

@@ -26,7 +26,11 @@ def stored_at(row: CommandSpec, args: list[Any]) -> list[int]:
 
 def enter(database: int, row: CommandSpec, args: list[Any]) -> None:
     """Give the keys of a command, whose number of arguments is right, the names that they are stored by."""
-    prefix = DATABASE_PREFIXES[database]
+    add_prefix(DATABASE_PREFIXES[database], row, args)
+
+
+def add_prefix(prefix: bytes, row: CommandSpec, args: list[Any]) -> None:
+    """Put a prefix before each key and key pattern of a command."""
     for at in {*key_positions(row, args), *stored_at(row, args)}:
         args[at] = prefix + args[at]
     begin, _, patterns = row.named

@@ -28,3 +28,17 @@ def refused(done: Done, *words: str, code: int = 1) -> None:
     assert done.stderr.startswith(b"shmcache: ")
     for word in words:
         assert word in done.stderr.decode(), done.stderr.decode()
+
+
+def in_process(capsys, *words: object) -> Done:
+    """As `shmcache`, without the cost of starting an interpreter."""
+    from shmcache.cli.app import run
+
+    capsys.readouterr()
+    code = 0
+    try:
+        run(list(map(str, words)))
+    except SystemExit as ended:
+        code = ended.code or 0
+    out, err = capsys.readouterr()
+    return subprocess.CompletedProcess(words, code, out.encode(), err.encode())

@@ -39,6 +39,16 @@ impl PyDumpFile {
         self.0.is_done()
     }
 
+    #[getter]
+    fn aof_role(&self) -> &'static str {
+        self.0.aof_role()
+    }
+
+    fn rest<'py>(&self, py: Python<'py>) -> (u64, Bound<'py, PyBytes>) {
+        let (offset, rest) = self.0.rest();
+        (offset, PyBytes::new(py, rest))
+    }
+
     fn next<'py>(&mut self, py: Python<'py>) -> PyResult<Option<FoundRow<'py>>> {
         let found = self.0.next(ROOM).map_err(|damage| {
             let error = EngineError::new_err(damage.what);

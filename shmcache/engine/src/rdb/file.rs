@@ -10,6 +10,8 @@ use super::source::{Read, Source, Trouble};
 use super::{is_known, read, types, writing};
 use crate::layout::Kind;
 
+/// In Redis: module metadata of the next key. Valkey uses the number for an unfinished slot migration.
+const KEY_METADATA: u8 = 243;
 const SLOT_INFO: u8 = 244;
 const MODULE_DATA: u8 = 247;
 const IDLE: u8 = 248;
@@ -30,7 +32,7 @@ pub enum Found {
         key: Vec<u8>,
         /// Unix ms; 0: none.
         deadline: u64,
-        /// None if the value is a module's, whose type's name is given instead.
+        /// The name of the type if the value cannot be stored here: an array, or a module's value.
         payload: Result<(Kind, Vec<u8>), String>,
     },
     /// A library of functions.
@@ -55,6 +57,7 @@ pub struct DumpFile {
     wanted: usize,
     has_all: bool,
     is_done: bool,
+    aof_role: &'static str,
     version: u16,
     crc: u64,
     database: u64,
@@ -75,6 +78,16 @@ impl DumpFile {
 
     pub fn is_done(&self) -> bool {
         self.is_done
+    }
+
+    /// `aof-base` in a multi-part AOF, `aof-preamble` in a single-file AOF, else empty. Known from the first key on.
+    pub fn aof_role(&self) -> &'static str {
+        self.aof_role
+    }
+
+    /// The file offset up to which the input is parsed, and the bytes that were fed beyond it.
+    pub fn rest(&self) -> (u64, &[u8]) {
+        (self.offset + self.at as u64, &self.data[self.at..])
     }
 
     /// The next key or library; None if there has to be more first, or at the end. `room`: as of a payload.
@@ -112,13 +125,6 @@ impl DumpFile {
                 Err(trouble) => return Err(self.damage(trouble)),
             }
         }
-        if self.data.len() > self.at {
-            return Err(Damage {
-                offset: self.offset + self.at as u64,
-                what: "more follows the end of the dump: this is an append-only file, whose later writes cannot be read here"
-                    .into(),
-            });
-        }
         Ok(None)
     }
 
@@ -129,7 +135,7 @@ impl DumpFile {
                 Trouble::Short => "the file breaks off".into(),
                 Trouble::Bad => "damaged".into(),
                 Trouble::Unknown(code) => {
-                    format!("a value or record of type {code}, of a later release: copy the running server instead")
+                    format!("RDB type {code} is unknown and cannot be skipped: import from the running server instead")
                 }
                 Trouble::Fail(fail) => fail.message.into_owned(),
             },
@@ -173,7 +179,20 @@ impl DumpFile {
             FREQUENCY => _ = source.byte()?,
             SIZES => _ = (source.number()?, source.number()?),
             SLOT_INFO => _ = (source.number()?, source.number()?, source.number()?),
-            ABOUT => _ = (source.string()?, source.string()?),
+            ABOUT => {
+                let (name, value) = (source.string()?, source.string()?);
+                match (&*name, &*value) {
+                    (b"aof-base", b"1") => self.aof_role = "aof-base",
+                    (b"aof-preamble", b"1") => self.aof_role = "aof-preamble",
+                    _ => {}
+                }
+            }
+            KEY_METADATA if self.version < types::VALKEY => {
+                for _ in 0..source.number()? {
+                    source.chunk::<4>()?;
+                    skip_module(source)?;
+                }
+            }
             types::LIBRARY => return Ok(Some(Found::Library(source.string()?.into_owned()))),
             MODULE_DATA => {
                 source.number()?;
@@ -186,7 +205,8 @@ impl DumpFile {
 
     fn key(&mut self, source: &mut Source, code: u8) -> Read<Found> {
         let kind = types::kind_of(code, self.version);
-        if code != types::MODULE && kind.is_none() {
+        let is_array = code == types::ARRAY && self.version < types::VALKEY;
+        if code != types::MODULE && !is_array && kind.is_none() {
             return Err(Trouble::Unknown(code));
         }
         let key = source.string()?.into_owned();
@@ -199,6 +219,9 @@ impl DumpFile {
             payload.extend_from_slice(value);
             writing::seal(&mut payload, self.version);
             Ok((kind, payload))
+        } else if is_array {
+            skip_array(source)?;
+            Err("array".into())
         } else {
             let name = module_name(source.number()?);
             skip_module(source)?;
@@ -211,6 +234,25 @@ impl DumpFile {
             payload,
         })
     }
+}
+
+/// A sparse array of Redis 8.8: count, optional insert position, then index, tag and value of each element.
+fn skip_array(source: &mut Source) -> Read<()> {
+    let count = source.number()?;
+    if source.number()? != 0 {
+        source.number()?;
+    }
+    for _ in 0..count {
+        source.number()?;
+        match source.number()? {
+            // A long or a short string.
+            0 | 3 => _ = source.string()?,
+            // An integer or a float.
+            1 | 2 => _ = source.word()?,
+            _ => return Err(Trouble::Bad),
+        }
+    }
+    Ok(())
 }
 
 /// A module's data tell their own lengths.
@@ -249,8 +291,6 @@ mod tests {
                 None => file.feed(pieces.next().unwrap_or_default()),
             }
         }
-        pieces.for_each(|piece| file.feed(piece));
-        file.next(1000)?;
         Ok(all)
     }
 
@@ -281,9 +321,6 @@ mod tests {
         let last = data.len() - 1;
         data[last] ^= 1;
         assert!(what(&data).what.contains("checksum"));
-        data[last] ^= 1;
-        data.push(b'*');
-        assert!(what(&data).what.contains("append-only"));
         assert!(what(b"REDIS0099").what.contains("99"));
         assert_eq!(
             what(b"REDIS0009\x63\x01k"),

@@ -29,6 +29,8 @@ pub const HASH_WITH_DEADLINES: u8 = 24;
 pub const HASH_LISTPACK_WITH_DEADLINES: u8 = 25;
 pub const STREAM_4: u8 = 26;
 pub const STREAM_5: u8 = 27;
+/// Redis 8.8; skipped in files.
+pub const ARRAY: u8 = 28;
 
 /// No value, but a library of functions.
 pub const LIBRARY: u8 = 245;
