@@ -65,6 +65,7 @@ def set_user(guard: Any, name: str, rules: list[str]) -> None:
 @answers("ACL SETUSER")
 def _setuser(client: Connection, args: list[bytes]) -> Any:
     set_user(client.gateway.guard, _text(args[2]), [_text(part) for part in args[3:]])
+    client.gateway.guard.users[_text(args[2])].log_unsupported(client.gateway.log)
     return "OK"
 
 
@@ -146,6 +147,8 @@ def _load(client: Connection, args: list[bytes]) -> Any:
         users = read_users(Path(guard.acl_file))
     except ConfigError as error:
         raise CommandFailed("ERR", f"{error}. WARNING: nothing was changed") from None
+    for user in users.values():
+        user.log_unsupported(client.gateway.log)
     # A file without the default user leaves that one as it is: it must not open the port.
     guard.change(lambda old: users if DEFAULT in users else {DEFAULT: old.get(DEFAULT) or default_user()} | users)
     return "OK"

@@ -34,7 +34,7 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
     catalogue.complete()
     options = config.resp
     first = ported[0]
-    default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config))
+    default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config), log)
     held.callback(end, plan.folder, plan.instance)
     # Held open here, all gateways have the same one, also after somebody has removed the file.
     turn = os.open(turn_file(plan.folder, plan.instance), os.O_RDWR | os.O_CLOEXEC)

@@ -1,14 +1,18 @@
 """Permissions as rules make them, and the rules that stand for them. No I/O."""
 
+import re
 from typing import Final
 
 from ....limits import ACL_RULES_MAX
+from ....protocol.databases import COUNT
 from ....protocol.subcommands import SUBCOMMANDS
 from ...common.acl import keys
 from ...common.acl.permissions import Permissions
 from . import categories
+from .foreign import is_foreign
 
 _SPACES: Final = frozenset(" \t\n\r\v\f\0")
+_DATABASES: Final = re.compile(r"db=[0-9]{1,10}(,[0-9]{1,10})*")
 
 
 class BadRule(Exception):
@@ -19,6 +23,17 @@ SYNTAX: Final = "Syntax error"
 _UNKNOWN: Final = "Unknown command or category name in ACL"
 
 
+def _members(target: str) -> frozenset[str] | None:
+    return categories.members(target[1:]) if target.startswith("@") else categories.with_parts(target.upper())
+
+
+def _is_missing(target: str) -> bool:
+    """Whether a rule names a command or category that exists only in Redis, Valkey or a module."""
+    command, _, rest = target.partition("|")
+    is_first_arg = bool(rest) and command.upper() not in SUBCOMMANDS and _members(command) is not None
+    return is_foreign(target) and _members(target) is None and not is_first_arg
+
+
 class Rules(Permissions):
     """Begins with nothing allowed."""
 
@@ -27,11 +42,13 @@ class Rules(Permissions):
         self.words: list[str] = []
         """The rules on commands in their order, behind +@all or -@all."""
         self.begins_with_all = False
+        self.databases = ""
+        """Valkey's `db=...` or `resetdbs`, if it excludes a database. That is not enforced, so such rules allow nothing."""
 
     def copy(self) -> "Rules":
         other = Rules()
         other.commands, other.words, other.begins_with_all = self.commands, [*self.words], self.begins_with_all
-        other.first_args = dict(self.first_args)
+        other.first_args, other.databases = dict(self.first_args), self.databases
         other.all_keys, other.all_channels = self.all_keys, self.all_channels
         other.keys, other.channels = dict(self.keys), dict(self.channels)
         return other
@@ -53,6 +70,12 @@ class Rules(Permissions):
                 self._begin(True)
             case "nocommands" | "-@all":
                 self._begin(False)
+            case "alldbs":
+                self.databases = ""
+            case "resetdbs":
+                self.databases = low
+            case _ if _DATABASES.fullmatch(low):
+                self.databases = "" if {*map(int, low[3:].split(","))} >= {*range(COUNT)} else low
             case _ if low[:1] in ("~", "%"):
                 self._add_key(rule)
             case _ if low[:1] == "&":
@@ -103,12 +126,9 @@ class Rules(Permissions):
 
     def _change_commands(self, rule: str) -> None:
         adds, target = rule[0] == "+", rule[1:]
-        if target.startswith("@"):
-            concerned = categories.members(target[1:])
-        else:
-            concerned = categories.with_parts(target.upper())
-            if concerned is None and adds and "|" in target:
-                return self._add_first_arg(target)
+        concerned = frozenset[str]() if _is_missing(target) else _members(target)
+        if concerned is None and adds and "|" in target and not target.startswith("@"):
+            return self._add_first_arg(target)
         if concerned is None:
             raise BadRule(_UNKNOWN)
         self.commands = self.commands | concerned if adds else self.commands - concerned
@@ -159,10 +179,15 @@ class Rules(Permissions):
     def text(self) -> str:
         """All of it, as rules."""
         channels = "&*" if self.all_channels else " ".join(filter(None, ("resetchannels", self.channels_text)))
-        return " ".join(filter(None, (self.keys_text, channels, self.commands_text)))
+        return " ".join(filter(None, (self.keys_text, channels, self.databases, self.commands_text)))
+
+    @property
+    def without_effect(self) -> list[str]:
+        """The rules for commands and categories that do not exist here."""
+        return [word for word in self.words if _is_missing(word[1:])]
 
     # --- checks -------------------------------------------------------------------------------------
     @property
     def is_everything(self) -> bool:
         """Nothing needs to be looked at."""
-        return self.all_keys and self.all_channels and self.commands == categories.members("all")
+        return self.all_keys and self.all_channels and not self.databases and self.commands == categories.members("all")

@@ -28,6 +28,8 @@ def _plain() -> frozenset[str]:
 def scope_of(user: User, database: int) -> Scope | None:
     """What this user, who is in force, may do in a database without any doubt; None if that is nothing."""
     rules = user.root
+    if rules.databases:
+        return None
     beginnings = None
     if not rules.all_keys:
         # One who may do everything with all keys that begin so.

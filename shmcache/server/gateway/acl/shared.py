@@ -12,6 +12,7 @@ import os
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
@@ -78,11 +79,13 @@ def _bytes_of(users: Iterable[User]) -> int:
     return sum(len(user.line) + 1 for user in users)
 
 
-def begin(folder: Path, instance: str, acl_file: str, password: str) -> User:
+def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any) -> User:
     """Write what all gateways begin with; returns the default user. Raises ConfigError."""
     file = Path(acl_file)
     # ACL SAVE makes a file that is not there yet.
     users = read_users(file) if acl_file and (file.exists() or not file.parent.is_dir()) else {}
+    for user in users.values():
+        user.log_unsupported(log)
     if DEFAULT not in users:
         users = {DEFAULT: default_user(password)} | users
     path = users_path(folder, instance)

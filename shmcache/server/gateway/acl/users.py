@@ -101,17 +101,34 @@ class User:
         matches = [hmac.compare_digest(found, one) for one in self.passwords]
         return self.is_on and (self.needs_no_password or any(matches))
 
+    @property
+    def _effective(self) -> list[Rules]:
+        """Rules that are limited to some databases count as empty ones."""
+        return [Rules() if one.databases else one for one in (self.root, *self.selectors)]
+
+    def log_unsupported(self, log: Any) -> None:
+        """Warn of rules that do not have the effect that they have in Redis or Valkey."""
+        rules = (self.root, *self.selectors)
+        if words := [word for one in rules for word in one.without_effect]:
+            log.warning("ACL rules for commands that do not exist here have no effect", user=self.name, rules=" ".join(words))
+        if words := [one.databases for one in rules if one.databases]:
+            log.warning(
+                "ACL rules that are limited to some databases allow nothing here: use alldbs and key patterns",
+                user=self.name,
+                rules=" ".join(words),
+            )
+
     @functools.cached_property
     def for_scripts(self) -> bytes:
         """What a worker that runs a script of this user has to know. The rules of a user that is in force do not change: a change makes another one."""
-        return packed((self.root, *self.selectors))
+        return packed(self._effective)
 
     def denial(self, row: Row, args: list[Any]) -> Denial | None:
         """None if it may, else (kind, what), as `Permissions.denial`."""
-        return first_denial((self.root, *self.selectors), row, args)
+        return first_denial(self._effective, row, args)
 
     def allows_channel(self, name: bytes, is_pattern: bool) -> bool:
-        return any(one.allows_channel(name, is_pattern) for one in (self.root, *self.selectors))
+        return any(one.allows_channel(name, is_pattern) for one in self._effective)
 
 
 def _checked(text: str) -> str:
