@@ -1,6 +1,6 @@
 """Recorded cache traces: one key id per request, in order, with an optional size column.
 
-Text (`id` or `id size` per line; blanks, tabs, one comma or one semicolon between; `#` begins a comment line; a line with names of the columns may stand first)
+Text (`id` or `id size` per line; blanks, tabs, one comma or one semicolon between; `#` begins a comment line; with a header, columns are read by name)
 or `.npy` (one dimension of ids, or two columns). Each may be compressed. Ids of text traces may be any words, in quotes too; they are numbered in the order
 of their first appearance.
 """
@@ -20,12 +20,13 @@ from shmcache._engine import MAX_VALUE_BYTES
 from shmcache.errors import ConfigError
 
 from ..files import UNREADABLE, opened
+from .trace_columns import Columns, is_totals_row, named_columns, names_both, names_key
 
 _ARRAY: Final = b"\x93NUMPY"
-_ID_NAMES: Final = frozenset((b"id", b"key", b"keys", b"key_id", b"object", b"object_id", b"obj_id", b"item", b"url"))
-_SIZE_NAMES: Final = frozenset((b"size", b"sizes", b"bytes", b"length", b"object_size", b"obj_size", b"value_size"))
 _LOOKED_AT: Final = 100
 """Lines by which it is told what stands between the columns."""
+_TITLE_LINES_MAX: Final = 10
+_END: Final[tuple[int, list[bytes]]] = (0, [])
 _GROUPED: Final = re.compile(rb"\s\d{1,3},\d{3}$")
 """A size whose thousands are set apart, behind a blank."""
 _EXACT: Final = re.compile(rb"(\d+)\.0{1,2}|\d+(\.\d+)?[eE]\+?\d{1,2}")
@@ -91,21 +92,33 @@ def _is_comment(line: bytes) -> bool:
     return line.startswith((b"#", b"```", b"sep=")) and line.partition(b";")[0].partition(b",")[0].strip() not in _CELL_ERRORS
 
 
+def _header(lines: list[tuple[int, bytes]]) -> tuple[int, bytes] | None:
+    """The line number of a header with known names, and its separator. Lines above it are titles."""
+    for at, (number, line) in enumerate(lines[:_TITLE_LINES_MAX]):
+        for mark in (b";", b"\t", b",", b"|", b""):
+            cells = line.split(mark or None)
+            if len(cells) > 1 and (names_both(cells) or (not at and mark and names_key(cells))):
+                # The rows may be separated differently.
+                rows = [row for _, row in lines[at + 1 :]]
+                return number, mark if mark and any(mark in row for row in rows) else _separator(rows)
+    return None
+
+
 def _rows(stream: io.BufferedIOBase, path: Path) -> Iterator[tuple[int, list[bytes]]]:
     """Numbers and words of the lines that have some."""
     # Also those that end as on an old Macintosh.
     lines = enumerate((line for block in stream for line in block.splitlines()), 1)
     begin = list(itertools.islice(lines, _LOOKED_AT))
-    written = [line.strip() for _, line in begin if line.strip(b"; \t,") and not _is_comment(line)]
-    # The first may name the columns.
-    mark = _separator(written[1:] or written)
+    written = [(number, line.strip(b" ")) for number, line in begin if line.strip(b"; \t,") and not _is_comment(line)]
+    # The first may have unknown names of columns.
+    first, mark = _header(written) or (1, _separator([line.strip() for _, line in written[1:] or written]))
     for number, line in itertools.chain(begin, lines):
-        if _is_comment(line):
+        if number < first or _is_comment(line):
             continue
         if b'"' in line:
             if line.count(b'"') % 2:
                 raise ConfigError(f"{path}: line {number}: a quotation mark is not closed on its line")
-            reader = csv.reader([line.decode("latin-1").strip()], delimiter=mark.decode() or " ", skipinitialspace=True)
+            reader = csv.reader([line.decode("latin-1").strip(" " if mark else None)], delimiter=mark.decode() or " ", skipinitialspace=True)
             words = [word.strip().encode("latin-1") for word in next(reader)]
         elif mark:
             words = [word.strip() for word in line.split(mark)]
@@ -115,23 +128,6 @@ def _rows(stream: io.BufferedIOBase, path: Path) -> Iterator[tuple[int, list[byt
             words.pop()
         if words:
             yield number, words
-
-
-def _named(first: list[bytes], second: list[bytes]) -> tuple[int, int] | None:
-    """Places of id and size, if the first line names the columns."""
-    if len(first) > 2 or any(character in b"0123456789" for word in first for character in word):
-        return None
-    names = [word.lower() for word in first]
-    if len(names) == 2 and names[0] in _ID_NAMES and names[1] in _SIZE_NAMES:
-        # Whatever follows.
-        return 0, 1
-    if len(first) != len(second):
-        return None
-    if len(names) == 1:
-        return (0, 1) if names[0] in _ID_NAMES else None
-    if names[0] in _SIZE_NAMES and names[1] not in _SIZE_NAMES:
-        return 1, 0
-    return (0, 1) if names[0] in _ID_NAMES or names[1] in _SIZE_NAMES or second[1].isdigit() else None
 
 
 def _size_of(word: bytes, path: Path, line: int) -> int:
@@ -151,20 +147,35 @@ def _from_text(stream: io.BufferedIOBase, path: Path) -> Trace:
     sizes: list[int] = []
     rows = _rows(stream, path)
     begin = list(itertools.islice(rows, 2))
-    places = _named(begin[0][1], begin[1][1] if len(begin) > 1 else []) if begin else None
-    at_id, at_size = places or (0, 1)
-    columns = len(begin[0][1]) if begin else 0
-    for line_number, words in itertools.chain(begin[1:] if places else begin, rows):
-        if len(words) != columns or columns > 2:
-            others = "" if line_number == begin[0][0] else f", {columns} in line {begin[0][0]}"
-            raise ConfigError(f"{path}: line {line_number}: one key id and an optional size expected, {len(words)} column(s) found{others}")
+    if not begin:
+        raise ConfigError(f"{path}: the trace has no requests")
+    first_line, first = begin[0]
+    named = named_columns(first, begin[1][1] if len(begin) > 1 else [], f"{path}: line {first_line}")
+    if named is None and len(first) > 2:
+        raise ConfigError(
+            f"{path}: line {first_line}: one key id and an optional size expected, {len(first)} columns found: "
+            "name the columns `key` and `size` in a header"
+        )
+    columns = at_id, at_size = named or Columns(0, 1 if len(first) == 2 else None)
+    # Cells at the end of a row may be empty.
+    least = max(at_id, at_size or 0) + 1
+    for (line_number, words), following in itertools.pairwise(itertools.chain(begin[1:] if named else begin, rows, [_END])):
+        if following is _END and ids and (len(words) <= at_id or words[at_id] not in numbers) and is_totals_row(words, columns, sizes):
+            break
+        if named and len(first) > 1 and words == first:
+            # The header again: files were concatenated.
+            continue
+        if not least <= len(words) <= len(first):
+            raise ConfigError(f"{path}: line {line_number}: {len(words)} column(s) found, {len(first)} in line {first_line}")
+        if not words[at_id]:
+            raise ConfigError(f"{path}: line {line_number}: the key is empty")
         ids.append(numbers.setdefault(words[at_id], len(numbers)))
-        if columns == 2:
+        if at_size is not None:
             size = words[at_size]
             sizes.append(int(size) if size.isdigit() and len(size) < 9 else _size_of(size, path, line_number))
-    if columns == 1 and len(numbers) > 2:
+    if len(first) == 1 and len(numbers) > 2:
         ids = _without_name(ids, numbers, path)
-    return _checked(Trace(np.array(ids, np.uint64), np.array(sizes, np.int64) if columns == 2 else None), path)
+    return _checked(Trace(np.array(ids, np.uint64), None if at_size is None else np.array(sizes, np.int64)), path)
 
 
 def _without_name(ids: list[int], numbers: dict[bytes, int], path: Path) -> list[int]:
