@@ -2,6 +2,7 @@
 
 import os
 import sys
+import weakref
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -36,17 +37,26 @@ def _home() -> str:
     return os.path.dirname(getattr(module, "__file__", None) or "")
 
 
+def _test_worker() -> int:
+    """The number of this worker of `manage.py test --parallel`; 0 in any other process."""
+    return getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
+
+
 def _cache_of(location: object, key_prefix: str, options: Mapping[str, Any]) -> BackendCache:
     if not isinstance(location, str | None):
         raise ImproperlyConfigured("shmcache: LOCATION is one address, shm://NAME or tcp://HOST:PORT")
     secrets = _secrets()
-    identity = repr((location, key_prefix, options, secrets))
+    worker = _test_worker()
+    identity = repr((location, key_prefix, options, secrets, worker))
     if identity not in _shared:
         arguments: dict[str, Any] = {
             "prefix": namespace("django", key_prefix, location, _home()),
             "pickle": seal_keys(secrets),
             **{name.lower(): value for name, value in options.items() if name not in _CULL_OPTIONS},
         }
+        if worker and isinstance(prefix := arguments["prefix"], str | bytes):
+            # Django gives each worker its own database, so their cached rows must not mix.
+            arguments["prefix"] = f"test{worker}:{prefix}" if isinstance(prefix, str) else b"test%d:%b" % (worker, prefix)
         try:
             _shared.setdefault(identity, BackendCache(location or None, **arguments))
         except (ConfigError, TypeError) as error:
@@ -54,12 +64,37 @@ def _cache_of(location: object, key_prefix: str, options: Mapping[str, Any]) -> 
     return _shared[identity]
 
 
+class _CacheAfterFork:
+    """Looks up a backend's cache again at its first use after a fork: a test worker gets its number only then."""
+
+    backends: Final["weakref.WeakSet[Cache]"] = weakref.WeakSet()
+
+    def __get__(self, backend: "Cache | None", owner: object = None) -> BackendCache:
+        if backend is None:
+            raise AttributeError("_cache belongs to instances")
+        found = backend.__dict__["_cache"] = _cache_of(*backend._settings)
+        return found
+
+    @classmethod
+    def forget(cls) -> None:
+        if "django.test.runner" in sys.modules:
+            for backend in cls.backends:
+                backend.__dict__.pop("_cache", None)
+
+
+os.register_at_fork(after_in_child=_CacheAfterFork.forget)
+
+
 class Cache(BaseCache):  # type: ignore[misc]
     """`close`, which Django calls after each request, does nothing: connections belong to the process."""
 
+    _cache = _CacheAfterFork()
+
     def __init__(self, location: str | None, params: Mapping[str, Any]) -> None:
         super().__init__(params)
-        self._cache = _cache_of(location, str(self.key_prefix), params.get("OPTIONS", {}))
+        self._settings = (location, str(self.key_prefix), params.get("OPTIONS", {}))
+        self.__dict__["_cache"] = _cache_of(*self._settings)
+        _CacheAfterFork.backends.add(self)
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Seconds from now. None: no end. 0: the value is not kept."""
