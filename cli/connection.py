@@ -11,7 +11,7 @@ DEFAULT_INSTANCE = "default"
 
 
 _WITHOUT = {
-    "relay": "it takes part in no replication. `serve --relay-listen` lets replicas follow it, `shmcache replicate` makes it one",
+    "relay": "it takes part in no replication. `shmcache replicate` makes it a replica. To let replicas follow it, {relay_listen}",
     "keeper": "it keeps nothing on disk. `shmcache snapshot save` begins to",
 }
 """What it means that an instance runs without one of its processes."""
@@ -81,6 +81,16 @@ def check_running(name: str) -> None:
         raise InstanceNotFound(f"instance {name!r} is not running: `shmcache history {name}` tells how it ended")
 
 
+def how_to_set(name: str, option: str, value: str) -> str:
+    """Advice for restarting an instance with an option: an auto-started one has no command line."""
+    from shmcache.protocol.directory import Trait, traits_of
+
+    if Trait.BACKGROUND not in traits_of(name):
+        return f"start it with `serve --{option} {value}`"
+    variable = f"SHMCACHE_{option.upper().replace('-', '_')}"
+    return f"set {variable}={value} for the program that starts it, and run `shmcache stop {name}` (this empties the cache)"
+
+
 def process_endpoint(name: str, part: str) -> str:
     """Where the relay or the keeper (`part`) of an instance on this host listens. Raises InstanceNotFound."""
     from shmcache.protocol.directory import Directory
@@ -112,7 +122,8 @@ def call_process(name: str, part: str, call: str, arguments: dict[str, Any] | No
     endpoint = process_endpoint(name, part)
     check_running(name)
     if not Path(endpoint.removeprefix("ipc://")).exists():
-        raise Unavailable(f"instance {name!r} has no {part}: {_WITHOUT[part]}")
+        relay_listen = how_to_set(name, "relay-listen", "tcp://HOST:PORT")
+        raise Unavailable(f"instance {name!r} has no {part}: {_WITHOUT[part].format(relay_listen=relay_listen)}")
     with ControlChannel(timeout) as channel:
         return channel.call(endpoint, call, arguments)
 

@@ -22,8 +22,14 @@ def _bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def get(key: str, url: Url = None, timeout: Timeout = 5.0) -> None:
-    """Write a key's value to stdout, followed by a newline. Exit code 1 if the key is not there."""
+def get(
+    key: str,
+    raw: Annotated[bool, typer.Option("--raw", help="Write the stored bytes, also of a value that Cache stored.")] = False,
+    url: Url = None,
+    timeout: Timeout = 5.0,
+) -> None:
+    """Write a key's value to stdout, followed by a newline; a Python value of Cache as text. Exit code 1 if the key is not there."""
+    from .cached_values import readable
     from .connection import open_client
     from .outcome import REFUSED
     from .reply import write
@@ -33,7 +39,7 @@ def get(key: str, url: Url = None, timeout: Timeout = 5.0) -> None:
     if value is None:
         print("(nil)", file=sys.stderr)
         raise typer.Exit(REFUSED)
-    write(value)
+    write(value if raw else readable(_bytes(key), value))
 
 
 def set_(

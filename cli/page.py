@@ -6,7 +6,7 @@ from contextlib import closing
 
 import typer
 
-from .connection import check_running
+from .connection import check_running, how_to_set
 from .instance import Instance
 from .options import Json
 from .outcome import fail
@@ -17,7 +17,7 @@ def register(app: typer.Typer) -> None:
 
 
 def page(name: Instance = "default", as_json: Json = False) -> None:
-    """Print the address of the web page that `serve --page PORT` serves. It holds a token: treat it as a password."""
+    """Print the address of the web page (`serve --page PORT`, or SHMCACHE_PAGE). It holds a token: treat it as a password."""
     from shmcache.protocol.directory import Directory
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.metrics.page.address import HOST, AddressFile
@@ -30,7 +30,7 @@ def page(name: Instance = "default", as_json: Json = False) -> None:
     except PermissionError:
         fail(f"only root and the user that runs instance {name!r} may read the token of its page")
     if address is None:
-        fail(f"instance {name!r} has no page: start it with `serve --page 9122`, or use `shmcache top`")
+        fail(f"instance {name!r} has no page: {how_to_set(name, 'page', '9122')}, or use `shmcache top`")
     print(json.dumps({"url": address.url, **address._asdict()}) if as_json else address.url)
     if sys.stdout.isatty() and not as_json:
         print(f"From another host, first: ssh -L {address.port}:{HOST}:{address.port} HOST", file=sys.stderr)

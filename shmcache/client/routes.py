@@ -30,6 +30,7 @@ from ..protocol.search import DEFAULT_INSTANCE, find_or_own, find_running, is_tr
 from ..protocol.topology import read_slots, read_topology
 from .exchange import Deadline, Receive, Request, Step, Target, exchange
 from .explanation import explanation
+from .ignored_options import warn_of_ignored_options
 from .launcher import Launcher
 from .policy import retry_delay
 
@@ -154,6 +155,8 @@ class LocalRoute:
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
         reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
+        if self._start and Trait.BACKGROUND in directory.traits:
+            warn_of_ignored_options(snapshot)
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
 
     def _find(self) -> str:

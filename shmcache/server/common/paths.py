@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from ...errors import ConfigError, Unavailable
+from ...errors import ConfigError
 from ...limits import SOCKET_PATH_BYTES_MAX
-from ...protocol.directory import DirectorySnapshot
+from ...protocol.supervisor_requests import socket_folder as socket_folder
 
 _SYSTEM: Final = Path("/run/shmcache")
 
@@ -89,15 +89,6 @@ def ipc_endpoint(folder: Path, instance: str, part: str) -> str:
             "choose a shorter folder or instance name"
         )
     return f"ipc://{path}"
-
-
-def socket_folder(snapshot: DirectorySnapshot) -> Path:
-    """Where an instance that runs keeps its sockets: where those are that its directory names. Raises Unavailable."""
-    endpoints = [*snapshot.router_endpoints, *(e for record in snapshot.shards for e in record.endpoints)]
-    for endpoint in endpoints:
-        if endpoint.startswith("ipc://"):
-            return Path(endpoint.removeprefix("ipc://")).parent
-    raise Unavailable(f"instance {snapshot.instance!r} is {snapshot.state}: it has no socket yet")
 
 
 def remove_socket(endpoint: str) -> None:

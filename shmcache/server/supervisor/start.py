@@ -179,6 +179,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             privacy=privacy,
             recorder=recorder,
             worker_timeout_s=config.instance.worker_timeout / 1000,
+            config=config,
         )
         try:
             code = supervisor.run()

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from ...config import Config
 from ...errors import ConfigError, ShmcacheError
 from ...limits import (
     READERS_STOP_S_MAX,
@@ -26,6 +27,7 @@ from . import unsaved
 from .children import Child, reap_orphans
 from .control_socket import RequestServer
 from .lifetime import Lifetime
+from .option_check import ignored_variables
 from .privacy import Privacy
 from .processes import HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .recorder import Recorder
@@ -59,6 +61,7 @@ class Supervisor:
         privacy: Privacy,
         recorder: Recorder,
         worker_timeout_s: float,
+        config: Config,
     ) -> None:
         """`on_ready` is called when all children serve, with the number of keys, and why a replica has no data yet; in that case once more when it has. `workers_first`: the others get no core from them
         while they start.
@@ -68,7 +71,7 @@ class Supervisor:
         self._directory, self._children, self._log = directory, children, log
         self._workers = [child for child in children if child.kind is WORKER]
         self._watchdog = Watchdog(self._workers, worker_timeout_s)
-        self._on_demand = on_demand
+        self._on_demand, self._config = on_demand, config
         self._on_ready = on_ready
         self._files, self._lifetime, self._privacy = files, lifetime, privacy
         self._recorder, self._stop_reason = recorder, "a signal, or `shmcache stop`"
@@ -176,6 +179,8 @@ class Supervisor:
                 return self._start_on_demand(str(arguments["role"]), dict(arguments.get("settings", {})))
             case "about":
                 return self._lifetime.about()
+            case "compare_options":
+                return {"ignored": ignored_variables(self._config, arguments["variables"], arguments["directory"])}
             case "restart":
                 return self._restart()
             case "stop":
