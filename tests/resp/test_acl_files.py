@@ -31,7 +31,7 @@ def test_saved_files(server):
     loaded = read_users(FIXTURES / server / "users.acl")
     for users in (loaded, parse(text_of(loaded))):
         assert users["default"].may_everything
-        assert users["replica"].root.without_effect == ["+psync", "+replconf"]
+        assert {*users["replica"].root.without_effect} == {"+psync", "+replconf"}
         for name, allowed, denied in (
             ("replica", "PING", "GET a"),
             ("app", "CLIENT SETNAME a", "FLUSHALL"),

@@ -79,12 +79,12 @@ def _bytes_of(users: Iterable[User]) -> int:
     return sum(len(user.line) + 1 for user in users)
 
 
-def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any) -> User:
+def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = None) -> User:
     """Write what all gateways begin with; returns the default user. Raises ConfigError."""
     file = Path(acl_file)
     # ACL SAVE makes a file that is not there yet.
     users = read_users(file) if acl_file and (file.exists() or not file.parent.is_dir()) else {}
-    for user in users.values():
+    for user in users.values() if log is not None else ():
         user.log_unsupported(log)
     if DEFAULT not in users:
         users = {DEFAULT: default_user(password)} | users
