@@ -78,6 +78,8 @@ pub(super) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Resu
             }
             popped
         }
+        // On a peer, the root can be there without its elements (`owner/hidden_roots.rs`).
+        Opened::Large(large) if owner.length(&large) == 0 => return Ok(None),
         Opened::Large(large) => {
             let (gone, kept) = divide(owner.length(&large), end, count);
             let popped = owner.list_range(&large, gone).map(<[u8]>::to_vec).collect();

@@ -33,8 +33,10 @@ fn give_name(owner: &mut Owner, args: &Args, entry: Entry) -> Result<(), Fail> {
     }
     let kind = entry.meta.kind();
     let (value, deadline) = (owner.value(&entry).to_vec(), owner.deadline(&entry));
-    if kind.is_collection() && root_id(&value).is_some() && slot_of(args[1]) != slot_of(args[2]) {
-        // Its parts lie in the slot of its key: they are written anew.
+    let needs_new_id = slot_of(args[1]) != slot_of(args[2]) || owner.is_active_active();
+    if kind.is_collection() && root_id(&value).is_some() && needs_new_id {
+        // Its parts lie in the slot of its key: they are written anew. On a peer, a concurrent write can bring the old key
+        // back, and the two keys must not share their parts.
         let elements = owner.elements(args[1], kind, entry);
         owner.store(args[2], kind, &elements, deadline)?;
         owner.remove(args[1]);

@@ -1,6 +1,7 @@
 //! Replay: applying the effect records of another host, each only if it is newer than what is here. They keep their origin, in the entry
 //! and in this shard's own log. A group takes effect as a group.
 
+use super::collection_tombstones::deleted_collection;
 use super::{Entry, Owner, Refused};
 use crate::index::{Found, EXPECTED};
 use crate::layout::*;
@@ -95,6 +96,10 @@ impl Owner {
         if self.comes_too_late(record) {
             return Ok(false);
         }
+        if let Some(collection) = deleted_collection(record) {
+            return Ok(self.replay_collection_tombstone(collection, origin));
+        }
+        self.prepare_for_root(record);
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
         if let Some(found) = &found {
             if self.confirms(found, record) {
@@ -172,19 +177,20 @@ impl Owner {
         Ok(true)
     }
 
-    /// True if the key's slot was flushed after the record was made.
+    /// True if the key's slot was flushed, or its collection deleted, after the record was made.
     #[inline]
     fn comes_too_late(&self, record: &Record) -> bool {
-        self.node != 0 && self.flush_marks.refuse(record.key, record.origin())
+        self.node != 0 && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
     }
 
     /// True if an entry yields to a record of its key: it is older, or stale and thereby worth nothing.
     #[inline]
-    fn gives_way(&self, found: &Found, record: &Record) -> bool {
+    pub(super) fn gives_way(&self, found: &Found, record: &Record) -> bool {
         if found.meta.is_stale() {
             !record.effect.keeps_value()
         } else {
-            self.origin_of(found) < record.origin()
+            let origin = self.origin_of(found);
+            origin < record.origin() || origin == record.origin() && self.follows_hiding(found, record)
         }
     }
 
@@ -215,6 +221,7 @@ impl Owner {
 
     /// Replay a group whole, in one group of the own log; record by record if that log is too small for it.
     fn replay_group(&mut self, group: &[Record]) -> Result<u64, ApplyError> {
+        group.iter().for_each(|record| self.prepare_for_root(record));
         self.open_group();
         let mut effective = 0;
         for record in group {

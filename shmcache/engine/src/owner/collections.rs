@@ -4,6 +4,7 @@
 //! made the change, a replay, or recovery; the walk after an attach tells the rest. All of it may be told twice.
 //!
 //! A collection whose last root is gone is dying: its parts are freed in slices, without records, for every host that sees the root go does the same.
+//! Active-active peers free only what a collection tombstone covers (`collection_tombstones.rs`).
 //! Parts without a root that nobody saw go may belong to one that is yet to come (a copy walks the index in no order), and are left alone for an hour.
 
 use super::chunk::Chunk;
@@ -38,6 +39,20 @@ pub struct Collection {
     roots: SmallVec<[u64; 2]>,
     /// When a part came last, unix ms.
     fed_ms: u64,
+    /// Stamp of the latest collection tombstone; 0 = none.
+    pub deleted_to: u64,
+    /// Parts up to this stamp are still to be freed; 0 = none, ALL_PARTS = all.
+    free_to: u64,
+    /// Elements at the end of the order that `free_dying` has passed over.
+    skipped: usize,
+}
+
+const ALL_PARTS: u64 = u64::MAX;
+
+impl Collection {
+    fn free_up_to(&mut self, stamp: u64) {
+        (self.free_to, self.skipped) = (stamp, 0);
+    }
 }
 
 /// For ids that are hashes already, or numbers that follow each other.
@@ -184,17 +199,48 @@ impl Collections {
         !self.dying.is_empty()
     }
 
+    pub fn ids(&self) -> Vec<CollectionId> {
+        self.by_id.keys().copied().collect()
+    }
+
     /// A collection that was begun and not finished.
     pub fn condemn(&mut self, id: CollectionId) {
-        if self.by_id.contains_key(&id) {
+        if let Some(collection) = self.by_id.get_mut(&id) {
+            collection.free_up_to(ALL_PARTS);
             self.dying.push_back(id);
+        }
+    }
+
+    /// A collection tombstone covers the parts up to this stamp. If there is no root, they are freed in slices.
+    pub fn delete_to(&mut self, id: CollectionId, stamp: u64) {
+        if let Some(collection) = self.by_id.get_mut(&id).filter(|known| known.deleted_to < stamp) {
+            collection.deleted_to = stamp;
+            collection.free_up_to(stamp);
+            if collection.roots.is_empty() {
+                self.dying.push_back(id);
+            }
+        }
+    }
+
+    /// The stamp of a collection tombstone, and the parts, if it may cover some of them.
+    #[inline]
+    pub fn pending_deletion(&self, id: CollectionId) -> Option<(u64, &Order)> {
+        let collection = self.by_id.get(&id).filter(|known| !matches!(known.free_to, 0 | ALL_PARTS))?;
+        Some((collection.free_to, &collection.order))
+    }
+
+    /// All parts that the collection tombstone covers are freed.
+    pub fn end_deletion(&mut self, id: CollectionId) {
+        if let Some(collection) = self.by_id.get_mut(&id) {
+            collection.free_up_to(0);
         }
     }
 
     /// Those that have no root, are not dying yet, and of which `garbage` says so.
     fn condemn_where(&mut self, garbage: impl Fn(&Collection) -> bool) {
-        for (&id, collection) in &self.by_id {
+        for (&id, collection) in &mut self.by_id {
             if collection.roots.is_empty() && garbage(collection) && !self.dying.contains(&id) {
+                collection.free_up_to(ALL_PARTS);
                 self.dying.push_back(id);
             }
         }
@@ -269,16 +315,16 @@ impl Collections {
         }
     }
 
-    /// The root at this offset is out of the index.
-    pub fn root_unlinked(&mut self, map: &OwnerMap, offset: u64) {
+    /// The root at this offset is out of the index. `frees_parts`: if it was the last one, the collection dies.
+    pub fn root_unlinked(&mut self, map: &OwnerMap, offset: u64, frees_parts: bool) {
         let Some(id) = rooted_at(map, offset) else { return };
         let Some(collection) = self.by_id.get_mut(&id) else { return };
         collection.roots.retain(|&mut root| root != offset);
         if collection.roots.is_empty() {
             if collection.order.is_empty() {
                 self.by_id.remove(&id);
-            } else {
-                self.dying.push_back(id);
+            } else if frees_parts {
+                self.condemn(id);
             }
         }
     }
@@ -316,7 +362,14 @@ impl Owner {
     pub(super) fn collection_linked(&mut self, bucket: u64, from: Option<(Offset, Meta)>, to: Offset, meta: Meta) {
         let concerned =
             meta.is_part() || meta.is_collection() || from.is_some_and(|(_, old)| old.is_part() || old.is_collection());
-        if !concerned || self.is_before_walk(bucket) {
+        if !concerned {
+            return;
+        }
+        let is_peer = self.is_active_active();
+        if let Some((old, _)) = from.filter(|_| is_peer) {
+            self.note_removed_root(old, Some(to));
+        }
+        if self.is_before_walk(bucket) {
             return;
         }
         if meta.is_collection() {
@@ -328,20 +381,37 @@ impl Owner {
             self.collections.reorder(&self.map, old, new, self.now_ms);
         }
         if let Some((offset, _)) = from.filter(|(_, old)| old.is_collection()) {
-            self.collections.root_unlinked(&self.map, offset.0);
+            self.collections.root_unlinked(&self.map, offset.0, !is_peer);
+        }
+        if is_peer {
+            self.review_collection_of(to);
+        }
+    }
+
+    fn review_collection_of(&mut self, offset: Offset) {
+        let part_of = is_part_entry(&self.map, offset.0).then(|| self.part_id(offset));
+        if let Some(id) = part_of.or_else(|| rooted_at(&self.map, offset.0)) {
+            self.request_review(id);
         }
     }
 
     /// An entry is out of the index, and its memory not yet given back.
     #[inline]
     pub(super) fn collection_unlinked(&mut self, bucket: u64, offset: Offset, meta: Meta) {
+        let is_peer = self.is_active_active();
+        if is_peer {
+            self.note_removed_root(offset, None);
+        }
         if self.is_before_walk(bucket) {
             return;
         }
         if meta.is_part() && !self.committing {
             self.collections.reorder(&self.map, Some(offset.0), None, self.now_ms);
         } else if meta.is_collection() {
-            self.collections.root_unlinked(&self.map, offset.0);
+            self.collections.root_unlinked(&self.map, offset.0, !is_peer);
+        }
+        if is_peer {
+            self.review_collection_of(offset);
         }
     }
 
@@ -352,7 +422,7 @@ impl Owner {
             self.collections.reorder(&self.map, Some(from.0), Some(to.0), self.now_ms);
         } else if meta.is_collection() {
             self.collections.root_linked(&self.map, to.0);
-            self.collections.root_unlinked(&self.map, from.0);
+            self.collections.root_unlinked(&self.map, from.0, false);
         }
     }
 
@@ -365,6 +435,8 @@ impl Owner {
             }
         } else if meta.is_collection() {
             self.collections.root_linked(&self.map, offset.0);
+        } else if meta.is_tombstone() {
+            self.tombstone_seen(offset);
         }
     }
 
@@ -383,30 +455,23 @@ impl Owner {
                 // The command under way still reads it.
                 break;
             }
-            let gone = match self.collections.by_id.get(&id) {
-                // It was given a root again.
-                Some(collection) if !collection.roots.is_empty() => None,
-                Some(collection) => collection.order.last(),
-                None => None,
+            // It may have been given a root again.
+            let dying = self.collections.by_id.get(&id).filter(|known| known.roots.is_empty());
+            let next = dying.and_then(|Collection { order, free_to, skipped, .. }| {
+                let end = order.at_rank(order.len().saturating_sub(*skipped));
+                Some((order.backward(end).next()?, *free_to))
+            });
+            let Some((item, free_to)) = next else {
+                self.collections.dying.pop_front();
+                continue;
             };
-            match gone.and_then(|item| self.found_at(Offset(item.at()))) {
+            // A part of an open group has no place in the index: it is the group's to free.
+            match self.found_at(Offset(item.at())).filter(|found| self.origin_of(found).stamp <= free_to) {
                 Some(found) => {
                     self.unlink(&found);
                     freed += 1;
                 }
-                None => {
-                    self.collections.dying.pop_front();
-                    // A part of an open group has no place in the index: it is the group's to free.
-                    if self
-                        .collections
-                        .by_id
-                        .get(&id)
-                        .is_some_and(|collection| collection.roots.is_empty())
-                        && gone.is_some()
-                    {
-                        self.collections.by_id.remove(&id);
-                    }
-                }
+                None => self.collections.by_id.entry(id).or_default().skipped += item.elements().max(1),
             }
         }
         freed > 0
@@ -424,13 +489,18 @@ impl Owner {
             return;
         }
         self.collections.searched_ms = now_ms;
+        self.prune_hidden_roots();
         self.collections
             .condemn_where(|collection| collection.fed_ms + ROOTLESS_MS < now_ms);
     }
 
     /// After parts expired: the key of a collection that has none left goes too.
     pub(super) fn drop_if_emptied(&mut self, id: CollectionId) {
-        if let Some(found) = self.collections.emptied(id).and_then(|root| self.found_at(Offset(root))) {
+        // During a full sync a root can arrive before its parts. A replica waits for its primary's record.
+        let Some(root) = self.collections.emptied(id).filter(|_| !self.replica) else { return };
+        if self.is_active_active() {
+            self.hide_root(Offset(root), crate::log::Effect::Expired);
+        } else if let Some(found) = self.found_at(Offset(root)) {
             self.erase(&found, crate::log::Effect::Expired);
         }
     }

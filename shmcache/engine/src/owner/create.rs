@@ -199,6 +199,8 @@ impl Owner {
             parts: map.load(header::PARTS),
             collections: Collections::default(),
             id_salt: random_u64(),
+            removed: Default::default(),
+            hidden: Default::default(),
             leases: super::lease_table::LeaseTable::new(),
             scan_places: Default::default(),
             pinned: SmallVec::new(),

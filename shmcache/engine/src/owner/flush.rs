@@ -119,6 +119,8 @@ impl Owner {
                 self.flush_bucket(bucket, origin, scope, !remembered);
             }
         }
+        // The flush itself covers their subkeys.
+        self.removed.roots.clear();
         if let (true, Some(slots)) = (self.is_empty(), &self.slots) {
             let held = held_hash(&slots[..]);
             self.set_held_slots(held);

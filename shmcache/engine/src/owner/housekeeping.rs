@@ -44,7 +44,7 @@ impl Owner {
                 break;
             }
         }
-        while self.free_dying() {
+        while self.review_collection() || self.free_dying() {
             if begun.elapsed() > budget {
                 more = true;
                 break;

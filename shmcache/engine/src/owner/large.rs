@@ -242,7 +242,8 @@ impl Owner {
             return None;
         }
         let offset = self.visible(&part_key(large.slot, large.id, name))?;
-        Some(value_at(&self.map, offset.0))
+        // On a peer a deleted part leaves a tombstone under its name.
+        (!self.meta_of(offset).is_tombstone()).then(|| value_at(&self.map, offset.0))
     }
 
     pub fn put_part(&mut self, large: &Large, name: &[u8], value: &[u8], deadline: u64) -> Result<(), Refused> {

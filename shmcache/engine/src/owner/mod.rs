@@ -14,6 +14,7 @@ pub mod admission;
 mod apply;
 mod aside;
 mod chunk;
+mod collection_tombstones;
 pub mod collections;
 #[cfg(test)]
 mod crash_tests;
@@ -29,6 +30,7 @@ mod group_tests;
 #[cfg(test)]
 mod hash_tests;
 mod head;
+pub mod hidden_roots;
 mod housekeeping;
 pub mod large;
 pub mod lease_table;
@@ -203,6 +205,8 @@ pub struct Owner {
     collections: Collections,
     /// Random bits in the id of each collection that this owner creates.
     id_salt: u64,
+    removed: collection_tombstones::RemovedRoots,
+    hidden: hidden_roots::HiddenRoots,
     /// Large collections that the command under way works on: they must not be evicted from under it.
     pinned: SmallVec<[CollectionId; 4]>,
     /// Keys that the command under way needs: not to be evicted.

@@ -52,7 +52,9 @@ impl Owner {
                 self.parts = walk.parts;
                 self.walk = None;
                 self.heap.become_sure(&mut self.map);
-                if !self.replica && self.group.is_none() {
+                if self.is_active_active() {
+                    self.resume_deletions();
+                } else if !self.replica && self.group.is_none() {
                     // What a kill left of collections that were being made or freed.
                     self.condemn_rootless();
                 }

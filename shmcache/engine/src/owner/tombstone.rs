@@ -69,7 +69,7 @@ impl Owner {
     }
 
     /// An unlinked tombstone, if its time is not over and there is room without anything having to go.
-    fn new_tombstone(&mut self, key: &[u8], origin: Origin) -> Option<Offset> {
+    pub(super) fn new_tombstone(&mut self, key: &[u8], origin: Origin) -> Option<Offset> {
         let deadline = (origin.stamp >> 16).saturating_add(self.tombstone_life_ms);
         if deadline <= self.now_ms {
             return None;
@@ -89,7 +89,7 @@ impl Owner {
         Some(offset)
     }
 
-    fn link_tombstone(&mut self, key: &[u8], offset: Offset) {
+    pub(super) fn link_tombstone(&mut self, key: &[u8], offset: Offset) {
         let hash = self.index.hash(key);
         let place = match self.index.find(&self.map, hash, key) {
             Some(found) => Ok((found.place, Some(found))),

@@ -213,6 +213,7 @@ impl Owner {
     #[inline]
     pub(super) fn stage_delete(&mut self, key: &[u8], effect: Effect, origin: Origin, more: bool) {
         self.tell_leases(key, effect);
+        self.removed.deletion_stamp = origin.stamp;
         self.log.stage(Record {
             seq: 0,
             stamp: origin.stamp,
@@ -314,6 +315,9 @@ impl Owner {
         self.map.publish(header::APPLIED_SEQ, self.log.seq);
         self.map.publish(header::APPLIED_POSITION, self.log.head());
         pass(FailPoint::Applied);
+        if !self.removed.roots.is_empty() {
+            self.log_collection_tombstones();
+        }
     }
 
     /// Delete a key. False if there is none.

@@ -11,6 +11,8 @@ use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
 use crate::layout::{header, Kind, Offset};
 use crate::log::record::{Effect, Record};
+use crate::owner::collections::root_value;
+use crate::owner::hidden_roots::{HiddenRoot, HIDDEN_ROOT_BYTES};
 use crate::owner::marks;
 
 /// Some buckets' entries as log records.
@@ -66,6 +68,21 @@ impl Visitor for Copy {
             key: sight.key(&mut self.key),
             value: &[],
         };
+        if deleted && sight.meta().value_bytes() == HIDDEN_ROOT_BYTES as u64 {
+            // The root goes first, as in the log: alone, the tombstone would delete an older root and its subkeys.
+            let mut value = [0; HIDDEN_ROOT_BYTES];
+            sight.value(0, &mut value);
+            if let Some(HiddenRoot { id, deadline, kind }) = HiddenRoot::parse(&value) {
+                let root = Record {
+                    effect: Effect::Set,
+                    kind,
+                    deadline,
+                    value: &root_value(id),
+                    ..record
+                };
+                root.encode(&mut self.records);
+            }
+        }
         let value_bytes = if deleted { 0 } else { sight.meta().value_bytes() as usize };
         record.encode_with(value_bytes, &mut self.records, |room| sight.value(0, room));
     }
