@@ -1,6 +1,7 @@
 """From a URL to a client, or to the control calls that only the command line makes."""
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -70,6 +71,15 @@ def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
     if isinstance(reply, ResponseError):
         raise reply
     return reply
+
+
+def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
+    """As `raw_reply`, for a pipeline on an open client. Errors stand in their places."""
+    from shmcache.client.arguments import plain
+    from shmcache.client.session import pipeline_steps
+
+    steps = pipeline_steps(client._route, [plain(tuple(command)) for command in commands], client._deadline(None))
+    return list(client._drive(steps))
 
 
 def check_running(name: str) -> None:

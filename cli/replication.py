@@ -91,10 +91,12 @@ def verify(
     timeout: Timeout = 60.0,
 ) -> None:
     """Compare an instance with another, slot by slot, and name the keys that differ."""
+    from functools import partial
+
     from shmcache.errors import ConfigError
     from shmcache.replication.verifying import compare
 
-    from .connection import ControlChannel, parse_target
+    from .connection import ControlChannel, open_client, parse_target, raw_replies
     from .reply import quoted
 
     target = parse_target(against) if against else None
@@ -112,7 +114,9 @@ def verify(
 
         relay = reachable(relay, address)
         other = channel.call(relay, "replicas")
-        found = compare(name, other["shards"], lambda call, arguments: channel.call(relay, call, arguments), most)
+        with open_client(name, timeout).open() as here, open_client(against or address, timeout).open() as there:
+            clients = partial(raw_replies, here), partial(raw_replies, there)
+            found = compare(name, other["shards"], lambda call, arguments: channel.call(relay, call, arguments), most, clients)
     if as_json:
         keys = [{"key": d.key.decode("latin-1"), "what": d.what, "slot": d.slot} for d in found.differences]
         print(json.dumps({"against": address, "keys": found.keys, "slots_differing": found.slots_differing, "differences": keys}))

@@ -1,26 +1,32 @@
 """Comparing two instances by per-slot digests, and naming the keys that differ.
 
+The digests cover the entry of each key. The elements of large collections are compared through commands (`contents.py`).
+
 While writes go on, slots differ by what is on its way. So those that differ are compared again, a few times: what is on its way
 arrives, what is really different stays.
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 import numpy as np
 
-from shmcache._engine import Busy, Reader
+from shmcache._engine import Busy, Reader, key_slot
 from shmcache.errors import ResponseError
+from shmcache.limits import VERIFY_BATCH_KEYS, VERIFY_SUSPECTS_MAX
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.directory import SLOTS, Directory
+
+from . import contents
 
 _ROUNDS: Final = 5
 _PAUSE_S: Final = 0.3
 _ENTRIES_MAX: Final = 1_000_000
 _BUSY_TRIES: Final = 50
 _BUSY_PAUSE_S: Final = 0.02
+_SUBKEY_PREFIX: Final = b"\xffP\x00\xff"
 _Result = TypeVar("_Result")
 
 Ask = Callable[[str, dict[str, Any]], Any]
@@ -29,7 +35,7 @@ Ask = Callable[[str, dict[str, Any]], Any]
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One key. `what`: only here, only there, or other value."""
+    """One key. `what`: only here, only there, other value, or other elements."""
 
     key: bytes
     slot: int
@@ -45,8 +51,13 @@ class Comparison:
     differences: list[Difference]
 
 
-def compare(instance: str, their_shards: int, ask: Ask, most: int) -> Comparison:
-    """Compare an instance of this host with another; names at most `most` keys. Raises ShmcacheError, EngineError."""
+def compare(
+    instance: str, their_shards: int, ask: Ask, most: int, clients: tuple[contents.Execute, contents.Execute] | None = None
+) -> Comparison:
+    """Compare an instance of this host with another; names at most `most` keys. Raises ShmcacheError, EngineError.
+
+    `clients` run commands here and there. Without them, the stored subkeys of large collections are compared instead.
+    """
     directory = Directory.open(instance)
     snapshot = directory.snapshot()
     directory.close()
@@ -57,15 +68,48 @@ def compare(instance: str, their_shards: int, ask: Ask, most: int) -> Comparison
         if round_:
             time.sleep(_PAUSE_S)
         now_ms = time.time_ns() // 1_000_000
-        ours = _total(_patiently(reader.slot_digests, shard, now_ms) for shard in range(shards))
-        theirs = _total(_patiently(ask, "digests", {"shard": shard, "now_ms": now_ms})["digests"] for shard in range(their_shards))
+        # Subkeys that wait to be freed are no difference. An earlier release ignores `keys_only` and counts them.
+        arguments = {"now_ms": now_ms, "keys_only": clients is not None}
+        answers = [_patiently(ask, "digests", arguments | {"shard": shard}) for shard in range(their_shards)]
+        keys_only = all(answer.get("keys_only") for answer in answers)
+        ours = _total(_patiently(reader.slot_digests, shard, now_ms, keys_only) for shard in range(shards))
+        theirs = _total(answer["digests"] for answer in answers)
         differing &= {int(slot) for slot in np.flatnonzero(ours != theirs)}
         if not differing:
             break
     keys = sum(reader.shard_info(shard)["keys"] for shard in range(shards))
-    if not differing:
-        return Comparison(keys, 0, [])
-    return Comparison(keys, len(differing), _name(reader, shards, their_shards, ask, differing, most))
+    named: dict[bytes, Difference] = {}
+    entries = _name(reader, shards, their_shards, ask, differing, most, keys_only) if differing else []
+    for key in _differing_collections(reader, shards, *clients) if clients else ():
+        differing.add(key_slot(key))
+        if len(named) < most:
+            named[key] = Difference(key, key_slot(key), "other elements")
+    explained = {difference.slot for difference in named.values()}
+    named |= {each.key: each for each in entries if not (each.key.startswith(_SUBKEY_PREFIX) and each.slot in explained)}
+    return Comparison(keys, len(differing), [named[key] for key in sorted(named)[:most]])
+
+
+def _differing_collections(reader: Reader, shards: int, here: contents.Execute, there: contents.Execute) -> Iterator[bytes]:
+    """Keys of this instance's large collections for which the replies differ in every round."""
+
+    def confirmed(suspects: list[contents.Collection]) -> Iterator[bytes]:
+        for _ in range(_ROUNDS - 1):
+            if suspects:
+                time.sleep(_PAUSE_S)
+            batches = [suspects[at : at + VERIFY_BATCH_KEYS] for at in range(0, len(suspects), VERIFY_BATCH_KEYS)]
+            suspects = [each for batch in batches for each in contents.differing(batch, here, there)]
+        return (key for key, _ in suspects)
+
+    suspects: list[contents.Collection] = []
+    for shard in range(shards):
+        cursor = -1
+        while cursor:
+            cursor, batch = _patiently(reader.large_keys, shard, max(cursor, 0), VERIFY_BATCH_KEYS)
+            suspects += contents.differing(batch, here, there)
+            if len(suspects) >= VERIFY_SUSPECTS_MAX:
+                yield from confirmed(suspects)
+                suspects = []
+    yield from confirmed(suspects)
 
 
 def _patiently(call: Callable[..., _Result], *arguments: Any) -> _Result:
@@ -89,9 +133,7 @@ def _total(digests: Any) -> Any:
     return total
 
 
-def _name(reader: Reader, shards: int, their_shards: int, ask: Ask, slots: set[int], most: int) -> list[Difference]:
-    from shmcache._engine import key_slot
-
+def _name(reader: Reader, shards: int, their_shards: int, ask: Ask, slots: set[int], most: int, keys_only: bool) -> list[Difference]:
     bits = bytearray(SLOTS // 8)
     # Some slots are enough to name a few keys, and bound what is fetched.
     for slot in sorted(slots)[: max(1, most)]:
@@ -100,10 +142,10 @@ def _name(reader: Reader, shards: int, their_shards: int, ask: Ask, slots: set[i
     ours: dict[bytes, int] = {}
     theirs: dict[bytes, int] = {}
     for shard in range(shards):
-        entries = _patiently(reader.slot_entries, shard, bytes(bits), now_ms, _ENTRIES_MAX)
+        entries = _patiently(reader.slot_entries, shard, bytes(bits), now_ms, _ENTRIES_MAX, keys_only)
         ours |= {key: digest for key, _, _, digest in entries}
     for shard in range(their_shards):
-        arguments = {"shard": shard, "slots": bytes(bits), "now_ms": now_ms, "most": _ENTRIES_MAX}
+        arguments = {"shard": shard, "slots": bytes(bits), "now_ms": now_ms, "most": _ENTRIES_MAX, "keys_only": keys_only}
         theirs |= {key: digest for key, _, _, digest in _patiently(ask, "entries", arguments)["entries"]}
     found = []
     for key in sorted(ours.keys() | theirs.keys()):

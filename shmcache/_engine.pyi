@@ -803,12 +803,14 @@ class Reader:
 
         A full copy that is merged applies them before its first slice: they delete what is older than them, and are remembered, so that it
         does not come back. Read after that slice, they have all flushes whose effects the slice has."""
-    def slot_digests(self, shard: int, now_ms: int) -> bytes:
+    def slot_digests(self, shard: int, now_ms: int, keys_only: bool = False) -> bytes:
         """16384 little-endian uint64: per slot the sum of its entries' digests (key, value, stamp, node, deadline, kind), so that two hosts can compare
         whatever their numbers of shards; digests of several shards add up, modulo 2**64. Tombstones and entries whose deadline is not
-        after `now_ms` are left out. Exact only if nothing is written meanwhile. Raises `Busy`, `Retired`. Other threads run meanwhile."""
+        after `now_ms` are left out, with `keys_only` also the subkeys of large collections. Exact only if nothing is written meanwhile. Raises `Busy`, `Retired`. Other threads run meanwhile."""
+    def large_keys(self, shard: int, cursor: int, count: int) -> tuple[int, list[tuple[bytes, str]]]:
+        """The next cursor (0 at the end), and key and type of about `count` large collections. Raises `Busy`, `Retired`."""
     def slot_entries(
-        self, shard: int, slots: bytes, now_ms: int, max_entries: int
+        self, shard: int, slots: bytes, now_ms: int, max_entries: int, keys_only: bool = False
     ) -> list[tuple[bytes, int, int, int]]:
         """(key, stamp, node, digest) of the entries that `slot_digests` sums up in the slots whose bits are set (a bitmap as for `Owner.set_slots`), in no
         order. Raises `EngineError` if there are more than `max_entries`, `Busy`, `Retired`. Other threads run meanwhile."""

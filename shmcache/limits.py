@@ -367,6 +367,14 @@ FORWARD_GRACE_S: Final = 1.0
 """After a demotion with `forward_writes`, workers answer writes with UNAVAILABLE for this long: clients retry them through the router."""
 MARK_SLICE_US: Final = 2_000
 """Time that one slice of marking or sweeping may hold a shard."""
+VERIFY_BATCH_KEYS: Final = 128
+"""Large collections that `verify` reads in one pipeline."""
+VERIFY_PAGE_BYTES: Final = 256 * 1024
+"""Target size of one page of a collection that `verify` reads."""
+VERIFY_PAGE_ELEMENTS_MAX: Final = 1024
+"""Most elements in such a page."""
+VERIFY_SUSPECTS_MAX: Final = 10_000
+"""Differing collections that `verify` collects before it compares them again."""
 HELD_QUEUES_MAX: Final = 16
 """Things to wait for that a worker's engine tells apart; what clients ask for beyond them is held outside of it, at a higher price."""
 HELD_REPLIES_MAX: Final = 100_000

@@ -5,6 +5,7 @@
 
 pub mod copy;
 pub mod digest;
+mod large_keys;
 pub mod moment;
 pub mod survey;
 mod sampling;

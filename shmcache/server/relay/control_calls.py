@@ -36,10 +36,12 @@ class RelayCalls:
                 relay.promoted(str(arguments["replica"]), int(arguments["epoch"]))
                 return None
             case "digests":
-                return {"digests": relay.logs.reader.slot_digests(self._shard(arguments), int(arguments["now_ms"]))}
+                keys_only = bool(arguments.get("keys_only"))
+                digests = relay.logs.reader.slot_digests(self._shard(arguments), int(arguments["now_ms"]), keys_only)
+                return {"digests": digests, "keys_only": keys_only}
             case "entries":
                 found = relay.logs.reader.slot_entries(
-                    self._shard(arguments), arguments["slots"], int(arguments["now_ms"]), int(arguments["most"])
+                    self._shard(arguments), arguments["slots"], int(arguments["now_ms"]), int(arguments["most"]), bool(arguments.get("keys_only"))
                 )
                 return {"entries": [list(entry) for entry in found]}
             case "libraries":

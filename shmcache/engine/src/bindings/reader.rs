@@ -38,6 +38,7 @@ pub struct PyReader {
 
 /// Key, stamp, node, digest.
 type SlotRow<'py> = (Bound<'py, PyBytes>, u64, u16, u64);
+type TypedKey = (Vec<u8>, &'static str);
 
 impl PyReader {
     pub fn shard(&self, shard: usize) -> PyResult<&ShardReader> {
@@ -459,13 +460,21 @@ impl PyReader {
         Ok(PyBytes::new(py, &self.shard(shard)?.flush_records()))
     }
 
-    fn slot_digests<'py>(&self, py: Python<'py>, shard: usize, now_ms: u64) -> PyResult<Bound<'py, PyBytes>> {
+    #[pyo3(signature = (shard, now_ms, keys_only=false))]
+    fn slot_digests<'py>(&self, py: Python<'py>, shard: usize, now_ms: u64, keys_only: bool) -> PyResult<Bound<'py, PyBytes>> {
         let reader = self.shard(shard)?;
-        let digests = py.detach(|| reader.slot_digests(now_ms)).map_err(errors::unread)?;
+        let digests = py.detach(|| reader.slot_digests(now_ms, keys_only)).map_err(errors::unread)?;
         let bytes: Vec<u8> = digests.into_iter().flat_map(u64::to_le_bytes).collect();
         Ok(PyBytes::new(py, &bytes))
     }
 
+    fn large_keys(&self, py: Python, shard: usize, cursor: u64, count: usize) -> PyResult<(u64, Vec<TypedKey>)> {
+        let reader = self.shard(shard)?;
+        let (next, keys) = py.detach(|| reader.large_keys(cursor, count)).map_err(errors::unread)?;
+        Ok((next, keys.into_iter().map(|(key, kind)| (key, kind.name())).collect()))
+    }
+
+    #[pyo3(signature = (shard, slots, now_ms, max_entries, keys_only=false))]
     fn slot_entries<'py>(
         &self,
         py: Python<'py>,
@@ -473,11 +482,12 @@ impl PyReader {
         slots: &[u8],
         now_ms: u64,
         max_entries: usize,
+        keys_only: bool,
     ) -> PyResult<Vec<SlotRow<'py>>> {
         let reader = self.shard(shard)?;
         let slots = slot_bitmap(slots)?;
         let entries = py
-            .detach(|| reader.slot_entries(slots, now_ms, max_entries))
+            .detach(|| reader.slot_entries(slots, now_ms, max_entries, keys_only))
             .map_err(|error| errors::unlisted(error, max_entries))?;
         let row = |entry: SlotEntry| (PyBytes::new(py, &entry.key), entry.stamp, entry.node, entry.digest);
         Ok(entries.into_iter().map(row).collect())

@@ -38,13 +38,14 @@ fn entry_digest(sight: &Sight, key: &[u8], piece: &mut Vec<u8>) -> u64 {
     xxh3_64(&rest)
 }
 
-/// True for an entry that hosts compare.
-fn counted(sight: &Sight, now_ms: u64) -> bool {
-    !sight.is_tombstone() && (sight.deadline == 0 || sight.deadline > now_ms)
+/// True for an entry that hosts compare. `keys_only`: without the parts of large collections.
+fn counted(sight: &Sight, now_ms: u64, keys_only: bool) -> bool {
+    !(sight.is_tombstone() || keys_only && sight.meta().is_part()) && (sight.deadline == 0 || sight.deadline > now_ms)
 }
 
 struct Digests {
     now_ms: u64,
+    keys_only: bool,
     key: KeyBuffer,
     piece: Vec<u8>,
     /// Of the bucket that is being visited.
@@ -62,7 +63,7 @@ impl Visitor for Digests {
     }
 
     fn visit(&mut self, sight: &Sight) {
-        if counted(sight, self.now_ms) {
+        if counted(sight, self.now_ms, self.keys_only) {
             let key = sight.key(&mut self.key);
             self.found.push((slot_of(key), entry_digest(sight, key, &mut self.piece)));
         }
@@ -96,6 +97,7 @@ pub enum Unlisted {
 struct Entries<'a> {
     slots: &'a [u8; SLOT_COUNT / 8],
     now_ms: u64,
+    keys_only: bool,
     max_entries: usize,
     key: KeyBuffer,
     piece: Vec<u8>,
@@ -112,7 +114,7 @@ impl Visitor for Entries<'_> {
     }
 
     fn visit(&mut self, sight: &Sight) {
-        if !counted(sight, self.now_ms) {
+        if !counted(sight, self.now_ms, self.keys_only) {
             return;
         }
         let key = sight.key(&mut self.key);
@@ -134,9 +136,10 @@ impl Visitor for Entries<'_> {
 
 impl ShardReader {
     /// Digest of each slot at `now_ms`. Exact if nothing is written meanwhile; else of some moment of each bucket.
-    pub fn slot_digests(&self, now_ms: u64) -> Result<Vec<u64>, Unread> {
+    pub fn slot_digests(&self, now_ms: u64, keys_only: bool) -> Result<Vec<u64>, Unread> {
         let mut digests = Digests {
             now_ms,
+            keys_only,
             key: KeyBuffer::default(),
             piece: Vec::new(),
             found: Vec::new(),
@@ -156,10 +159,12 @@ impl ShardReader {
         slots: &[u8; SLOT_COUNT / 8],
         now_ms: u64,
         max_entries: usize,
+        keys_only: bool,
     ) -> Result<Vec<SlotEntry>, Unlisted> {
         let mut entries = Entries {
             slots,
             now_ms,
+            keys_only,
             max_entries,
             key: KeyBuffer::default(),
             piece: Vec::new(),
