@@ -161,3 +161,25 @@ def test_a_command_with_many_elements_adds_all_or_none(owner, name, count, size)
     assert owner.command(length, "key") == expected
     assert owner.stats()["used_bytes"] < 1.3 * MB
     owner.verify()
+
+
+def test_a_shard_over_its_limit_is_restored_and_its_reserve_does_not_grow():
+    with contextlib.closing(Regions.anonymous()) as regions, contextlib.closing(Regions.anonymous()) as other:
+        owner = regions.create(MB, capacity_bytes=64 * MB, log_bytes=16 * MB)
+        tailer = _engine.LogTailer(regions.log, "test", 0)
+        owner.command("XGROUP", "CREATE", "jobs", "g", 0, "MKSTREAM")
+        for number in range(1, 3001):
+            owner.command("XADD", "jobs", number, "f", "v")
+        read = ("XREADGROUP", "GROUP", "g", "c" * 4000, "STREAMS", "jobs", ">")
+        while attempt(owner, *read):
+            pass
+        assert owner.stats()["used_bytes"] > 4 * MB
+        restored = other.create(MB, capacity_bytes=64 * MB)
+        while records := tailer.poll():
+            restored.apply(records)
+        assert restored.digest() == owner.digest()
+        owner.close()
+        successor = regions.attach()
+        while successor.tick():
+            pass
+        assert not attempt(successor, *read)

@@ -16,6 +16,10 @@ use crate::layout::PAGE_BYTES;
 const GROWTH_DIVISOR: u64 = 10;
 const GROWTH_BYTES: u64 = 4 << 20;
 
+fn growth_limit(base_bytes: u64) -> u64 {
+    base_bytes + base_bytes / GROWTH_DIVISOR + GROWTH_BYTES
+}
+
 /// How far a command may exceed the memory limit. The numbers are sent between workers.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reserve {
@@ -44,7 +48,7 @@ pub struct Admission {
     pub script_allows_oom: Option<bool>,
     /// The limit for the rest of the running command once it has needed its reserve, else 0.
     pub(super) raised_limit: u64,
-    /// Where the reserve begins: the limit, or the memory in use when a lower limit was set.
+    /// Where the reserve begins: see `place_reserve`.
     pub(super) base_bytes: u64,
 }
 
@@ -65,6 +69,14 @@ impl Owner {
         if let Some(group) = &mut self.group {
             group.admission.is_transaction = true;
         }
+    }
+
+    /// The reserve begins at the limit. If the limit was lowered so far that little would be left of it, it begins at
+    /// the memory in use. A reserve that is merely in use does not move, else each restart would enlarge it.
+    pub(super) fn place_reserve(&mut self) {
+        let (limit, used) = (self.memory_bytes, self.used_bytes());
+        let threshold = growth_limit(limit).midpoint(page_limit(limit) * PAGE_BYTES);
+        self.admission.base_bytes = if used > threshold { used } else { limit };
     }
 
     /// Grant a command its reserve. Returns that of the enclosing command, for `end_admission`.
@@ -102,7 +114,7 @@ impl Owner {
         let base = self.admission.base_bytes;
         match reserve {
             Reserve::None => self.memory_limit(),
-            Reserve::Growth => self.memory_bytes.max(base + base / GROWTH_DIVISOR + GROWTH_BYTES),
+            Reserve::Growth => self.memory_bytes.max(growth_limit(base)),
             Reserve::All => self.memory_limit().max(page_limit(base) * PAGE_BYTES),
         }
     }

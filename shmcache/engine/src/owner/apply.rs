@@ -1,6 +1,7 @@
 //! Replay: applying the effect records of another host, each only if it is newer than what is here. They keep their origin, in the entry
 //! and in this shard's own log. A group takes effect as a group.
 
+use super::admission::Reserve;
 use super::collection_tombstones::deleted_collection;
 use super::{Entry, Owner, Refused};
 use crate::index::{Found, EXPECTED};
@@ -29,7 +30,10 @@ impl Owner {
     /// Replay records; each takes effect only if it is newer than the entry, and goes to this shard's log then. Returns how many did.
     pub fn apply(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
         self.set_time();
+        // The records were admitted where they were written, perhaps into the reserve.
+        let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
         let effective = self.replay_all(data);
+        self.end_admission(outer);
         self.event = 0;
         self.publish_gauges();
         effective

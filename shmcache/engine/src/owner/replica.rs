@@ -65,7 +65,7 @@ impl Owner {
     }
 
     pub(super) fn limit_pages(&mut self) {
-        self.admission.base_bytes = self.memory_bytes.max(self.used_bytes());
+        self.place_reserve();
         self.heap.page_limit = if self.replica {
             u64::MAX
         } else {
