@@ -17,7 +17,12 @@ from tests.support.programs import find_program
 from tests.support.wheels import BUILD_S_MAX, ROOT, Environment, run
 
 SUITE_S_MAX = 3600
-TEST_TOOLS = "pytest", "pytest-timeout", "hypothesis", "gevent", "eventlet", "hiredis"
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+# What the chosen tests do not use, and what would hold redis-py back.
+LEFT_OUT = {"celery", "maturin", "moto", "mypy", "redis", "rq", "ruff", "selenium", "uv", "ziglang"}
+TEST_TOOLS = [
+    text for text in PROJECT["optional-dependencies"]["test"] if Requirement(text).name not in LEFT_OUT
+]
 CLIENT_AND_CACHE = "tests/client", "tests/cache"
 USERS_OF_REDIS_PY = "tests/cli/test_import_redis.py", "tests/resp/test_clients.py"
 USERS_OF_DEPENDENCIES = (
@@ -52,8 +57,7 @@ def lowest_environment(folder, wheel, *tools):
     (folder / "pins.txt").write_text(found.pip("freeze"))
     found.pip("install", "--constraint", "pins.txt", wheel, *tools)
     installed = {row["name"]: row["version"] for row in json.loads(found.pip("list", "--format", "json"))}
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    for requirement in map(Requirement, project["dependencies"] + project["optional-dependencies"]["redis"]):
+    for requirement in map(Requirement, PROJECT["dependencies"] + PROJECT["optional-dependencies"]["redis"]):
         (bound,) = (each.version for each in requirement.specifier if each.operator == ">=")
         assert Version(installed[requirement.name]) == Version(bound), requirement
     return found
@@ -102,7 +106,7 @@ def test_smoke_on_a_newer_python(wheel, tmp_path):
 @pytest.mark.timeout(2 * SUITE_S_MAX)
 def test_suites_with_the_lowest_versions(wheel, tmp_path):
     # Later releases of pyarrow need numpy 2.
-    found = lowest_environment(tmp_path, wheel, *TEST_TOOLS, "moto[server]", "pyarrow==15.*", "pyte")
+    found = lowest_environment(tmp_path, wheel, *TEST_TOOLS, "moto[server]", "pyarrow==15.*")
     # An old typer uses what the newest click deprecates.
     options = "-q", "-W", "ignore::DeprecationWarning"
     print(found.run("-m", "pytest", *options, *USERS_OF_DEPENDENCIES, timeout=SUITE_S_MAX))
@@ -112,5 +116,5 @@ def test_suites_with_the_lowest_versions(wheel, tmp_path):
 @pytest.mark.timeout(2 * SUITE_S_MAX)
 def test_client_and_cache_on_the_newest_python(wheel, tmp_path):
     found = environment(tmp_path, newest_python(tmp_path))
-    found.pip("install", f"{wheel}[redis]", *TEST_TOOLS, "pyarrow")
+    found.pip("install", f"{wheel}[redis]", *TEST_TOOLS, "hiredis")
     print(found.run("-m", "pytest", "-q", *CLIENT_AND_CACHE, *USERS_OF_REDIS_PY, timeout=SUITE_S_MAX))
