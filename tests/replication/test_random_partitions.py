@@ -119,15 +119,23 @@ def ask(client, *command):
         return error
 
 
+def wait_for_writes(clients, label):
+    """Wait until each peer has a marker of the other. It is written again if a late FLUSHALL removes it."""
+
+    def have_markers():
+        for number, client in enumerate(clients):
+            client.set(f"done:{number}", label)
+        return all(client.mget("done:0", "done:1") == [label.encode()] * 2 for client in clients)
+
+    wait_until(have_markers, 60, f"the writes {label} arrive")
+
+
 def assert_agreement(clients, seed):
-    """Wait until both peers have each other's last write, then until they answer alike."""
-    for number, client in enumerate(clients):
-        client.set(f"done:{number}", seed)
+    """Other shards may lag behind the markers, so the comparison is repeated until it succeeds."""
+    wait_for_writes(clients, f"of seed {seed}")
     seen = []
 
     def agree():
-        if any(client.mget("done:0", "done:1") != [b"%d" % seed] * 2 for client in clients):
-            return False
         with contextlib.suppress(AssertionError):
             seen[:] = [read_all(functools.partial(ask, client)) for client in clients]
             return seen[0] == seen[1]
@@ -142,7 +150,7 @@ def assert_agreement(clients, seed):
 @pytest.mark.parametrize(
     ("workers", "seeds"),
     [
-        ((1, 2), range(4)),
+        ((1, 2), range(8)),
         pytest.param((3, 1), range(100, 200), marks=pytest.mark.long),
         pytest.param((2, 3), range(200, 300), marks=pytest.mark.long),
     ],
@@ -154,8 +162,12 @@ def test_instances_agree_after_random_partitions(workers, seeds):
         clients = [stack.enter_context(shmcache.connect(each.url, timeout=30)) for each in instances]
         for seed in seeds:
             pick = random.Random(seed)
+            # Conflicts need collections that both peers have.
+            for _ in range(150):
+                ask(clients[seed % 2], *write(pick))
+            wait_for_writes(clients, f"before {seed}")
             with partition(instances):
-                for _ in range(250):
+                for _ in range(80):
                     ask(pick.choice(clients), *write(pick))
                 for client, number in [(one, n) for one in clients for n in range(200 * (seed % 4 == 3))]:
                     client.set(f"filler:{number % 10}", bytes(8000))
