@@ -83,7 +83,7 @@ SHAPES = {
     "doubling": lambda: nested(lambda inner: [inner, inner], 16),
     "strings": lambda: ["x" * 10_000] * 100,
     "tuples": lambda: [tuple(range(1000))] * 100,
-    "keys": lambda: [{("k" * 5000, 1): number} for number in range(100)],
+    "keys": lambda: [{(key, 1): number} for number, key in enumerate(["k" * 5000] * 100)],
 }
 
 
