@@ -12,6 +12,8 @@ from concurrent.futures import Future
 from importlib import import_module
 from typing import NamedTuple
 
+from .interrupts import suppress_errors
+
 
 class _Refresh(NamedTuple):
     owner: object
@@ -43,7 +45,7 @@ def wait_for_refreshes(owner: object = None) -> None:
         return
     for done, refresh in _running.copy().items():
         if owner in (None, refresh.owner):
-            with contextlib.suppress(TimeoutError):
+            with suppress_errors(TimeoutError):
                 done.result(max(0, refresh.until - time.monotonic()))
 
 

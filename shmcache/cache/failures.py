@@ -19,6 +19,7 @@ from ..limits import (
     LOAD_ERROR_CLASSES_MAX,
     LOAD_ERROR_DETAIL_BYTES_MAX,
 )
+from .interrupts import suppress_errors
 from .values import Codec
 
 _CONTROL_FLOW: Final = (StopIteration, StopAsyncIteration)
@@ -97,14 +98,14 @@ class Failure(NamedTuple):
             return b""
         fields = [self.original.__module__, self.original.__qualname__, self.args, self.attributes]
         bytes_max = min(LOAD_ERROR_DETAIL_BYTES_MAX, LOAD_ERROR_BYTES_MAX * CACHE_BATCH_KEYS // keys)
-        with contextlib.suppress(Exception):
+        with suppress_errors():
             if len(data := codec.encode(_SEALED_AS, fields)) <= bytes_max:
                 return data
         return b""
 
     @classmethod
     def received(cls, described: str, detail: bytes, codec: Codec) -> Self:
-        with contextlib.suppress(Exception):
+        with suppress_errors():
             module, qualified_name, args, attributes = codec.decode(_SEALED_AS, detail)
             return cls(described, _loaded_class(module, qualified_name), args, attributes)
         return cls(described)
@@ -114,7 +115,7 @@ class Failure(NamedTuple):
         kind, colon, text = self.described.partition(": ")
         plain = LoadFailed(kind, text) if colon else LoadFailed("Error", self.described)
         # Classes can refuse subclasses, and those of extension modules refuse a foreign `__new__`.
-        with contextlib.suppress(Exception):
+        with suppress_errors():
             return self._rebuilt(plain)
         return plain
 

@@ -1,6 +1,5 @@
 """Tuple and UUID keys as bytes, and stored keys as Python values. No I/O."""
 
-import contextlib
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from numbers import Integral
@@ -10,6 +9,7 @@ from uuid import UUID
 from ..errors import DataError
 from ..limits import CACHE_KEY_DEPTH_MAX
 from . import packing
+from .interrupts import suppress_errors
 
 _START: Final = b"\xc1"
 """No UTF-8 text starts with this byte, so no str or int key equals a packed one."""
@@ -48,7 +48,7 @@ def packed_key(key: tuple[Any, ...] | UUID) -> bytes:
 def key_from(name: bytes) -> Any:
     """A key that leads to this name. An int key comes back as its digits, and UTF-8 bytes as a str."""
     if name.startswith(_START):
-        with contextlib.suppress(Exception):
+        with suppress_errors():
             if isinstance(key := packing.unpack(name[1:]), tuple | UUID) and packed_key(key) == name:
                 return key
     try:

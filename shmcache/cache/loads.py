@@ -29,7 +29,7 @@ Loader = Callable[[Sequence[bytes]], Awaitable[Sequence[Any]]]
 _IS_NONE: Final = "!none"
 _NOT_STORED: Final = "!unstored"
 """Told to waiters in place of an error: the value is a None that is not kept; each has to load for itself."""
-_VOIDED: Final = "its key was written or deleted during the load, or the worker has restarted"
+_VOIDED: Final = "its key was written or deleted during the load, or the server has lost its lease"
 
 _loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
 """Address, fingerprint and keys of the loads that the running code is part of."""

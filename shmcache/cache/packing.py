@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 
 import msgpack
 
-from .._engine import TUPLE_CODE, pack_value
+from .._engine import TUPLE_CODE, is_interrupt, pack_value
 from . import graphs
 
 
@@ -76,7 +76,9 @@ def _zone_fields(zone: ZoneInfo) -> Iterable[Any]:
     try:
         # `ZoneInfo.from_file` takes any key, or none.
         ZoneInfo(zone.key)
-    except (LookupError, TypeError, ValueError, OSError):
+    except (LookupError, TypeError, ValueError, OSError) as error:
+        if is_interrupt(error):
+            raise
         raise Unpackable(zone) from None
     return (zone.key,)
 

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from .._engine import is_interrupt
 from .packing import Unpackable
 
 
@@ -59,5 +60,7 @@ def table_bytes(table: Any) -> Any:
         payload = sink.getvalue()
         table_in(payload)
     except (pyarrow.ArrowException, OSError) as error:
+        if is_interrupt(error):
+            raise
         raise Unpackable(table) from error
     return payload

@@ -13,12 +13,20 @@ from dogpile.cache.api import NO_VALUE
 
 import shmcache
 from shmcache import django
+from shmcache.cache.drivers import run
+from shmcache.cache.repair import repair_key
 from shmcache.cachelib import ShmCache
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.commands import slot_of_key
 from tests.support.instance import running_instance, wait_until
 
 TIMEOUT_S = 1
+
+
+@pytest.fixture(scope="module")
+def instance():
+    with running_instance(workers=2, worker_timeout=0) as found:
+        yield found
 
 
 @contextlib.contextmanager
@@ -140,7 +148,7 @@ def test_no_old_value_is_read_during_an_outage_or_after_the_warm_restart():
 
 
 def test_more_dropped_writes_than_the_list_holds(instance, client, prefix, monkeypatch):
-    monkeypatch.setattr("shmcache.cache.dropped.DROPPED_KEYS_MAX", 5, raising=False)
+    monkeypatch.setattr("shmcache.cache.dropped.DROPPED_KEYS_MAX", 5)
     down = keys_of(client, 1, prefix)
     *keys, untouched = (next(down) for _ in range(51))
     with shmcache.Cache(instance.url, prefix=prefix, timeout=TIMEOUT_S) as cache:
@@ -154,9 +162,6 @@ def test_more_dropped_writes_than_the_list_holds(instance, client, prefix, monke
 
 
 def test_a_late_repair_spares_the_next_write(local, prefix):
-    from shmcache.cache.drivers import run
-    from shmcache.cache.repair import repair_key
-
     driver, dropped, name = local._threads.driver, local._state.dropped, f"{prefix}k".encode()
     for overtaken in ("KEYSTAMP", "CHECKSTAMP"):
 

@@ -119,6 +119,16 @@ def test_random_graphs(plan):
     assert shape_of(codec.decode(b"k", codec.encode(b"k", value))) == shape_of(value)
 
 
+@pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS)
+def test_a_cycle_is_not_followed(codec, monkeypatch):
+    calls, fields = [], packing._fields
+    monkeypatch.setattr(packing, "_fields", lambda item: calls.append(item) or fields(item))
+    value = [date.min]
+    value.append(value)
+    codec.encode(b"k", value)
+    assert len(calls) <= 2
+
+
 def test_shapes_are_kept_on_every_way(cache):
     cache.set("k", tree())
     assert shape_of(cache.get("k")) == shape_of(tree())

@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import pickle
+import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ import pytest
 import requests
 from werkzeug.exceptions import NotFound
 
+from shmcache.cache.failures import Failure
 from shmcache.cache.values import Codec
 from shmcache.errors import LoadFailed
 from tests.cache.test_loads import Gate
@@ -77,8 +79,6 @@ def response_404():
 
 
 def carried(error, codec):
-    from shmcache.cache.failures import Failure
-
     failure = Failure.of(error)
     return Failure.received(failure.described, failure.detail(codec, 1), codec).exception()
 
@@ -104,6 +104,22 @@ def test_arguments_and_attributes_are_carried(error, read):
         assert isinstance(found, type(error)) and isinstance(found, LoadFailed)
         assert read(found) == read(error)
         assert str(found) == f"the load has failed: {type(error).__name__}: {error}"
+
+
+def test_a_signal_during_the_rebuild_is_not_lost():
+    class Interrupting(Exception):
+        def __init_subclass__(cls):
+            signal.raise_signal(signal.SIGUSR1)
+
+    def handler(number, frame):
+        raise TimeoutError
+
+    earlier = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with pytest.raises(TimeoutError):
+            Failure.of(Interrupting()).exception()
+    finally:
+        signal.signal(signal.SIGUSR1, earlier)
 
 
 class Final(Exception):
@@ -136,8 +152,6 @@ def test_what_cannot_be_rebuilt_is_a_plain_load_failed(error):
 
 @pytest.mark.parametrize("where", [("this", "s"), ("builtins", "SystemExit"), ("subprocess", "Popen")])
 def test_only_loaded_exception_classes_are_used(where):
-    from shmcache.cache.failures import Failure
-
     detail = (codec := Codec(())).encode(b"", [*where, (), {}])
     assert type(Failure.received("Error: text", detail, codec).exception()) is LoadFailed
     assert "this" not in sys.modules
