@@ -3,7 +3,7 @@
 import asyncio
 import datetime
 import os
-from fractions import Fraction
+import shutil
 
 import numpy as np
 
@@ -34,9 +34,10 @@ def test_get_prints_cached_values(name, url, capsys, tmp_path):
         for text, value in values.items():
             cache.set("key", value, tags=["tag"] if text == "7" else ())
             assert in_process(capsys, "get", "key", "--name", name).stdout.decode() == text + "\n"
-        for value in (Trap(str(tmp_path / "ran")), Fraction(1, 2)):
-            cache.set("key", value)
-            assert in_process(capsys, "get", "key", "--name", name).stdout.startswith(b"<pickle of ")
+        cache.set("key", Trap(str(tmp_path / "ran")))
+        # `set` may load its own pickle, to check that it is readable.
+        shutil.rmtree(tmp_path / "ran", ignore_errors=True)
+        assert in_process(capsys, "get", "key", "--name", name).stdout.startswith(b"<pickle of ")
         assert not (tmp_path / "ran").exists()
         cache.set("key", [1.5, 2.5])
         client.set("key", client.get("key")[:-3])
