@@ -6,7 +6,7 @@ from typing import Any, Final, cast
 
 from dogpile.cache.api import NO_VALUE, CacheBackend, CachedValue, CacheMutex
 
-from .cache.backend import BackendCache, Mutex, namespace
+from .cache.backend import BackendCache, Mutex, ProjectCache, namespace
 from .client.url import OPTIONS
 
 __all__ = ["Backend"]
@@ -36,8 +36,7 @@ class Backend(CacheBackend):
         if unknown := arguments.keys() - _ARGUMENTS:
             logging.getLogger("shmcache").warning("shmcache: unknown arguments are ignored: %r", sorted(unknown))
         known = {name: value for name, value in arguments.items() if name in _ARGUMENTS}
-        known.setdefault("prefix", namespace("dogpile", None))
-        self._cache = BackendCache(**known)
+        self._cache = BackendCache(**known) if "prefix" in known else ProjectCache(prefix=namespace("dogpile", None), **known)
 
     def get_mutex(self, key: str) -> CacheMutex:
         # CacheMutex recognizes a class by its methods.

@@ -749,6 +749,21 @@ TTL_JITTER: Final = 0.05
 """A computed value ends earlier by up to this share of its time."""
 MEMO_ARGUMENT_CHARACTERS_MAX: Final = 200
 """Longer arguments stand in a key as their digest."""
+MEMO_UNPICKLED_CACHES_MAX: Final = 16
+"""Cache objects that a process keeps for memoized functions that it has unpickled."""
+FINGERPRINT_CACHE_ENTRIES: Final = 4_096
+"""Code objects, classes and function names of which a process remembers what it has computed."""
+FINGERPRINT_SOURCES_MAX: Final = 256
+"""Parsed source files that a process keeps."""
+FINGERPRINT_DEFINITIONS_MAX: Final = 1_000
+"""A fingerprint covers the code of so many functions and classes, the nearest first."""
+FINGERPRINT_DEPTH_MAX: Final = 40
+FINGERPRINT_OBJECTS_MAX: Final = 200_000
+"""Results that depend on a value with more or more deeply nested objects are not shared between processes."""
+FINGERPRINT_BYTES_MAX: Final = 256 << 20
+"""Captured arrays are read up to this total size. A further one counts by its identity, as a connection does."""
+FINGERPRINT_IDENTITIES_MAX: Final = 256
+"""Closures of one function whose objects a process recognizes. An older one counts as new."""
 LOAD_TIMEOUT_S: Final = 30
 LOAD_TIMEOUT_S_MAX: Final = 365 * 86_400
 FUNCTION_TAG_S: Final = 30 * 86_400

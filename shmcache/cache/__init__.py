@@ -2,6 +2,8 @@
 
 sync, aio                the public classes. A hit is one native call; all else goes to the modules below
 store, loads, holds      reads and writes; `get_or_compute`; locks and semaphores. Written once, as coroutines
+memoize, signatures      the decorator. `handover` keeps its recursion shallow
+locators, fingerprints   a call's key (`call_keys`, `key_patterns`), and what else its result depends on
 drivers                  how these coroutines wait: in a thread, where they never suspend, or in an event loop
 state, background        what all threads of a cache share; its own threads
 values, packing, pickles how values are stored; graphs and tables have shared references and Arrow

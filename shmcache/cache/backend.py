@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import hmac
 import os
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, cast
 from urllib.parse import quote
@@ -17,13 +18,18 @@ from ..errors import (
     ReadOnly,
     ShmcacheError,
 )
-from .arguments import Key, Ttl
+from .arguments import DEFAULT, Key, Tags, Ttl
 from .drivers import run
+from .fingerprints.functions import calling_project, fingerprint_of
+from .fingerprints.sources import file_of
 from .holds import Semaphore
 from .outage import UNREACHED
+from .state import MISSING, UNSURE
+from .store import Store
 from .sync import Cache
 
 _SEAL_PURPOSE: Final = b"shmcache: seals of pickles"
+_SCRIPTS: Final = ("__main__:", "__mp_main__:")
 
 
 def seal_keys(secrets: Iterable[object]) -> list[bytes]:
@@ -72,6 +78,48 @@ class BackendCache(Cache):
     def sealed_with(self, keys: list[bytes]) -> "BackendCache":
         """A cache with the same settings, but for `pickle`."""
         return cast(BackendCache, self._made(pickle=keys))
+
+
+class ProjectCache(BackendCache):
+    """For a framework whose keys name a module and a function, but no application.
+
+    On an auto-started instance its values carry a fingerprint: the application's directory, and for
+    functions of `__main__` also the script.
+    """
+
+    def __init__(self, url: str | None = None, **options: Any) -> None:
+        super().__init__(url, **options)
+        self._of_script = self._threads
+        if self._state.is_shared_by_projects:
+            project, script = fingerprint_of(calling_project()), file_of(vars(sys.modules["__main__"]))
+            self._threads = Store(self._threads.driver, project)
+            self._of_script = Store(self._threads.driver, fingerprint_of(os.path.basename(script or ""), project))
+
+    def _store_of(self, key: Key) -> Store:
+        return self._of_script if isinstance(key, str) and key.startswith(_SCRIPTS) else self._threads
+
+    def _by_store(self, keys: Iterable[Key]) -> Iterable[tuple[Store, list[Key]]]:
+        groups: dict[Store, list[Key]] = {}
+        for key in keys:
+            groups.setdefault(self._store_of(key), []).append(key)
+        return groups.items()
+
+    def get(self, key: Key, default: Any = None) -> Any:
+        if (store := self._store_of(key)).fingerprint is None:
+            return super().get(key, default)
+        value = self._state.fetch_matching(key, store.fingerprint)
+        return run(store.get(key, default)) if value is MISSING or value is UNSURE else value
+
+    def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
+        return {key: value for store, group in self._by_store(keys) for key, value in run(store.get_many(group)).items()}
+
+    def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
+        if tags or not self._store_of(key).set_now(key, value, ttl):
+            self.set_many({key: value}, ttl, tags=tags)
+
+    def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
+        for store, group in self._by_store(mapping):
+            run(store.set([(key, mapping[key]) for key in group], ttl, tags))
 
 
 class Mutex:

@@ -6,10 +6,11 @@ from typing import Any, Literal, Unpack, overload
 
 from ..client.url import OPTIONS, given_url
 from ..limits import CLIENT_TIMEOUT_S
-from .arguments import DEFAULT, LoadOptions, Seconds, Ttl
+from .arguments import DEFAULT, Seconds, Ttl
 from .drivers import LoopDriver, ThreadDriver
-from .memoize import Decorator, Memoized, Parameters, Result, memoized
+from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result, memoized
 from .pickles import Keys
+from .signatures import KeyOption
 from .state import State
 from .store import Store
 
@@ -60,15 +61,17 @@ class BaseCache:
     @overload
     def memoize(self, ttl: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]: ...
     @overload
-    def memoize(self, ttl: Ttl = DEFAULT, *, key: str | None = None, **how: Unpack[LoadOptions]) -> Decorator: ...
-    def memoize(self, ttl: Any = DEFAULT, *, key: str | None = None, **how: Unpack[LoadOptions]) -> Any:
+    def memoize(self, ttl: Ttl = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+    def memoize(self, ttl: Any = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
         """A decorator that keeps the results of a function or coroutine function, as `get_or_compute` does.
 
-        `key`, and each of `tags`, is a pattern over its parameters, such as "price:{sku}".
+        `key`, and each of `tags`, is a pattern over its parameters, such as "price:{sku}". `key` may also be a
+        function of the same arguments. `ignore`: names or positions of arguments that do not affect the result.
+        `version`: results stay valid until this changes, instead of until the code changes.
         """
         if callable(ttl):
-            return memoized(self._threads, self._loops, DEFAULT, key, how, ttl)
-        return partial(memoized, self._threads, self._loops, ttl, key, how)
+            return memoized(self, DEFAULT, key, how, ttl)
+        return partial(memoized, self, ttl, key, how)
 
     def stats(self) -> dict[str, int]:
         """Counters of this object: hits, misses, loads, waits, stale, refused, dropped."""

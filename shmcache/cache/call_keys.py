@@ -1,91 +1,228 @@
-"""The key of a function's call: the same in every process for equal arguments, and readable where they are simple."""
+"""The key of a call: the same in every process for equal arguments, and readable where they are simple.
+
+Keys keep the form that earlier releases gave them. What that form omits is collected as `details` for the
+call's fingerprint: the order of a dict, attributes that are not dataclass fields, the code of a function.
+"""
 
 import contextlib
 import dataclasses
-import hashlib
 import inspect
 import io
 import os
 import pickle
-import re
-import string
-from collections.abc import Callable
-from datetime import date, datetime, time, timedelta
+import threading
+from collections.abc import Callable, Mapping
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from pathlib import PosixPath
-from types import CodeType
-from typing import Any, Final
+from types import CodeType, FunctionType
+from typing import Any, Final, NamedTuple
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 from ..errors import DataError
-from ..limits import MEMO_ARGUMENT_CHARACTERS_MAX
+from ..limits import FINGERPRINT_CACHE_ENTRIES
 from . import packing
+from .fingerprints.bytecode import digest, facts_of
+from .fingerprints.contents import Describer, is_native, namespace_of
+from .fingerprints.functions import definition_digest
+from .fingerprints.identities import identify
+from .fingerprints.reach import reach_of
+from .fingerprints.sources import file_of, is_application, module_name
 
 Arguments = tuple[Any, ...]
 """A value for each parameter."""
+Details = list[str | tuple[str, ...]]
 
-_SPELLED: Final = frozenset(
-    {str, int, float, bool, bytes, type(None), complex, Decimal, UUID, date, time, datetime, timedelta, PosixPath}
+SIMPLE: Final = frozenset(
+    {str, int, float, bool, bytes, type(None), complex, Decimal, UUID, date, timedelta, PosixPath}
 )
 """Their `repr` tells all of them."""
-_all_spelled = _SPELLED.issuperset
-
-
-def digest(data: str | bytes, size: int = 16) -> str:
-    data = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
-    return hashlib.blake2b(data, digest_size=size).hexdigest()
+_SPELLED: Final = SIMPLE | {time, datetime}
+"""They stand in a key as their `repr`."""
+SIMPLE_ZONES: Final = frozenset({type(None), timezone, ZoneInfo})
+_SPELLED_IN_PICKLES: Final = frozenset({set, frozenset, Decimal, UUID, date, datetime})
+_PICKLED_FULLY: Final = frozenset({int, float, bool, bytes, type(None), tuple, list, dict})
+_LOCKS: Final = (type(threading.Lock()), type(threading.RLock()))
 
 
 def _module(named: Any) -> str:
-    """multiprocessing gives a script another name in the processes that it spawns."""
-    return "__main__" if named.__module__ == "__mp_main__" else str(named.__module__)
+    return module_name(named.__module__)
+
+
+class _Class(NamedTuple):
+    module: str
+    is_enum: bool
+    digest: str
+    """Of its code. Empty for a library's class."""
+    fields: tuple[str, ...] | None
+    """Of a dataclass."""
+    has_only_attributes: bool
+    """All state of its objects is in their `__dict__` or in their fields."""
+    pickle_omits: bool
+    """The pickle of its objects may lack some of their attributes."""
+
+
+@lru_cache(FINGERPRINT_CACHE_ENTRIES)
+def _class(kind: type, package: str) -> _Class:
+    bases = kind.__mro__[:-1]
+    fields = (
+        tuple(field.name for field in dataclasses.fields(kind)) if dataclasses.is_dataclass(kind) else None
+    )
+    slots = {slot for base in bases for slot in vars(base).get("__slots__", ())} - {"__weakref__", "__dict__"}
+    has_only_attributes = not any(map(is_native, bases)) and (
+        not slots or (slots == set(fields or ()) and not kind.__dictoffset__)
+    )
+    picklers = [base for base in bases if vars(base).keys() & {"__reduce__", "__reduce_ex__", "__getstate__"}]
+    pickle_omits = not (is_native(kind) or issubclass(kind, Enum)) and any(
+        is_native(base) or is_application(namespace_of(base), package) for base in picklers
+    )
+    is_own = is_application(namespace_of(kind), package) or "<locals>" in kind.__qualname__
+    code = definition_digest(kind, None, package) if is_own else ""
+    return _Class(_module(kind), issubclass(kind, Enum), code, fields, has_only_attributes, pickle_omits)
 
 
 class _KeyPickler(pickle.Pickler):
-    """A plain pickle depends on the order of sets, which differs between processes, and on the identity of texts."""
+    """A plain pickle depends on the order of sets, which varies by process, and on string identity."""
+
+    speller: "Speller"
+    details: Details
 
     def persistent_id(self, value: Any) -> str | None:
-        if isinstance(value, type) and "<locals>" not in value.__qualname__:
-            return f"{_module(value)}.{value.__qualname__}"
-        return _text(value) if type(value) in (str, set, frozenset, Decimal, UUID, date, datetime) else None
+        kind: type = type(value)
+        if kind is str:
+            return repr(value)
+        if kind in _PICKLED_FULLY:
+            return None
+        speller = self.speller
+        if kind in _SPELLED_IN_PICKLES:
+            return speller.text(value, self.details)
+        if isinstance(value, type):
+            self.details.append(_class(value, speller.package).digest)
+            return None if "<locals>" in value.__qualname__ else f"{_module(value)}.{value.__qualname__}"
+        if kind is FunctionType:
+            self.details.append(definition_digest(value, value.__code__, speller.package))
+        elif (
+            kind is object
+            or _class(kind, speller.package).pickle_omits
+            or (callable(value) and hasattr(value, "__wrapped__"))
+        ):
+            self.details.append(speller.described(value))
+        return None
 
 
-def _text(value: Any) -> str:
-    kind = type(value)
-    if kind in _SPELLED:
-        return repr(value)
-    if kind is dict:
-        items = sorted(f"{_text(key)}: {_text(item)}" for key, item in value.items())
-    elif kind in (set, frozenset):
-        items = sorted(map(_text, value))
-    elif kind in (tuple, list):
-        items = list(map(_text, value))
-    elif kind is CodeType:
-        items = [_text((value.co_code, value.co_names, value.co_consts))]
-    elif isinstance(value, Enum):
-        items = [_module(kind), _text(value.value)]
-    elif dataclasses.is_dataclass(kind):
-        items = [_module(kind), *(_text(getattr(value, field.name)) for field in dataclasses.fields(value))]
-    else:
-        items = [digest(_content(value))]
-    return f"{kind.__qualname__}({', '.join(items)})"
+class Speller:
+    """Writes the arguments of one function as text."""
 
+    def __init__(self, package: str = "", sentinels: Mapping[str, object] | None = None) -> None:
+        """`package`: see `Describer`. `sentinels`: plain `object()`s by their variable names."""
+        self.package, self._sentinels = package, sentinels or {}
 
-def _content(value: Any) -> bytes:
-    try:
-        return packing.pack(value)
-    except packing.Unpackable:
-        pass
-    try:
-        _KeyPickler(file := io.BytesIO(), 5).dump(value)
+    def arguments(self, arguments: Arguments, details: Details) -> str:
+        try:
+            texts = [repr(one) if type(one) in SIMPLE else self.text(one, details) for one in arguments]
+        except RecursionError:
+            raise DataError("an argument contains itself or is nested too deeply for a key") from None
+        is_single = len(texts) == 1 and type(arguments[0]) in _SPELLED
+        return f"({texts[0]},)" if is_single else f"({', '.join(texts)})"
+
+    def text(self, value: Any, details: Details) -> str:
+        """Also adds empty texts to `details`, so that each detail has a definite place."""
+        kind = type(value)
+        if kind in SIMPLE:
+            return repr(value)
+        if kind is dict:
+            given, has_only_names = [], True
+            for key, item in value.items():
+                if type(key) is str:
+                    given.append(
+                        f"{key!r}: {repr(item) if type(item) in SIMPLE else self.text(item, details)}"
+                    )
+                else:
+                    given.append(f"{self.text(key, details)}: {self.text(item, details)}")
+                    has_only_names = False
+            items = sorted(given)
+            details.append("" if items == given else tuple(value if has_only_names else given))
+        elif kind is tuple or kind is list:
+            items = [repr(item) if type(item) in SIMPLE else self.text(item, details) for item in value]
+        elif kind is set or kind is frozenset:
+            items = self._members(value, details)
+        elif kind in _SPELLED:
+            zone: type = type(value.tzinfo)
+            if zone not in SIMPLE_ZONES:
+                details.append(repr((value.utcoffset(), value.dst(), value.tzname())))
+                details.append(_class(zone, self.package).digest)
+            return repr(value)
+        elif kind is CodeType:
+            items = [self.text((value.co_code, value.co_names, value.co_consts), details)]
+            details.append(facts_of(value).digest)
+        else:
+            items = self._fields(value, kind, details)
+        return f"{kind.__qualname__}({', '.join(items)})"
+
+    def _members(self, members: set[Any], details: Details) -> list[str]:
+        """Sorted with their details: the order of a set differs between processes."""
+        if SIMPLE.issuperset(map(type, members)):
+            return sorted(map(repr, members))
+        pairs = sorted(((self.text(member, own), own) for member in members for own in [Details()]), key=repr)
+        details += [detail for _, own in pairs for detail in own]
+        return [text for text, _ in pairs]
+
+    def _fields(self, value: Any, kind: type, details: Details) -> list[str]:
+        known = _class(kind, self.package)
+        details.append(known.digest)
+        if known.is_enum:
+            return [known.module, self.text(value.value, details)]
+        if known.fields is None:
+            return [digest(self._content(value, details))]
+        attributes = getattr(value, "__dict__", None)
+        is_complete = known.has_only_attributes and (attributes is None or tuple(attributes) == known.fields)
+        details.append("" if is_complete else self.described(value))
+        items = [known.module]
+        for name in known.fields:
+            item = getattr(value, name)
+            items.append(repr(item) if type(item) in SIMPLE else self.text(item, details))
+        return items
+
+    def _content(self, value: Any, details: Details) -> bytes:
+        with contextlib.suppress(packing.Unpackable):
+            packed = packing.pack(value)
+            if type(value) is memoryview or hasattr(value, "__dict__"):
+                details.append(self.described(value))
+            return packed
+        pickler = _KeyPickler(file := io.BytesIO(), 5)
+        pickler.speller, pickler.details = self, details
+        try:
+            pickler.dump(value)
+        except Exception as error:
+            raise DataError(
+                f"a {type(value).__qualname__} cannot be part of a key: "
+                'give key="name:{argument}" or ignore=["argument"]'
+            ) from error
         return file.getvalue()
-    except Exception as error:
-        raise DataError(f'a {type(value).__qualname__} cannot be part of a key: give key="name:{{argument}}"') from error
+
+    def described(self, value: object) -> str:
+        """All of a value. Where only its identity tells an object apart, a name or number stands for that."""
+        describer = Describer(self.package, opens_holders=True)
+        parts = [
+            describer.text(value),
+            reach_of(describer.definitions, self.package, {}) if describer.definitions else "",
+        ]
+        for opaque in describer.opaque:
+            if type(opaque) is object:
+                names = (name for name, sentinel in self._sentinels.items() if sentinel is opaque)
+                parts.append(next(names, None) or identify("object", [opaque], "random").number)
+            elif not isinstance(opaque, _LOCKS):
+                parts.append(identify(f"argument {type(opaque).__qualname__}", [opaque], "ordinal").number)
+        if describer.is_truncated:
+            parts.append(os.urandom(8).hex())
+        return " ".join(parts)
 
 
 def _constant(value: Any, outer: Arguments) -> str:
-    """The text of a closure's variable. Empty for an object that may change, such as a list or a connection."""
+    """The text of a closure's variable. Empty for an object that only the fingerprint covers."""
     if type(value) in _SPELLED:
         return repr(value)
     if isinstance(value, Enum):
@@ -98,64 +235,17 @@ def _constant(value: Any, outer: Arguments) -> str:
 
 
 def name_of(function: Callable[..., Any], outer: Arguments = ()) -> str:
-    """Module and qualified name. Lambdas, closures, and functions of scripts and notebooks need more to be told apart."""
+    """Module and qualified name. Lambdas, closures, scripts and notebooks add a digest."""
     inner = inspect.unwrap(function)
     module, code = _module(function), getattr(inner, "__code__", None)
     is_main, name = module == "__main__", f"{module}.{function.__qualname__}"
-    path = getattr(inner, "__globals__", {}).get("__file__", "<none>")
-    is_in_file = not path.startswith("<")
-    marks = [os.path.abspath(path)] if is_main and is_in_file else []
-    if "<lambda>" in name or (is_main and not is_in_file):
-        marks.append(_text(code))
+    path = file_of(getattr(inner, "__globals__", {}))
+    marks = [os.path.abspath(path)] if is_main and path else []
+    if "<lambda>" in name or (is_main and not path):
+        marks.append(Speller().text(code, []))
     for place, cell in enumerate(getattr(inner, "__closure__", None) or ()):
         # The cell of a function that calls itself is still empty.
         with contextlib.suppress(ValueError):
             if text := _constant(cell.cell_contents, (*outer, function)):
                 marks.append(f"{place}={text}")
     return f"{name}.{digest(repr(marks), 6)}" if marks else name
-
-
-def binder_of(signature: inspect.Signature, name: str) -> Callable[..., Arguments]:
-    """A function with this signature that returns its arguments. `Signature.bind` takes longer than a whole hit."""
-    parameters, empty = signature.parameters.values(), signature.empty
-    bare = inspect.Signature([one.replace(default=empty, annotation=empty) for one in parameters])
-    # The text consists of parameter names, which `inspect` has checked to be identifiers.
-    binder: Any = eval(f"lambda {str(bare)[1:-1]}: ({''.join(one.name + ',' for one in parameters)})")
-    optional = [one for one in parameters if one.default is not empty]
-    binder.__defaults__ = tuple(one.default for one in optional if one.kind != one.KEYWORD_ONLY)
-    binder.__kwdefaults__ = {one.name: one.default for one in optional if one.kind == one.KEYWORD_ONLY}
-    binder.__qualname__ = name
-    return binder  # type: ignore[no-any-return]
-
-
-def lenient(bind: Callable[..., Arguments]) -> Callable[..., Arguments]:
-    """For a decorated function. Its decorator may add or take arguments, and still show the inner signature."""
-
-    def binder(*args: Any, **kwargs: Any) -> Arguments:
-        try:
-            return bind(*args, **kwargs)
-        except TypeError:
-            return "*", args, "**", kwargs
-
-    return binder
-
-
-def by_arguments(name: str) -> Callable[[Arguments], str]:
-    def key(arguments: Arguments) -> str:
-        text = repr(arguments) if _all_spelled(map(type, arguments)) else f"({', '.join(map(_text, arguments))})"
-        return name + text if len(text) <= MEMO_ARGUMENT_CHARACTERS_MAX else f"{name}#{digest(text)}"
-
-    return key
-
-
-def by_pattern(pattern: str, signature: inspect.Signature) -> Callable[[Arguments], str]:
-    """Raises DataError for a pattern with a field that is no parameter."""
-    names = list(signature.parameters)
-    try:
-        fields = [field for _, field, _, _ in string.Formatter().parse(pattern) if field]
-    except (ValueError, TypeError) as error:
-        raise DataError(f'{pattern!r:.80} is not a pattern such as "price:{{sku}}": {error}') from None
-    for field in fields:
-        if (first := re.split(r"[.\[]", field)[0]) not in names and not first.isdecimal():
-            raise DataError(f"the pattern {pattern!r:.80} names {first!r}; the parameters are {', '.join(names)}")
-    return lambda arguments: pattern.format(*arguments, **dict(zip(names, arguments, strict=True)))

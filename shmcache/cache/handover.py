@@ -26,12 +26,13 @@ async def hand_over(_: Sequence[bytes]) -> list[Any]:
 
 
 class Handover:
-    """Runs a coroutine that may use `hand_over`.
+    """Runs a coroutine that may use `hand_over` once.
 
     handover = Handover(compute(...))
-    while handover.run():            # in asyncio: await handover.wait()
+    if handover.run():            # in asyncio: await handover.wait()
         with handover:
             handover.value = function()
+        handover.run()
     return handover.value
     """
 

@@ -15,8 +15,10 @@ from .arguments import Key, Rules, expiry, listed
 from .background import Command, Renewal
 from .drivers import failed_at
 from .failures import Failure
+from .fingerprints.functions import loader_fingerprint
 from .flights import Outcome
 from .handover import hand_over
+from .key_patterns import refuse_address
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
 from .outage import UNREACHED
 from .pickles import Unreadable
@@ -101,6 +103,11 @@ async def compute_many(
         keys = [pattern.format(argument) for argument in wanted]
     except (LookupError, AttributeError, ValueError) as error:
         raise DataError(f'key is a pattern such as "user:{{}}"; {pattern!r:.80} gives {error!r}') from None
+    for argument, key in zip(wanted, keys, strict=True):
+        if not isinstance(argument, str | bytes):
+            refuse_address(key, pattern)
+    if pattern == "{}":
+        store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
     by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
     if len(by_name) < len(wanted) or pattern in keys:
         raise DataError(f"the pattern {pattern!r:.80} does not give each argument a key of its own")

@@ -1,21 +1,44 @@
 """The decorator behind `Cache.memoize`."""
 
 import inspect
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, replace
 from functools import partial, update_wrapper
-from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from weakref import WeakKeyDictionary
 
-from ..errors import DataError
-from . import call_keys
+from ..errors import DataError, ShmcacheError
+from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_UNPICKLED_CACHES_MAX
 from .arguments import LoadOptions, Rules, Ttl, listed, tag_key, tag_keys
 from .drivers import run
+from .fingerprints.bytecode import digest
+from .fingerprints.functions import Function
+from .handover import Handover
 from .loads import compute, recompute
-from .state import MISSING, UNSURE
+from .locators import Locator, locator_of
+from .signatures import Ignored, KeyOption, Signature
+from .state import MISSING, UNSURE, State
 from .store import Store
+
+if TYPE_CHECKING:
+    from .base import BaseCache
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result", covariant=True)
+
+
+class MemoizeOptions(LoadOptions, total=False):
+    ignore: Ignored
+    version: str | int | None
+
+
+class CacheInfo(NamedTuple):
+    """As in functools, for the calls of this process. The server limits and holds the results: no sizes."""
+
+    hits: int
+    misses: int
+    maxsize: None = None
+    currsize: None = None
 
 
 class Memoized(Protocol[Parameters, Result]):
@@ -40,68 +63,219 @@ class Memoized(Protocol[Parameters, Result]):
         """Call the function now, and keep its result."""
 
     def cache_clear(self) -> Any:
-        """Forget all its results."""
+        """Forget all its results, and reset `cache_info`."""
+
+    def cache_info(self) -> CacheInfo:
+        """How many calls of this process got a stored result, and how many ran the function."""
 
 
 class Decorator(Protocol):
     def __call__(self, function: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]: ...
 
 
-def _signature(function: Any, has_pattern: bool) -> inspect.Signature:
-    """Raises DataError for what cannot be memoized."""
-    if not callable(function) or not hasattr(function, "__qualname__"):
-        raise DataError(f"memoize takes a function, not {type(function).__name__}")
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise DataError(f"{function.__qualname__} is a generator, which cannot be stored: return a list")
-    try:
-        signature = inspect.signature(function)
-    except ValueError:
-        signature = inspect.signature(lambda *args, **kwargs: None)
-    if not has_pattern and (inspect.ismethod(function) or next(iter(signature.parameters), "") in ("self", "cls")):
-        raise DataError(f'{function.__qualname__} is a method: say what tells its objects apart, key="user:{{self.id}}"')
-    return signature
+@dataclass
+class _FirstClosure:
+    """The closure or wrapper of a function that was decorated first. It has the plain keys.
+
+    Others get a suffix in their keys. The fingerprint alone would make them overwrite each other's results.
+    """
+
+    origin: str
+    captured: str = ""
+
+
+_first_closures: WeakKeyDictionary[State, dict[str, _FirstClosure]] = WeakKeyDictionary()
+_unpickled_caches: dict[str, "BaseCache"] = {}
+
+
+class _Plan(NamedTuple):
+    """What was given to `memoize`, checked."""
+
+    signature: Signature
+    rules: Rules
+    tags: list[str]
+    is_async: bool
+    has_closures: bool
+    """Whether other closures or wrappers may have the same name."""
+
+
+class Memo:
+    """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper."""
+
+    def __init__(
+        self, cache: "BaseCache", function: Any, plan: _Plan, resolve: Callable[[], tuple[str, bytes]]
+    ) -> None:
+        """`resolve` returns the start of the keys and the fingerprint. It is called at the first use."""
+        self._cache, self._function, self._plan, self._resolve = cache, function, plan, resolve
+        self._driver = (cache._loops if plan.is_async else cache._threads).driver
+        self._resolved: tuple[str, bytes] | None = None
+        signature = plan.signature
+        self._tags = [signature.pattern(tag) for tag in plan.tags]
+        self._bind = signature.compiled() if plan.tags else None
+        # All results have this tag: `cache_clear` is one deletion, and reaches loads that are under way.
+        self._own_tag = digest(signature.key if isinstance(signature.key, str) else signature.name, 6)
+        self.state = cache._state
+        self.hits = self.misses = 0
+        self.locate: Locator = self._locate_first
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """The copy gets this fingerprint: its process may lack the source, and has other objects."""
+        return _unpickled, (self._cache, self._function, self._plan, self._identity())
+
+    def _identity(self) -> tuple[str, bytes]:
+        if self._resolved is None:
+            self._resolved = self._resolve()
+        return self._resolved
+
+    def _locate_first(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
+        self.locate = locator_of(self._plan.signature, *self._identity(), is_lenient=not self._tags)
+        return self.locate(*args, **kwargs)
+
+    def _plain_key(self, key: str) -> str:
+        name, plain = self._identity()[0], self._plan.signature.name
+        return key if name == plain else plain + key.removeprefix(name)
+
+    def _call_tag(self, key: str) -> bytes:
+        """On results whose key has a suffix, so `delete` of any closure in any process reaches them."""
+        return tag_key(digest(self._plain_key(key), 8), self.state.prefix)
+
+    def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
+        prefix, arguments = self.state.prefix, self._bind(*args, **kwargs) if self._bind else ()
+        own = tag_key(self._own_tag, prefix)
+        tags = [own, *tag_keys([tag.format(arguments) for tag in self._tags], prefix)]
+        if self._plain_key(key) != key:
+            tags.append(self._call_tag(key))
+        return replace(self._plan.rules, tags=tuple(tags), function_tag=own)
+
+    def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:
+        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
+        return Handover(compute(Store(self._driver, fingerprint), key, fetched, load, rules, hands_over=True))
+
+    def checked(self, result: Any) -> Any:
+        """Raises DataError if a plain function has returned a coroutine."""
+        return run(self._driver.result(result))
+
+    def _finish(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        return coroutine if self._plan.is_async else run(coroutine)
+
+    async def _delete_other_closures(self, key: str) -> None:
+        if self._plan.has_closures:
+            plain = [] if self._plain_key(key) == key else [self.state.name(self._plain_key(key))]
+            await Store(self._driver).delete([self._call_tag(key), *plain])
+
+    def key(self, /, *args: Any, **kwargs: Any) -> str:
+        return self.locate(*args, **kwargs)[0]
+
+    def delete(self, /, *args: Any, **kwargs: Any) -> Any:
+        async def delete(key: str) -> bool:
+            await self._delete_other_closures(key)
+            return await Store(self._driver).delete_one(key)
+
+        return self._finish(delete(self.key(*args, **kwargs)))
+
+    def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
+        key, fingerprint = self.locate(*args, **kwargs)
+        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
+
+        async def refresh() -> Any:
+            try:
+                await self._delete_other_closures(key)
+            except ShmcacheError as error:
+                self.state.warn("results of other closures of a function were not deleted", error)
+            return await recompute(Store(self._driver, fingerprint), key, load, rules)
+
+        return self._finish(refresh())
+
+    def cache_clear(self) -> Any:
+        self.hits = self.misses = 0
+        return self._finish(Store(self._driver).delete_tags([self._own_tag]))
+
+    def cache_info(self) -> CacheInfo:
+        return CacheInfo(self.hits, self.misses)
+
+
+def _unpickled(cache: "BaseCache", function: Any, plan: _Plan, identity: tuple[str, bytes]) -> Memo:
+    """A worker gets a copy of the function with each task. The copies share one cache and its connections."""
+    if len(_unpickled_caches) >= MEMO_UNPICKLED_CACHES_MAX:
+        _unpickled_caches.clear()
+    return Memo(_unpickled_caches.setdefault(repr(cache._made), cache), function, plan, lambda: identity)
+
+
+def _resolver(state: State, function: Any, plan: _Plan, version: object) -> Callable[[], tuple[str, bytes]]:
+    if not isinstance(version, str | int | None):
+        raise DataError(f"version is a str or an int, not {type(version).__name__}")
+    signature = plan.signature
+    omits = [name for name in signature.ignored if isinstance(name, str)]
+    if signature.key is None and not signature.spelling_counts:
+        # They are in the key.
+        omits.append("__defaults__")
+    described = Function(
+        function,
+        has_project=state.is_shared_by_projects,
+        version=None if version is None else str(version),
+        omits=omits,
+        numbering="ordinal" if signature.key is None else "reused",
+    )
+    first = _FirstClosure(described.origin)
+    if plan.has_closures:
+        firsts = _first_closures.setdefault(state, {})
+        if len(firsts) >= FINGERPRINT_CACHE_ENTRIES:
+            firsts.clear()
+        first = firsts.setdefault(signature.name + described.code, first)
+
+    def resolve() -> tuple[str, bytes]:
+        fingerprint, captured = described.resolve()
+        if not first.captured and first.origin == described.origin:
+            first.captured = captured
+        return signature.name if captured == first.captured else f"{signature.name}.{captured}", fingerprint
+
+    return resolve
 
 
 def memoized(
-    threads: Store, loops: Store, ttl: Ttl, pattern: str | None, options: LoadOptions, function: Callable[..., Any]
+    cache: "BaseCache", ttl: Ttl, key: KeyOption, options: MemoizeOptions, function: Any
 ) -> Memoized[Any, Any]:
-    state, signature = threads.state, _signature(function, pattern is not None)
-    name, bind = call_keys.name_of(function), call_keys.binder_of(signature, function.__qualname__)
-    key_of = call_keys.by_arguments(name) if pattern is None else call_keys.by_pattern(pattern, signature)
-    tags = [call_keys.by_pattern(tag, signature) for tag in listed(options.get("tags", ()), "tags")]
-    if hasattr(function, "__wrapped__") and pattern is None and not tags:
-        bind = call_keys.lenient(bind)
-    common = state.rules(ttl, options)
-    # All results have this tag: `cache_clear` is one deletion, and reaches loads that are under way.
-    own_tag = call_keys.digest(name if pattern is None else pattern, 6)
+    load_options: Any = dict(options)
+    ignore, version = load_options.pop("ignore", ()), load_options.pop("version", None)
+    signature = Signature.of(function, key, ignore)
+    tags = load_options["tags"] = listed(options.get("tags", ()), "tags")
+    is_plain = inspect.isfunction(function) and not function.__closure__ and not signature.is_wrapped
+    rules, is_async = cache._state.rules(ttl, load_options), inspect.iscoroutinefunction(function)
+    plan = _Plan(signature, rules, tags, is_async, has_closures=key is None and not is_plain)
+    memo = Memo(cache, function, plan, _resolver(cache._state, function, plan, version))
 
-    def key(*args: Any, **kwargs: Any) -> str:
-        return key_of(bind(*args, **kwargs))
-
-    def miss(args: Any, kwargs: Any) -> tuple[Callable[[], Any], Rules]:
-        arguments = bind(*args, **kwargs)
-        keys = tag_keys([tag(arguments) for tag in tags], state.prefix)
-        own = tag_key(own_tag, state.prefix)
-        return partial(function, *args, **kwargs), replace(common, tags=(own, *keys), function_tag=own)
-
+    # On a miss the wrapper itself calls the function: a level of recursion takes only their two frames.
     def call(*args: Any, **kwargs: Any) -> Any:
-        value = state.fetch(key := key_of(bind(*args, **kwargs)))
+        key, fingerprint = memo.locate(*args, **kwargs)
+        value = memo.state.fetch_matching(key, fingerprint)
         if value is MISSING or value is UNSURE:
-            return run(compute(threads, key, value, *miss(args, kwargs)))
+            handover = memo.miss(key, fingerprint, value, args, kwargs)
+            if handover.run():
+                memo.misses += 1
+                with handover:
+                    handover.value = memo.checked(function(*args, **kwargs))
+                handover.run()
+                return handover.value
+            value = handover.value
+        memo.hits += 1
         return value
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
-        value = state.fetch(key := key_of(bind(*args, **kwargs)))
+        key, fingerprint = memo.locate(*args, **kwargs)
+        value = memo.state.fetch_matching(key, fingerprint)
         if value is MISSING or value is UNSURE:
-            return await compute(loops, key, value, *miss(args, kwargs))
+            handover = memo.miss(key, fingerprint, value, args, kwargs)
+            if await handover.wait():
+                memo.misses += 1
+                with handover:
+                    handover.value = await function(*args, **kwargs)
+                await handover.wait()
+                return handover.value
+            value = handover.value
+        memo.hits += 1
         return value
 
-    is_async = inspect.iscoroutinefunction(function)
-    store = loops if is_async else threads
-    finish: Callable[[Any], Any] = (lambda coroutine: coroutine) if is_async else run
     wrapper: Any = update_wrapper(call_async if is_async else call, function)
-    wrapper.key = key
-    wrapper.delete = lambda *args, **kwargs: finish(store.delete_one(key(*args, **kwargs)))
-    wrapper.refresh = lambda *args, **kwargs: finish(recompute(store, key(*args, **kwargs), *miss(args, kwargs)))
-    wrapper.cache_clear = lambda: finish(store.delete_tags([own_tag]))
+    for method in (memo.key, memo.delete, memo.refresh, memo.cache_clear, memo.cache_info):
+        setattr(wrapper, method.__name__, method)
     return cast(Memoized[Any, Any], wrapper)

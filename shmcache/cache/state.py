@@ -15,6 +15,7 @@ from ..client.core import ClientCore
 from ..client.url import parse
 from ..errors import ConfigError, DataError
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX
+from ..protocol.search import own_instance
 from . import packing, pickles
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool, Renewals
@@ -95,6 +96,8 @@ class State:
         except DataError as error:
             raise ConfigError(str(error)) from None
         self.url = url
+        self.is_shared_by_projects = url in (None, f"shm://{own_instance()}") or bool(options.get("start"))
+        """Unrelated programs of a user meet in an auto-started instance without knowing of each other."""
         self.client_options: dict[str, Any] = {"timeout": self.timeout, **options}
         self.client = Client(url, **self.client_options)
         self.raises_when_down = when_down == "raise"

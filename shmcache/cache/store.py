@@ -187,7 +187,7 @@ class Store:
         if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending:
             return False
         try:
-            command = ("SET", name, state.codec.encode(name, value), *expiry(life_ms))
+            command = ("SET", name, state.codec.encode(name, value, 0, (), self.fingerprint), *expiry(life_ms))
         except DataError:
             return False
         began = time.monotonic()

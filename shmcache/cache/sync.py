@@ -13,7 +13,8 @@ from .holds import BlockingLock, BlockingSemaphore
 from .keys import key_from
 from .listing import next_keys, remaining_ttl
 from .loads import compute, compute_many
-from .memoize import Decorator, Memoized, Parameters, Result
+from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result
+from .signatures import KeyOption
 from .state import MISSING, UNSURE
 from .views import complete_view
 
@@ -190,7 +191,7 @@ _default = functools.cache(Cache)
 @overload
 def cached(ttl: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]: ...
 @overload
-def cached(ttl: Ttl = DEFAULT, *, key: str | None = None, **how: Unpack[LoadOptions]) -> Decorator: ...
-def cached(ttl: Any = DEFAULT, *, key: str | None = None, **how: Unpack[LoadOptions]) -> Any:
+def cached(ttl: Ttl = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+def cached(ttl: Any = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
     """`memoize` of a `Cache()` that all such functions share."""
     return _default().memoize(ttl, key=key, **how)

@@ -175,9 +175,9 @@ def test_many_are_loaded_by_one_call(cache):
 @pytest.mark.parametrize("is_void", [False, True])
 def test_many_load_their_own_part_before_they_wait(make, threads, local, is_void):
     asked = []
-    first = threads.submit(make().get_or_compute_many, range(50), gate := Gate(range(50)))
+    first = threads.submit(make().get_or_compute_many, range(50), gate := Gate(range(50)), key="{:d}")
     assert gate.entered.wait(30)
-    second = threads.submit((other := make()).get_or_compute_many, range(52), lambda ids: asked.append(ids) or ids)
+    second = threads.submit((other := make()).get_or_compute_many, range(52), lambda ids: asked.append(ids) or ids, key="{:d}")
     wait_until(lambda: other.stats()["waits"], 30)
     assert asked == [[50, 51]]
     local.client.delete(*(local._state.name(key) for key in range(50))) if is_void else gate.open.set()

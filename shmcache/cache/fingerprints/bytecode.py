@@ -1,0 +1,116 @@
+"""Facts about a code object. None of them depends on its file name, its line numbers or the hash seed."""
+
+import dis
+import hashlib
+import inspect
+from collections.abc import Iterator
+from functools import lru_cache
+from itertools import pairwise, takewhile
+from types import CodeType
+from typing import Final, NamedTuple
+
+from ...limits import FINGERPRINT_CACHE_ENTRIES
+
+Path = tuple[str, ...]
+"""A global variable and the attributes that are read from it: `config.RATE`."""
+
+_MUTATORS: Final = frozenset({"append", "appendleft", "add", "extend", "update", "setdefault", "pop"})
+_ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_GLOBAL_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME")
+_VARIADIC: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
+
+
+class Facts(NamedTuple):
+    """They include the code of nested functions and comprehensions."""
+
+    digest: str
+    paths: tuple[Path, ...]
+    rebound: frozenset[str]
+    """Global and closure variables that the code assigns."""
+    modified: frozenset[str]
+    """Global and closure variables whose objects the code changes: `log.append(x)`, `counts[x] += 1`."""
+    only_forwards: bool
+    """It takes only `*args, **kwargs`, and does nothing with them but pass them on."""
+    prepends: int
+    """How many arguments it puts before its `*args` in a call."""
+
+
+def digest(data: str | bytes, size: int = 16) -> str:
+    data = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
+    return hashlib.blake2b(data, digest_size=size).hexdigest()
+
+
+def _constant(value: object) -> str:
+    if isinstance(value, CodeType):
+        return facts_of(value).digest
+    if isinstance(value, tuple):
+        return f"({','.join(map(_constant, value))})"
+    if isinstance(value, frozenset):
+        return f"{{{','.join(sorted(map(_constant, value)))}}}"
+    # `repr` refuses very long integers.
+    return hex(value) if type(value) is int else repr(value)
+
+
+def _modifies(following: list[dis.Instruction]) -> bool:
+    """Whether these two instructions change the object that was loaded just before them."""
+    match [instruction.opname for instruction in following]:
+        case ["LOAD_ATTR" | "LOAD_METHOD", _]:
+            return following[0].argval in _MUTATORS
+        case ["STORE_ATTR", _] | ["COPY", "LOAD_ATTR"]:
+            return True
+        case [first, "STORE_SUBSCR" | "COPY"]:
+            return first.startswith("LOAD_")
+    return False
+
+
+def _only_forwards(code: CodeType, instructions: list[dis.Instruction]) -> bool:
+    if code.co_argcount or code.co_kwonlyargcount or code.co_flags & _VARIADIC != _VARIADIC:
+        return False
+    args, kwargs = code.co_varnames[:2]
+
+    def uses() -> Iterator[tuple[object, str]]:
+        for instruction, following in pairwise(instructions):
+            if "FAST" in instruction.opname:
+                names = instruction.argval if isinstance(instruction.argval, tuple) else [instruction.argval]
+                yield from ((name, following.opname) for name in names if name in (args, kwargs))
+
+    is_captured = args in code.co_cellvars or kwargs in code.co_cellvars
+    return not is_captured and set(uses()) == {(args, "BUILD_MAP"), (kwargs, "DICT_MERGE")}
+
+
+def _prepends(code: CodeType, instructions: list[dis.Instruction]) -> int:
+    if not code.co_flags & inspect.CO_VARARGS:
+        return 0
+    args = code.co_varnames[code.co_argcount + code.co_kwonlyargcount]
+    for build, load, extend in zip(instructions, instructions[1:], instructions[2:], strict=False):
+        if (build.opname, load.argval, extend.opname) == ("BUILD_LIST", args, "LIST_EXTEND"):
+            return build.arg or 0
+    return 0
+
+
+@lru_cache(FINGERPRINT_CACHE_ENTRIES)
+def facts_of(code: CodeType) -> Facts:
+    instructions = [one for one in dis.get_instructions(code) if one.opname != "EXTENDED_ARG"]
+    paths: set[Path] = set()
+    rebound: set[str] = set()
+    modified: set[str] = set()
+    for at, instruction in enumerate(instructions):
+        operation, name = instruction.opname, instruction.argval
+        if operation in _GLOBAL_LOADS:
+            loads = takewhile(lambda one: one.opname in _ATTRIBUTE_LOADS, instructions[at + 1 : at + 8])
+            paths.add((name, *(load.argval for load in loads)))
+        if operation in ("STORE_GLOBAL", "STORE_DEREF"):
+            rebound.add(name)
+        elif operation in ("LOAD_GLOBAL", "LOAD_DEREF") and _modifies(instructions[at + 1 : at + 3]):
+            modified.add(name)
+    for nested in (facts_of(value) for value in code.co_consts if isinstance(value, CodeType)):
+        paths.update(nested.paths)
+        rebound |= nested.rebound
+        modified |= nested.modified
+    counts = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags & _VARIADIC
+    names = code.co_names, code.co_varnames, code.co_freevars
+    text = repr((code.co_code, code.co_exceptiontable, counts, names, _constant(code.co_consts)))
+    forwards, prepends = _only_forwards(code, instructions), _prepends(code, instructions)
+    return Facts(
+        digest(text), tuple(sorted(paths)), frozenset(rebound), frozenset(modified), forwards, prepends
+    )

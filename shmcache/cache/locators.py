@@ -1,0 +1,173 @@
+"""From the arguments of a memoized call to its key and its fingerprint.
+
+This runs in every hit, so the usual cases are compiled into one function with the caller's signature.
+"""
+
+import dataclasses
+from collections.abc import Callable
+from datetime import datetime
+from functools import lru_cache
+from typing import Any, Final
+
+from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_ARGUMENT_CHARACTERS_MAX
+from .call_keys import SIMPLE, SIMPLE_ZONES, Arguments, Details, Speller
+from .fingerprints.bytecode import digest
+from .fingerprints.functions import definition_digest, fingerprint_of
+from .key_patterns import Pattern, refuse_address
+from .signatures import Signature
+
+Locator = Callable[..., tuple[str, bytes]]
+"""Takes the function's arguments."""
+
+_CONTAINERS: Final = (tuple, list, dict, set, frozenset)
+_NAMES: Final = {"simple": SIMPLE, "type": type, "len": len, "repr": repr}
+"""For compiled code, in which a parameter may hide a built-in name."""
+
+
+def _owner(first: object) -> type:
+    """The class of a method's object: two subclasses may each have an object with the same id."""
+    return first if isinstance(first, type) else type(first)
+
+
+@lru_cache(FINGERPRINT_CACHE_ENTRIES)
+def _abbreviates(kind: type) -> bool:
+    """Whether the text of its objects may leave out or round some of their data."""
+    is_record = dataclasses.is_dataclass(kind) and kind.__str__ is object.__str__
+    is_array = hasattr(kind, "__array__") or hasattr(kind, "__arrow_c_stream__")
+    return is_record or is_array or kind in _CONTAINERS
+
+
+@lru_cache(FINGERPRINT_CACHE_ENTRIES)
+def _refined(fingerprint: bytes, package: str, *details: Any) -> bytes:
+    """For short details that many calls have in common: classes, lengths and names."""
+    texts = [definition_digest(one, None, package) if isinstance(one, type) else one for one in details]
+    return fingerprint_of(repr(texts), fingerprint)
+
+
+def locator_of(signature: Signature, name: str, fingerprint: bytes, *, is_lenient: bool) -> Locator:
+    """`name` starts the keys. `is_lenient`: a wrapper may take other arguments than its signature shows."""
+    if signature.ignored:
+        fingerprint = fingerprint_of(repr(sorted(map(str, signature.ignored))), fingerprint)
+    builder = _Builder(signature, name, fingerprint)
+    if callable(signature.key):
+        return builder.by_function(signature.key)
+    if signature.key is not None:
+        locate = builder.by_pattern(signature.pattern(signature.key))
+    else:
+        locate = builder.without_ignored() if signature.ignored else builder.by_arguments()
+    return builder.wrapped(locate, is_lenient and signature.key is None) if signature.is_wrapped else locate
+
+
+class _Builder:
+    def __init__(self, signature: Signature, name: str, fingerprint: bytes) -> None:
+        self._signature, self._name, self._fingerprint = signature, name, fingerprint
+        self._parameters, self._package = list(signature.signature.parameters.values()), signature.package
+        self._speller = Speller(signature.package, signature.sentinels)
+
+    def _locate(self, arguments: Arguments, base: bytes = b"") -> tuple[str, bytes]:
+        """For arguments of any type."""
+        details: Details = []
+        text, base = self._speller.arguments(arguments, details), base or self._fingerprint
+        if len(text) > MEMO_ARGUMENT_CHARACTERS_MAX:
+            return f"{self._name}#{digest(text)}", fingerprint_of(repr(details), base) if any(
+                details
+            ) else base
+        return self._name + text, _refined(base, "", *details) if any(details) else base
+
+    def _base(self, arguments: Arguments) -> bytes:
+        """For a call whose key may lack its `self`."""
+        if self._signature.is_method and arguments:
+            return _refined(self._fingerprint, self._package, _owner(arguments[0]))
+        return self._fingerprint
+
+    def by_arguments(self) -> Locator:
+        if any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in self._parameters):
+            return self._signature.compiled("$locate($arguments)", locate=self._locate)
+        test = "($type({0}) in $simple or $type({0}) is $datetime and $type({0}.tzinfo) in $zones)"
+        tests = [test.format(one.name) for one in self._parameters]
+        tests.append(f"$len($text := $repr($arguments)) <= {MEMO_ARGUMENT_CHARACTERS_MAX}")
+        return self._signature.compiled(
+            f"($name + $text, $fingerprint) if {' and '.join(tests)} else $locate($arguments)",
+            name=self._name,
+            fingerprint=self._fingerprint,
+            locate=self._locate,
+            datetime=datetime,
+            zones=SIMPLE_ZONES,
+            **_NAMES,
+        )
+
+    def without_ignored(self) -> Locator:
+        ignored = self._signature.ignored
+
+        def locate(arguments: Arguments) -> tuple[str, bytes]:
+            kept = []
+            for place, (parameter, value) in enumerate(zip(self._parameters, arguments, strict=True)):
+                if parameter.kind == parameter.VAR_POSITIONAL:
+                    value = tuple(item for at, item in enumerate(value, place) if at not in ignored)
+                elif parameter.kind == parameter.VAR_KEYWORD:
+                    value = {key: item for key, item in value.items() if key not in ignored}
+                if parameter.name not in ignored:
+                    kept.append(value)
+            return self._locate(tuple(kept), self._base(arguments))
+
+        return self._signature.compiled("$locate($arguments)", locate=locate)
+
+    def by_pattern(self, pattern: Pattern) -> Locator:
+        """Each field's type and length count: 1 is not "1", and "a:b", "c" is not "a", "b:c"."""
+
+        def detail(value: object, text: str) -> object:
+            refuse_address(text, pattern.text)
+            kind: type = type(value)
+            return self._speller.described(value) if _abbreviates(kind) else kind
+
+        def locate_nested(arguments: Arguments) -> tuple[str, bytes]:
+            refuse_address(key := pattern.format(arguments), pattern.text)
+            return key, self._base(arguments)
+
+        if pattern.has_nested_fields:
+            return self._signature.compiled("$locate($arguments)", locate=locate_nested)
+        names: dict[str, Any] = {"end": pattern.end, "detail": detail, "owner": _owner, "refined": _refined}
+        pieces, details = [], [f"$owner({self._parameters[0].name})"] if self._signature.is_method else []
+        for n, field in enumerate(pattern.fields):
+            names |= {f"before{n}": field.before, f"get{n}": field.getter, f"format{n}": field.formatter}
+            value = f"$get{n}({field.parameter})" if field.getter else field.parameter
+            pieces.append(f"$before{n} + ($text{n} := $format{n}($value{n} := {value}))")
+            details.append(
+                f"$kind if ($kind := $type($value{n})) in $simple else $detail($value{n}, $text{n})"
+            )
+            details += [f"$len($text{n})"] if n else []
+        body = f"({' + '.join([*pieces, '$end'])}, $refined($fingerprint, $package, {', '.join(details)}))"
+        return self._signature.compiled(
+            body, fingerprint=self._fingerprint, package=self._package, **names, **_NAMES
+        )
+
+    def by_function(self, key_of: Callable[..., Any]) -> Locator:
+        def locate(*args: Any, **kwargs: Any) -> tuple[str, bytes]:
+            if not isinstance(key := key_of(*args, **kwargs), str):
+                return self._locate((key,), self._base(args))
+            refuse_address(key, key_of)
+            return key, self._base(args)
+
+        return locate
+
+    def wrapped(self, locate: Locator, is_lenient: bool) -> Locator:
+        """For a function under decorators, which see how the arguments are passed."""
+        signature, count = self._signature, len(self._parameters)
+        spelling_counts = signature.spelling_counts
+        omits_unknown = signature.is_shifted and (signature.key is not None or bool(signature.ignored))
+
+        def locate_wrapped(*args: Any, **kwargs: Any) -> tuple[str, bytes]:
+            try:
+                found = locate(*args, **kwargs)
+            except TypeError:
+                if not is_lenient:
+                    raise
+                kept = {name: value for name, value in kwargs.items() if name not in signature.ignored}
+                return self._locate(("*", args, "**", kept))
+            if omits_unknown:
+                return found[0], fingerprint_of(self._speller.described((args, *kwargs)), found[1])
+            if spelling_counts and (kwargs or len(args) != count):
+                return found[0], _refined(found[1], "", len(args), *kwargs)
+            return found
+
+        return locate_wrapped
