@@ -235,15 +235,15 @@ mod tests {
 
     #[test]
     fn a_sealed_pickle_has_a_fingerprint_and_ends_with_its_seal() {
-        let pickle = Envelope {
+        let pickle = || Envelope {
             kind: PICKLE,
             shape: None,
             seal: Some(&[7; SEAL_BYTES]),
             ..full()
         };
-        let written = pickle.write().unwrap();
+        let written = pickle().write().unwrap();
         assert!(written.ends_with(&[7; SEAL_BYTES]));
-        assert_eq!(Envelope::read(&written), Some((pickle, written.len())));
+        assert_eq!(Envelope::read(&written), Some((pickle(), written.len())));
     }
 
     #[test]
