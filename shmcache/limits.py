@@ -29,6 +29,8 @@ CLIENT_LINES_MAX: Final = 8_192
 """Lines that a process keeps, at most half of its descriptor limit (client/budget.py)."""
 CLIENT_SHORTAGE_S: Final = 10.0
 """How long a process keeps fewer lines after it has run out of descriptors."""
+CLIENT_TURN_WAIT_S_MAX: Final = 1.0
+"""The longest wait of a call over several shards for its turn, while lines are scarce."""
 CLIENT_IDLE_SOCKETS_MAX: Final = 64
 """Idle ZeroMQ sockets, or connections to the hub, that a client keeps per endpoint."""
 CLIENT_RETRY_DELAY_MS: Final = 10

@@ -35,10 +35,10 @@ def against(
     python: Annotated[
         Path, typer.Argument(help="The Python that has the other release.", exists=True, dir_okay=False)
     ],
-    pairs: Annotated[int, typer.Option("--pairs", help="Of new servers and clients.", min=2, max=1000)] = 20,
+    pairs: Annotated[int, typer.Option("--pairs", help="Of new servers and clients.", min=2, max=1000)] = 16,
     seconds: Annotated[
         float, typer.Option("--seconds", help="For each call, release and pair.", min=0.001, max=60)
-    ] = 0.3,
+    ] = 0.25,
     as_json: Json = False,
 ) -> None:
     """Local GET, local SET and a memoize hit against another release, with 95 % confidence intervals."""

@@ -4,22 +4,23 @@ A line costs one descriptor, and a call over all shards needs one line per shard
 and 64 shards would take 2,048 descriptors. Two limits follow the soft `RLIMIT_NOFILE`:
 
 * At the target, a quarter of it, a new line replaces an idle one. If none is idle, a call collects its own
-  replies first and reuses their descriptors.
+  replies first and reuses their descriptors. Sync calls over several shards take turns, because reusing
+  another call's lines costs a tenth of opening new ones.
 * At the ceiling, half of it, only a call that has no line yet opens one, and idle lines are closed.
 
-No call waits for another thread's line, so lock waiters and signal handlers cannot cause a deadlock.
+The wait for a turn is short and optional, so lock waiters and signal handlers cannot cause a deadlock.
 """
 
 import math
 import os
 import resource
+import threading
 import time
 import weakref
-from itertools import count
 from typing import Any, Final
 
 from .._engine import LinePool, is_interrupt, open_lines
-from ..limits import CLIENT_LINES_MAX, CLIENT_SHORTAGE_S
+from ..limits import CLIENT_LINES_MAX, CLIENT_SHORTAGE_S, CLIENT_TURN_WAIT_S_MAX
 
 _DESCRIPTORS_PER_OPENING: Final = 3
 """The socket, the line's memory, and the engine's copy of the socket."""
@@ -33,7 +34,9 @@ class LineBudget:
         # a callback written in Python would be lost.
         self._pools: set[weakref.ref[LinePool]] = set()
         self._openings: set[weakref.ref[Any]] = set()
-        self._turns = count()
+        self._hand = 0
+        """The index of the pool that closes a line next."""
+        self._turn = threading.Lock()
         self._shortage = (0.0, 0)
         """Until when the process counts as short of descriptors, and the ceiling until then."""
         self._ceiling = CLIENT_LINES_MAX
@@ -66,6 +69,17 @@ class LineBudget:
         """Whether a new line stays within the target, after closing an idle one if necessary."""
         return self.is_below_target() or self._close_idle()
 
+    def take_turn(self, deadline: float) -> "threading.Lock":
+        """A lock that the caller releases at the end of its call. Waits a quarter of its time at most."""
+        turn = self._turn
+        wait_s = max(0.0, min(CLIENT_TURN_WAIT_S_MAX, (deadline - time.monotonic()) / 4))
+        if not turn.acquire(timeout=wait_s):
+            # Its holder waits for a stopped worker, was interrupted, or is a thread of the parent process.
+            turn = threading.Lock()
+            turn.acquire()
+            self._turn = turn
+        return turn
+
     def trim(self) -> None:
         """Close idle lines above the ceiling."""
         while open_lines() > self._ceiling and self._close_idle():
@@ -82,8 +96,11 @@ class LineBudget:
     def _close_idle(self) -> bool:
         """Pools take turns, so the lines of a client that is no longer used are closed in the end."""
         pools = list(self._pools)
-        first = next(self._turns) % max(1, len(pools))
-        return any((pool := ref()) is not None and pool.close_one() for ref in pools[first:] + pools[:first])
+        for index in range(self._hand, self._hand + len(pools)):
+            if (pool := pools[index % len(pools)]()) is not None and pool.close_one():
+                self._hand = index % len(pools) + 1
+                return True
+        return False
 
 
 def _has_spare_descriptors() -> bool:

@@ -132,7 +132,7 @@ class Channels:
             return
         try:
             if target is not None and timeout >= _POLL_S:
-                channel = used[target.endpoint] = self._take(target.endpoint) or self._new(target.endpoint)
+                channel = used[target.endpoint] = self._take_idle(target.endpoint) or self._only_channel(target.endpoint)
                 header = request.header(route, now + timeout, target.endpoint)
                 if channel.send(request.number, header, request.payload):
                     reply = channel.receive()
@@ -167,41 +167,56 @@ class Channels:
     def _drive(self, steps: Generator[Step, object, _Result], used: dict[str, AnyChannel]) -> _Result:
         answer: object = None
         early: deque[Reply] = deque()
+        turn = None
         try:
             while True:
                 step = steps.send(answer)
                 if type(step) is Send:
-                    channel = used.get(step.endpoint) or self._add(step.endpoint, used, early)
+                    channel = used.get(step.endpoint) or self._take_idle(step.endpoint)
+                    if channel is None and used and turn is None and not BUDGET.is_below_target():
+                        self._give_back_answered(used, early, len(used))
+                        turn = BUDGET.take_turn(step.until)
+                    if (channel := channel or self._find_room(step.endpoint, used, early)) is not None:
+                        used[step.endpoint] = channel
                     answer = channel is not None and channel.send(step.request_id, step.header, step.payload)
                 else:
                     answer = early.popleft() if early else _receive(used, step.until)
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
+        finally:
+            if turn is not None:
+                turn.release()
 
-    def _add(self, endpoint: str, used: dict[str, AnyChannel], early: deque[Reply]) -> AnyChannel | None:
-        """Give a call another channel; None if it has to try later. `early` gets the replies that it collects to free a line."""
-        channel = self._take(endpoint)
-        if channel is None and used:
-            until = time.monotonic() + _POLL_S
-            while not _settled(used) and any(one.owed for one in used.values()) and time.monotonic() < until:
-                if (reply := _receive(used, until)) is not None:
-                    early.append(reply)
-            for settled in _settled(used):
-                self._give_back(used.pop(settled))
-            channel = self._take(endpoint)
-            if channel is None and used and not BUDGET.is_below_ceiling():
+    def _only_channel(self, endpoint: str) -> AnyChannel:
+        """A call may always have one."""
+        BUDGET.make_room()
+        return self._new(endpoint)
+
+    def _find_room(self, endpoint: str, used: dict[str, AnyChannel], early: deque[Reply]) -> AnyChannel | None:
+        """Another channel for a call, within the budget. None if the call has to try later."""
+        channel = self._take_idle(endpoint)
+        if channel is None and self.has_lines(endpoint) and not BUDGET.make_room() and used:
+            self._give_back_answered(used, early, 1)
+            if not BUDGET.make_room() and used and not BUDGET.is_below_ceiling():
                 return None
-        channel = used[endpoint] = channel or self._new(endpoint)
-        return channel
+        return channel or self._new(endpoint)
 
-    def _take(self, endpoint: str) -> AnyChannel | None:
-        """An idle channel, or a new one. None if that would be a line beyond the budget's target."""
+    def _give_back_answered(self, used: dict[str, AnyChannel], early: deque[Reply], wanted: int) -> None:
+        """Collect replies into `early` until so many channels are free, for CLIENT_POLL_MS at most, and give these back."""
+        until = time.monotonic() + _POLL_S
+        while len(_settled(used)) < wanted and any(one.owed for one in used.values()) and time.monotonic() < until:
+            if (reply := _receive(used, until)) is not None:
+                early.append(reply)
+        for settled in _settled(used):
+            self._give_back(used.pop(settled))
+
+    def _take_idle(self, endpoint: str) -> AnyChannel | None:
         if self.has_lines(endpoint) and (line := self.lines(endpoint).take()) is not None:
             return LineChannel(endpoint, line)
         try:
             return self._free[endpoint].pop()
         except IndexError:
-            return self._new(endpoint) if not self.has_lines(endpoint) or BUDGET.make_room() else None
+            return None
 
     def _new(self, endpoint: str) -> AnyChannel:
         if self.has_lines(endpoint):

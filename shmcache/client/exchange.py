@@ -44,6 +44,8 @@ class Send(NamedTuple):
     request_id: int
     header: bytes
     payload: bytes
+    until: float = math.inf
+    """The call's deadline."""
 
 
 @final
@@ -316,7 +318,7 @@ def _send_all(
             if request.sent_to is not None:
                 request.shorten_wait(now)
             header = request.header(route, deadline.of_message(target), target.endpoint)
-            sent = yield Send(target.endpoint, request.number, header, request.payload)
+            sent = yield Send(target.endpoint, request.number, header, request.payload, deadline.at)
             if sent:
                 request.is_sent(target, now)
                 waiting[request.number] = request
