@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from .._engine import is_interrupt
 from ..errors import DataError
 from ..limits import FINGERPRINT_CACHE_ENTRIES
 from . import packing
@@ -197,6 +198,8 @@ class Speller:
         try:
             pickler.dump(value)
         except Exception as error:
+            if not isinstance(error, RecursionError) and is_interrupt(error):
+                raise
             raise DataError(
                 f"a {type(value).__qualname__} cannot be part of a key: "
                 'give key="name:{argument}" or ignore=["argument"]'

@@ -9,7 +9,7 @@ import pytest
 from tests.support.instance import running_instance
 
 PROGRAM = """
-import datetime, functools, itertools, json, random, signal, sys, time, traceback
+import dataclasses, datetime, functools, itertools, json, random, signal, sys, time, traceback
 import shmcache
 
 class Stop(Exception):
@@ -26,6 +26,15 @@ url, rounds = sys.argv[1], int(sys.argv[2])
 cache = shmcache.Cache(url, timeout=30, when_down="raise", pickle=[bytes(32)])
 client, keys = cache.client, [f"key{number}" for number in range(10)]
 memoized = cache.memoize(60, key="memoized")(make_point)
+
+@dataclasses.dataclass
+class Box:
+    sides: list
+
+@cache.memoize(60)
+def area(box):
+    return box.sides[0] * box.sides[1]
+
 cache.set_many({"pickled": Point(), "dates": [datetime.date(2020, 1, 1)] * 5})
 client.rpush("list", 1, 2, 3)
 client.publish("channel", 1)
@@ -50,6 +59,7 @@ CALLS = {
     "Cache.get of a pickle": lambda: cache.get("pickled"),
     "Cache.get of dates": lambda: cache.get("dates"),
     "memoize": memoized,
+    "memoize of an object": lambda: area(Box([1, 2])),
 }
 raised = []
 

@@ -15,6 +15,7 @@ from functools import cached_property, lru_cache, partial
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 
+from ..._engine import is_interrupt
 from ...limits import (
     FINGERPRINT_BYTES_MAX,
     FINGERPRINT_CACHE_ENTRIES,
@@ -135,7 +136,9 @@ class Describer:
         except _Opaque:
             del self._known[id(value)]
             raise
-        except Exception:
+        except Exception as error:
+            if not isinstance(error, RecursionError) and is_interrupt(error):
+                raise
             # A proxy or metaclass has refused, or the stack is nearly full.
             self.is_truncated, text = True, "..."
         finally:
@@ -259,7 +262,9 @@ class Describer:
         self._holders += not is_open
         try:
             state = self._joined("", self._state(value, kind))
-        except Exception:
+        except Exception as error:
+            if not isinstance(error, RecursionError) and is_interrupt(error):
+                raise
             if self._holders > (not is_open):
                 raise _Opaque from None
             # How far the walk came before it met the resource must not matter.
