@@ -66,6 +66,9 @@ class Recorder:
 
     def _write(self, is_last: bool) -> None:
         writer = self._writer = self._writer or HistoryWriter(self._plan.instance, self._plan.gid)
+        if self._has_begun:
+            # Before each event too: the time of a kill is the last pulse, and must not precede an event.
+            writer.pulse(time.time())
         # First, because a worker that cannot start may have no regions to read.
         while self._reports:
             writer.add_event(self._reports.popleft())
@@ -74,6 +77,7 @@ class Recorder:
         now = read_vitals(self._plan.instance, self._plan.workers)
         events, self._lasting = decide_events(self._last or now, now, self._lasting)
         self._last = now
+        writer.pulse(now.time)
         for event in events:
             writer.add_event(event)
         for ring, row_s in _ROW_S.items():
@@ -81,7 +85,8 @@ class Recorder:
             if now.monotonic - start.monotonic > (0 if is_last else row_s):
                 writer.add_row(ring, row_between(start, now))
                 self._row_starts[ring] = now
-        writer.pulse(0 if is_last else now.time)
+        if is_last:
+            writer.pulse(0)
 
     def end(self, reason: str) -> None:
         """Write the last events, the stop, and the unfinished rows."""
