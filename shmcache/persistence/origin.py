@@ -22,7 +22,7 @@ def is_restored(folder: Path) -> bool:
 
 def say_restored(files: Files, folder: Path) -> None:
     """What is in /dev/shm is not the folder's any more. Raises OSError."""
-    _write(files, folder, _RESTORED)
+    replace_text(files, folder / FILE, _RESTORED)
 
 
 def is_of(region: PersistenceRegion, folder: Path) -> bool:
@@ -36,7 +36,7 @@ def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     """From now on they belong together. Raises OSError, with everything as it was."""
     token = secrets.randbits(63) | 1
     region.store(Word.NEXT_TOKEN, token)
-    _write(files, folder, _text(token))
+    replace_text(files, folder / FILE, _text(token))
     region.store(Word.TOKEN, token)
 
 
@@ -51,8 +51,9 @@ def _read(folder: Path) -> str:
     return ""
 
 
-def _write(files: Files, folder: Path, text: str) -> None:
-    fresh = folder / f"{FILE}.new"
+def replace_text(files: Files, path: Path, text: str) -> None:
+    """Replace a small file atomically and durably. Raises OSError."""
+    fresh = path.with_name(f"{path.name}.new")
     fresh.unlink(missing_ok=True)
     file = files.create(fresh)
     try:
@@ -60,5 +61,5 @@ def _write(files: Files, folder: Path, text: str) -> None:
         file.sync()
     finally:
         file.close()
-    files.rename(fresh, folder / FILE)
-    files.sync_folder(folder)
+    files.rename(fresh, path)
+    files.sync_folder(path.parent)

@@ -7,6 +7,7 @@ All reading of the logs is in one place, so that a snapshot and the append-only 
 (shmcache/protocol/rounds.py).
 """
 
+import contextlib
 import os
 import time
 from collections.abc import Callable
@@ -29,6 +30,7 @@ from ...limits import (
 )
 from ...persistence.appending import Appender
 from ...persistence.blocks import open_cipher
+from ...persistence.epoch import save_epoch
 from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
 from ...persistence.recovery import prepare_folder
@@ -98,7 +100,8 @@ class Keeper:
         self._owes_snapshot = settings.saves_first
         self._waiting: list[Reply] = []
         self._times = SnapshotTimes(settings)
-        self._retry_at = 0.0
+        self._retry_at = self._epoch_due = 0.0
+        self._epoch = 1
         self._last: Manifest | None = None
         self._archive: KeeperArchive | None = None
         self.last_error = ""
@@ -212,6 +215,7 @@ class Keeper:
         while self._aof is not None and self._aof.takes and self._drain():
             pass
         self._libraries.keep(time.monotonic())
+        self._keep_epoch(time.monotonic())
         if self._aof is not None:
             self._aof.end()
         cause = self._unsaved() if is_last else ""
@@ -266,6 +270,8 @@ class Keeper:
         busy = self._drain()
         records = self._times.records - before
         self._libraries.step(now)
+        if now >= self._epoch_due:
+            self._keep_epoch(now)
         if self._aof is not None:
             self._aof.step(now)
             if self._gathering is not None:
@@ -282,6 +288,15 @@ class Keeper:
         if self._archive is not None:
             self._archive.step(now, self._aof, self._last.number if self._last else 0)
         return busy
+
+    def _keep_epoch(self, now: float) -> None:
+        """Save the epoch after a promotion; a failure is tried again."""
+        self._epoch_due = now + PERSISTENCE_RETRY_MS / 1000
+        found = self._replication()
+        if found.get("role") == "primary" and found["epoch"] != self._epoch:
+            with contextlib.suppress(OSError):
+                save_epoch(OS_FILES, self._folder, found["epoch"])
+                self._epoch = found["epoch"]
 
     def _drain(self) -> bool:
         """Hand on what is new in the logs, a round. True if there was something."""

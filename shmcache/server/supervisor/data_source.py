@@ -8,6 +8,7 @@ from typing import Any
 from ...config import Config
 from ...errors import ConfigError, InstanceNotFound, LayoutMismatch, ShmcacheError
 from ...persistence.blocks import Cipher, open_cipher
+from ...persistence.epoch import saved_epoch
 from ...persistence.files import OS_FILES
 from ...persistence.libraries import NAME as LIBRARIES
 from ...persistence.libraries import load as load_libraries
@@ -188,6 +189,17 @@ def begin_as_replica(config: Config, plan: Plan, found: Found) -> None:
     identity = region.identity() or new_identity()
     region.store_identity(replace(identity, followed={config.replication.replica_of: found.followed}))
     region.close()
+
+
+def restore_epoch(config: Config, plan: Plan, found: Found) -> bool:
+    """Give a promoted primary that starts from disk its epoch back, before the relay starts. Returns whether it is one."""
+    if found.restore is None or config.replication.replica_of:
+        return False
+    epoch = saved_epoch(found.restore.folder, found.restore.snapshot)
+    if epoch > 1:
+        with contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as region:
+            region.store_identity(replace(new_identity(), epoch=epoch))
+    return epoch > 1
 
 
 def _fitted(config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], log: Any) -> frozenset[int]:

@@ -33,6 +33,7 @@ from .data_source import (
     add_region,
     begin_as_replica,
     find_data,
+    restore_epoch,
     restore_libraries,
     sign_off,
     take_region,
@@ -118,6 +119,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         # Else what was left out would be the newest on disk.
         settings[KEEPER] = [replace(keeper, saves_first=found.restore is not None and bool(found.restore.until_ms)) for keeper in settings[KEEPER]]
         begins[RELAY] = begins[RELAY] or had_relay(plan.instance, bool(found.warm))
+        begins[RELAY] |= restore_epoch(config, plan, found)
         if config.persistence.data_dir and (launch or config.instance.idle_timeout):
             settings[KEEPER] = [replace(keeper, saves_last=True) for keeper in settings[KEEPER]]
         if launch and is_local_only(config) and not begins[RELAY]:

@@ -1,0 +1,30 @@
+"""The replication epoch in which a data directory's instance was last the primary.
+
+Replicas refuse a primary with an older epoch than they have seen. A primary that was once promoted
+therefore needs its epoch back after a cold start.
+"""
+
+import contextlib
+from pathlib import Path
+from typing import Final
+
+from .files import Files
+from .origin import replace_text
+from .snapshots import Manifest
+
+_FILE: Final = "epoch"
+
+
+def save_epoch(files: Files, folder: Path, epoch: int) -> None:
+    """Raises OSError."""
+    replace_text(files, folder / _FILE, str(epoch))
+
+
+def saved_epoch(folder: Path, snapshot: Manifest | None) -> int:
+    """1 if the instance was never promoted. Archives and earlier releases have it only in snapshots."""
+    epoch = 1
+    if snapshot is not None and snapshot.replication.get("role") == "primary":
+        epoch = int(snapshot.replication["epoch"])
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        epoch = max(epoch, int((folder / _FILE).read_bytes()))
+    return epoch
