@@ -232,8 +232,13 @@ class Lifecycle:
 
     @event
     def paused_keeper(self) -> None:
+        """The keeper finds its log overrun only when the instance is already stopping."""
+        worker = self.primary.worker_pid()
         with _paused(self.primary.child_pid("keeper")):
             self._overrun()
+            self.primary.process.terminate()
+            wait_until(lambda: not _is_alive(worker), SETTLE_S, "the end of a worker")
+        self.primary.process.wait(SETTLE_S)
         assert self.primary.stop() == 0
         self._start(self.primary, cold=True)
 
@@ -269,4 +274,5 @@ def _paused(pid: int):
     try:
         yield
     finally:
-        os.kill(pid, signal.SIGCONT)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)

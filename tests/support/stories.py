@@ -77,11 +77,11 @@ def _step(pick: random.Random) -> Step:
         case "plain":
             return "packet", who, some(6)
         case "transaction":
-            inner = [_script(pick, some(3)) if pick.random() < 0.1 else command(pick) for _ in range(pick.randint(0, 6))]
+            inner = [script(pick, some(3)) if pick.random() < 0.1 else command(pick) for _ in range(pick.randint(0, 6))]
             inner = [words for words in inner if words[0] != "OBJECT"]
             return "packet", who, [["MULTI"], *inner, [pick.choice(["EXEC", "EXEC", "EXEC", "DISCARD"])]]
         case "script":
-            return "packet", who, [_script(pick, some(4)) for _ in range(pick.choice([1, 1, 2]))]
+            return "packet", who, [script(pick, some(4)) for _ in range(pick.choice([1, 1, 2]))]
         case "watch":
             return "packet", 0, [["WATCH", *pick.sample(ALL_KEYS, pick.randint(1, 4))]]
         case "select":
@@ -89,7 +89,7 @@ def _step(pick: random.Random) -> Step:
     return "waits", 1, [_waiting(pick), *(words for words in some(5) if words[0][0] != "B" or words[0] == "BITOP")]
 
 
-def _script(pick: random.Random, commands: list[list[str]]) -> list[str]:
+def script(pick: random.Random, commands: list[list[str]]) -> list[str]:
     """With some keys declared: it may use others."""
     keys = pick.sample(ALL_KEYS, pick.choice([0, 1, 2, 3]))
     body = json.dumps([words for words in commands if words[0] not in _LEFT_OUT and "BLOCK" not in words])
