@@ -136,6 +136,14 @@ class Function:
         )
 
 
+def _of_loader(load: Callable[..., Any], has_project: bool) -> bytes:
+    return Function(load, has_project=has_project, opens_holders=True).resolve(remembers=True).fingerprint
+
+
+_of_plain_loader = lru_cache(FINGERPRINT_CACHE_ENTRIES)(_of_loader)
+
+
 def loader_fingerprint(load: Callable[..., Any], has_project: bool) -> bytes:
     """For `get_or_compute_many` without a key pattern, where the keys do not say what they hold."""
-    return Function(load, has_project=has_project, opens_holders=True).resolve(remembers=True).fingerprint
+    is_plain = type(load) is FunctionType and "<" not in load.__qualname__ and not load.__closure__
+    return (_of_plain_loader if is_plain else _of_loader)(load, has_project)

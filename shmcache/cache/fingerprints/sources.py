@@ -40,12 +40,14 @@ def file_of(namespace: Namespace) -> str | None:
 
 
 def is_application(namespace: Namespace, package: str = "") -> bool:
-    """False for shmcache, the standard library, and installed packages other than `package`."""
+    """False for shmcache, the standard library, extensions, and installed packages other than `package`."""
     own, path = package_of(namespace), file_of(namespace)
     if own == "shmcache":
         return False
     if path is None:
         return own not in sys.stdlib_module_names
+    if path.endswith(".so"):
+        return False
     if "/site-packages/" in path or "/dist-packages/" in path:
         return own == package
     return not path.startswith(_STANDARD_LIBRARY)
