@@ -16,6 +16,8 @@ import pytest
 from shmcache.errors import DataError
 from tests.support.instance import wait_until
 
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed database")
+
 ANN, BOB = object(), object()
 
 
@@ -30,10 +32,17 @@ class UserQuery(Query):
         self.user = user
 
 
-def connection_to(name):
-    connection = sqlite3.connect(":memory:")
-    connection.execute("create table users as select ?", [name])
-    return connection
+@pytest.fixture
+def connection_to():
+    """Makes connections that only the garbage collector closes."""
+
+    def connect(name):
+        connection = sqlite3.connect(":memory:")
+        connection.execute("create table users as select ?", [name])
+        return connection
+
+    yield connect
+    gc.collect()
 
 
 def name_in(cache, connection, **options):
@@ -94,18 +103,18 @@ def test_closures_and_wrappers_keep_their_results_side_by_side(cache):
         assert cache.get_many(function.key(10) for function in functions) == {}
 
 
-def test_closures_over_distinct_connections_are_kept_apart(local):
+def test_closures_over_distinct_connections_are_kept_apart(local, connection_to):
     assert [name_in(local, connection_to(name))() for name in "abcd"] == list("abcd")
 
 
-def test_a_closure_of_each_request_hits_if_it_has_a_key_or_ignores_its_connection(local):
+def test_a_closure_of_each_request_hits_if_it_has_a_key_or_ignores_its_connection(local, connection_to):
     for options in ({"key": "name"}, {"ignore": ["connection"]}):
         assert name_in(local, connection_to("a"), **options)() == "a"
         gc.collect()
         assert name_in(local, connection_to("b"), **options)() == "a"
 
 
-def test_the_connection_of_a_freed_closure_is_closed(local):
+def test_the_connection_of_a_freed_closure_is_closed(local, connection_to):
     def connections():
         gc.collect()
         return sum(type(one) is sqlite3.Connection for one in gc.get_objects())
