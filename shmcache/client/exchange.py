@@ -326,7 +326,8 @@ def _send_all(
         if not waiting:
             # Its pauses would drop the replies to requests that are out.
             yield from route.revive(deadline)
-        _postpone(request, left)
+        # If an earlier copy is still awaited, the reply to the next one has to end that wait.
+        _postpone(request, left, keeps_number=request.number in waiting)
     return left
 
 
@@ -337,9 +338,10 @@ def _unreachable(route: Route, request: Request, deadline: Deadline) -> str:
     return f"{text}: {why}" if why else text
 
 
-def _postpone(request: Request, idle: list[Request]) -> None:
+def _postpone(request: Request, idle: list[Request], *, keeps_number: bool = False) -> None:
     request.attempts += 1
-    request.number = 0
+    if not keeps_number:
+        request.number = 0
     request.not_before = _clock() + retry_delay(request.attempts)
     if request not in idle:
         idle.append(request)

@@ -1,6 +1,7 @@
 """No wake-up is lost, and a request that waits at its worker sleeps."""
 
 import asyncio
+import contextlib
 import os
 import signal
 import socket
@@ -13,6 +14,7 @@ import pytest
 
 import shmcache
 from shmcache.client import exchange
+from shmcache.client.routes import RouterRoute
 from shmcache.errors import WrongType
 from shmcache.protocol import codec, frames
 from shmcache.protocol.lines import Opening
@@ -68,6 +70,26 @@ def test_an_error_reply_keeps_the_connection(instance):
         with pytest.raises(WrongType):
             client.incr("list")
         assert pool.take() is line
+
+
+def test_a_reply_ends_the_call_after_a_resend_has_failed(monkeypatch):
+    """The router takes a request and dies, and its successor is not there yet for the first resend."""
+    now = [0.0]
+    monkeypatch.setattr(exchange, "_clock", lambda: now[0])
+    request = exchange.Request(0, 0, frames.READ_ONLY, PING, [("PING",)])
+    steps = exchange.exchange(RouterRoute("tcp://127.0.0.1:1"), [request], exchange.Deadline.after(5))
+    accepts, sent, answer = iter([True, False, True]), [], None
+    with contextlib.suppress(StopIteration):
+        while True:
+            step = steps.send(answer)
+            if isinstance(step, exchange.Send):
+                sent.append(step.request_id)
+                answer = next(accepts)
+            elif len(sent) == 3 and request.outcome is None:
+                answer = exchange.Reply(frames.pack_header(request_id=sent[-1]), b"reply")
+            else:
+                now[0], answer = step.until, None
+    assert request.outcome == b"reply"
 
 
 def wait_for_lock(url, is_asyncio, name, timeout):
