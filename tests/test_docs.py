@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 SOURCES = [path for folder in ("shmcache", "cli", "replication") for path in (ROOT / folder).rglob("*") if path.suffix in (".py", ".pyi", ".rs") and "target" not in path.parts]
 
 

@@ -154,7 +154,7 @@ def test_a_router_without_the_overview_still_gives_the_shards(instance: RunningI
 
 def test_docs_name_the_fields_of_json(instance: RunningInstance):
     fields = json.loads(run(instance.name, "--once", "--json").stdout)
-    assert ", ".join(f"`{name}`" for name in fields) in (Path(__file__).parents[2] / "docs/operations/running.md").read_text()
+    assert ", ".join(f"`{name}`" for name in fields) in (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
 
 
 def test_hung_and_killed_worker_show_without_colour(instance: RunningInstance):

@@ -35,7 +35,7 @@ class Reading:
 
 
 def view(before: Reading, after: Reading) -> Row:
-    """Gauges of `after`, rates between the two, and warnings. An unknown figure is None. docs/operations/running.md lists the fields."""
+    """Gauges of `after`, rates between the two, and warnings. An unknown figure is None. docs/reference/metrics.md lists the fields."""
     figures = after.figures
     shards = [_shard(int(number), before, after) for part, number in figures.up if part == "worker"]
     first = next(iter(figures.shards.values()), {})
