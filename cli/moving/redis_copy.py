@@ -114,6 +114,8 @@ class RedisSource:
         self._url = url
         password = os.environ.get(_PASSWORD)
         options: dict[str, Any] = {
+            # redis-py 8 would send HELLO, which Redis has only since 6.0.
+            "protocol": 2,
             "socket_timeout": REDIS_TIMEOUT_S,
             "socket_connect_timeout": REDIS_TIMEOUT_S,
             "retry": Retry(ExponentialBackoff(cap=1, base=0.1), _RETRIES),

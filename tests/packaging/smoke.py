@@ -72,7 +72,10 @@ def use_disk(instance, folder):
     options = {"data_key_file": folder / "key", "snapshot_compression": 3}
     archive = f"file://{folder}/archive"
     with running_instance(data_dir=folder / "first", archive=archive, **options) as first:
-        cli("import", "--name", first.name, f"redis://127.0.0.1:{instance.resp_port}")
+        with redis.Redis("127.0.0.1", instance.resp_port, protocol=2, socket_timeout=60) as source:
+            source.config_resetstat()
+            cli("import", "--name", first.name, f"redis://127.0.0.1:{instance.resp_port}")
+            assert "cmdstat_hello" not in source.info("commandstats"), "Redis 5 has no HELLO"
         with shmcache.connect(first.url, timeout=60) as client:
             client.save()
         wait_until(lambda: list((folder / "archive").rglob("manifest*")), 60)

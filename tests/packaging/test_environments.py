@@ -117,4 +117,6 @@ def test_suites_with_the_lowest_versions(wheel, tmp_path):
 def test_client_and_cache_on_the_newest_python(wheel, tmp_path):
     found = environment(tmp_path, newest_python(tmp_path))
     found.pip("install", f"{wheel}[redis]", *TEST_TOOLS, "hiredis")
-    print(found.run("-m", "pytest", "-q", *CLIENT_AND_CACHE, *USERS_OF_REDIS_PY, timeout=SUITE_S_MAX))
+    # The copy has no git history to build a release from.
+    options = "-q", "-k", "not earlier_release"
+    print(found.run("-m", "pytest", *options, *CLIENT_AND_CACHE, *USERS_OF_REDIS_PY, timeout=SUITE_S_MAX))

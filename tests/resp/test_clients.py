@@ -230,7 +230,7 @@ def test_kill_and_reset(client, instance):
 
 def test_asyncio(instance):
     async def many() -> None:
-        async with redis.asyncio.Redis(port=instance.resp_port, protocol=3) as client:
+        async with redis.asyncio.Redis(port=instance.resp_port, protocol=3, max_connections=501) as client:
             await client.set("n", 0)
             await asyncio.gather(*(client.incr("n") for _ in range(500)))
             assert await client.get("n") == b"500"
