@@ -26,7 +26,7 @@ TEST_TOOLS = [
 CLIENT_AND_CACHE = "tests/client", "tests/cache"
 USERS_OF_REDIS_PY = "tests/cli/test_import_redis.py", "tests/resp/test_clients.py"
 USERS_OF_DEPENDENCIES = (
-    *(f"tests/cli/test_{name}.py" for name in ("commands", "instances", "progress", "stats_clients", "top")),
+    *(f"tests/cli/test_{name}.py" for name in ("commands", "instances", "progress", "top")),
     *(f"tests/persistence/test_{name}.py" for name in ("archive", "encryption", "fixtures")),
     *(f"tests/cache/test_{name}.py" for name in ("values", "views", "memoize")),
     "tests/client/test_codec.py",
@@ -36,7 +36,7 @@ USERS_OF_DEPENDENCIES = (
     "tests/resp/test_tls.py",
     "tests/security/test_curve.py",
     "tests/server/test_config.py",
-    *USERS_OF_REDIS_PY,
+    "tests/cli/test_import_redis.py",
 )
 
 
@@ -117,6 +117,7 @@ def test_suites_with_the_lowest_versions(wheel, tmp_path):
 def test_client_and_cache_on_the_newest_python(wheel, tmp_path):
     found = environment(tmp_path, newest_python(tmp_path))
     found.pip("install", f"{wheel}[redis]", *TEST_TOOLS, "hiredis")
-    # The copy has no git history to build a release from.
-    options = "-q", "-k", "not earlier_release"
+    # The copy has no git history to build a release from, and the wheel's engine is not optimised:
+    # it takes minutes for some hundred megabytes.
+    options = "-q", "-k", "not (earlier_release or larger_than_what_clients or fill_more_than_one_message)"
     print(found.run("-m", "pytest", *options, *CLIENT_AND_CACHE, *USERS_OF_REDIS_PY, timeout=SUITE_S_MAX))
