@@ -4,6 +4,7 @@ import faulthandler
 import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -13,11 +14,13 @@ HUNG_S = 120
 """Seconds after its time limit at which a test's process is ended. pytest-timeout interrupts a test by a signal, once: one that hangs in
 native code, or again while it cleans up, would hold up the whole run without a word of where."""
 
+SLOW = {line for line in (Path(__file__).parent / "slow.txt").read_text().splitlines() if not line.startswith("#")}
+
 _stderr = pytest.StashKey[int]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long", action="store_true", help="also run the torture tests that take minutes")
+    parser.addoption("--long", action="store_true", help="also run the torture tests, and those in tests/slow.txt")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -42,9 +45,14 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("--long"):
         return
-    chosen, left_out = [], []
+    chosen, left_out, seen = [], [], set()
     for item in items:
-        (left_out if item.get_closest_marker("long") else chosen).append(item)
+        function = item.nodeid.partition("[")[0]
+        is_slow = function in SLOW or (f"{function}[1:]" in SLOW and function in seen)
+        seen.add(function)
+        # A test that is named on the command line runs.
+        is_slow &= not any(word.startswith(function) for word in config.args)
+        (left_out if is_slow or item.get_closest_marker("long") else chosen).append(item)
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = chosen
