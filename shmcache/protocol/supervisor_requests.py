@@ -22,7 +22,9 @@ def requests_path(folder: Path | str, instance: str) -> Path:
     return Path(folder, f"{instance}.supervisor.sock")
 
 
-def ask_supervisor(folder: Path | str, instance: str, call: str, timeout: float = 5.0, **arguments: Any) -> dict[str, Any]:
+def ask_supervisor(
+    folder: Path | str, instance: str, call: str, timeout: float = 5.0, **arguments: Any
+) -> dict[str, Any]:
     """The supervisor's answer. Raises InstanceNotFound (nobody listens), ConfigError (it refuses), ProtocolError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
         connection.settimeout(timeout)
@@ -36,7 +38,9 @@ def ask_supervisor(folder: Path | str, instance: str, call: str, timeout: float 
                     break
                 answer += data
         except OSError as error:
-            raise InstanceNotFound(f"the supervisor of instance {instance!r} does not answer: {error}") from None
+            raise InstanceNotFound(
+                f"the supervisor of instance {instance!r} does not answer: {error}"
+            ) from None
     try:
         reply = json.loads(answer)
     except ValueError:
