@@ -9,17 +9,15 @@ from .options import Group
 
 
 class MetricsConfig(Group):
-    """Figures for Prometheus and the web page (docs/reference/metrics.md)."""
+    """Prometheus metrics and the web page (docs/reference/metrics.md)."""
 
     metrics: str = Field(
         default="",
-        description="Serve metrics at http://HOST:PORT/metrics: `HOST:PORT`, or a port of 127.0.0.1. Plain HTTP, for all "
-        "who reach it; port 0 takes a free one.",
+        description="Serve Prometheus metrics at `HOST:PORT`, or at a port of 127.0.0.1 (0 takes a free one), over plain HTTP without authentication.",
     )
     page: str = Field(
         default="",
-        description="Serve a web page with figures and plots at this port of 127.0.0.1; port 0 takes a free one. "
-        "`shmcache page` prints its address.",
+        description="Serve a monitoring web page at this port of 127.0.0.1; port 0 takes a free one. `shmcache page` prints its address.",
     )
 
     @field_validator("page", mode="before")
@@ -42,10 +40,10 @@ class MetricsConfig(Group):
 
 
 class LogConfig(Group):
-    """What the server says about itself, on stderr."""
+    """The server's log, on stderr."""
 
     log_level: Literal["debug", "info", "warning", "error"] = Field(
-        default="info", description="Least important level shown."
+        default="info", description="Lowest level that is logged."
     )
     log_format: Literal["auto", "console", "json"] = Field(
         default="auto", description="`auto` is console on a terminal, else json."

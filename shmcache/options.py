@@ -56,24 +56,24 @@ class InstanceConfig(Group):
         json_schema_extra={"unit": "ms"},
     )
     pin: bool = Field(
-        default=False, description="Bind each worker to a core of its own, when there are enough that no other instance's worker is bound to."
+        default=False, description="Bind each worker to its own core, if enough cores are not bound by other instances."
     )
     cold: bool = Field(default=False, description="Start empty: remove what an earlier run left in /dev/shm.")
     ephemeral: bool = Field(
-        default=False, description="Remove all data from /dev/shm at a stop; else it stays for a warm start."
+        default=False, description="Remove all data from /dev/shm at a stop, instead of keeping it for a warm restart."
     )
     idle_timeout: Duration = Field(
         default=0,
         ge=0,
-        description="Stop so long (`30s`, `10m`) after the last client process or connection has gone; 0: never.",
+        description="Stop this long (`30s`, `10m`) after the last client has left; 0: never.",
         json_schema_extra={"unit": "ms"},
     )
     group: str = Field(
-        default="", description="Unix group whose members may use the instance; empty is the own user only."
+        default="", description="Unix group whose members may use the instance; empty: only the server's user."
     )
     runtime_dir: str = Field(
         default="",
-        description="Folder of the sockets; empty: `/run/shmcache` for root and its owner, else `$XDG_RUNTIME_DIR/shmcache`, else `/tmp/shmcache-<uid>`.",
+        description="Directory for sockets; empty: `/run/shmcache` for root and its owner, else `$XDG_RUNTIME_DIR/shmcache`, else `/tmp/shmcache-<uid>`.",
     )
 
     @field_validator("name")
@@ -93,23 +93,23 @@ class InstanceConfig(Group):
 
 
 class MemoryConfig(Group):
-    """How much is kept, and what goes when it is full."""
+    """The memory limit and eviction."""
 
     memory: Size = Field(
         default=1 << 30,
         ge=1,
-        description="Memory for data, over all shards.",
+        description="Memory for data, divided among all shards (Redis' maxmemory).",
         json_schema_extra={"unit": "bytes"},
     )
-    policy: Policy = Field(default="allkeys-lru", description="What is evicted when the memory is full.")
+    policy: Policy = Field(default="allkeys-lru", description="Eviction policy: which keys are removed when the memory is full.")
     samples: int = Field(default=10, ge=1, le=64, description="Entries compared for each eviction.")
     lfu_log_factor: int = Field(
-        default=10, ge=0, le=1000, description="How slowly the frequency counter of lfu grows."
+        default=10, ge=0, le=1000, description="How slowly the LFU frequency counter grows."
     )
     lfu_decay: int = Field(
         default=60_000,
         ge=0,
-        description="Time after which an unused frequency counter loses one.",
+        description="Time after which an unused key's LFU counter drops by one.",
         json_schema_extra={"unit": "ms"},
     )
     log_size: Size = Field(
@@ -125,7 +125,7 @@ class NetworkConfig(Group):
     """Where clients that are not on the host connect."""
 
     listen: TextList = Field(
-        default=(), description="Endpoints of the router, `tcp://HOST:PORT`; port 0 takes a free one."
+        default=(), description="Addresses for Python clients of other hosts and for replicas, `tcp://HOST:PORT`; port 0 takes a free one."
     )
 
     @field_validator("listen")
@@ -144,11 +144,11 @@ class NetworkConfig(Group):
 
 
 class SecurityConfig(Group):
-    """Who may connect from other hosts, and encryption on the way: docs/operations/security.md."""
+    """Authentication and encryption between hosts: docs/operations/security.md."""
 
     curve: Literal["auto", "on", "off"] = Field(
         default="auto",
-        description="Encrypt and authenticate tcp connections; `auto`: wherever it is not loopback.",
+        description="Encrypt and authenticate tcp connections with CURVE; `auto`: on all addresses but loopback.",
     )
     server_key: str = Field(
         default="",
@@ -156,35 +156,33 @@ class SecurityConfig(Group):
     )
     authorized: str = Field(
         default="",
-        description="Public keys of clients and peers that may connect: a folder of `.pub` files, or a "
-        "file of lines `KEY NAME`. Changes hold at once for new connections.",
+        description="Public keys of the clients and peers that may connect: a directory of `.pub` files, or a file of lines `KEY NAME`. Changes apply to new connections.",
     )
     peer_keys: str = Field(
         default="",
-        description="Server keys of peer instances: one public key or its file, or a folder or file as "
-        "for `authorized` with keys named by host.",
+        description="Public keys of other instances: one key or its file, or a directory or file as for `--authorized`, with keys named by host.",
     )
 
 
 class LimitsConfig(Group):
-    """What one client can make the server hold."""
+    """Limits on requests and scripts."""
 
     message_size: Size = Field(
         default=528 << 20,
         ge=1 << 10,
-        description="Largest request. Clients refuse a larger one themselves, and cut pipelines to fit; who sends one all the same is disconnected.",
+        description="Maximum request size. Clients split pipelines to fit; the server disconnects a client that sends more.",
         json_schema_extra={"unit": "bytes"},
     )
     outstanding_per_client: int = Field(
         default=1_000,
         ge=1,
-        description="Requests of one client that the router holds unanswered.",
+        description="Maximum number of one client's requests in flight at the router.",
         json_schema_extra={"unit": "requests"},
     )
     outstanding_per_shard: int = Field(
         default=10_000,
         ge=1,
-        description="Requests for one shard that the router holds unanswered.",
+        description="Maximum number of one shard's requests in flight at the router.",
         json_schema_extra={"unit": "requests"},
     )
     script_time: int = Field(default=4_000, ge=10, le=600_000, json_schema_extra={"unit": "ms"}, description="How long a script (EVAL, FCALL) may run.")
@@ -207,28 +205,28 @@ class PersistenceConfig(Group):
     """What is kept on disk, and when."""
 
     data_dir: str = Field(
-        default="", description="Folder for snapshots and the append-only file; empty: nothing is kept on disk until somebody asks for it."
+        default="", description="Directory for snapshots and the append-only file; empty: nothing is written to disk until a client requests a snapshot."
     )
     aof: Literal["off", "no", "everysec", "always"] = Field(
         default="off",
-        description="Append-only file: `always` answers a write when it is on the disk, `everysec` syncs once a second, `no` leaves it to the system.",
+        description="Append-only file (AOF) and its fsync policy: `always` acknowledges a write once it is on disk, `everysec` syncs once a second, `no` leaves that to the kernel.",
     )
     aof_on_error: Literal["refuse", "continue"] = Field(
-        default="refuse", description="What happens to writes while the append-only file is full or has failed."
+        default="refuse", description="Whether writes are refused or continue while the AOF's disk is full or has failed."
     )
     aof_segment_size: Size = Field(
         default=64 << 20,
         ge=1 << 16,
-        description="A larger file of the log is ended and the next begun.",
+        description="Size at which the AOF starts a new segment file.",
         json_schema_extra={"unit": "bytes"},
     )
     snapshot_every: Duration = Field(
-        default=0, ge=0, description="Time between two snapshots (`300s`, `5m`); 0: none by time.", json_schema_extra={"unit": "ms"}
+        default=0, ge=0, description="Interval between snapshots (`300s`, `5m`); 0: no timed snapshots.", json_schema_extra={"unit": "ms"}
     )
     snapshot_after_writes: int = Field(
-        default=0, ge=0, description="Log records after which a snapshot is made; 0: none by number."
+        default=0, ge=0, description="Take a snapshot after this many log records; 0: never by count."
     )
-    snapshot_keep: int = Field(default=3, ge=1, le=1_000, description="Snapshots that are kept, with the log that follows them.")
+    snapshot_keep: int = Field(default=3, ge=1, le=1_000, description="Number of snapshots to keep, with the AOF that follows them.")
     data_key_file: str = Field(
         default="",
         description="Encrypt what is written to disk, with the first key in this file (`shmcache keys generate --data FILE`), mode 0600.",
@@ -241,21 +239,20 @@ class PersistenceConfig(Group):
     archive_every: Duration = Field(
         default=60_000,
         ge=100,
-        description="A log segment with records is ended and archived after this time.",
+        description="Interval at which a non-empty AOF segment is closed and archived.",
         json_schema_extra={"unit": "ms"},
     )
-    archive_keep: int = Field(default=7, ge=1, le=10_000, description="Snapshots that the archive keeps, with the log that follows them.")
+    archive_keep: int = Field(default=7, ge=1, le=10_000, description="Number of snapshots to keep in the archive, with the AOF that follows them.")
     archive_verify: bool = Field(default=False, description="Read back and compare every object that was archived.")
     restore: str = Field(
         default="",
-        description="URL of an archive to begin with, if there are no data in /dev/shm and in the data folder; with `--replica-of` the log is "
-        "then followed from there.",
+        description="URL of an archive to restore from, if /dev/shm and the data directory have no data; with `--replica-of`, replication resumes from there.",
     )
-    snapshot_compression: int = Field(default=1, ge=0, le=19, description="Level of zstd; 0: not compressed.")
+    snapshot_compression: int = Field(default=1, ge=0, le=19, description="zstd level for snapshots; 0: no compression.")
     until: Moment = Field(
         default=0,
         ge=0,
-        description="With `--cold`: begin with the data as they were at that time (`2026-11-24T18:00:00Z`, or unix seconds).",
+        description="With `--cold`: point-in-time recovery to this time (`2026-11-24T18:00:00Z`, or Unix seconds).",
         json_schema_extra={"unit": "ms"},
     )
 
@@ -268,7 +265,7 @@ class PersistenceConfig(Group):
 
 
 class ReplicationConfig(Group):
-    """Other instances: which one this follows, and who follows this one."""
+    """Primaries, replicas and active-active peers."""
 
     relay_listen: str = Field(
         default="",
@@ -278,15 +275,15 @@ class ReplicationConfig(Group):
         default="", description="Router address (`--listen`) of the primary that this instance follows, `tcp://HOST:PORT`."
     )
     peers: TextList = Field(
-        default=(), description="Router addresses of instances that this one replicates with in both directions."
+        default=(), description="Router addresses (`--listen`) of this instance's active-active peers."
     )
     node: int = Field(
-        default=0, ge=0, le=511, description="Number of this instance among two-way peers, 1 to 511; 0: it has none."
+        default=0, ge=0, le=511, description="Unique number of this instance among active-active peers, 1 to 511; 0: no peers."
     )
     tombstone_life: int = Field(
         default=3_600_000,
         ge=1_000,
-        description="How long two-way peers remember a deletion; a longer separation may bring deleted keys back.",
+        description="How long active-active peers remember a deletion; a longer partition can bring deleted keys back.",
         json_schema_extra={"unit": "ms"},
     )
     announce: str = Field(
@@ -294,33 +291,33 @@ class ReplicationConfig(Group):
         description="Router address by which other instances reach this one; empty: the first of `--listen` that names a host.",
     )
     forward_writes: bool = Field(
-        default=False, description="A replica passes writes on to its primary instead of refusing them."
+        default=False, description="As a replica, forward writes to the primary instead of refusing them."
     )
     ack: str = Field(
-        default="0", description="Replicas that must have a write before it is answered: a number, `quorum` or `all`."
+        default="0", description="Replicas that must apply a write before it is acknowledged: a number, `quorum` or `all`."
     )
     ack_timeout: int = Field(
-        default=1_000, ge=1, description="Patience for these acknowledgements.", json_schema_extra={"unit": "ms"}
+        default=1_000, ge=1, description="Maximum time a write waits for replica acknowledgements.", json_schema_extra={"unit": "ms"}
     )
     replicas: int = Field(
         default=0,
         ge=0,
         le=REPLICAS_MAX,
-        description="Replicas that count for `quorum` and `all` also while they are away; 0: all that have ever connected.",
+        description="Number of replicas that `quorum` and `all` count, even while disconnected; 0: all that have ever connected.",
     )
     min_replicas_to_write: int = Field(
-        default=0, ge=0, le=REPLICAS_MAX, description="Writes are refused while fewer replicas are connected and close."
+        default=0, ge=0, le=REPLICAS_MAX, description="Refuse writes while fewer replicas are connected and within `--min-replicas-lag`."
     )
     min_replicas_lag: Size = Field(
         default=16 << 20,
         ge=0,
-        description="How far behind a replica may be to count as close.",
+        description="Maximum lag of a replica that counts for `--min-replicas-to-write`.",
         json_schema_extra={"unit": "bytes"},
     )
-    compress: bool = Field(default=False, description="Publish the logs compressed (zstd).")
+    compress: bool = Field(default=False, description="Compress the replication stream with zstd.")
     lost_writes_folder: str = Field(
         default="",
-        description="Where a former primary saves the writes that its successor never got; empty: they are counted only.",
+        description="Directory where a former primary saves the writes that its successor never received; empty: only count them.",
     )
 
     @field_validator("relay_listen", "replica_of", "announce")
@@ -356,45 +353,43 @@ class ChannelsConfig(Group):
         "empty: free ports of the first `--listen` host, if there is one.",
     )
     channels_upstream: TextList = Field(
-        default=(), description="Routers of the instance that this one's channels are joined to; one is used."
+        default=(), description="Router addresses of an instance to link pub/sub channels with; the first that answers is used."
     )
     channel_message_size: Size = Field(
         default=1 << 20,
         ge=1,
         le=CHANNEL_MESSAGE_BYTES_MAX,
-        description="Largest message.",
+        description="Maximum size of a pub/sub message.",
         json_schema_extra={"unit": "bytes"},
     )
     channel_queue: int = Field(
         default=10_000,
         ge=1,
         le=1_000_000,
-        description="Messages that wait for one slow subscriber; what comes then is dropped for it.",
+        description="Queue length of each subscriber; when it is full, new messages to that subscriber are dropped.",
         json_schema_extra={"unit": "messages"},
     )
     channel_replay_messages: int = Field(
         default=0,
         ge=0,
-        description="Newest messages of each channel kept for late subscribers; 0: as many as the time "
-        "allows.",
+        description="Number of each channel's newest messages kept for replay; 0: limited by age only.",
         json_schema_extra={"unit": "messages"},
     )
     channel_replay_seconds: int = Field(
         default=0,
         ge=0,
-        description="Age up to which messages are kept; 0: of any age. Nothing is kept if both are 0.",
+        description="Maximum age of messages kept for replay; 0: any age. Nothing is kept if both limits are 0.",
         json_schema_extra={"unit": "s"},
     )
     channel_replay_bytes: Size = Field(
         default=64 << 20,
         ge=1,
-        description="Memory for kept messages, over all channels; the oldest go first.",
+        description="Memory for replay, over all channels; the oldest messages are dropped first.",
         json_schema_extra={"unit": "bytes"},
     )
     notify: str = Field(
         default="",
-        description="Events of keys as messages: letters K E g $ l s h z x e A as in Redis' notify-keyspace-events, "
-        "and I for `__invalidate__`; empty is none.",
+        description="Keyspace notifications: the letters K E g $ l s h z x e A of Redis' notify-keyspace-events, and I for `__invalidate__`; empty: none.",
     )
 
     @field_validator("channels_listen")

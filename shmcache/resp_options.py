@@ -19,42 +19,42 @@ class RespConfig(Group):
 
     resp: str = Field(
         default="",
-        description="Speak the Redis protocol at `HOST:PORT`, or a port of 127.0.0.1 (0 takes a free one), at a Unix socket, `unix:///PATH`, or at both, a comma between; empty: nowhere.",
+        description="Accept Redis clients at `HOST:PORT`, at a port of 127.0.0.1 (0 takes a free one), at `unix:///PATH`, or at a port and a socket separated by a comma.",
     )
     resp_processes: int = Field(
         default=1, ge=1, le=RESP_PROCESSES_MAX, description="Processes that serve this port; the kernel divides the connections among them."
     )
     resp_clients: int = Field(
-        default=10_000, ge=1, le=RESP_CLIENTS_MAX, description="Connections of each of these processes; one more is refused.",
+        default=10_000, ge=1, le=RESP_CLIENTS_MAX, description="Maximum number of connections for each of these processes.",
         json_schema_extra={"unit": "connections"},
     )
     resp_timeout: int = Field(
-        default=0, ge=0, description="A connection that is idle for so long is closed; 0: never.", json_schema_extra={"unit": "s"}
+        default=0, ge=0, description="Close a connection that has been idle for this long; 0: never.", json_schema_extra={"unit": "s"}
     )
     resp_output: Size = Field(
         default=1 << 30,
         ge=1 << 20,
-        description="Replies that wait for one client; with more it is closed.",
+        description="Maximum size of one client's unsent replies; beyond it the connection is closed.",
         json_schema_extra={"unit": "bytes"},
     )
 
     resp_password: str = Field(
         default="",
-        description="Password of the user `default`. On the command line every user of the host can read it: rather by the variable or by a file.",
+        description="Password of the user `default`. Other users of the host can read a command line, so prefer the environment variable or a file.",
     )
     resp_password_file: str = Field(default="", description="File with that password as its only line, mode 0600.")
     resp_acl_file: str = Field(
-        default="", description="Users and their rules, one `user NAME ...` a line; ACL LOAD reads it again, ACL SAVE replaces it (docs/guides/redis-clients.md)."
+        default="", description="ACL file with one `user NAME ...` per line; ACL LOAD reloads it and ACL SAVE replaces it (docs/guides/redis-clients.md)."
     )
     resp_protected: bool = Field(
-        default=True, description="Refuse addresses and clients of other hosts as long as the user `default` needs no password."
+        default=True, description="Protected mode: refuse other hosts while the user `default` has no password."
     )
-    resp_tls: str = Field(default="", description="The same with TLS, at `HOST:PORT`, or a port of 127.0.0.1; beside `resp` or without it.")
-    resp_tls_cert: str = Field(default="", description="Certificate of the server and those between it and the CA, PEM. Read again when it changes.")
-    resp_tls_key: str = Field(default="", description="Its key, PEM without a passphrase, mode 0600. Read again when it changes.")
-    resp_tls_ca: str = Field(default="", description="Certificates, PEM, of those who sign the certificates of clients; empty: clients show none.")
+    resp_tls: str = Field(default="", description="Accept Redis clients over TLS at `HOST:PORT`, or at a port of 127.0.0.1, with or without `--resp`.")
+    resp_tls_cert: str = Field(default="", description="The server's certificate chain, PEM. Reloaded when it changes.")
+    resp_tls_key: str = Field(default="", description="The server's private key, PEM without a passphrase, mode 0600. Reloaded when it changes.")
+    resp_tls_ca: str = Field(default="", description="CA certificates, PEM, that sign client certificates; empty: clients present none.")
     resp_tls_clients: Literal["required", "optional"] = Field(
-        default="required", description="With `resp_tls_ca`: whether a client must show a certificate. One that is wrong is refused either way."
+        default="required", description="With `--resp-tls-ca`: whether a client must present a certificate. An invalid one is always refused."
     )
 
     @field_validator("resp")
