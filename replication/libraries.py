@@ -4,7 +4,8 @@ Nothing is told by itself: what is asked for again can get lost. Two-way peers k
 data: a replica answers as its primary does.
 """
 
-from collections.abc import Iterable
+import time
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from shmcache.errors import ResponseError, ShmcacheError
@@ -57,6 +58,28 @@ class Libraries:
         except OSError as error:
             return self._failed(error)
         upstream.ask_beside("libraries", {"known": self._store.digest}, self._take)
+
+    def catch_up(self, links: Iterable[Link], digest: str | None, then: Callable[[], None]) -> None:
+        """Before a switchover: fetch the primary's libraries, whose digest it has named, then call `then`."""
+        upstream = next((link for link in links if not link.merge and link.state == "following"), None)
+        if upstream is None or digest in (None, self._store.digest):
+            return then()
+
+        def take(result: Any) -> None:
+            self._take(result)
+            then()
+
+        # The regular question would replace this one.
+        self._due = time.monotonic() + LIBRARIES_ASK_MS / 1000
+        upstream.ask_beside("libraries", {"known": self._store.digest}, take)
+
+    def digest(self) -> str | None:
+        """None if the libraries cannot be read."""
+        try:
+            self._store.look()
+        except OSError:
+            return None
+        return self._store.digest
 
     def _take(self, result: Any) -> None:
         if isinstance(result, Exception):

@@ -452,7 +452,7 @@ class Relay:
         if switchover is None:
             return
         if switchover.ready_to_hand_over(self.heads(), now):
-            self._host.request(switchover.target.route, "promote", {"epoch": self.identity.epoch + 1})
+            self._host.request(switchover.target.route, "promote", {"epoch": self.identity.epoch + 1, "libraries": self.libraries.digest()})
             switchover.asked_at = now
         if now > switchover.until:
             if switchover.asked_at is not None:

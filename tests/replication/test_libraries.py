@@ -9,7 +9,7 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ReadOnly
-from tests.replication.pairs import pair, primary, relay_pid, replica, role
+from tests.replication.pairs import pair, primary, relay_pid, replica, role, wait_caught_up
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import RunningInstance, wait_until
 
@@ -95,3 +95,13 @@ def test_two_way_peers_keep_their_own():
             wait_until(lambda: cache.set("a", "1") and other.get("a") == b"1", 20, "the data go across")
             assert names(cache) == [b"ones"]
             assert names(other) == [b"twos"]
+
+
+def test_a_switchover_keeps_a_library_that_was_just_loaded():
+    with pair({}, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two):
+        for number, (old, new) in enumerate([(one, two), (two, one)]):
+            with shmcache.connect(old.url) as before, shmcache.connect(new.url) as after:
+                wait_caught_up(new)
+                before.function_load(text("fresh", number), replace=True)
+                relay_call(old.name, "switchover", {"to": new.name}, 30)
+                assert after.fcall_ro("fresh", 0) == number

@@ -321,9 +321,12 @@ class RelayProcess:
                 if error is None:
                     answer("promoted", {"replica": self.relay.identity.replica_id, "epoch": self.relay.identity.epoch})
 
-            # The primary asks again.
-            with contextlib.suppress(LimitExceeded):
-                self.relay.promote(promoted, int(arguments["epoch"]))
+            def promote() -> None:
+                # The primary asks again.
+                with contextlib.suppress(LimitExceeded):
+                    self.relay.promote(promoted, int(arguments["epoch"]))
+
+            self.relay.libraries.catch_up(self.relay.links.values(), arguments.get("libraries"), promote)
 
     def _on_bell(self) -> None:
         self._bell.silence()
