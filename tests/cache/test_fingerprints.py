@@ -116,6 +116,8 @@ def test_a_closure_of_each_request_hits_if_it_has_a_key_or_ignores_its_connectio
 
 def test_the_connection_of_a_freed_closure_is_closed(local, connection_to):
     def connections():
+        # The first collection frees the closure, the second what it had captured.
+        gc.collect()
         gc.collect()
         return sum(type(one) is sqlite3.Connection for one in gc.get_objects())
 

@@ -12,6 +12,7 @@ from shmcache.client.exchange import Request
 from shmcache.client.routes import RouterRoute
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
 from shmcache.protocol import codec, frames
+from tests.support.instance import wait_until
 
 Answer = list[bytes]
 REPLY = codec.encode_results(["OK"])
@@ -123,4 +124,7 @@ def test_silence(peer: Peer, timeout: float, name: str, error: type[Exception]) 
     began = time.monotonic()
     assert type(ask(peer, name, timeout)) is error
     assert timeout * 0.9 < time.monotonic() - began < timeout + 0.3
-    assert len(peer.numbers) == 1
+    # The peer's thread may not have run yet, and 10 ms can be over before the request is sent.
+    if timeout > 0.01:
+        wait_until(lambda: peer.numbers)
+    assert len(peer.numbers) <= 1

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import select
 import signal
 import socket
 import struct
@@ -57,6 +58,8 @@ def test_wakeups_that_arrive_together_do_not_fill_the_socket(instance):
     line, bell = open_line(instance)
     with bell:
         for number in range(1, 700):
+            # A worker that stays awake reads its socket only when it next goes to sleep.
+            assert select.select([], [bell], [], 20)[1], "the socket stays full"
             bell.send(bytes(4), socket.MSG_DONTWAIT)
             line.send(frames.pack_header(request_id=number), PING)
             wait_until(line.wait, 20)
