@@ -89,7 +89,7 @@ class Link:
         self._identity, self._on_event, self._hello = identity, on_event, hello
         self._own_heads, self._lineage, self.merge = own_heads, lineage, merge
         self.state: State = "resolving"
-        self.last_error = ""
+        self.last_error = self._refusal = ""
         self._relay = ""
         """Where the upstream's router says that its relay is."""
         self.shards: list[ShardLink] = []
@@ -281,6 +281,9 @@ class Link:
 
     def _greeted(self, result: Any) -> None:
         if isinstance(result, Exception):
+            if isinstance(result, ResponseError) and result.code == "FENCED" and self._lineage is not None:
+                # Its epoch may be older because it has just begun to follow this instance.
+                return self._trace(refusal=str(result))
             return self._refuse(str(result))
         welcome = Welcome.read(result)
         identity = self._identity()
@@ -291,15 +294,23 @@ class Link:
         self.welcome = welcome
         if welcome.role != "replica" or self.merge or self._lineage is None:
             return self._follow(welcome)
-        self._step_asked_at = time.monotonic()
+        self._trace()
+
+    def _trace(self, refusal: str = "") -> None:
+        """Ask the upstream whom it follows. `refusal`: why it cannot be followed in any case."""
+        assert self._lineage is not None
+        self._refusal, self._step_asked_at = refusal, time.monotonic()
         self._questions.asked(self._wires.ask("lineage", self._lineage.question()), "lineage", self._step_asked_at)
 
     def _traced(self, result: Any) -> None:
         """The upstream, a replica, has said whom it follows. An older release knows no such question: then there is nothing against it."""
-        assert self.welcome is not None and self._lineage is not None
+        assert self._lineage is not None
         if reason := self._lineage.objection(self.address, result):
             self._refuse(reason)
             return self._on_event("circle", {})
+        if self._refusal:
+            return self._refuse(self._refusal)
+        assert self.welcome is not None
         self._follow(self.welcome)
 
     def _follow(self, welcome: Welcome) -> None:

@@ -118,3 +118,18 @@ def test_two_that_are_started_to_follow_each_other() -> None:
         assert process.stdout is not None
         process.stdout.close()
         assert "use switchover" in two.log()
+
+
+def test_a_cycle_with_a_former_primary_of_an_older_epoch() -> None:
+    """The new primary is told to follow the former one, which is fenced at the same time."""
+    with primary() as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two:
+        pid = relay_pid(one)
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            promoted = relay_call(two.name, "promote")
+            assert relay_call(two.name, "replicate", {"primary": one.tcp}, 30)["role"] == "replica"
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        relay_call(one.name, "fence", {"epoch": promoted["epoch"], "router": two.tcp, "replica": promoted["replica_id"]})
+        wait_until(lambda: role(two) == "primary", 20, "the role is back")
+        wait_caught_up(one)
