@@ -10,7 +10,7 @@ from .directory import DirectorySnapshot
 
 
 def socket_folder(snapshot: DirectorySnapshot) -> Path:
-    """Where an instance that runs keeps its sockets: where those are that its directory names. Raises Unavailable."""
+    """The directory of a running instance's sockets. Raises Unavailable."""
     endpoints = [*snapshot.router_endpoints, *(e for record in snapshot.shards for e in record.endpoints)]
     for endpoint in endpoints:
         if endpoint.startswith("ipc://"):
@@ -25,7 +25,7 @@ def requests_path(folder: Path | str, instance: str) -> Path:
 def ask_supervisor(
     folder: Path | str, instance: str, call: str, timeout: float = 5.0, **arguments: Any
 ) -> dict[str, Any]:
-    """The supervisor's answer. Raises InstanceNotFound (nobody listens), ConfigError (it refuses), ProtocolError."""
+    """Raises InstanceNotFound (no supervisor listens), ConfigError (it refuses), ProtocolError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
         connection.settimeout(timeout)
         try:

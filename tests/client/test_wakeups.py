@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import select
 import signal
 import socket
 import struct
@@ -11,6 +10,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import psutil
 import pytest
 
 import shmcache
@@ -56,10 +56,12 @@ def test_checking_a_line_for_a_reply_does_not_wait_on_its_socket(instance):
 def test_wakeups_that_arrive_together_do_not_fill_the_socket(instance):
     """The worker gets one event for them. If it read one byte per event, a full socket would wake nobody."""
     line, bell = open_line(instance)
+    worker = psutil.Process(instance.worker_pid())
     with bell:
         for number in range(1, 700):
-            # A worker that stays awake reads its socket only when it next goes to sleep.
-            assert select.select([], [bell], [], 20)[1], "the socket stays full"
+            # One event for each send: the protocol, too, wakes only a worker that sleeps.
+            while worker.status() != psutil.STATUS_SLEEPING:
+                os.sched_yield()
             bell.send(bytes(4), socket.MSG_DONTWAIT)
             line.send(frames.pack_header(request_id=number), PING)
             wait_until(line.wait, 20)

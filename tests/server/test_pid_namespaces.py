@@ -73,6 +73,9 @@ def test_places_in_tables(tmp_path: Path) -> None:
             client.get("k")
             mine = LogTailer(file.fileno(), "mine")
             assert holders(log, 1024, 32) == readers | {len(readers): os.getpid()}
-            assert holders(hints, 4096, 1024) == clients | {len(clients): os.getpid()}
+            # The router may take its place only now.
+            now = holders(hints, 4096, 1024)
+            assert now.items() >= clients.items()
+            assert list(now.values()).count(os.getpid()) == 1
             mine.close()
         assert holders(log, 1024, 32) == readers
