@@ -52,8 +52,10 @@ class Client(ClientCore):
 
     def get(self, name: Key, *, timeout: float | None = None) -> Any:
         """The value, None if there is none. On the host: one look into shared memory, no socket, no lock."""
+        # CPython specializes the load of an instance attribute, but not a method call through one.
+        read = self._reader_get
         try:
-            return self._reader_get(name)
+            return read(name)
         except (EngineError, CommandError, TypeError):
             # Not attached, busy, retired, or an unusual kind of key: the general way deals with it.
             return self._run(("GET", name), timeout)
