@@ -30,6 +30,8 @@ KINDS = {
     "exchanged in a transaction": "MSET s1 a s2 a l1 a;MULTI|SET s3 a|SWAPDB 0 1|DBSIZE|SELECT 1|MGET s1 s2 s3|DBSIZE|SWAPDB 0 16|EXEC;SELECT 0|DBSIZE",
     "watched keys of several shards": "WATCH s1 s2 s3;=SET s3 b;MULTI|FLUSHALL|SET s1 a|EXEC;WATCH s1 s2 s3;MULTI|FLUSHALL|SET s1 a|EXEC",
     "what is wrong is told alike": "SET s1 a|RENAMENX s2 s1|RENAME s2 s1;LMPOP 3 l1 l2 RIGHT|ZMPOP 3 z1 z2 MIN;XREAD STREAMS x1 x2 0|XREAD COUNT x STREAMS x1 x2 0 0|XREADGROUP GROUP one me STREAMS x1 x2 x3",
+    "a read of several streams that fails delivers nothing": "XADD x1 1-1 a b|XGROUP CREATE x1 one 0|XADD x2 1-1 a b|XADD x3 1-1 a b|XGROUP CREATE x3 one 0|SET s1 a;"
+    + "|".join(f"XREADGROUP GROUP one me STREAMS x1 {rest}|XPENDING x1 one" for rest in ("x2 > >", "s1 > >", "u1 > 0", "x3 > x", "x3 > $", "x3 > >")),
     "weights with a zero byte": "SETRANGE s1 1 b|SADD u1 1 2|SORT u1 BY s* GET s*",
     "names that are options elsewhere": "ZADD z1 1 a|SADD WITHSCORES b|ZUNION 2 z1 WITHSCORES|ZUNION 2 z1 WITHSCORES WITHSCORES|SET IDX a|LCS IDX IDX|GEOADD g1 13 38 WITHCOORD|GEOSEARCH g1 FROMMEMBER WITHCOORD BYRADIUS 1 km",
 }

@@ -265,6 +265,19 @@ pub fn first(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -
 pub fn read_streams(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let reads = Reads::parse(args, command == Command::Xreadgroup)?;
     let options = &args[..args.len() - 2 * reads.keys.len()];
+    if let Some((group, _)) = reads.group {
+        // A stream that will fail must do so before an earlier one delivers entries, which its error would lose.
+        for (&key, &id) in reads.keys.iter().zip(reads.ids) {
+            let shard = owner.shard_of(key);
+            let is_valid = id != b"$"
+                && owner.at(shard, &[&b"XPENDING"[..], key, group, b"-", b"+", b"1"]).is_ok()
+                && (id == b">" || owner.at(shard, &[&b"XREAD"[..], b"COUNT", b"1", b"STREAMS", key, id]).is_ok());
+            if !is_valid {
+                // For the error in XREADGROUP's own words. Any id but `>` delivers nothing new.
+                owner.at(shard, &[options, &[key, if id == b">" { b"0" } else { id }]].concat())?;
+            }
+        }
+    }
     let mut found = Vec::new();
     for (&key, &id) in reads.keys.iter().zip(reads.ids) {
         let one = [options, &[key, id]].concat();
