@@ -185,3 +185,23 @@ def test_the_end_of_one_sweep_does_not_let_the_index_shrink_under_another(writer
     while cursor:
         cursor, _ = owner.sweep_stale(cursor, few, 0)
     assert replica.command("DBSIZE") == 0
+
+
+def test_a_collection_that_has_another_key_after_a_full_sync_keeps_its_elements(writers: Writers):
+    """RENAME, MOVE and SWAPDB keep the id, so the collection has no root from the old key's new value until the new key arrives."""
+    primary, replica = writers(log_bytes=16 << 20), writers(log_bytes=16 << 20)
+    replica.owner.configure(replica=True)
+    primary.command("SADD", "{t}old", *(b"m%d" % number for number in range(600)))
+    elements = primary.news()
+    replica.owner.apply(elements)
+    primary.command("RENAME", "{t}old", "{t}new")
+    renamed = primary.news()
+    primary.command("SET", "{t}old", "text")
+    mark(replica)
+    replica.owner.apply(elements)
+    replica.owner.apply(primary.news())
+    settle(replica.owner)
+    replica.owner.apply(renamed)
+    sweep(replica)
+    settle(replica.owner)
+    assert replica.command("SCARD", "{t}new") == 600

@@ -13,7 +13,7 @@ from collections import Counter
 from cli.replication import relay_call
 from tests.lifecycles import workload
 from tests.persistence.calls import keeper_call
-from tests.replication.pairs import relay_pid, role, wait_caught_up
+from tests.replication.pairs import relay_pid, role, status, wait_caught_up
 from tests.support.instance import RunningInstance, remove_objects, wait_until
 from tests.support.stories import LIBRARY, Client
 
@@ -182,6 +182,7 @@ class Lifecycle:
     def switchover(self) -> None:
         """Under cross-shard transactions: each is on the new primary in full or not at all."""
         wait_caught_up(self.replica, SETTLE_S)
+        wait_until(lambda: any(one["connected"] for one in status(self.primary)["replicas"]), SETTLE_S)
         keys, acknowledged, done = [f"counter:{n}" for n in range(8)], [], threading.Event()
 
         def count(node: RunningInstance) -> None:

@@ -81,6 +81,8 @@ pub struct Collections {
     dying: VecDeque<CollectionId>,
     /// When rootless collections were looked for last, unix ms.
     searched_ms: u64,
+    /// Slots in a full sync. A collection that loses its root there may get one under another key, so it keeps its parts until the sweep.
+    syncing: HashSet<u16>,
 }
 
 /// The value of a large collection's root.
@@ -197,6 +199,16 @@ impl Collections {
 
     pub fn is_any_dying(&self) -> bool {
         !self.dying.is_empty()
+    }
+
+    /// A full sync of these slots begins or ends.
+    pub fn set_syncing(&mut self, scope: &[u8], is_syncing: bool) {
+        let slots = (0..crate::layout::SLOT_COUNT as u16).filter(|&slot| super::flush::in_scope(scope, slot));
+        if is_syncing {
+            self.syncing.extend(slots);
+        } else {
+            slots.for_each(|slot| _ = self.syncing.remove(&slot));
+        }
     }
 
     pub fn ids(&self) -> Vec<CollectionId> {
@@ -453,6 +465,9 @@ impl Owner {
         while let (true, Some(&id)) = (freed < FREE_SLICE, self.collections.dying.front()) {
             if self.pinned.contains(&id) {
                 // The command under way still reads it.
+                break;
+            }
+            if self.replica && self.collections.syncing.contains(&id.slot) {
                 break;
             }
             // It may have been given a root again.

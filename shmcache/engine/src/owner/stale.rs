@@ -28,6 +28,7 @@ impl Owner {
             // What is written while the marking is under way is not older than the sync. A successor of the owner that began it does not know when
             // that was, and takes all that is there by now: on a replica nothing is written into the slots of the sync meanwhile.
             self.stale_to = self.last_stamp;
+            self.collections.set_syncing(scope, true);
         }
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {
@@ -54,6 +55,9 @@ impl Owner {
                 }
             }
         });
+        if next == 0 {
+            self.collections.set_syncing(scope, false);
+        }
         self.publish_gauges();
         (next, deleted)
     }
