@@ -363,8 +363,13 @@ ROLE_CHANGE_WAIT_S: Final = 2.0
 """Maximum time that each step of a role change waits for the workers."""
 ROLE_CHANGES_MAX: Final = 64
 """Role changes that may wait for the workers at the same time."""
-CLIENT_ROLE_POLL_S: Final = 0.25
-"""How often a client that is blocked in XREAD checks whether the instance has become a replica."""
+CLIENT_WAIT_S_MAX: Final = 1.0
+"""A blocked client renews its wait at the worker so often, which bounds what a dead client leaves there."""
+CLIENT_TURN_MS: Final = 5
+"""A woken client has so long to take its element or lock. Then the worker wakes the next one."""
+CLIENT_POLL_FIRST_S: Final = 0.001
+CLIENT_POLL_LAST_S: Final = 0.02
+"""A blocked client that cannot wait at a worker polls, with pauses that double between these two."""
 FORWARD_GRACE_S: Final = 1.0
 """After a demotion with `forward_writes`, workers answer writes with UNAVAILABLE for this long: clients retry them through the router."""
 MARK_SLICE_US: Final = 2_000

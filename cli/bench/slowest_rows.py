@@ -54,8 +54,10 @@ async def _rows(url: str, is_asyncio: bool, seconds: float, setting: str) -> lis
         rows = []
         for kind, steps in (_client_calls(client, subscriber) | _cache_calls(cache)).items():
             rows.append(_row(f"{kind} ({setting})", await _timed(steps, seconds)))
-        woken = _row(f"BLPOP, from the push ({setting})", await _woken_pops(url, client, seconds))
-        return [*rows, Row(woken.work, woken.value, woken.unit, p50_us=woken.p50_us, note="the client polls")]
+        for kind, keys in (("BLPOP", ["queue"]), ("BLPOP of 4 keys", ["a", "b", "c", "queue"])):
+            woken = await _woken_pops(url, client, keys, seconds)
+            rows.append(_row(f"{kind}, from the push ({setting})", woken))
+        return rows
     finally:
         await _result(subscriber.close())
         await _result(cache.close())
@@ -150,7 +152,7 @@ async def _timed(steps: tuple[Step, ...], seconds: float) -> list[int]:
     return samples
 
 
-async def _woken_pops(url: str, client: Any, seconds: float) -> list[int]:
+async def _woken_pops(url: str, client: Any, keys: list[str], seconds: float) -> list[int]:
     """Nanoseconds from another thread's push to the return of a BLPOP that was waiting."""
     samples: list[int] = []
     with shmcache.connect(url) as producer, ThreadPoolExecutor(1) as thread:
@@ -162,7 +164,7 @@ async def _woken_pops(url: str, client: Any, seconds: float) -> list[int]:
         until = time.monotonic() + seconds
         while not samples or time.monotonic() < until:
             pushed = thread.submit(push)
-            popped = await _result(client.blpop(["queue"], 30))
+            popped = await _result(client.blpop(keys, 30))
             ended = time.perf_counter_ns()
             pushed.result()
             samples.append(ended - int(popped[1]))

@@ -17,6 +17,7 @@ from ..client.core import ClientCore
 from ..errors import DataError, ShmcacheError, Unavailable
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
 from ..protocol.commands import slot_of_key
+from ..protocol.plain_sockets import is_monkey_patched
 from . import exits
 from .arguments import tag_key
 from .background import Command, start_thread
@@ -239,7 +240,7 @@ class ThreadDriver(Driver):
 
     def begin_wait(self, wait_ms: int) -> int:
         # The client waits in native code. That would stop all greenlets, the holder and its renewals too.
-        if time.sleep.__module__.startswith(("gevent", "eventlet")):
+        if is_monkey_patched():
             time.sleep(min(CACHE_POLL_S, wait_ms / 1000))
             return 0
         return wait_ms

@@ -11,7 +11,7 @@ from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.needs import Ack
 from .arguments import Key, Value, key_list, plain
 from .core import NOT_READ, ClientCore
-from .exchange import Request
+from .exchange import Request, Steps
 from .hub import hub_steps
 from .lock import AsyncLock
 from .loop import LoopChannels
@@ -60,20 +60,20 @@ class Client(ClientCore):
         return await self._run_async(("MGET", *wanted), timeout) if wanted else []
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args, self._route, self.timeout)
+        steps = waiting_steps(args, self._route, self._database)
         result = None
         while True:
             try:
                 step = steps.send(result)
             except StopIteration as end:
                 return end.value
-            if isinstance(step, float):
-                await asyncio.sleep(step)
-                continue
             try:
-                result = await (self._channels.run(step) if isinstance(step, Generator) else self._run_async((*step,), None))
+                result = await (self._drive(step) if isinstance(step, Generator) else self._run_async((*step,), None))
             except ReadOnly as error:
                 result = error
+
+    def _drive(self, steps: Steps) -> Coroutine[Any, Any, Any]:
+        return self._channels.run(steps)
 
     def _ask_hub(
         self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None

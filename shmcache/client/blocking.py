@@ -134,16 +134,13 @@ class Client(ClientCore):
             self._called = known
 
     def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args, self._route, self.timeout)
+        steps = waiting_steps(args, self._route, self._database)
         result = None
         while True:
             try:
                 step = steps.send(result)
             except StopIteration as end:
                 return end.value
-            if isinstance(step, float):
-                time.sleep(step)
-                continue
             try:
                 result = self._drive(step) if isinstance(step, Generator) else self._run((*step,))
             except ReadOnly as error:

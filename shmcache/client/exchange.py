@@ -228,9 +228,12 @@ def answers(reply: Reply, header: bytes) -> bool:
 
 
 def exchange(
-    route: Route, requests: Sequence[Request], deadline: Deadline, reply: Reply | None = None
+    route: Route, requests: Sequence[Request], deadline: Deadline, reply: Reply | None = None, *, until_first: bool = False
 ) -> Generator[Step, Any, None]:
-    """Fill in every request's `outcome`. Some may be out already, and a `reply` to one of them have come."""
+    """Fill in every request's `outcome`. Some may be out already, and a `reply` to one of them have come.
+
+    With `until_first` it returns at the first outcome; another exchange can continue the other requests.
+    """
     waiting = {request.number: request for request in requests if request.sent_to is not None}
     idle = [request for request in requests if request.sent_to is None]
     pause = POLL_S
@@ -248,6 +251,8 @@ def exchange(
                 _take(route, request, reply, idle, deadline)
         else:
             _review(route, waiting, idle, deadline)
+        if until_first and any(request.outcome is not None for request in requests):
+            break
         pause = POLL_S if reply is not None or idle else _pause(route, waiting)
         reply = None
     yield from _see_own_writes(route, requests, deadline)
@@ -255,12 +260,9 @@ def exchange(
 
 def _pause(route: Route, waiting: dict[int, Request]) -> float:
     """Seconds until the next review. A request that the worker has parked (WAIT) sleeps until it is due to be sent again."""
-    if len(waiting) != 1:
+    if not waiting or not all(wait_ms(request.commands) for request in waiting.values()):
         return POLL_S
-    (request,) = waiting.values()
-    if not wait_ms(request.commands):
-        return POLL_S
-    left = (_resend_at(route, request) or math.inf) - _clock()
+    left = min(_resend_at(route, request) or math.inf for request in waiting.values()) - _clock()
     return max(POLL_S, min(left, CLIENT_PARKED_POLL_MS / 1000))
 
 

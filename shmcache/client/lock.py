@@ -3,24 +3,19 @@
 Each operation is a generator of calls to the client. The sync lock takes their results, the asyncio lock awaits them.
 """
 
-import asyncio
+import math
 import threading
 import time
 import uuid
 from collections.abc import Generator
 from types import SimpleNamespace, TracebackType
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, Self
 
 from ..errors import LockError, LockNotOwnedError, ResponseError
 from .arguments import Key
+from .readiness import Readiness
 
 _MS: Final = 1000
-
-
-class Pause(NamedTuple):
-    """A wait between two tries."""
-
-    seconds: float
 
 
 Calls = Generator[Any, Any, Any]
@@ -40,8 +35,8 @@ class LockCore:
         thread_local: bool = True,
         raise_on_release_error: bool = True,
     ) -> None:
-        """`timeout`: seconds after which the lock is free again by itself, None: never. `blocking`: whether `acquire` waits, at most `blocking_timeout` seconds, trying every
-        `sleep`. `thread_local`: another thread that uses this object does not hold what this one does.
+        """`timeout`: seconds after which the lock is free again by itself, None: never. `blocking`: whether `acquire` waits, at most `blocking_timeout` seconds. It wakes when the lock is
+        free; where it has to poll (gevent, eventlet), it tries every `sleep` seconds. `thread_local`: another thread that uses this object does not hold what this one does.
         """
         self.client, self.name, self.timeout, self.sleep = client, name, timeout, sleep
         self.blocking, self.blocking_timeout, self.raise_on_release_error = blocking, blocking_timeout, raise_on_release_error
@@ -56,15 +51,18 @@ class LockCore:
         mine = uuid.uuid1().hex.encode() if token is None else token.encode() if isinstance(token, str) else token
         pause = self.sleep if sleep is None else sleep
         most = self.blocking_timeout if blocking_timeout is None else blocking_timeout
-        until = None if most is None else time.monotonic() + most
+        until = math.inf if most is None else time.monotonic() + most
+        readiness = None
         while True:
             expiry = None if self.timeout is None else max(1, int(self.timeout * _MS))
             if (yield self.client.set(self.name, mine, nx=True, px=expiry)):
                 self.local.token = mine
                 return True
-            if not (self.blocking if blocking is None else blocking) or (until is not None and time.monotonic() + pause > until):
+            left = until - time.monotonic()
+            if not (self.blocking if blocking is None else blocking) or left <= 0:
                 return False
-            yield Pause(pause)
+            readiness = readiness or Readiness(self.client._route, self.client._database, [(self.name, "MISSING")], pause)
+            yield self.client._drive(readiness.wait(left))
 
     def _change(self, command: str, milliseconds: int | None = None, *, is_added: bool = False) -> Calls:
         """Run a command on the key if it is still this lock's. Raises LockError, LockNotOwnedError."""
@@ -122,13 +120,9 @@ class Lock(LockCore):
         result = None
         while True:
             try:
-                call = calls.send(result)
+                result = calls.send(result)
             except StopIteration as end:
                 return end.value
-            if isinstance(call, Pause):
-                time.sleep(call.seconds)
-            else:
-                result = call
 
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
@@ -179,7 +173,7 @@ class AsyncLock(LockCore):
                 call = calls.send(result)
             except StopIteration as end:
                 return end.value
-            result = await (asyncio.sleep(call.seconds) if isinstance(call, Pause) else call)
+            result = await call
 
     async def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None

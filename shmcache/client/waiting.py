@@ -1,6 +1,6 @@
-"""Commands that wait for an element: how long, and how often they are tried. No I/O.
+"""Blocking commands of the native client. No I/O.
 
-The server tries such a command once. A client that gets nothing tries it again, until its time is over.
+The server tries such a command once. A client that gets nothing waits until a key is ready, and tries again.
 """
 
 import time
@@ -8,21 +8,19 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from ..errors import ReadOnly, Unblocked
-from ..limits import CLIENT_ROLE_POLL_S
-from ..protocol import frames, stream_reads
-from ..protocol.codec import decode_results, encode_control
-from ..protocol.commands import READ_ONLY, TABLE, Args
-from .exchange import Deadline, Request, Steps, exchange
+from ..protocol import stream_reads
+from ..protocol.commands import READ_ONLY, TABLE, Args, keys_in
+from .exchange import Steps
+from .readiness import Condition, Readiness
 from .routes import LocalRoute, RouterRoute
 
 WAITING: Final = frozenset(name for name, spec in TABLE.items() if "blocking" in spec.flags)
 """Commands whose nil is no answer yet."""
-_PAUSE_FIRST_S: Final = 0.001
-_PAUSE_LAST_S: Final = 0.02
+_MOVES: Final = ("BLMOVE", "BRPOPLPUSH")
 
 
-def waiting_steps(args: Args, route: LocalRoute | RouterRoute, timeout: float) -> Generator[Args | Steps | float, Any, Any]:
-    """Carry out a command that waits: yields commands and exchanges, whose results it is sent, and seconds to sleep. Returns the result.
+def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int) -> Generator[Args | Steps, Any, Any]:
+    """Execute a blocking command: yields commands and exchanges, and is sent their results. Returns the result.
 
     A `ReadOnly` error is sent like a result. Raises `Unblocked` if the instance becomes a replica meanwhile.
     """
@@ -31,35 +29,36 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, timeout: float) -
     else:
         seconds = _seconds_of(args)
     until = time.monotonic() + seconds if seconds else float("inf")
-    pause = _PAUSE_FIRST_S
-    # A write notices the demotion by its error. XREAD has to ask for the role.
-    role_at = 0.0 if args[0] in READ_ONLY else float("inf")
+    readiness = None
     took_writes = False
     while True:
         result = yield args
         if isinstance(result, ReadOnly):
             raise Unblocked.by_demotion() if took_writes else result
-        left = until - time.monotonic()
-        if (result is not None and result != []) or left <= 0:
+        if (result is not None and result != []) or until <= time.monotonic():
             return result
-        if time.monotonic() >= role_at:
-            takes_writes = yield _takes_writes(route, Deadline.after(timeout))
-            if took_writes and takes_writes is False:
-                raise Unblocked.by_demotion()
-            took_writes = took_writes or takes_writes is True
-            role_at = time.monotonic() + CLIENT_ROLE_POLL_S
-        took_writes = took_writes or args[0] not in READ_ONLY
-        yield min(pause, left)
-        pause = min(pause * 2, _PAUSE_LAST_S)
+        if readiness is None:
+            readiness = Readiness(route, database, _conditions(args))
+            if args[0] in READ_ONLY:
+                # XREAD also works on a replica, so only a wait shows the role.
+                yield readiness.wait(0)
+            took_writes = args[0] not in READ_ONLY or readiness.is_read_only is False
+        yield readiness.wait(max(0, until - time.monotonic()))
+        if args[0] in READ_ONLY and took_writes and readiness.is_read_only:
+            raise Unblocked.by_demotion()
+        took_writes = took_writes or readiness.is_read_only is False
 
 
-def _takes_writes(route: LocalRoute | RouterRoute, deadline: Deadline) -> Steps:
-    """True, False, or None if the router does not say: earlier releases do not know the call."""
-    if isinstance(route, LocalRoute):
-        return route.takes_writes
-    request = Request(0, 0, frames.CONTROL, encode_control("takes_writes", {}))
-    yield from exchange(route, [request], deadline)
-    return decode_results(request.outcome)[0] if isinstance(request.outcome, bytes) else None
+def _conditions(args: Args) -> list[Condition]:
+    if args[0] not in stream_reads.NAMES:
+        keys = [args[1]] if args[0] in _MOVES else keys_in(TABLE[args[0]], args)
+        return [(key, "EXISTS") for key in keys]
+    read = stream_reads.StreamRead.of(args)
+    if read.group is not None:
+        return [(key, "GROUP", read.group) for key in read.keys]
+    # "+" asks for the last entry, whichever it is.
+    ids = ["0" if after in ("+", b"+") else after for after in read.ids]
+    return [(key, "AFTER", after) for key, after in zip(read.keys, ids, strict=True)]
 
 
 def _settled(read: stream_reads.StreamRead) -> Generator[Args, Any, tuple[Args, float]]:

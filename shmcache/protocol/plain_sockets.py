@@ -2,6 +2,7 @@
 
 import _socket
 import select
+import time
 
 
 class PlainSocket(_socket.socket):
@@ -13,6 +14,11 @@ class PlainSocket(_socket.socket):
 
     # No Python code: an exception that a signal handler raises inside a finalizer is lost.
     __del__ = _socket.socket.close
+
+
+def is_monkey_patched() -> bool:
+    """Whether the program runs greenlets of gevent or eventlet."""
+    return time.sleep.__module__.startswith(("gevent", "eventlet"))
 
 
 def await_events(socket: PlainSocket, events: int, timeout_ms: float) -> bool:

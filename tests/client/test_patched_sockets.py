@@ -13,7 +13,7 @@ PATCHES = {
     "default timeout": "import socket; socket.setdefaulttimeout(600)",
 }
 PROGRAM = """
-import sys, time, shmcache
+import sys, threading, time, shmcache
 client = shmcache.connect(sys.argv[1])
 assert client.set("k", 1) and client.get("k") == b"1"
 subscriber = client.pubsub()
@@ -26,6 +26,8 @@ client.set("lock", 1)
 before = time.thread_time()
 assert not client.execute_command("SET", "lock", 2, "NX", "WAIT", 500)
 assert time.thread_time() - before < 0.15, "it spins while it waits"
+threading.Timer(0.05, client.rpush, ["queue", "job"]).start()
+assert client.blpop(["queue"], 30), "it keeps other greenlets from running"
 """
 
 

@@ -10,8 +10,7 @@ import redis
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.client import aio, blocking
-from shmcache.client.waiting import waiting_steps
+from shmcache.client.readiness import Readiness
 from shmcache.errors import ReadOnly
 from tests.replication.pairs import pair
 from tests.support.instance import wait_until
@@ -53,18 +52,14 @@ def call_async(url, name, key):
 
 
 def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
-    polled = set()
+    blocked, wait = set(), Readiness.wait
 
-    def noting(args, *rest):
-        steps, result = waiting_steps(args, *rest), None
-        while True:
-            step = steps.send(result)
-            if isinstance(step, float):
-                polled.add(steps)
-            result = yield step
+    def noting(self, seconds):
+        if seconds:
+            blocked.add(self)
+        return wait(self, seconds)
 
-    monkeypatch.setattr(blocking, "waiting_steps", noting)
-    monkeypatch.setattr(aio, "waiting_steps", noting)
+    monkeypatch.setattr(Readiness, "wait", noting)
     with (
         pair({"workers": 2, "resp": "127.0.0.1:0"}, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two),
         redis.Redis(port=one.resp_port) as admin,
@@ -82,7 +77,7 @@ def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
             for url in (one.url, one.tcp)
             for name in CALLS
         ]
-        wait_until(lambda: len(polled) == len(calls), 30)
+        wait_until(lambda: len(blocked) == len(calls), 30)
         wait_until(lambda: admin.info("clients")["blocked_clients"] == len(COMMANDS), 30)
         relay_call(one.name, "switchover", {"to": two.name}, 30)
         for command, connection in connections.items():

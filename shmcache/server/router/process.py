@@ -61,7 +61,6 @@ class Router:
             self._directory.snapshot(), settings, self._reply, self._forward, self._reads.answer, self._fronts.figures,
             forward_shards=lambda: self._region.word(Word.UPSTREAM_SHARDS) if self._region is not None else 0,
             start_relay=self._start_relay, observe=self._observers.ask,
-            is_replica=lambda: self._region is not None and bool(self._region.word(Word.IS_REPLICA)),
         )  # fmt: skip
         self._workers = WorkerLines(self._selector, self._routing.flush, self._answered, self._routing.lost, log)
         self._has_answered = False

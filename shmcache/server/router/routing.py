@@ -62,7 +62,6 @@ class Routing:
         forward_shards: Callable[[], int] = int,
         start_relay: Callable[[], None] = lambda: None,
         observe: Callable[[str, Callable[[Any], None]], bool] = lambda _call, _reply: False,
-        is_replica: Callable[[], bool] = bool,
     ) -> None:
         """`forward` gets [header, payload] for a shard, with a number of the router's own, and returns the position behind it in the line; for the primary it
         gets all that the client sent. 0: it is not sent. `read`: the reply to a request that only reads, if it takes no worker. `forward_shards`: how many shards
@@ -81,7 +80,6 @@ class Routing:
         self._send_reply, self._forward, self._read, self._clock = send_reply, forward, read, clock
         self._connections, self._observe = connections, observe
         self._forward_shards, self._start_relay = forward_shards, start_relay
-        self._is_replica = is_replica
         self._per_client: Counter[bytes] = Counter()
         self._waiters: Counter[Key] = Counter()
         """Requests with WAIT. They have a limit of their own, or they would keep out the FILL that they wait for."""
@@ -331,8 +329,6 @@ class Routing:
             result = topology(self._snapshot, self._forward_shards() if self._forwards else 0)
         elif call == "clock":
             result = {"us": now_us()}
-        elif call == "takes_writes":
-            result = self._forwards or not self._is_replica()
         elif call == "channels":
             result = {"endpoints": list(self._snapshot.hub_endpoints[2:4])}
         elif call == "stats" and arguments.get("router"):

@@ -4,6 +4,7 @@
 
 use super::assign::deadline_option;
 use super::number::parse_int;
+use super::readiness::Condition;
 use super::reply::Sink;
 use super::table::{Command, Spec};
 use super::write::string_entry;
@@ -65,11 +66,17 @@ fn claim<'a>(want: Want, args: &Args<'a>) -> Result<Claim<'a>, Fail> {
     if !(1..=MAX_HOLDER_BYTES).contains(&holder.len()) {
         return Err(Fail::err(format!("a holder has 1 to {MAX_HOLDER_BYTES} bytes")));
     }
-    Ok(Claim { want, key, holder })
+    Ok(Claim {
+        want,
+        key,
+        holder,
+        group: b"",
+    })
 }
 
 #[derive(Default)]
-struct Options {
+struct Options<'a> {
+    until: Option<Condition<'a>>,
     seen: Option<u64>,
     wait_ms: u64,
     no_value: bool,
@@ -79,8 +86,8 @@ struct Options {
     permits: Option<u64>,
 }
 
-impl Options {
-    fn parse(args: &Args) -> Result<Options, Fail> {
+impl<'a> Options<'a> {
+    fn parse(args: &Args<'a>) -> Result<Options<'a>, Fail> {
         let (mut options, mut words) = (Options::default(), args.iter());
         while let Some(word) = words.next() {
             let mut value = |name, range| number(words.next().ok_or_else(Fail::syntax)?, name, range);
@@ -92,10 +99,12 @@ impl Options {
                 b"DETAIL" => options.detail = true,
                 b"RENEW" if args.len() == 2 => options.renew = Some(value("a token", ANY)?),
                 b"PERMITS" => options.permits = Some(value("PERMITS", 1..=MAX_LEASES as u64)?),
+                b"UNTIL" => options.until = Some(Condition::parse(&mut words.by_ref().copied())?),
                 _ => return Err(Fail::syntax()),
             }
         }
-        if options.permits.is_some() && (options.seen.is_some() || options.no_value || options.keep || options.detail) {
+        let loads = options.seen.is_some() || options.no_value || options.keep || options.detail;
+        if u8::from(loads) + u8::from(options.permits.is_some()) + u8::from(options.until.is_some()) > 1 {
             return Err(Fail::syntax());
         }
         Ok(options)
@@ -143,6 +152,9 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
             Dismissal::Withdrawn => say("BUSY", 0, out),
             Dismissal::Failed(failure) => say_failed(&failure, &options, out),
         }
+    } else if let Some(condition) = &options.until {
+        let is_ready = condition.take_turn(owner, claim, hold_ms, options.wait_ms);
+        say(if is_ready { "READY" } else { "BUSY" }, 0, out);
     } else if claim.want == Want::Permit || !say_loaded(owner, claim.key, &options, out)? {
         let stamp = next_stamp(owner.last_stamp(), owner.now_us);
         let token = owner

@@ -27,6 +27,7 @@ pub mod parts;
 mod picks;
 mod push_runs;
 pub mod read;
+mod readiness;
 pub mod reply;
 pub mod reply_types;
 pub mod scan;

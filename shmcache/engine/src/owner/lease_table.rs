@@ -18,6 +18,8 @@ pub const SHARED_LINE: u64 = 1 << 62;
 pub const TICKET_LATER: u64 = u64::MAX;
 
 type Bytes = Arc<[u8]>;
+/// A waiter's group, and its number in the order of arrival.
+type Place = (Bytes, u64);
 
 /// What is asked for. A key has a queue for each.
 #[derive(Clone, Copy, PartialEq)]
@@ -25,6 +27,8 @@ pub enum Want {
     Load,
     Permit,
     Lock,
+    /// A turn to act on a key that has become ready (commands/readiness.rs).
+    Turn,
 }
 
 #[derive(Clone, Copy)]
@@ -32,6 +36,8 @@ pub struct Claim<'a> {
     pub want: Want,
     pub key: &'a [u8],
     pub holder: &'a [u8],
+    /// Waiters of one group compete, and are served in order. Only `Want::Turn` has several groups.
+    pub group: &'a [u8],
 }
 
 /// The sender of the running batch.
@@ -76,7 +82,7 @@ struct Waiter {
     key: Bytes,
     holder: Bytes,
     line: u64,
-    place: u64,
+    place: Place,
     until_us: u64,
     due_us: u64,
     dismissal: Option<Dismissal>,
@@ -91,7 +97,7 @@ struct Queue {
     /// By holder.
     tickets: BTreeMap<Bytes, u64>,
     /// Tickets by place.
-    order: BTreeMap<u64, u64>,
+    order: BTreeMap<Place, u64>,
 }
 
 #[derive(Default)]
@@ -105,7 +111,7 @@ pub struct LeaseTable {
     pub filling: Option<u64>,
     /// Tests move the clock by this.
     pub ahead_us: u64,
-    queues: HashMap<Bytes, [Queue; 3]>,
+    queues: HashMap<Bytes, [Queue; 4]>,
     leases: HashMap<u64, Lease>,
     /// Tokens of all but permits, the oldest first.
     loads: BTreeSet<u64>,
@@ -157,13 +163,13 @@ impl LeaseTable {
     }
 
     /// Take something out of a queue; then its first waiter tries again.
-    fn shorten_queue(&mut self, want: Want, key: &[u8], take: impl FnOnce(&mut Queue)) {
+    fn shorten_queue(&mut self, want: Want, key: &[u8], group: &[u8], take: impl FnOnce(&mut Queue)) {
         let Some(queues) = self.queues.get_mut(key) else { return };
         take(&mut queues[want as usize]);
         if queues.iter().all(|queue| queue.tokens.is_empty() && queue.released.is_empty() && queue.order.is_empty()) {
             self.queues.remove(key);
         }
-        self.wake_first(want, key);
+        self.wake_first(want, key, group);
     }
 
     // ------------------------------------------------------------ leases
@@ -193,7 +199,7 @@ impl LeaseTable {
             self.released_lines.insert(lease.line);
         }
         let (key, holder) = (lease.key.clone(), lease.holder.clone());
-        self.shorten_queue(Want::Load, &key, |queue| {
+        self.shorten_queue(Want::Load, &key, b"", |queue| {
             queue.tokens.remove(&holder);
             queue.released.insert(holder, token);
         });
@@ -235,6 +241,20 @@ impl LeaseTable {
             self.hold(claim, token, hold_ms);
             return Some(token);
         }
+        self.issue(claim, hold_ms, stamp)
+    }
+
+    /// Whether the claim's holder gets its group's turn. The turn ends with the next write to the key, or after `hold_ms`.
+    pub fn take_turn(&mut self, claim: Claim, hold_ms: u64) -> bool {
+        let turn = Claim {
+            holder: claim.group,
+            ..claim
+        };
+        self.token_of(turn).is_none() && self.is_next(claim) && self.issue(turn, hold_ms, 0).is_some()
+    }
+
+    /// A new token; None if the table is full of permits.
+    fn issue(&mut self, claim: Claim, hold_ms: u64, stamp: u64) -> Option<u64> {
         while self.leases.len() >= MAX_LEASES || self.keys_bytes + claim.key.len() > MAX_LEASE_KEYS_BYTES {
             self.end(*self.loads.first()?);
         }
@@ -290,7 +310,8 @@ impl LeaseTable {
             self.released_lines.insert(lease.line);
         }
         self.keys_bytes -= lease.key.len() + lease.failure.map_or(0, |failure| failure.detail.len());
-        self.shorten_queue(lease.want, &lease.key, |queue| {
+        let group = if lease.want == Want::Turn { &lease.holder[..] } else { b"" };
+        self.shorten_queue(lease.want, &lease.key, group, |queue| {
             queue.tokens.remove(&lease.holder);
             queue.released.remove(&lease.holder);
         });
@@ -314,7 +335,7 @@ impl LeaseTable {
         if self.line_tokens.remove(&(lease.line, token)) {
             self.released_lines.insert(lease.line);
         }
-        while let Some(ticket) = self.first(Want::Load, &key) {
+        while let Some(ticket) = self.first(Want::Load, &key, b"") {
             self.dismiss(ticket, Dismissal::Failed(failure.clone()));
         }
         self.renew(token, lasts_ms);
@@ -327,8 +348,9 @@ impl LeaseTable {
         if !self.queues.contains_key(key) {
             return false;
         }
-        self.wake_first(Want::Load, key);
-        self.wake_first(Want::Lock, key);
+        self.wake_first(Want::Load, key, b"");
+        self.wake_first(Want::Lock, key, b"");
+        self.end_turns(key);
         let Some(queue) = self.queue(Want::Load, key).filter(|_| voids) else {
             return false;
         };
@@ -342,6 +364,18 @@ impl LeaseTable {
             }
         }
         was_held
+    }
+
+    /// End the turns at a key, and wake the first waiter of each group.
+    fn end_turns(&mut self, key: &[u8]) {
+        while let Some(&token) = self.queue(Want::Turn, key).and_then(|queue| queue.tokens.values().next()) {
+            self.end(token);
+        }
+        let mut from: Place = (Bytes::default(), 0);
+        while let Some(((group, _), &ticket)) = self.queue(Want::Turn, key).and_then(|queue| queue.order.range(from..).next()) {
+            from = (group.clone(), u64::MAX);
+            self.set_due(ticket, 0);
+        }
     }
 
     /// Void the load leases of these keys; how many there were.
@@ -367,8 +401,13 @@ impl LeaseTable {
     /// End all that a holder has or waits for at a key. False if there is nothing.
     pub fn withdraw(&mut self, key: &[u8], holder: &[u8]) -> bool {
         let mut is_known = false;
-        for want in [Want::Load, Want::Permit, Want::Lock] {
-            let claim = Claim { want, key, holder };
+        for want in [Want::Load, Want::Permit, Want::Lock, Want::Turn] {
+            let claim = Claim {
+                want,
+                key,
+                holder,
+                group: b"",
+            };
             if let Some(ticket) = self.ticket_of(claim) {
                 self.dismiss(ticket, Dismissal::Withdrawn);
                 is_known = true;
@@ -405,8 +444,9 @@ impl LeaseTable {
 
     // ------------------------------------------------------------ waiters
 
-    fn first(&self, want: Want, key: &[u8]) -> Option<u64> {
-        self.queue(want, key)?.order.values().next().copied()
+    fn first(&self, want: Want, key: &[u8], group: &[u8]) -> Option<u64> {
+        let ((found, _), &ticket) = self.queue(want, key)?.order.range((Bytes::from(group), 0)..).next()?;
+        (**found == *group).then_some(ticket)
     }
 
     fn ticket_of(&self, claim: Claim) -> Option<u64> {
@@ -415,7 +455,7 @@ impl LeaseTable {
 
     /// Whether nobody waits before this holder.
     pub fn is_next(&self, claim: Claim) -> bool {
-        self.first(claim.want, claim.key) == self.ticket_of(claim)
+        self.first(claim.want, claim.key, claim.group) == self.ticket_of(claim)
     }
 
     /// Of the running request.
@@ -449,12 +489,13 @@ impl LeaseTable {
         let Caller { line, ticket } = self.caller;
         let former = self.ticket_of(claim).unwrap_or(0);
         self.last_place += 1;
-        let place = self.waiters.get(&former).map_or(self.last_place, |waiter| waiter.place);
+        let number = self.waiters.get(&former).map_or(self.last_place, |waiter| waiter.place.1);
+        let place = (Bytes::from(claim.group), number);
         self.end_wait(former);
         let holder = Bytes::from(claim.holder);
         let (key, queue) = self.open_queue(claim);
         queue.tickets.insert(holder.clone(), ticket);
-        queue.order.insert(place, ticket);
+        queue.order.insert(place.clone(), ticket);
         self.line_tickets.insert((line, ticket));
         let waiter = Waiter {
             want: claim.want,
@@ -477,8 +518,8 @@ impl LeaseTable {
         self.due.insert((due_us, ticket));
     }
 
-    fn wake_first(&mut self, want: Want, key: &[u8]) {
-        if let Some(ticket) = self.first(want, key) {
+    fn wake_first(&mut self, want: Want, key: &[u8], group: &[u8]) {
+        if let Some(ticket) = self.first(want, key, group) {
             self.set_due(ticket, 0);
         }
     }
@@ -489,9 +530,9 @@ impl LeaseTable {
         };
         waiter.dismissal = Some(dismissal);
         self.line_tickets.remove(&(waiter.line, ticket));
-        let (want, key, holder, place) = (waiter.want, waiter.key.clone(), waiter.holder.clone(), waiter.place);
+        let (want, key, holder, place) = (waiter.want, waiter.key.clone(), waiter.holder.clone(), waiter.place.clone());
         self.set_due(ticket, 0);
-        self.shorten_queue(want, &key, |queue| {
+        self.shorten_queue(want, &key, &place.0, |queue| {
             queue.tickets.remove(&holder);
             queue.order.remove(&place);
         });
