@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from shmcache import _engine
 from tests.engine.regions import settle
 from tests.engine.writers import Writer, Writers
@@ -187,7 +189,8 @@ def test_the_end_of_one_sweep_does_not_let_the_index_shrink_under_another(writer
     assert replica.command("DBSIZE") == 0
 
 
-def test_a_collection_that_has_another_key_after_a_full_sync_keeps_its_elements(writers: Writers):
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_collection_that_has_another_key_after_a_full_sync_keeps_its_elements(writers: Writers, restarts: bool):
     """RENAME, MOVE and SWAPDB keep the id, so the collection has no root from the old key's new value until the new key arrives."""
     primary, replica = writers(log_bytes=16 << 20), writers(log_bytes=16 << 20)
     replica.owner.configure(replica=True)
@@ -198,6 +201,10 @@ def test_a_collection_that_has_another_key_after_a_full_sync_keeps_its_elements(
     renamed = primary.news()
     primary.command("SET", "{t}old", "text")
     mark(replica)
+    if restarts:
+        replica.reattach()
+        replica.owner.configure(replica=True)
+        settle(replica.owner)
     replica.owner.apply(elements)
     replica.owner.apply(primary.news())
     settle(replica.owner)

@@ -447,6 +447,10 @@ impl Owner {
             }
         } else if meta.is_collection() {
             self.collections.root_linked(&self.map, offset.0);
+            if let Some(id) = rooted_at(&self.map, offset.0).filter(|_| meta.is_stale()) {
+                // The previous worker was in a full sync, which this one continues.
+                self.collections.syncing.insert(id.slot);
+            }
         } else if meta.is_tombstone() {
             self.tombstone_seen(offset);
         }
