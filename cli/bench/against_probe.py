@@ -17,10 +17,19 @@ import shmcache
 
 KEYS = [f"key:{number:012}" for number in range(500)]
 VALUE = bytes(64)
+ORDERS = [{"item": key, "count": 2} for key in KEYS]
 
 
 def price(key: str) -> float:
     return len(key) / 2
+
+
+def total(order: dict[str, Any]) -> float:
+    return float(price(order["item"]) * order["count"])
+
+
+def discounted(rate: int) -> Callable[[str], float]:
+    return lambda key: price(key) / rate
 
 
 def batches(url: str) -> dict[str, Callable[[], Any]]:
@@ -31,8 +40,14 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
         "GET": lambda: map(client.get, KEYS),
     }
     if hasattr(shmcache, "Cache"):
-        memoized = shmcache.Cache(url, when_down="raise").memoize(3600)(price)
+        cache = shmcache.Cache(url, when_down="raise")
+        memoized, of_dict = cache.memoize(3600)(price), cache.memoize(3600)(total)
+        closure = cache.memoize(3600)(discounted(2))
+        found["Cache.set"] = lambda: map(cache.set, KEYS, KEYS)
+        found["Cache.get"] = lambda: map(cache.get, KEYS)
         found["memoize hit"] = lambda: map(memoized, KEYS)
+        found["memoize hit, dict"] = lambda: map(of_dict, ORDERS)
+        found["memoize hit, closure"] = lambda: map(closure, KEYS)
     return found
 
 

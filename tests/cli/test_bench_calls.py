@@ -25,7 +25,13 @@ def test_every_kind_of_call_has_its_slowest():
 @pytest.mark.long
 def test_a_release_is_compared_with_another():
     found = bench("against", sys.executable, "--pairs", "2")
-    assert [row["work"] for row in found["rows"]] == ["SET", "GET", "memoize hit"]
+    assert [row["work"] for row in found["rows"]][:5] == [
+        "SET",
+        "GET",
+        "Cache.set",
+        "Cache.get",
+        "memoize hit",
+    ]
     assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
 
 
