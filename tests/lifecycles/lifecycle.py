@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 from cli.replication import relay_call
 from tests.lifecycles import workload
@@ -177,6 +178,43 @@ class Lifecycle:
         self._overrun()
         self._start(self.replica)
         self._write()
+
+    @event
+    def interrupted_sync(self) -> None:
+        """A process of either node dies during a full sync, while writes go on."""
+        self._add_bulk()
+        node, victim = self._either(), self.pick.choice(["worker", "worker", "relay", "node"])
+        if victim == "node" or self.pick.random() < 0.5:
+            node = self.replica
+        shard, delay_s = self.pick.randrange(node.options["workers"]), self.pick.random() * 0.03
+        self.story.append(f"({victim} of the {'primary' if node is self.primary else 'replica'})")
+        relay, copies = relay_pid(node), status(self.replica)["links"][0]["copies"]
+
+        def interrupt() -> None:
+            link = status(self.replica)["links"][0]
+            while link["state"] != "copying" and link["copies"] == copies and time.monotonic() < until:
+                link = status(self.replica)["links"][0]
+            self.counts["syncs interrupted"] += link["state"] == "copying"
+            time.sleep(delay_s)
+            if victim == "worker":
+                node.wait_healed(shard, node.kill_worker(shard), SETTLE_S)
+            elif victim == "relay":
+                os.kill(relay, signal.SIGKILL)
+                wait_until(lambda: role(node) and relay_pid(node) != relay, SETTLE_S, "the next relay")
+            else:
+                self._kill(node)
+
+        with _paused(relay_pid(self.primary)):
+            self._overrun()
+        until = time.monotonic() + SETTLE_S
+        with ThreadPoolExecutor(1) as pool:
+            interrupted = pool.submit(interrupt)
+            # A write that its worker's death leaves unanswered has no known outcome.
+            if node is self.replica or victim != "worker":
+                self._write()
+            interrupted.result()
+        if victim == "node":
+            self._start(node)
 
     @event
     def switchover(self) -> None:
