@@ -82,7 +82,7 @@ class Arrivals:
         """To a replica of this one. `source`: the link that the data came by. Raises ResponseError if this instance is the primary itself."""
         region = self._region
         if not region.word(Word.IS_REPLICA):
-            raise ResponseError("ERR", "the logs of a primary say it")
+            raise ResponseError("ERR", "this instance is a primary: read its write logs instead")
         shards, current_as_of_ms = region.word(Word.UPSTREAM_SHARDS), region.word(Word.CURRENT_AS_OF_MS)
         # The logs' ends come last: what has arrived lies before them.
         stamps = [region.stamp(shard) for shard in range(shards)]

@@ -82,11 +82,11 @@ def decode(message: bytes) -> Frame:
 
 def _decompressed(records: bytes, size: int) -> bytes:
     if size > RECORD_BYTES_MAX:
-        raise ProtocolError(f"a frame of {size} bytes")
+        raise ProtocolError(f"a replication frame of {size} bytes is over the limit")
     try:
         found: bytes = zstandard.ZstdDecompressor().decompress(records, max_output_size=size)
     except zstandard.ZstdError as error:
         raise ProtocolError(f"the records cannot be decompressed: {error}") from None
     if len(found) != size:
-        raise ProtocolError(f"{len(found)} bytes of records, {size} announced")
+        raise ProtocolError(f"a replication frame has {len(found)} bytes of records, but its header declares {size}")
     return found

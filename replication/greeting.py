@@ -63,13 +63,13 @@ def _numbers(table: dict[Any, Any]) -> dict[int, int]:
 def check(welcome: Welcome, own: Identity, *, merge: bool) -> None:
     """Raises Refusal if this upstream must not be followed (yet)."""
     if welcome.replica_id == own.replica_id:
-        raise Refusal("this is the instance itself")
+        raise Refusal("the address is this instance's own")
     if welcome.syncing:
-        raise Refusal(f"{welcome.instance!r} is in the middle of a full copy itself: waiting for it")
+        raise Refusal(f"{welcome.instance!r} is in the middle of a full sync itself; waiting for it to finish")
     if not merge and welcome.epoch < own.epoch:
         raise Refusal(
-            f"{welcome.instance!r} has epoch {welcome.epoch}, this instance has seen {own.epoch}: "
-            "it is a primary that was replaced"
+            f"{welcome.instance!r} has epoch {welcome.epoch}, but this instance has seen epoch "
+            f"{own.epoch}: it is a former primary that was replaced"
         )
 
 

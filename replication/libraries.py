@@ -40,7 +40,7 @@ class Libraries:
         try:
             self._store.look()
         except OSError as error:
-            raise ResponseError("ERR", f"the libraries cannot be read: {error.strerror}") from None
+            raise ResponseError("ERR", f"the function libraries cannot be read: {error.strerror}") from None
         is_known = known == self._store.digest
         return {"digest": self._store.digest, "data": None if is_known else self._store.data}
 
@@ -87,7 +87,7 @@ class Libraries:
             return self._failed(result)
         try:
             if result["data"] is not None:
-                self._log.info("libraries of functions taken over", count=self._store.keep(result["data"]))
+                self._log.info("function libraries copied from the primary", count=self._store.keep(result["data"]))
         except (ShmcacheError, OSError, KeyError, TypeError) as error:
             return self._failed(error)
         self._last_error = ""
@@ -95,4 +95,4 @@ class Libraries:
     def _failed(self, error: Exception) -> None:
         if str(error) != self._last_error:
             self._last_error = str(error)
-            self._log.warning("libraries of functions are not taken over", reason=self._last_error)
+            self._log.warning("cannot copy the function libraries from the primary", reason=self._last_error)

@@ -43,12 +43,12 @@ class Lineage:
         ids = _ids(answer)
         if self._own_id not in ids:
             return ""
-        return f"{address} is this instance itself" if ids[0] == self._own_id else f"{address} follows this instance; use switchover"
+        return f"{address} is this instance's own address" if ids[0] == self._own_id else f"{address} is a replica of this instance; use switchover"
 
     def look_into(self, address: str, take: Callable[[Exception | None], None]) -> None:
         """Whether this instance can follow `address`: `take` hears of the error if it cannot. One that does not answer may be followed. Raises ConfigError."""
         if self.intended:
-            raise ConfigError(f"this instance is just being told to follow {self.intended}")
+            raise ConfigError(f"this instance is already becoming a replica of {self.intended}")
 
         def answered(result: Any) -> None:
             self.intended = ""

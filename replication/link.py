@@ -132,7 +132,7 @@ class Link:
         elif self.state in ("resolving", "greeting"):
             if now - self._step_asked_at > FETCH_RETRY_MS / 1000:
                 if self.state == "greeting":
-                    self.fail(f"{self.address} does not answer at {self._relay}, where its relay is: can that port be reached? --relay-listen there fixes it")
+                    self.fail(f"{self.address} does not answer at its relay address {self._relay}: open that port, or choose one with --relay-listen on that instance")
                 elif self._step_asked_at:
                     self.fail(f"{self.address} does not answer")
                 else:
@@ -157,7 +157,7 @@ class Link:
         # A relay that reads a large value for a copy says nothing meanwhile.
         patience_ms = COPY_SILENCE_MS_MAX if self.is_copying else LINK_SILENCE_MS_MAX
         if silent_ms > patience_ms:
-            self.fail(f"nothing heard of {self.address} for {patience_ms} ms")
+            self.fail(f"no message from {self.address} for {patience_ms} ms")
             return False
         if silent_ms > LOG_SILENCE_MS_MAX and not self._log_renewed:
             # A damaged length leaves a connection waiting for bytes for ever.
@@ -205,9 +205,9 @@ class Link:
                     self._sliced(shard, number, result)
                 case _ if isinstance(result, ResponseError) and result.code == "STRANGER" and self.state == "following":
                     # To an acknowledgement; other answers to these are not waited for.
-                    self.fail(f"the relay of {self.address} has begun anew")
+                    self.fail(f"the relay of {self.address} has restarted")
         except (ProtocolError, EngineError, KeyError, TypeError, ValueError) as error:
-            self.fail(f"the answer of {self.address} to {kind!r} is not as expected: {error!r}")
+            self.fail(f"unexpected reply from {self.address} to {kind!r}: {error!r}")
 
     def log(self, message: bytes) -> None:
         """A published message."""
@@ -215,13 +215,13 @@ class Link:
             frame = decode(message)
         except ProtocolError as error:
             # Like one that never came: the next shows the gap.
-            self.last_error = f"a damaged frame was dropped: {error}"
+            self.last_error = f"a corrupt frame was dropped: {error}"
             return
         welcome = self.welcome
         if self.state != "following" or welcome is None or frame.shard >= len(self.shards):
             return
         if frame.epoch < welcome.epoch and not self.merge:
-            self.last_error = f"frame of epoch {frame.epoch} refused, it is {welcome.epoch}"
+            self.last_error = f"frame of epoch {frame.epoch} refused: the current epoch is {welcome.epoch}"
             return
         if self._continues(frame):
             self.heard_at, self._log_renewed = time.monotonic(), False
@@ -232,13 +232,13 @@ class Link:
         assert self.welcome is not None
         if frame.history == self.welcome.history and frame.epoch <= self.welcome.epoch:
             return True
-        self.fail(f"{self.address} has begun another history or epoch")
+        self.fail(f"the replication history or epoch of {self.address} has changed")
         return False
 
     def close(self) -> None:
         """Disconnect for good. Records that the workers already have still count for `followed`."""
         self._is_closed = True
-        self._stop("down", "the role of this instance changes")
+        self._stop("down", "the role of this instance is changing")
 
     def fail(self, reason: str) -> None:
         """Give this connection up, and try again later."""
@@ -387,7 +387,7 @@ class Link:
                     together.hold(number, ready)
             except EngineError as error:
                 # Damaged on the way: as if it had not come.
-                self.last_error = f"shard {number}: a damaged frame is fetched again: {error}"
+                self.last_error = f"shard {number}: fetching a corrupt frame again: {error}"
                 shard.follower.position = was
                 self.calm_until = 0.0
                 return
@@ -531,7 +531,7 @@ class Link:
             return
         if isinstance(result, Exception):
             # Also GONE: begin again, from the marks on.
-            return self.fail(f"the copy of shard {number}: {result}")
+            return self.fail(f"full sync of shard {number}: {result}")
         for ready in shard.window.offer(slice_number, result):
             self._take_slice(number, shard, ready)
 

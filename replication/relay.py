@@ -137,7 +137,7 @@ class Relay:
                 self.lineage.look_into(configured, found)
                 done = _nothing
         elif configured and self.identity.role == "primary":
-            self._log.warning("it was promoted live and stays the primary", replica_of=configured, epoch=self.identity.epoch)
+            self._log.warning("ignoring --replica-of: this instance was promoted and stays the primary", replica_of=configured, epoch=self.identity.epoch)
         if self.identity.role == "replica":
             self._follow(self.identity.upstream)
         elif self.identity.followed and not self._settings.peers:
@@ -158,7 +158,7 @@ class Relay:
         link = self.links.get(identity.upstream)
         if link is not None and link.last_error:
             return link.last_error
-        return f"they are being copied from {identity.upstream}" if identity.syncing else f"{identity.upstream} has not answered yet"
+        return f"a full sync from {identity.upstream} is in progress" if identity.syncing else f"{identity.upstream} has not answered yet"
 
     def _say_ready(self, now: float) -> None:
         ready = self._ready
@@ -254,7 +254,7 @@ class Relay:
         match name:
             case "circle" if self._may_return:
                 # Whom it was told to follow did not answer then, and turns out to follow this instance.
-                self._log.error("stays the primary: who it was told to follow follows it", upstream=link.address)
+                self._log.error("staying the primary: the requested upstream is a replica of this instance", upstream=link.address)
                 self._may_return = False
                 self._drop_links()
                 self._change(role="primary", upstream="", syncing=False)
@@ -280,11 +280,11 @@ class Relay:
                         self._change(epoch=welcome.epoch)
                         self._tell_workers()
             case "copy" if not link.merge:
-                self._log.info("full copy begins", upstream=link.address, shards=fields["shards"])
+                self._log.info("full sync started", upstream=link.address, shards=fields["shards"])
                 # Whoever follows this instance must not take this in-between for a state of anything.
                 self._change(syncing=True, followed={}, history=new_identity().history, fork=None)
             case "copied":
-                self._log.info("full copy of a shard is complete", upstream=link.address, **fields)
+                self._log.info("full sync of a shard finished", upstream=link.address, **fields)
                 if not link.is_copying:
                     self._copied(link)
             case "current":
@@ -328,7 +328,7 @@ class Relay:
         """Become a replica of `address`, unless that one follows this instance: `done` hears of it. Raises ConfigError."""
         check_address(address)
         if self._settings.peers:
-            raise ConfigError("this instance has two-way peers: it cannot be a replica as well")
+            raise ConfigError("this instance has active-active peers, so it cannot also be a replica")
         self._admit_role_change()
 
         def found(error: Exception | None) -> None:
@@ -342,7 +342,7 @@ class Relay:
 
     def _admit_role_change(self) -> None:
         if self._barriers.is_full:
-            raise LimitExceeded(f"{ROLE_CHANGES_MAX} role changes are waiting for the workers (ROLE_CHANGES_MAX)")
+            raise LimitExceeded(f"{ROLE_CHANGES_MAX} role changes are already waiting for the workers (ROLE_CHANGES_MAX)")
 
     def replicate(self, address: str, done: Callable[[], None] = _nothing) -> None:
         """Become a replica of `address`, which is known to be no replica of this instance. `done` is called when all workers know."""
@@ -365,7 +365,7 @@ class Relay:
             if self._is_promoting:
                 self._become_primary(epoch or self.identity.epoch + 1)
             if self.identity.role != "primary":
-                return done(ConfigError(f"the instance was told to follow {self.identity.upstream} during its promotion"))
+                return done(ConfigError(f"the instance became a replica of {self.identity.upstream} during its promotion"))
             self._tell_workers(self._barriers.add(lambda: done(None)))
 
         if self.identity.role == "primary":
@@ -383,7 +383,7 @@ class Relay:
         if followed is not None:
             fork = Fork(followed.history, epoch, followed.positions, self.heads(), followed.exact)
         if self.identity.syncing:
-            self._log.warning("promoted in the middle of a full copy: the data are a mixture of old and new")
+            self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")
             self.region.store(Word.STALE_MARKS, 1)
         self._drop_links()
         self.source, self._is_promoting = None, False
@@ -420,17 +420,17 @@ class Relay:
     def switchover(self, to: str, route: list[bytes], reply: Callable[[Any], None]) -> None:
         """Hand the role over to a follower, by its name, id or address. Raises ConfigError."""
         if self.identity.role != "primary":
-            raise ConfigError("only a primary can hand its role over")
+            raise ConfigError("only a primary can start a switchover")
         found = [f for f in self.acks.followers.values() if to in (f.replica_id, f.name, f.router) and f.is_connected(time.monotonic())]
         if len(found) != 1:
-            raise ConfigError(f"{len(found)} connected replicas are called {to!r}")
+            raise ConfigError(f"{len(found)} connected replicas are named {to!r}; a switchover needs exactly one")
         if not found[0].router:
-            raise ConfigError(f"{to!r} does not announce where it is reached: start it with --listen or --announce")
+            raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
         self.paused = True
         now, heads = time.monotonic(), self.heads()
         close = [f for f in self.acks.followers.values() if f.is_connected(now) and self.acks.is_close(f, heads)]
         self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, reply, close)
-        self._log.info("switch-over begins", to=found[0].name)
+        self._log.info("switchover started", to=found[0].name)
         self._tell_workers(self._switchover.writes_have_stopped)
 
     def _resume(self) -> None:
@@ -457,11 +457,11 @@ class Relay:
         if now > switchover.until:
             if switchover.asked_at is not None:
                 # It may have taken the role: then it will say so, and only then does anyone know. No writes until then.
-                self._log.error("the replica was asked to take over and has not answered; no writes until it is known", to=switchover.target.name)
-                switchover.reply(ResponseError("UNAVAILABLE", "the replica has not answered; `shmcache promote` takes the role back"))
+                self._log.error("the replica has not answered the switchover request; writes are refused until its role is known", to=switchover.target.name)
+                switchover.reply(ResponseError("UNAVAILABLE", "the replica has not answered; `shmcache promote` makes this instance the primary again"))
                 self._switchover = None
             else:
-                self._log.warning("switch-over given up: the replica did not catch up in time", to=switchover.target.name)
+                self._log.warning("switchover aborted: the replica did not catch up in time", to=switchover.target.name)
                 switchover.reply(ResponseError("TIMEOUT", "the replica did not catch up in time; nothing has changed"))
                 self._resume()
 
@@ -470,9 +470,9 @@ class Relay:
         """Answer to a follower that connects. Raises ResponseError."""
         if not arguments["merge"] and int(arguments["epoch"]) > self.identity.epoch:
             self._log.error("a replica has seen a newer primary than this instance", epoch=arguments["epoch"])
-            raise ResponseError("FENCED", f"epoch {arguments['epoch']} exists; this instance has {self.identity.epoch}")
+            raise ResponseError("FENCED", f"a newer primary exists, with epoch {arguments['epoch']}; this instance has epoch {self.identity.epoch}")
         if not self.acks.hello(arguments["replica"], arguments["name"], arguments["router"], route, now, int(arguments.get("log", 1))):
-            raise ResponseError("LIMIT", "no row for another replica")
+            raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         self.logs.whole = any(follower.log < LOG_VERSION for follower in self.acks.followers.values())
         for key in [key for key in self._copies if key[0] == arguments["replica"]]:
             # Whoever greets begins anew.
@@ -505,7 +505,7 @@ class Relay:
         follower = self.acks.followers.get(acks[0])
         if follower is None:
             # This relay is a new process: who follows its logs has not noticed, and would never count.
-            raise ResponseError("STRANGER", "this relay does not know that replica: greet it again")
+            raise ResponseError("STRANGER", "unknown replica: repeat the handshake")
         # Its connection may be another one than that of its greeting.
         follower.route = route
         return self.acks.ack(follower, acks[1], now)
@@ -521,7 +521,7 @@ class Relay:
         copy = self._copies.get(key)
         if copy is None or copy.token != token:
             if number != 0:
-                raise ResponseError("GONE", "no such copy is under way")
+                raise ResponseError("GONE", "no such full sync is in progress")
             self.end_copy(key)
             copy = self._copies[key] = Copy(self.logs, shard, token, flushes=flushes)
         try:

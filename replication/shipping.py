@@ -273,17 +273,17 @@ class Copy:
         for taken in [kept for kept in self._kept if kept < first]:
             del self._kept[taken]
         if number >= self._next + SLICES_IN_FLIGHT:
-            raise ResponseError("GONE", f"slice {number} of shard {self.shard} is far ahead")
+            raise ResponseError("GONE", f"slice {number} of shard {self.shard} was requested too early")
         while self._next <= number:
             if self.done:
-                raise ResponseError("DONE", "this copy is complete")
+                raise ResponseError("DONE", "this full sync is already complete")
             if start is not None and sum(len(kept["records"]) for kept in self._kept.values()) > SLICES_KEPT_BYTES_MAX:
-                raise ResponseError("BUSY", "slices before it are still on their way")
+                raise ResponseError("BUSY", "earlier slices are not acknowledged yet")
             self._kept[self._next] = self._read()
             self._next += 1
             self._kept.pop(self._next - 1 - SLICES_IN_FLIGHT, None)
         if number not in self._kept:
-            raise ResponseError("GONE", f"slice {number} of shard {self.shard} was sent long ago")
+            raise ResponseError("GONE", f"slice {number} of shard {self.shard} is no longer available")
         found = self._kept[number]
         return found | piece(found["records"], start)
 
@@ -321,7 +321,7 @@ class Copy:
             raise ResponseError("BUSY", f"shard {self.shard} is being repaired") from None
         if applied < self._tailer.position:
             # The owner is between a log record and its effect (or was killed there): the slice may lack it.
-            raise ResponseError("BUSY", f"shard {self.shard} is about to apply its log")
+            raise ResponseError("BUSY", f"shard {self.shard} is in the middle of a write")
         if self._flushes and self._cursor == 0:
             # The log may not have them any more. In front: it costs less to drop everything first.
             records = self._logs.reader.flush_records(self.shard) + records
@@ -334,7 +334,7 @@ class Copy:
                     break
                 log.append(frame)
         except Overtaken:
-            raise ResponseError("GONE", f"writes to shard {self.shard} were faster than its copy") from None
+            raise ResponseError("GONE", f"log overrun: writes to shard {self.shard} outran its full sync") from None
         self._cursor, self.done = cursor, cursor == 0
         return records, log
 

@@ -55,7 +55,7 @@ def tail(
     if not records:
         raise ConfigError(f"instance {instance!r} has no shard {shard}")
     if isinstance(from_, int) and shard is None:
-        raise ConfigError("a position belongs to one shard: name it")
+        raise ConfigError("a log position is valid for one shard only: specify the shard")
     start = None if from_ == "end" else from_
     return _read({record.shard: open_tailer(record.log_name, name, start) for record in records}, follow)
 

@@ -150,6 +150,6 @@ def _name(reader: Reader, shards: int, their_shards: int, ask: Ask, slots: set[i
     found = []
     for key in sorted(ours.keys() | theirs.keys()):
         if ours.get(key) != theirs.get(key):
-            what = "only there" if key not in ours else "only here" if key not in theirs else "other value, stamp or deadline"
+            what = "only there" if key not in ours else "only here" if key not in theirs else "different value, stamp or expiry time"
             found.append(Difference(key, key_slot(key), what))
     return found[:most]

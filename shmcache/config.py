@@ -111,20 +111,20 @@ def _from_file(path: str) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"configuration file {path}: {error.strerror}") from None
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"configuration file {path}: {error}; it is TOML: [table], then name = \"text\" or name = number") from None
+        raise ConfigError(f'configuration file {path}: {error}; the format is TOML: [table], then name = "text" or name = number') from None
     values: dict[str, Any] = {}
     for table, content in tables.items():
         if not isinstance(content, dict):
             option = _BY_NAME.get(_plain(table))
             place = f"the table [{option.group}]" if option else "a table such as [instance]"
-            raise ConfigError(f"{table}: this option stands in {place} (from file {path})")
+            raise ConfigError(f"{table}: this option belongs in {place} (from file {path})")
         for written, value in content.items():
             name = _plain(written)
             option = _BY_NAME.get(name)
             if option is None or option.group != _plain(table):
                 raise ConfigError(f"{table}.{written}: {_hint(name, _plain(table))} (from file {path})")
             if name in values:
-                raise ConfigError(f"{table}.{written}: it is there twice (from file {path})")
+                raise ConfigError(f"{table}.{written}: this option is set twice (from file {path})")
             values[name] = value
     return values
 
@@ -137,7 +137,7 @@ def _plain(name: str) -> str:
 def _hint(name: str, group: str) -> str:
     """What is wrong with an option that does not exist, or stands in another table."""
     if name in _BY_NAME:
-        return f"this option stands in [{_BY_NAME[name].group}]"
+        return f"this option belongs in [{_BY_NAME[name].group}]"
     near = difflib.get_close_matches(name, [option.name for option in OPTIONS if option.group == group] or _BY_NAME, 1)
     return "there is no such option" + (f"; is {near[0]} meant?" if near else "")
 

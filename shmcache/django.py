@@ -44,7 +44,7 @@ def _test_worker() -> int:
 
 def _cache_of(location: object, key_prefix: str, options: Mapping[str, Any]) -> BackendCache:
     if not isinstance(location, str | None):
-        raise ImproperlyConfigured("shmcache: LOCATION is one address, shm://NAME or tcp://HOST:PORT")
+        raise ImproperlyConfigured("shmcache: LOCATION must be one address, shm://NAME or tcp://HOST:PORT")
     secrets = _secrets()
     worker = _test_worker()
     identity = repr((location, key_prefix, options, secrets, worker))

@@ -69,7 +69,7 @@ class LoadFailed(ShmcacheError):
         self.kind, self.text = kind, text
 
     def __str__(self) -> str:
-        return f"the load has failed: {self.kind}: {self.text}"
+        return f"the load failed: {self.kind}: {self.text}"
 
 
 class InstanceExists(ShmcacheError):

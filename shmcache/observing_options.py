@@ -25,7 +25,7 @@ class MetricsConfig(Group):
     def _page(cls, value: object) -> str:
         port = str(value).removeprefix("127.0.0.1:").removeprefix("localhost:")
         if value != "" and not (port.isascii() and port.isdecimal() and int(port) <= 65_535):
-            raise ValueError(f"{value!r} is not a port; the page listens at 127.0.0.1 only, other hosts use `ssh -L`")
+            raise ValueError(f"{value!r} is not a port; the page listens on 127.0.0.1 only: use `ssh -L` from other hosts")
         return port
 
     @field_validator("metrics")

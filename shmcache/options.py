@@ -135,7 +135,7 @@ class NetworkConfig(Group):
             if not re.fullmatch(r"tcp://(\[[0-9a-fA-F:.]+(%[\w.-]+)?\]|[^:/\s]+):(\d{1,5}|\*)", endpoint):
                 raise ValueError(f"{endpoint!r} is not tcp://HOST:PORT")
             if not endpoint.endswith("*") and int(endpoint.rpartition(":")[2]) > 65535:
-                raise ValueError(f"{endpoint!r}: ports end at 65535")
+                raise ValueError(f"{endpoint!r}: the highest port is 65535")
             if len(endpoint) > 120:
                 raise ValueError(f"{endpoint!r} is longer than 120 characters")
         if len(value) >= ROUTER_ENDPOINTS_MAX:
@@ -260,7 +260,7 @@ class PersistenceConfig(Group):
     @classmethod
     def _store(cls, value: str) -> str:
         if value and not re.fullmatch(r"(s3|gs|az)://[^/\s]+(/\S*)?|file:///\S+", value):
-            raise ValueError("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///FOLDER")
+            raise ValueError("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY")
         return value.rstrip("/")
 
 
@@ -414,5 +414,5 @@ class ChannelsConfig(Group):
     def _notify(cls, value: str) -> str:
         unknown = set(value) - set(NOTIFY_LETTERS)
         if unknown:
-            raise ValueError(f"unknown letters {''.join(sorted(unknown))!r}, there are {NOTIFY_LETTERS}")
+            raise ValueError(f"unknown letters {''.join(sorted(unknown))!r}; the valid ones are {NOTIFY_LETTERS}")
         return value

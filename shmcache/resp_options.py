@@ -65,7 +65,7 @@ class RespConfig(Group):
             if part.startswith(UNIX):
                 path = part.removeprefix(UNIX)
                 if not path.startswith("/") or len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
-                    raise ValueError(f"{part!r} is no unix:///PATH of at most {SOCKET_PATH_BYTES_MAX} bytes")
+                    raise ValueError(f"{part!r} is not a unix:///PATH of at most {SOCKET_PATH_BYTES_MAX} bytes")
                 paths.append(part)
             else:
                 ports.append(cls._port(part))

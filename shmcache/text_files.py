@@ -34,7 +34,7 @@ def decoded(data: bytes, name: str, errors: str = "strict") -> str:
         text = data.decode(encoding, errors)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{name}, line {line}: this is no {encoding.removesuffix('-sig').upper()} text: save the file as UTF-8") from None
+        raise ConfigError(f"{name}, line {line}: this is not valid {encoding.removesuffix('-sig').upper()} text: save the file as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 

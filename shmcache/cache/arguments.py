@@ -50,16 +50,16 @@ def key_bytes(key: object, prefix: bytes = b"") -> bytes:
     elif isinstance(key, tuple | UUID):
         name = prefix + packed_key(key)
     else:
-        raise DataError(f"a key is str, bytes, int, UUID or tuple, not {type(key).__name__}")
+        raise DataError(f"a key must be str, bytes, int, UUID or tuple, not {type(key).__name__}")
     if len(name) > MAX_KEY_BYTES:
-        raise DataError(f"a key has at most {MAX_KEY_BYTES} bytes, this one has {len(name)}")
+        raise DataError(f"a key can have at most {MAX_KEY_BYTES} bytes; this one has {len(name)}")
     return name
 
 
 def listed(items: Iterable[Any], what: str) -> list[Any]:
     """Raises DataError for one text, which would be taken letter by letter."""
     if isinstance(items, str | bytes) or not isinstance(items, Iterable):
-        raise DataError(f"{what} is a list, not {type(items).__name__}: write [{items!r:.40}]")
+        raise DataError(f"{what} must be a list, not {type(items).__name__}: write [{items!r:.40}]")
     return list(items)
 
 
@@ -68,7 +68,7 @@ def milliseconds(given: object, what: str, least: float = 0, most: float = CACHE
     seconds: Any = given.total_seconds() if isinstance(given, timedelta) else given
     is_number = type(seconds) in (int, float) or (isinstance(seconds, Real) and type(given) is not bool)
     if not is_number or not least <= seconds <= most:
-        raise DataError(f"{what} is a number of seconds from {least} to {most}, or a timedelta, not {given!r:.40}")
+        raise DataError(f"{what} must be a number of seconds from {least} to {most}, or a timedelta, not {given!r:.40}")
     return math.ceil(float(seconds) * 1000)
 
 
@@ -86,7 +86,7 @@ def expiry(life_ms: int | None) -> tuple[Any, ...]:
 
 def tag_key(tag: Key, prefix: bytes) -> bytes:
     if len(name := key_bytes(tag)) > CACHE_TAG_BYTES_MAX:
-        raise DataError(f"a tag has at most {CACHE_TAG_BYTES_MAX} bytes, {tag!r:.40} has {len(name)}")
+        raise DataError(f"a tag can have at most {CACHE_TAG_BYTES_MAX} bytes; {tag!r:.40} has {len(name)}")
     return prefix + b"tag:" + name
 
 
@@ -95,7 +95,7 @@ def tag_keys(tags: Tags, prefix: bytes) -> tuple[bytes, ...]:
         return ()
     keys = tuple(dict.fromkeys(tag_key(tag, prefix) for tag in listed(tags, "tags")))
     if len(keys) > CACHE_TAGS_MAX:
-        raise DataError(f"a value has at most {CACHE_TAGS_MAX} tags, not {len(keys)}")
+        raise DataError(f"a value can have at most {CACHE_TAGS_MAX} tags, not {len(keys)}")
     return keys
 
 
@@ -115,7 +115,7 @@ class Rules:
     def of(cls, life_ms: int | None, options: LoadOptions, prefix: bytes) -> "Rules":
         """Raises DataError."""
         if unknown := options.keys() - LoadOptions.__optional_keys__:
-            raise DataError(f"unknown option {min(unknown)}; there are {', '.join(LoadOptions.__annotations__)}")
+            raise DataError(f"unknown option {min(unknown)}; the options are {', '.join(LoadOptions.__annotations__)}")
         return cls(
             life_ms,
             ttl_ms(options.get("none_ttl", DEFAULT), life_ms, "none_ttl"),

@@ -45,7 +45,7 @@ def namespace(framework: str, key_prefix: str | None, url: str | None = None, ho
     each other. There `home`, the application's path, keeps them apart.
     """
     if not isinstance(key_prefix, str | None):
-        raise ConfigError(f"a key prefix is a str, not {type(key_prefix).__name__}")
+        raise ConfigError(f"a key prefix must be a str, not {type(key_prefix).__name__}")
     if home and not (key_prefix or url or os.environ.get("SHMCACHE_URL")):
         key_prefix = hashlib.sha256(os.fsencode(os.path.realpath(home))).hexdigest()[:12]
     return f"{framework}:{quote(key_prefix or '')}:"
@@ -144,7 +144,7 @@ class Mutex:
         except UNREACHED as error:
             state.tolerate(error)
         except (ReadOnly, NotEnoughReplicas, NotDurable) as error:
-            state.warn("the cache takes no writes; each caller creates its own value", error)
+            state.warn("the server refuses writes; each caller creates its own value", error)
         return None
 
     def _give_back(self, permit: Semaphore | None) -> None:
@@ -152,7 +152,7 @@ class Mutex:
             if permit is not None:
                 permit.__exit__(None)
         except ShmcacheError as error:
-            self._cache._state.warn("a mutex was not released, and ends by itself", error)
+            self._cache._state.warn("could not release a mutex; it will expire", error)
 
     def acquire(self, wait: bool = True) -> bool:
         try:

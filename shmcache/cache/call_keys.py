@@ -201,8 +201,8 @@ class Speller:
             if not isinstance(error, RecursionError) and is_interrupt(error):
                 raise
             raise DataError(
-                f"a {type(value).__qualname__} cannot be part of a key: "
-                'give key="name:{argument}" or ignore=["argument"]'
+                f'a {type(value).__qualname__} cannot be part of a key: pass key="name:{{argument}}" or '
+                'ignore=["argument"]'
             ) from error
         return file.getvalue()
 

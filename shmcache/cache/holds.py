@@ -73,7 +73,7 @@ class _Guard(ABC):
 
     async def _enter(self, driver: Driver) -> Self:
         if not await self._acquire(driver, self._timeout_ms):
-            raise LockTimeout(f"{self.name!r:.80} was not free within {self._timeout_ms / 1000:g} s", self.name)
+            raise LockTimeout(f"{self.name!r:.80} could not be acquired within {self._timeout_ms / 1000:g} s", self.name)
         return self
 
     async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
@@ -94,7 +94,7 @@ class _Guard(ABC):
             catch_up()
         except BaseException as error:
             if isinstance(error, CommandFailed) and any(text in error.message for text in ("syntax error", "unknown command")):
-                raise CommandFailed(error.code, "the server is of an older release without locks and semaphores: upgrade it") from error
+                raise CommandFailed(error.code, "the server runs an older release without locks and semaphores: upgrade it") from error
             self._abandon(holder, hold)
             raise
         return True
@@ -192,7 +192,7 @@ class Lock(_Guard):
 
     async def _give_back(self, driver: Driver, holder: bytes) -> None:
         if not await driver.call("DELEX", self.name, "IFEQ", holder, needed=True):
-            raise LockLost(f"{self.name!r:.80} had expired or was deleted before its block ended", self.name)
+            raise LockLost(f"{self.name!r:.80} expired or was deleted before it was released", self.name)
 
 
 class Semaphore(_Guard):
@@ -201,7 +201,7 @@ class Semaphore(_Guard):
     def __init__(self, threads: Driver, loops: Driver, name: Key, most: int, ttl: Seconds | None, timeout: Seconds | None) -> None:
         super().__init__(threads, loops, key_bytes(name, threads.state.prefix + b"limit:"), timeout)
         if type(most) is not int or most < 1:
-            raise DataError(f"most is a number of holders, 1 or more, not {most!r:.40}")
+            raise DataError(f"most must be a number of holders, 1 or more, not {most!r:.40}")
         self._most = most
         self._ttl_ms = None if ttl is None else milliseconds(ttl, "ttl", LOCK_TTL_S_MIN, PERMIT_TTL_S_MAX)
 
@@ -225,7 +225,7 @@ class Semaphore(_Guard):
     async def _give_back(self, driver: Driver, holder: bytes) -> None:
         (was_held,) = await driver.batch(self._withdrawal(holder), needed=True)
         if not was_held and self._ttl_ms is not None:
-            raise LockLost(f"a permit of {self.name!r:.80} had expired before it was released", self.name)
+            raise LockLost(f"a permit of {self.name!r:.80} expired before it was released", self.name)
 
 
 class BlockingLock(Lock, _BlockingGuard):

@@ -30,10 +30,11 @@ def _normalized(part: object, depth: int) -> Any:
         return UUID(int=part.int)
     if not isinstance(part, tuple):
         raise DataError(
-            f"a tuple key holds str, bytes, numbers, None, UUIDs and dates, not {type(part).__name__}"
+            "a tuple key can contain only str, bytes, numbers, None, UUIDs and dates, not "
+            f"{type(part).__name__}"
         )
     if depth == CACHE_KEY_DEPTH_MAX:
-        raise DataError(f"a key has at most {CACHE_KEY_DEPTH_MAX} levels of tuples")
+        raise DataError(f"a key can have at most {CACHE_KEY_DEPTH_MAX} levels of tuples")
     return tuple([_normalized(one, depth + 1) for one in part])
 
 
@@ -42,7 +43,7 @@ def packed_key(key: tuple[Any, ...] | UUID) -> bytes:
     try:
         return _START + packing.pack(_normalized(key, 0))
     except packing.Unpackable as error:
-        raise DataError(f"a key cannot hold a {type(error.item).__name__}") from None
+        raise DataError(f"a key cannot contain a {type(error.item).__name__}") from None
 
 
 def key_from(name: bytes) -> Any:

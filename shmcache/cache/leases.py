@@ -80,10 +80,10 @@ class Leases:
             self._state.tolerate(error)
             return DOWN
         if isinstance(error, ReadOnly | NotEnoughReplicas | NotDurable):
-            self._state.warn("the cache takes no writes; loaded values are not stored", error)
+            self._state.warn("the server refuses writes; loaded values are not stored", error)
             return DOWN
         if isinstance(error, CommandFailed) and "unknown command" in error.message:
-            self._state.warn("the server has no leases: each process loads for itself. Upgrade it", error, math.inf)
+            self._state.warn("the server has no leases, so there is no stampede protection between processes: upgrade it", error, math.inf)
             return UNKNOWN
         raise error
 

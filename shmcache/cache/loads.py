@@ -64,7 +64,7 @@ def _in_order(loaded: Any, arguments: Sequence[Any]) -> Sequence[Any]:
         return [loaded.get(argument) for argument in arguments]
     if hasattr(loaded, "keys") or isinstance(loaded, set | frozenset):
         # The order of a set or a pandas Series need not be that of the arguments.
-        raise DataError(f"load_many returns a dict, or a list in the arguments' order, not a {type(loaded).__name__}")
+        raise DataError(f"load_many must return a dict, or a list in the arguments' order, not a {type(loaded).__name__}")
     if len(values := listed(loaded, "the result of load_many")) != len(arguments):
         raise DataError(f"load_many returned {len(values)} values for {len(arguments)} arguments")
     return values
@@ -72,7 +72,7 @@ def _in_order(loaded: Any, arguments: Sequence[Any]) -> Sequence[Any]:
 
 def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
     if not callable(load):
-        raise DataError(f"load is a function that returns the value, not {type(load).__name__}")
+        raise DataError(f"load must be a function that returns the value, not {type(load).__name__}")
 
     async def loader(_: Sequence[bytes]) -> list[Any]:
         return [await store.driver.result(load())]
@@ -102,7 +102,7 @@ async def compute_many(
     try:
         keys = [pattern.format(argument) for argument in wanted]
     except (LookupError, AttributeError, ValueError) as error:
-        raise DataError(f'key is a pattern such as "user:{{}}"; {pattern!r:.80} gives {error!r}') from None
+        raise DataError(f'key must be a pattern such as "user:{{}}"; {pattern!r:.80} raises {error!r}') from None
     for argument, key in zip(wanted, keys, strict=True):
         if not isinstance(argument, str | bytes):
             refuse_address(key, pattern)
@@ -110,7 +110,7 @@ async def compute_many(
         store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
     by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
     if len(by_name) < len(wanted) or pattern in keys:
-        raise DataError(f"the pattern {pattern!r:.80} does not give each argument a key of its own")
+        raise DataError(f"the pattern {pattern!r:.80} gives several arguments the same key")
 
     async def loader(names: Sequence[bytes]) -> Sequence[Any]:
         missing = [by_name[name] for name in names]
@@ -159,7 +159,7 @@ class _Call:
                 with Leases(self._driver, self._rules.load_timeout_ms) as leases:
                     await self._driver.persist(partial(attempt, leases), until)
             except Exception as error:
-                self._state.warn("a refresh has failed; the stale value stays", error)
+                self._state.warn("a background refresh failed; the stale value is kept", error)
 
         def ended() -> None:
             for name in entries:
@@ -266,14 +266,14 @@ class _Call:
     def _left_ms(self, name: bytes) -> int:
         most_ms = 2 * self._rules.load_timeout_ms
         if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) <= 0:
-            raise CacheTimeout(f"others have been loading {name!r:.80} for {most_ms / 1000:g} s, twice load_timeout")
+            raise CacheTimeout(f"other callers have been loading {name!r:.80} for {most_ms / 1000:g} s, which is twice load_timeout")
         return left_ms
 
     def _is_nested(self, name: bytes) -> bool:
         """Whether the caller runs inside another function's load of this key. Raises LoadFailed inside its own."""
         outer = [fingerprint for url, fingerprint, names in _loading.get() if name in names and url == self._state.url]
         if self._store.fingerprint in outer:
-            raise LoadFailed("RecursionError", f"the load of {name!r:.80} asks for its own key")
+            raise LoadFailed("RecursionError", f"the load of {name!r:.80} requests its own key")
         return bool(outer)
 
     # --- loading ------------------------------------------------------------------------------------
@@ -321,7 +321,7 @@ class _Call:
             self._unstored.add(name)
             return None
         if tags is None:
-            self._note_unstored([name], "the cache has not granted its lease or its tags")
+            self._note_unstored([name], "the server did not grant its lease or return its tags")
             return None
         if life_ms is not None:
             life_ms -= int(life_ms * TTL_JITTER * _chance.random())

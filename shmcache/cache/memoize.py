@@ -203,7 +203,7 @@ def _unpickled(cache: "BaseCache", function: Any, plan: _Plan, identity: tuple[s
 
 def _resolver(state: State, function: Any, plan: _Plan, version: object) -> Callable[[], tuple[str, bytes]]:
     if not isinstance(version, str | int | None):
-        raise DataError(f"version is a str or an int, not {type(version).__name__}")
+        raise DataError(f"version must be a str or an int, not {type(version).__name__}")
     signature = plan.signature
     omits = [name for name in signature.ignored if isinstance(name, str)]
     if signature.key is None and not signature.spelling_counts:

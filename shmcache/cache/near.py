@@ -48,7 +48,7 @@ os.register_at_fork(after_in_child=_running.clear)
 
 def checked_size(given: object) -> int:
     if type(given) is not int or not 0 <= given <= NEAR_ENTRIES_MAX:
-        raise ConfigError(f"near is a number of values, 0 to {NEAR_ENTRIES_MAX}, not {given!r:.40}")
+        raise ConfigError(f"near must be a number of values from 0 to {NEAR_ENTRIES_MAX}, not {given!r:.40}")
     return given
 
 
@@ -180,7 +180,7 @@ class NearCache:
                         for name in gone:
                             copies.drop(name, tells_hub=False)
                     case _:
-                        raise ProtocolError("the near reply is not as documented")
+                        raise ProtocolError("malformed near cache reply from the hub")
                 self._retry_s = NEAR_RETRY_S
                 if asked_at <= self._distrusted_at:
                     wait_ms = 0

@@ -37,7 +37,7 @@ def secret_keys(given: Keys) -> tuple[bytes, ...]:
     """Raises ConfigError."""
     keys = [given] if isinstance(given, str | bytes) else given
     if not isinstance(keys, Sequence) or not all(isinstance(key, str | bytes) and key for key in keys):
-        raise ConfigError("pickle: a list of secret keys (str or bytes, not empty), the newest first")
+        raise ConfigError("pickle must be a list of secret keys (str or bytes, not empty), the newest first")
     return tuple(key.encode() if isinstance(key, str) else key for key in keys)
 
 

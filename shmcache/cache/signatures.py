@@ -24,7 +24,7 @@ _SELF: Final = ("self", "cls")
 def _signature(function: Any) -> inspect.Signature:
     """Without annotations. Raises DataError for what cannot be memoized."""
     if not callable(function) or not hasattr(function, "__qualname__"):
-        raise DataError(f"memoize takes a function, not {type(function).__name__}")
+        raise DataError(f"memoize needs a function, not {type(function).__name__}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise DataError(f"{function.__qualname__} is a generator, which cannot be stored: return a list")
     options: dict[str, Any] = {}
@@ -100,8 +100,8 @@ class Signature:
         first = next(iter(signature.parameters), "")
         if key is None and (inspect.ismethod(function) or (first in _SELF and first not in ignored)):
             raise DataError(
-                f"{function.__qualname__} is a method: say what tells its objects apart, "
-                f'key="{function.__name__}:{{self.id}}"'
+                f"{function.__qualname__} is a method, so it needs a key that identifies the object, such "
+                f'as key="{function.__name__}:{{self.id}}"'
             )
         if key is not None and not callable(key):
             Pattern(key, list(signature.parameters))

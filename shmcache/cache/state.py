@@ -86,9 +86,9 @@ class State:
         checks_pickles: bool = True,
     ) -> None:
         if when_down not in ("load", "raise"):
-            raise ConfigError(f'when_down is "load" or "raise", not {when_down!r:.40}')
+            raise ConfigError(f'when_down must be "load" or "raise", not {when_down!r:.40}')
         if not isinstance(prefix, str | bytes):
-            raise ConfigError(f"prefix is str or bytes, not {type(prefix).__name__}")
+            raise ConfigError(f"prefix must be str or bytes, not {type(prefix).__name__}")
         try:
             self.prefix = key_bytes(prefix)
             self.ttl_ms = ttl_ms(ttl, None)

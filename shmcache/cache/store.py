@@ -154,7 +154,7 @@ class Store:
         generations = [(tag, own if old is None else old) for (tag, own), old in zip(new, found, strict=False)]
         for tag, generation in generations:
             if len(generation) != _GENERATION_BYTES:
-                raise DataError(f"the key {tag!r} holds a value: keys that begin with tag: belong to tags")
+                raise DataError(f"the key {tag!r} holds a value, but keys that begin with tag: are reserved for tags")
         return generations
 
     async def stand(self, tags: Generations | None) -> bool:
@@ -274,7 +274,7 @@ class Store:
     async def incr(self, key: Key, by: int, ttl: Ttl) -> int:
         name, life_ms = self.state.name(key), ttl_ms(ttl, self.state.ttl_ms)
         if type(by) is not int:
-            raise DataError(f"incr adds an int, not {type(by).__name__}")
+            raise DataError(f"the increment must be an int, not {type(by).__name__}")
         ends = expiry(None if life_ms is None else max(life_ms, 1))
         commands = [*([("SET", name, 0, "NX", *ends)] if ends else []), ("INCRBY", name, str(by))]
         try:

@@ -130,8 +130,9 @@ class Codec:
     def _pickled(self, value: object, item: object) -> bytes:
         if not self.secrets and not self.is_private():
             raise DataError(
-                f"{packing.place_of(item, value)} is a {type(item).__qualname__}, which needs pickle, and others can "
-                "write to this instance: give secret keys, Cache(pickle=[newest_key, older_key])"
+                f"{packing.place_of(item, value)} is a {type(item).__qualname__}, which needs pickle, and "
+                "other users can write to this instance: pass secret keys, as in "
+                "Cache(pickle=[newest_key, older_key])"
             ) from None
         try:
             payload = pickle.dumps(value, 5)
@@ -160,8 +161,8 @@ class Codec:
                 return table_in(payload)
             case _engine.VALUE_PICKLE:
                 if self.secrets and not pickles.is_sealed(self.secrets, name, data[:at], payload):
-                    raise Refused("a pickle that is not sealed with one of this cache's keys")
+                    raise Refused("the pickle is not signed with any of this cache's keys")
                 if not self.secrets and not self.is_private():
-                    raise Refused("a pickle, and others can write to this instance: Cache(pickle=[key]) seals them")
+                    raise Refused("the value is a pickle, and other users can write to this instance: sign pickles with Cache(pickle=[key])")
                 return pickle.loads(payload)
         return _engine.plain_value(data)

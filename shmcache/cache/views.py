@@ -47,7 +47,7 @@ async def _copy(store: Store, name: bytes) -> Any:
     if generations != [generation for _, generation in envelope.tags] or not Entry(0, data, envelope).is_usable():
         return MISSING
     if envelope.kind in (_engine.VALUE_MSGPACK, _engine.VALUE_PICKLE):
-        raise DataError(f"view needs an array, an Arrow table, bytes or text, and {name!r:.80} holds none: use get")
+        raise DataError(f"view needs an array, an Arrow table, bytes or text, but {name!r:.80} holds another type: use get")
     try:
         view = view_of(memoryview(data)[at:], envelope)
     except Exception as error:

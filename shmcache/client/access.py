@@ -47,17 +47,17 @@ def find_access(
     }
     curve = found["curve"] or "auto"
     if curve not in ("auto", "on", "off"):
-        raise ConfigError(f"curve is auto, on or off, not {curve!r}")
+        raise ConfigError(f"curve must be auto, on or off, not {curve!r}")
     if curve == "off" or (curve == "auto" and not found["server_key"] and is_loopback(endpoint)):
         return None
     if not found["server_key"]:
         raise ConfigError(
-            f"{endpoint} needs CURVE keys: give server_key (the server's public key) and client_key (the "
-            "file of a key pair: `shmcache keys generate NAME`), or turn encryption off with curve=off"
+            f"{endpoint} needs CURVE keys: pass server_key (the server's public key) and client_key (a key "
+            "pair file from `shmcache keys generate NAME`), or turn encryption off with curve=off"
         )
     if not found["client_key"]:
         raise ConfigError(
-            f"{endpoint}: server_key without client_key, the file of this client's own key pair "
-            "(`shmcache keys generate NAME`)"
+            f"{endpoint}: server_key also needs client_key, this client's key pair file (`shmcache keys "
+            "generate NAME`)"
         )
     return Access(load_keypair(found["client_key"]), public_key(found["server_key"]))

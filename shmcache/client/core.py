@@ -32,7 +32,7 @@ from .unsupported import explain_missing
 from .url import OPTIONS, given_url, parse
 
 if DEBUG_BUILD:
-    warnings.warn("shmcache's engine is a debug build: many times slower", RuntimeWarning, stacklevel=2)
+    warnings.warn("shmcache's engine is a debug build, which is many times slower", RuntimeWarning, stacklevel=2)
 
 _clients: "set[weakref.ref[ClientCore]]" = set()
 """No WeakSet: its callback is Python code, in which an exception of a signal handler would be lost."""
@@ -88,7 +88,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(keys.keys() - set(OPTIONS)))}")
         if db not in range(COUNT):
-            raise ConfigError(f"db: there are databases 0 to {COUNT - 1}")
+            raise ConfigError(f"db must be 0 to {COUNT - 1}")
         self._options = options
         self._database = db
         url = given_url(url)
@@ -161,7 +161,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if most is not None and isinstance(self._route, LocalRoute):
             age = self._route.replica_age()
             if age is not None and age > most:
-                raise TooStale(f"this replica is {age:.3f} s behind, {most:g} are allowed")
+                raise TooStale(f"this replica is {age:.3f} s behind; max_staleness allows {most:g} s")
 
     def _deadline(self, timeout: float | None) -> Deadline:
         return Deadline.after(self.timeout if timeout is None else timeout)
@@ -231,7 +231,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
                     raise CommandFailed("ERR", "Client names cannot contain spaces, newlines or special characters.")
                 self._name = name or None
                 return True
-        raise CommandFailed("ERR", "CLIENT here is ID, GETNAME or SETNAME: the Redis port has the rest")
+        raise CommandFailed("ERR", "this client supports only CLIENT ID, GETNAME and SETNAME; the Redis port has the other subcommands")
 
     @property
     def _decodes_itself(self) -> bool:

@@ -336,7 +336,7 @@ def _send_all(
 def _unreachable(route: Route, request: Request, deadline: Deadline) -> str:
     text = f"shard {request.shard} of {route.where} could not be reached within {deadline.timeout:g} s"
     target = route.target(request.slot, request.flags)
-    why = "it has no worker at present" if target is None else explanation(target.endpoint)
+    why = "its worker is not running" if target is None else explanation(target.endpoint)
     return f"{text}: {why}" if why else text
 
 

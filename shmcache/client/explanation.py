@@ -22,13 +22,14 @@ def _of_file(path: str) -> str:
             probe.connect(path)
         except FileNotFoundError:
             return (
-                f"there is no socket {path} here. A container, or a service with PrivateTmp=yes, sees another folder of that name: "
-                "share it, or name one that both see (serve --runtime-dir)"
+                f"the socket {path} does not exist. A container, or a service with PrivateTmp=yes, sees a "
+                "different directory at that path: share the directory, or choose one that both see "
+                "(serve --runtime-dir)"
             )
         except PermissionError:
             return f"no permission for the socket {path}: `serve --group GROUP` opens an instance to the members of a group"
         except ConnectionRefusedError:
-            return f"nobody listens at {path}"
+            return f"no process listens at {path}"
         except OSError as error:
             return f"{path}: {error.strerror or error}"
     return ""
@@ -51,7 +52,7 @@ def _of_port(place: str) -> str:
             greeting = probe.recv(64)
         if greeting[:1] in b"+-":
             return (
-                "a Redis port answers there. It is for Redis clients, such as redis-py; "
-                "here the router's address is needed, `serve --listen tcp://HOST:PORT`"
+                "that address is a Redis port, for Redis clients such as redis-py. This client needs the "
+                "router's address, from `serve --listen tcp://HOST:PORT`"
             )
-    return "something answers there that is no shmcache"
+    return "the server at that address is not shmcache"

@@ -23,9 +23,9 @@ class GeoMethods:
     ) -> Any:
         """How many members are new, with `ch` also the moved ones. `values`: longitude, latitude, member, and so on."""
         if nx and xx:
-            raise DataError("geoadd: nx or xx")
+            raise DataError("geoadd: nx and xx are mutually exclusive")
         if len(values) % 3 != 0:
-            raise DataError("geoadd takes places as longitude, latitude, member")
+            raise DataError("geoadd needs values in groups of three: longitude, latitude, member")
         return self._run(("GEOADD", name, *flags(nx=nx, xx=xx, ch=ch), *values), timeout)
 
     def geodist(self, name: Key, place1: Value, place2: Value, unit: str | None = None, *, timeout: Timeout = None) -> Any:
@@ -93,15 +93,15 @@ def _shape(
     if longitude is not None and latitude is not None:
         shape += ("FROMLONLAT", longitude, latitude)
     if len(shape) not in (2, 3):
-        raise DataError("a search starts from a member, or from longitude and latitude")
+        raise DataError("a search needs either member, or longitude and latitude")
     if (radius is None) == (width is None or height is None):
-        raise DataError("a search has a radius, or width and height")
+        raise DataError("a search needs either radius, or width and height")
     return [*shape, *(("BYBOX", width, height) if radius is None else ("BYRADIUS", radius)), unit]
 
 
 def _options(withdist: bool, withcoord: bool, withhash: bool, count: int | None, sort: str | None, any: bool) -> list[Any]:
     if any and count is None:
-        raise DataError("any needs a count")
+        raise DataError("any=True needs a count")
     options: list[Any] = [] if sort is None else [sort]
     if count is not None:
         options += ("COUNT", count, *flags(any=any))
@@ -110,7 +110,7 @@ def _options(withdist: bool, withcoord: bool, withhash: bool, count: int | None,
 
 def _store(store: Key | None, store_dist: Key | None) -> list[Any]:
     if store is not None and store_dist is not None:
-        raise DataError("store or store_dist")
+        raise DataError("store and store_dist are mutually exclusive")
     if store is not None:
         return ["STORE", store]
     return [] if store_dist is None else ["STOREDIST", store_dist]

@@ -113,7 +113,7 @@ class HubRoute:
             self.where = f"the hub of {route.where}"
             yield from _start_hub(route, deadline)
             if not route.attach().snapshot.hub_endpoints:
-                raise Unavailable(f"{route.where} carries no channels (--no-channels)")
+                raise Unavailable(f"pub/sub is turned off at {route.where} (--no-channels)")
             return
         if self._remote is not None:
             return
@@ -122,13 +122,13 @@ class HubRoute:
         answer = sole(request)
         endpoints = answer.get("endpoints") if isinstance(answer, dict) else None
         if endpoints == []:
-            raise Unavailable(f"the instance at {route.where} carries no channels for other hosts")
+            raise Unavailable(f"the instance at {route.where} does not offer pub/sub to other hosts")
         if (
             not isinstance(endpoints, list)
             or len(endpoints) != 2
             or not all(isinstance(e, str) for e in endpoints)
         ):
-            raise ProtocolError("the channels reply is not as documented")
+            raise ProtocolError("malformed reply to the request for the hub's address")
         control, messages = (seen_from(endpoint, route.where) for endpoint in endpoints)
         self._remote = control, messages
 
@@ -156,7 +156,7 @@ def all_of(request: Request) -> list[Any]:
         raise outcome
     results = decode_results(outcome)
     if not results:
-        raise ProtocolError("a reply without a result")
+        raise ProtocolError("the reply contains no result")
     for result in results:
         if isinstance(result, ResponseError):
             raise result
@@ -253,7 +253,7 @@ def publish_command(name: str, channel: Key, message: Value) -> tuple[Any, ...]:
 
 
 def _too_long(size: int) -> LimitExceeded:
-    return LimitExceeded(f"a message of {size} bytes is over every limit ({CHANNEL_MESSAGE_BYTES_MAX})")
+    return LimitExceeded(f"a message of {size} bytes is over the maximum of {CHANNEL_MESSAGE_BYTES_MAX} bytes")
 
 
 def as_bytes(name: Any) -> bytes:

@@ -144,9 +144,9 @@ class Launcher:
         try:
             os.write(fd, _settings_line())
         except OSError:
-            raise OSError("/dev/shm is full: docker run --shm-size=1g") from None
+            raise OSError("/dev/shm is full: free some space or enlarge it (docker run --shm-size=1g)") from None
         if len(self.started) >= START_ATTEMPTS_MAX:
-            os.write(fd, b"its server ended %d times without a message; is memory short?\n" % START_ATTEMPTS_MAX)
+            os.write(fd, b"its server exited %d times without a message; the host may be out of memory\n" % START_ATTEMPTS_MAX)
             return False
         command = [_python(), "-P", "-c", _PROGRAM, instance, _program_name(), str(os.getpid())]
         self.started.append(_Interpreter(command, fd))
@@ -157,7 +157,7 @@ class Launcher:
         now = time.monotonic()
         self._replace_until = self._replace_until or now + START_REPLACE_S
         if now > self._replace_until or count_clients(instance, 1) or (not ask_to_end(instance) and is_running(instance)):
-            raise LayoutMismatch(f"{mismatch}; `shmcache stop {instance}` ends the server that runs") from None
+            raise LayoutMismatch(f"{mismatch}; `shmcache stop {instance}` stops the running server") from None
 
     def close(self) -> None:
         for process in self.started:

@@ -23,7 +23,7 @@ def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:
     """What the worker of a line that has ended would say to the requests that it never took: number -> position behind it. They can be sent again."""
     taken = line.taken
     untaken = [number for number, end in ends.items() if end > taken]
-    payload = codec.encode_error("UNAVAILABLE", "the worker ended before it took the request; not executed")
+    payload = codec.encode_error("UNAVAILABLE", "the worker exited before it received the request; not executed")
     return [Reply(frames.pack_header(frames.ERROR, request_id=number), payload) for number in untaken]
 
 

@@ -88,7 +88,7 @@ def read_steps(
                 return (yield from command_steps(route, args, deadline, options, by_shard=True))
             until = time.monotonic() + READ_AGAIN_MS / 1000
             if until >= deadline.at:
-                raise Unavailable(f"the keys of {args[0]} were being written for {deadline.timeout:g} s") from None
+                raise Unavailable(f"{args[0]} timed out after {deadline.timeout:g} s because its keys were being written") from None
             regions_gone = False
             yield Receive(until)
 

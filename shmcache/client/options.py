@@ -26,7 +26,7 @@ class RequestOptions:
         for name in ("ack_timeout", "max_staleness"):
             value = getattr(self, name)
             if value is not None and not value > 0:
-                raise ConfigError(f"{name} is {value!r}; it must be seconds above 0")
+                raise ConfigError(f"{name} is {value!r}; it must be a number of seconds above 0")
 
     @cached_property
     def for_reads(self) -> bytes:

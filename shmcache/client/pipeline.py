@@ -120,7 +120,7 @@ class PipelineCore(CommandMethods):
             commands = [("CHECKSTAMP", *chain.from_iterable(stamps.items())), *commands]
         names = {command[0] for command in commands}
         if self._is_whole and not names.isdisjoint(PUBLISHING):
-            raise DataError("a message cannot be part of a transaction: the hub that carries it is no shard")
+            raise DataError("PUBLISH cannot be part of a transaction in this client: publish after execute()")
         commands = all_plain(commands)
         if self._client._database:
             commands = list(map(self._client._entered, commands))
@@ -206,7 +206,7 @@ _NO_ERRORS: Final = frozenset({bytes, str, int, list, type(None)})
 
 
 _OF_CLIENTS: Final = [name for name in dir(ClientCore) if not name.startswith("_") and hasattr(ClientCore, name)]
-explain_missing(PipelineCore, {name: f"{name}() is none of a pipeline's commands: call it on the client" for name in _OF_CLIENTS})
+explain_missing(PipelineCore, {name: f"{name}() is not available on a pipeline: call it on the client" for name in _OF_CLIENTS})
 
 
 def _read_or_error(route: LocalRoute, command: Args) -> Any:

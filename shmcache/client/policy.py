@@ -54,7 +54,7 @@ def refusal_error(refusal: ShmcacheError, *, may_have_happened: bool) -> Shmcach
     """
     if not may_have_happened or isinstance(refusal, NotReplicated | CacheTimeout | OutcomeUnknown):
         return refusal
-    unknown = OutcomeUnknown(f"the write was sent twice; the first may have happened, the second was refused: {refusal}")
+    unknown = OutcomeUnknown(f"the write was sent twice; the first attempt may have been executed, and the second was refused: {refusal}")
     unknown.__cause__ = refusal
     return unknown
 
@@ -68,7 +68,7 @@ def silence_error(step: Next, shard: int, where: str, timeout: float) -> Shmcach
     """The one error of a request that is given up."""
     if step is Next.OUTCOME_UNKNOWN:
         return OutcomeUnknown(
-            f"shard {shard} of {where}: the write was sent, its reply never came; "
-            "it may or may not have happened"
+            f"shard {shard} of {where}: the write was sent, but no reply arrived; it may or may not have "
+            "been executed"
         )
     return CacheTimeout(f"shard {shard} of {where} did not answer within {timeout:g} s")

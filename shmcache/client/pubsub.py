@@ -167,7 +167,7 @@ class PubSubCore:
         wanted: dict[bytes, Handler | None] = {topic_of(kind, as_bytes(name)): None for name in _flat(names)}
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}
         if self._state.room(set(wanted)) < 0:
-            raise LimitExceeded(f"a subscriber has at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
+            raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
         yield Call(self._hub.prepare_subscriber(deadline))
         socket = self._connect()
         entries = self._state.entries
@@ -218,7 +218,7 @@ class PubSubCore:
                 yield Readable(until)
         refused = [name_of(t) for t in topics if entries[t].refused]
         if refused:
-            raise LimitExceeded(f"{self._hub.where} takes no more subscriptions: {refused[0]!r} refused")
+            raise LimitExceeded(f"{self._hub.where} has reached its subscription limit: {refused[0]!r} refused")
 
     def _replay_steps(self, entry: Entry, messages: int, seconds: float, deadline: Deadline) -> PubSubSteps:
         before = entry.last or 0

@@ -198,7 +198,7 @@ class LocalRoute:
                 except (InstanceNotFound, Unavailable) as error:
                     reason = str(error)
                 if time.monotonic() > began + START_WAIT_S_MAX:
-                    raise StartFailed(f"instance {instance!r} does not serve after {START_WAIT_S_MAX:g} s: {reason}")
+                    raise StartFailed(f"instance {instance!r} is not ready after {START_WAIT_S_MAX:g} s: {reason}")
                 # Hundreds may wait, and the server needs the processor: only the starter checks often.
                 attempt = 1 if launcher.started else attempt + 1
                 yield Receive(time.monotonic() + retry_delay(attempt))

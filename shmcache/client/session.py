@@ -191,7 +191,7 @@ def _results_of(request: Request) -> list[Any]:
         results = decode_results(outcome)
         if len(results) == len(request.commands):
             return _with_doubts(request.commands, results) if request.may_have_happened else results
-        raise ShmcacheError(f"{len(results)} results for {len(request.commands)} commands")
+        raise ShmcacheError(f"the reply has {len(results)} results for {len(request.commands)} commands")
     assert outcome is not None
     raise outcome
 

@@ -32,7 +32,7 @@ class StreamMethods:
     ) -> Any:  # fmt: skip
         """The new entry's id; None if `nomkstream` forbade it. `maxlen`, `minid`: as `xtrim`. Raises DataError without fields."""
         if not fields:
-            raise DataError("xadd needs a field and its value")
+            raise DataError("xadd needs at least one field and value")
         trims = _trims(maxlen, minid, approximate, limit) if maxlen is not None or minid is not None else ()
         pairs = [part for pair in fields.items() for part in pair]
         return self._run(("XADD", name, *flags(nomkstream=nomkstream), *trims, id, *pairs), timeout)
@@ -119,7 +119,7 @@ class StreamMethods:
     ) -> Any:  # fmt: skip
         """List of the entries (with `justid` their ids) that this consumer has now: those that were pending for `min_idle_time` ms."""
         if not message_ids:
-            raise DataError("xclaim needs an id")
+            raise DataError("xclaim needs at least one ID")
         options: list[Any] = []
         for option, given in (("IDLE", idle), ("TIME", time), ("RETRYCOUNT", retrycount)):
             options += () if given is None else (option, given)
@@ -162,12 +162,12 @@ def _read(entries: int | None) -> tuple[Any, ...]:
 
 def _streams(streams: Mapping[Any, Id]) -> tuple[Any, ...]:
     if not streams:
-        raise DataError("name a stream and the id behind which to read")
+        raise DataError("streams must map at least one stream name to the ID after which to read")
     return ("STREAMS", *streams, *streams.values())
 
 
 def _trims(maxlen: int | None, minid: Id | None, approximate: bool, limit: int | None) -> tuple[Any, ...]:
     if (maxlen is None) == (minid is None):
-        raise DataError("give maxlen or minid, one of them")
+        raise DataError("specify exactly one of maxlen and minid")
     by: tuple[Any, ...] = ("MAXLEN",) if minid is None else ("MINID",)
     return (*by, *(("~",) if approximate else ()), maxlen if minid is None else minid, *(() if limit is None else ("LIMIT", limit)))

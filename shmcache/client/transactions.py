@@ -143,7 +143,7 @@ def transaction_steps(
     """All commands as one transaction; raw results, errors in their places. Raises `CrossSlot`, `LimitExceeded`, and what `over_shards` does."""
     yield from route.prepare(deadline)
     if len(commands) > MAX_TRANSACTION_COMMANDS:
-        raise LimitExceeded(f"a transaction of {len(commands)} commands; at most {MAX_TRANSACTION_COMMANDS}")
+        raise LimitExceeded(f"a transaction of {len(commands)} commands is over the limit of {MAX_TRANSACTION_COMMANDS}")
     slots = slots_for(route, commands)
     try:
         divided = divide(commands, slots)
@@ -184,7 +184,7 @@ def over_shards(
     if slots.forwarded or divided.batches[-1].shard >= MAX_DECISION_SHARDS:
         raise cross_slot("a transaction")
     if max(len(batch.commands) for batch in divided.batches) > MAX_TRANSACTION_COMMANDS:
-        raise LimitExceeded(f"a transaction over several shards has at most {MAX_TRANSACTION_COMMANDS} commands for one of them")
+        raise LimitExceeded(f"a cross-shard transaction can have at most {MAX_TRANSACTION_COMMANDS} commands for each shard")
     attempt = 0
     while True:
         attempt += 1
@@ -194,7 +194,7 @@ def over_shards(
             return results
         until = time.monotonic() + retry_delay(attempt) * random.random()
         if until >= deadline.at:
-            raise coordinator.failure or Unavailable("the shards could not be held together in time; nothing was executed")
+            raise coordinator.failure or Unavailable("the shards could not be locked in time; nothing was executed")
         yield Receive(until)
 
 
@@ -252,11 +252,11 @@ class _Coordinator:
             return outcome
         is_prepared, data = outcome
         if not data:
-            return Unavailable("the shards could not be held together; nothing was executed")
+            return Unavailable("the shards could not be locked; nothing was executed")
         results = decode_results(data)
         if is_prepared and len(results) == len(batch.commands):
             return results
-        return next((result for result in results if isinstance(result, ShmcacheError)), ProtocolError("not prepared, and no reason"))
+        return next((result for result in results if isinstance(result, ShmcacheError)), ProtocolError("a shard did not prepare the transaction and gave no reason"))
 
     def _decide(self) -> Generator[Step, Any, bool]:
         """Commit everywhere. False if the first shard has given up; nothing was done then. Raises ShmcacheError."""
@@ -297,4 +297,4 @@ def _refusal(results: list[Any]) -> ShmcacheError | None:
 
 
 def _unknown() -> OutcomeUnknown:
-    return OutcomeUnknown("a worker or its reply was lost while the transaction was being committed; it may or may not have happened")
+    return OutcomeUnknown("a worker or its reply was lost during the commit; the transaction may or may not have been executed")

@@ -5,40 +5,40 @@ from typing import Any, Final
 
 from ..errors import Unsupported
 
-_REDIS_PORT: Final = "it is about connections of the Redis port (--resp): use a Redis client there"
-_USERS: Final = "users and their rules hold on the Redis port (--resp); who may use this client is said by file permissions and, by tcp, keys (docs/operations/security.md)"
+_REDIS_PORT: Final = "it applies to connections of the Redis port (--resp): use a Redis client there"
+_USERS: Final = "ACLs apply to the Redis port (--resp); file permissions and, over TCP, keys control access for this client (docs/operations/security.md)"
 _COMMANDS: Final = "docs/reference/commands.md lists the commands; the Redis port answers COMMAND"
-_MODULES: Final = "there are no modules"
+_MODULES: Final = "modules are not supported"
 _SENTINEL: Final = "there is no Sentinel: `shmcache promote` and `shmcache switchover` change the primary"
-_CLUSTER: Final = "an instance is no Redis cluster; replicas answer reads by themselves"
+_CLUSTER: Final = "an instance is not a Redis Cluster, and replicas always serve reads"
 _FOLLOW: Final = "`shmcache replicate`, `promote`, `demote` and `switchover` change roles"
-_FIGURES: Final = "`info()`, `slowlog_get()`, `shmcache stats` and the metrics tell how the instance is doing"
-_NEWER: Final = "it is a command of Redis 8"
-_OWN_CLASS: Final = "it belongs to the insides of redis-py's client"
-_SCRIPTS: Final = "a script ends by itself after --script-time; SCRIPT KILL on the Redis port ends it before"
+_FIGURES: Final = "use `info()`, `slowlog_get()`, `shmcache stats` or the Prometheus metrics"
+_NEWER: Final = "it is a Redis 8 command"
+_OWN_CLASS: Final = "it is internal to redis-py's client"
+_SCRIPTS: Final = "a script is stopped after --script-time; SCRIPT KILL on the Redis port stops it earlier"
 
 INSTEAD: Final[dict[str, str]] = {
     "select": "`connect(db=N)` chooses the database of a client",
     "swapdb": "Redis clients have SWAPDB on the Redis port (--resp)",
-    "client_list": "the server has no list of those who read shared memory; `info()` counts `connected_clients`, and CLIENT LIST on the Redis port lists its connections",
-    "auth": "`connect(client_key=...)` says who the client is (docs/operations/security.md)",
-    "quit": "`close()` ends the client",
-    "reset": "`close()` ends the client",
-    "hello": "the clients have one protocol, and nothing to agree on",
+    "client_list": "`shmcache stats clients` lists the clients, `info()` counts `connected_clients`, and CLIENT LIST on the Redis port lists its connections",
+    "auth": "`connect(client_key=...)` authenticates the client (docs/operations/security.md)",
+    "quit": "use `close()`",
+    "reset": "use `close()`",
+    "hello": "this client has one protocol and needs no negotiation",
     "watch": "call it on `pipeline()`",
     "unwatch": "call it on `pipeline()`",
-    "monitor": "MONITOR on the Redis port (--resp) shows its commands; `shmcache log` shows the writes of all",
-    "migrate": "`shmcache import redis://HOST:PORT` takes over keys, and `shmcache snapshot export` gives them away",
-    "shutdown": "`shmcache stop` ends an instance",
-    "config_resetstat": "figures only grow: take the difference of two `info()`",
-    "config_rewrite": "options are in the server's configuration file, which it does not write",
-    "waitaof": "with `--aof always` a write returns when it is on the disk",
+    "monitor": "MONITOR on the Redis port (--resp) shows that port's commands; `shmcache log` shows the writes of all clients",
+    "migrate": "`shmcache import redis://HOST:PORT` imports keys, and `shmcache snapshot export` exports them",
+    "shutdown": "`shmcache stop` stops an instance",
+    "config_resetstat": "counters cannot be reset: subtract the results of two `info()` calls",
+    "config_rewrite": "the server never rewrites its configuration file: edit the file",
+    "waitaof": "with `--aof always`, a write returns after fsync",
     "digest_local": _NEWER,
-    "stralgo": "`lcs()` took its place",
+    "stralgo": "use `lcs()`",
     "script_debug": "there is no debugger for scripts",
     "script_kill": _SCRIPTS,
     "function_kill": _SCRIPTS,
-    "role": "`shmcache status` tells the role",
+    "role": "`shmcache status` shows the role",
     **dict.fromkeys(("replicaof", "slaveof", "failover", "psync", "sync"), _FOLLOW),
     **dict.fromkeys(("digest", "msetex", "xackdel", "xcfgset", "xdelex", "hotkeys_get", "hotkeys_reset", "hotkeys_start", "hotkeys_stop"), _NEWER),
     **dict.fromkeys(
@@ -74,7 +74,7 @@ INSTEAD: Final[dict[str, str]] = {
     },
     **{f"latency_{name}": _FIGURES for name in ("doctor", "graph", "histogram", "history", "latest", "reset")},
     **{f"memory_{name}": _FIGURES for name in ("doctor", "help", "malloc_stats", "purge", "stats")},
-    **dict.fromkeys(("debug_object", "debug_segfault", "lolwut"), "the Redis port has what there is of it"),
+    **dict.fromkeys(("debug_object", "debug_segfault", "lolwut"), "the Redis port (--resp) supports a part of it"),
     "sentinel": _SENTINEL,
     **{
         f"sentinel_{name}": _SENTINEL
@@ -102,7 +102,7 @@ class _Missing:
 
 def explain_missing(kind: type[Any], others: Mapping[str, str] | None = None) -> None:
     """Make the methods of redis-py's that a class lacks raise Unsupported; `others`: more names, with their messages."""
-    messages = {name: f"the clients of shmcache have no {name}(): {instead}" for name, instead in INSTEAD.items()}
+    messages = {name: f"the shmcache client has no {name}(): {instead}" for name, instead in INSTEAD.items()}
     for name, message in {**messages, **(others or {})}.items():
         if not hasattr(kind, name):
             setattr(kind, name, _Missing(kind, name, message))

@@ -40,7 +40,7 @@ def parse(url: str | None) -> Address:
     rest = rest.rstrip("/")
     if separator and scheme == "shm" and not query:
         if not _NAME.fullmatch(rest or DEFAULT_INSTANCE):
-            raise ConfigError(f"{url!r}: an instance name is 1 to 40 letters, digits, _ or -")
+            raise ConfigError(f"{url!r}: an instance name must be 1 to 40 letters, digits, _ or -")
         return Address(instance=rest or DEFAULT_INSTANCE)
     if separator and scheme == "tcp":
         host, _, port = rest.rpartition(":")
@@ -48,8 +48,9 @@ def parse(url: str | None) -> Address:
             return Address(endpoint=f"tcp://{host}:{int(port)}", options=_options(url, query))
     if scheme in _REDIS:
         raise ConfigError(
-            f"{scheme}:// is the address of a Redis port, for Redis clients such as redis-py. Here it is shm://NAME for an instance on this host, "
-            "or tcp://HOST:PORT for its router (`serve --listen`)"
+            f"{scheme}:// is the address of a Redis port, for Redis clients such as redis-py. This client "
+            "needs shm://NAME for an instance on this host, or tcp://HOST:PORT for its router (`serve "
+            "--listen`)"
         )
     scheme = "tcp" if _HOST_AND_PORT.fullmatch(url) else "shm" if _NAME.fullmatch(url) else ""
     meant = f"; is {scheme}://{url} meant?" if scheme else ""
@@ -62,8 +63,8 @@ def _options(url: str, query: str) -> dict[str, str]:
         name, _, value = part.partition("=")
         if name not in OPTIONS:
             raise ConfigError(
-                f"{url!r}: after ? stand {', '.join(OPTIONS)}; in a key & % # ? + must be percent-encoded "
-                "(`shmcache keys show --url`)"
+                f"{url!r}: the query parameters are {', '.join(OPTIONS)}; in a key, & % # ? + must be "
+                "percent-encoded (`shmcache keys show --url`)"
             )
         options[name] = unquote(value)
     return options

@@ -42,7 +42,7 @@ class ValueMethods:
         if store is not None:
             options += ("STORE", store)
         if groups:
-            raise DataError("groups is not supported: take the values in steps of the number of patterns")
+            raise DataError("groups is not supported: split the result into groups of one value for each pattern")
         return self._run(("SORT", name, *options), timeout)
 
     def sort_ro(

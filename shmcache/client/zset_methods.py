@@ -37,11 +37,11 @@ class ZsetMethods:
         `mapping`: member -> score. Raises DataError if it is empty, or for options that do not go together.
         """
         if not mapping:
-            raise DataError("zadd needs a member and its score")
+            raise DataError("zadd needs at least one member and score")
         if incr and len(mapping) != 1:
-            raise DataError("zadd with incr takes one member")
+            raise DataError("zadd with incr takes exactly one member")
         if (nx and (xx or gt or lt)) or (gt and lt):
-            raise DataError("zadd: nx, xx, gt and lt do not go together like that")
+            raise DataError("zadd: invalid combination of nx, xx, gt and lt")
         pairs = [part for member, score in mapping.items() for part in (score, member)]
         return self._run(("ZADD", name, *flags(nx=nx, xx=xx, gt=gt, lt=lt, ch=ch, incr=incr), *pairs), timeout)
 
@@ -216,13 +216,13 @@ class ZsetMethods:
 
 def _limit(offset: int | None, num: int | None) -> tuple[Any, ...]:
     if (offset is None) != (num is None):
-        raise DataError("an offset and a number of members go together")
+        raise DataError("the offset and num must be specified together")
     return () if offset is None else ("LIMIT", offset, num)
 
 
 def _end(lowest: bool | None, highest: bool | None, count: int | None) -> tuple[Any, ...]:
     if bool(lowest) == bool(highest):
-        raise DataError("either min or max")
+        raise DataError("specify exactly one of min and max")
     return ("MIN" if lowest else "MAX", *(() if count is None else ("COUNT", count)))
 
 

@@ -65,7 +65,7 @@ class _Shard:
         if self.last["flush_epoch"] != before["flush_epoch"]:
             self.model.flush()
         if self.last["memory_bytes"] != before["memory_bytes"]:
-            raise Unavailable("the instance's memory was changed while the curve was measured")
+            raise Unavailable("the instance's memory limit changed while the curve was measured")
 
     def restart_counts(self) -> None:
         self.refresh()
@@ -138,14 +138,14 @@ class Curve:
         if reads < _READS_MIN:
             return f"there were only {reads} reads; measure for longer, or under load"
         if any(shard.last["is_replica"] for shard in self._shards):
-            return "a replica holds what its primary holds; measure there"
+            return "a replica stores the same keys as its primary; measure there"
         if sum(shard.lost for shard in self._shards) > _LOST_SHARE_MAX * sum(shard.seen for shard in self._shards):
             return "samples came faster than this process could collect them; measure for longer"
         is_sparse = any(model.level for model in models) and counts_at(models, 100).keys < _KEYS_MIN
         if is_sparse and self._increase("evicted"):
             return "the sample has too few keys"
         if misses / 2 - sum(model.real_misses for model in models) > _ERROR_MAX * reads:
-            return "most misses are not in the sample: they are of a few keys, or of clients of an older release"
+            return "most misses are not in the sample: they are on a few keys, or from clients of an older release"
         if (error := abs(model_error(models, reads))) > _ERROR_MAX:
             return (
                 f"an LRU model is {error * 100:.1f} points off the measured hit ratio "

@@ -13,19 +13,19 @@ _REPORTED: Final = {
     "start_failed": "could not start: {reason}",
     "stopped": "stopped: {reason}",
     "process_died": "{role} died ({cause})",
-    "process_fails": "{role} dies at every start ({cause})",
+    "process_fails": "{role} crashes at every start ({cause})",
     "process_back": "{role} is back after {seconds:.2f} s",
-    "restart_begin": "rolling restart begins",
+    "restart_begin": "rolling restart started",
     "restart_end": "rolling restart done",
-    "restart_failed": "rolling restart given up: {reason}",
+    "restart_failed": "rolling restart aborted: {reason}",
     "options_changed": "options changed: {options}",
 }
 _ENDS: Final = {
     "evictions_begin": ("evictions_end", "evictions end", HISTORY_QUIET_S),
-    "out_of_memory": ("out_of_memory_end", "no more writes are refused for lack of memory", HISTORY_QUIET_S),
+    "out_of_memory": ("out_of_memory_end", "writes are no longer refused for lack of memory", HISTORY_QUIET_S),
     "writes_refused": ("writes_accepted", "writes are accepted again", 0),
     "replica_behind": ("replica_current", "this instance is no longer behind a primary", 0),
-    "worker_stalled": ("worker_resumed", "all workers run again", 0),
+    "worker_stalled": ("worker_resumed", "all workers are running again", 0),
     "aof_full": ("aof_good", "the append-only file is {aof}", 0),
     "aof_failed": ("aof_good", "the append-only file is {aof}", 0),
 }
@@ -63,13 +63,13 @@ def _changes(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
         cause = "expired" if any(after.growth(before, "expired")) else "were deleted"
         yield "emptied", f"the cache is empty: the last {had:,} keys {cause}"
     if after.is_replica and not before.is_replica:
-        yield "demoted", "demoted to a replica: its data become the primary's"
+        yield "demoted", "demoted to a replica: the primary's data replace its own"
     if before.is_replica and not after.is_replica:
         yield "promoted", f"promoted to primary, epoch {after.epoch}"
     if after.replicas_good < before.replicas_good:
-        yield "replica_lost", f"a replica is lost or far behind: {after.replicas_good} in step"
+        yield "replica_lost", f"a replica is disconnected or lagging: {after.replicas_good} in sync"
     if after.replicas_good > before.replicas_good:
-        yield "replica_back", f"a replica has caught up: {after.replicas_good} in step"
+        yield "replica_back", f"a replica has caught up: {after.replicas_good} in sync"
     if after.snapshots_failed > before.snapshots_failed:
         yield "snapshot_failed", f"a snapshot failed: {after.snapshot_error}"
     step_s = (after.time - before.time) - (after.monotonic - before.monotonic)
@@ -104,4 +104,4 @@ def _conditions(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
         if then["heartbeat_ms"] == now["heartbeat_ms"] < 1000 * (after.time - HISTORY_STALL_S) and not now["clean"]
     ]
     if stalled:
-        yield "worker_stalled", f"no sign of life for {HISTORY_STALL_S:g} s from worker {', '.join(stalled)}"
+        yield "worker_stalled", f"no progress for {HISTORY_STALL_S:g} s in worker {', '.join(stalled)}"

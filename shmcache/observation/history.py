@@ -106,7 +106,7 @@ def _is_other_layout(data: bytes) -> bool:
 
 def _death(data: bytes) -> list[Event]:
     """The event that a killed supervisor could not write."""
-    text = "the instance ended without a stop: its supervisor was killed or crashed"
+    text = "the instance did not shut down cleanly: its supervisor was killed or crashed"
     return [Event(time, "killed", text) for _, (time,) in _PULSE.read(data) if time]
 
 
@@ -131,7 +131,7 @@ def read_history(instance: str) -> dict[str, Any]:
     with contextlib.suppress(FileNotFoundError), opened(history_name(instance)) as fd:
         data = os.pread(fd, HISTORY_BYTES, 0)
     if _is_other_layout(data):
-        raise LayoutMismatch(f"the history of instance {instance!r} has another layout: use the server's release")
+        raise LayoutMismatch(f"the history of instance {instance!r} has a different layout: use the same release as the server")
     found = {
         "hour": [_row(Row(*content)) for _, content in HOUR.read(data)],
         "day": [_row(Row(*content)) for _, content in DAY.read(data)],

@@ -29,7 +29,7 @@ def await_sampling(instance: str, poll: Callable[[], list[int]], timeout: float)
     while silent := poll():
         if time.monotonic() > until:
             raise Unavailable(
-                f"shard {silent[0]} of instance {instance!r} does not sample accesses: "
-                "its worker is stopped, hangs or is of an older release, or /dev/shm is full"
+                f"shard {silent[0]} of instance {instance!r} does not sample accesses: its worker is "
+                "stopped, hangs or runs an older release, or /dev/shm is full"
             )
         time.sleep(SAMPLES_POLL_S)

@@ -167,7 +167,7 @@ class _Shard:
                 with suppress(Busy):
                     return self._counter.walk(self.number, first, last)
             except Retired:
-                raise Unavailable("the instance ended during the survey") from None
+                raise Unavailable("the instance stopped during the survey") from None
             if time.monotonic() > until:
                 raise Unavailable(f"the worker of shard {self.number} has stopped in the middle of a write")
             time.sleep(0.001)

@@ -75,7 +75,7 @@ class Appender:
             restore = find_restore(self._folder, cipher=self._cipher)
         except (DamagedFile, ConfigError) as error:
             # The data in memory are whole: a new beginning makes the damage harmless.
-            self._log.error("what is on disk is damaged, the data in memory are not", reason=str(error))
+            self._log.error("the files on disk are corrupt; the data in memory are intact", reason=str(error))
             self.last_error = str(error)
             return None
         except OSError as error:
@@ -184,13 +184,13 @@ class Appender:
             return self._fail(error)
         self._stuck = frames
         if self._region.state != State.FULL:
-            self._log.error("the disk is full: the append-only file stands still", reason=str(error))
+            self._log.error("the disk is full: the append-only file is paused", reason=str(error))
         self.last_error = str(error)
         self._region.store(Word.STATE, State.FULL)
 
     def _fail(self, error: OSError) -> None:
         """Nobody knows what is on the disk of this segment any more: it is never written to or synced again."""
-        self._log.error("the append-only file failed: only a new snapshot makes anything durable again", reason=str(error))
+        self._log.error("the append-only file failed: writes are not durable until a new snapshot succeeds", reason=str(error))
         self.last_error = str(error)
         self._region.store_text(Text.AOF_ERROR, self.last_error)
         if self._writer is not None:
@@ -201,7 +201,7 @@ class Appender:
 
     def _say_trouble(self, error: OSError) -> None:
         """Nothing is written to at present, and the next try is `rebase`."""
-        self._log.error("the append-only file cannot be begun", reason=str(error))
+        self._log.error("cannot start a new append-only file", reason=str(error))
         self.last_error = str(error)
         self._region.store_text(Text.AOF_ERROR, self.last_error)
         self._region.store(Word.STATE, State.FULL if error.errno in NO_SPACE else State.FAILED)
@@ -251,7 +251,7 @@ class Appender:
         else:
             self._begin_next()
         if not self._stuck and self._writer is not None:
-            self._log.info("there is space again: the append-only file goes on")
+            self._log.info("disk space is available again: the append-only file resumes")
             self.last_error = ""
             self._region.store(Word.STATE, State.GOOD if self._is_based else State.BASING)
 

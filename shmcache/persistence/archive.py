@@ -36,7 +36,7 @@ _TEXT_MAX: Final = 300
 _CODES: Final = {
     "NoSuchBucket": "there is no such bucket",
     "AccessDenied": "access denied",
-    "InvalidAccessKeyId": "the store does not know the access key",
+    "InvalidAccessKeyId": "the object store does not recognize the access key",
     "SignatureDoesNotMatch": "the secret key is wrong",
 }
 
@@ -70,7 +70,7 @@ class Archive:
                 )
         except BaseError as error:
             if self._folder is not None:
-                raise ArchiveError(f"{self.url}: there is no such folder") from None
+                raise ArchiveError(f"{self.url}: there is no such directory") from None
             raise ConfigError(f"archive: {self.url}: {_text(error)}") from None
 
     @contextlib.contextmanager

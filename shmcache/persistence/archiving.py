@@ -131,13 +131,13 @@ class Archiver:
             try:
                 self._carry_out(wanted)
                 if self.last_error:
-                    self._log.info("the archive takes files again", url=self._url)
+                    self._log.info("archive uploads work again", url=self._url)
                 self.last_error, pause = "", ARCHIVE_RETRY_S
             except Exception as error:
                 # Whatever it is, the data are on disk and the instance serves.
                 if str(error) != self.last_error:
                     known = isinstance(error, (ArchiveError, ConfigError, DamagedFile, OSError))
-                    self._log.warning("the archive does not take files; tried again", reason=str(error), exc_info=not known)
+                    self._log.warning("archive upload failed; retrying", reason=str(error), exc_info=not known)
                 self.last_error = str(error) or type(error).__name__
                 self.failures += 1
                 # What is there is looked up anew.
@@ -242,7 +242,7 @@ class Archiver:
         if self._verify and archive.crc32(name) != (file_crc32(path) if crc32 is None else crc32):
             archive.delete(name)
             self._there.pop(name, None)
-            raise ArchiveError(f"{archive.url}/{name} is not what was sent: wrong checksum; it is sent again")
+            raise ArchiveError(f"{archive.url}/{name} has a wrong checksum after its upload; retrying")
         self._there[name] = size
         self.uploaded += 1
         self.uploaded_bytes += size
@@ -274,6 +274,6 @@ def _nothing() -> None:
 
 def _of_others(archive: Archive, name: str) -> ArchiveError:
     return ArchiveError(
-        f"{archive.url}/{name} is of other data and is not replaced: another instance, or an earlier life of this one, "
-        "archives there: give every one a prefix of its own, or begin with --restore"
+        f"{archive.url}/{name} belongs to other data and is not replaced: another instance, or an earlier "
+        "run of this one, uses this archive. Give each instance its own prefix, or start with --restore"
     )

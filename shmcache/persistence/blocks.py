@@ -176,19 +176,19 @@ class BlockReader:
             raise DamagedFile(name, 0, "no header")
         magic, version, found, length, checksum = _HEADER.unpack(fixed)
         if magic != MAGIC:
-            raise DamagedFile(name, 0, "not a file of shmcache")
+            raise DamagedFile(name, 0, "not a shmcache file")
         if not 1 <= version <= FORMAT_VERSION:
             raise DamagedFile(name, 8, f"format version {version}, this release reads {FORMAT_VERSION}")
         if found != kind:
             raise DamagedFile(name, 10, f"kind {found}, expected {kind.value} ({kind.name.lower()})")
         text = self._read(length) if length <= FILE_META_BYTES_MAX else b""
         if len(text) < length or zlib.crc32(text) != checksum:
-            raise DamagedFile(name, 12, "the header's text is damaged")
+            raise DamagedFile(name, 12, "the header is corrupt")
         try:
             self.meta: dict[str, Any] = json.loads(text)
             self.file_id = bytes.fromhex(self.meta["id"])
         except (ValueError, KeyError, TypeError, RecursionError):
-            raise DamagedFile(name, _HEADER.size, "the header's text is not as expected") from None
+            raise DamagedFile(name, _HEADER.size, "the header has unexpected content") from None
         self.at = _HEADER.size + length
         self._number = 0
 
@@ -224,7 +224,7 @@ class BlockReader:
         if _checksum(self.file_id, fixed[8:], stored) != checksum:
             raise DamagedFile(self.name, self.at, "wrong checksum")
         if head.number != self._number:
-            raise DamagedFile(self.name, self.at, f"block {head.number} where {self._number} should be")
+            raise DamagedFile(self.name, self.at, f"found block {head.number}, expected block {self._number}")
         self._number += 1
         return Block(self.at, self.at + _HEAD.size + size, head, stored)
 
@@ -235,19 +235,19 @@ class BlockReader:
             if "key" not in self.meta:
                 raise DamagedFile(self.name, block.offset, "an encrypted block in a file that is not encrypted")
             if self._cipher is None:
-                raise WrongKey(f"{self.name}: encrypted with key {self.meta['key']}, and no key was given: give --data-key-file")
+                raise WrongKey(f"{self.name}: encrypted with key {self.meta['key']}, and no key was given: specify --data-key-file")
             try:
                 data = self._cipher.unseal(data, _context(self.file_id, block.head))
             except WrongKey as error:
                 raise WrongKey(f"{self.name}: {error}") from None
             except ValueError:
-                raise DamagedFile(self.name, block.offset, "altered since it was encrypted") from None
+                raise DamagedFile(self.name, block.offset, "authentication failed: the block was altered after it was encrypted") from None
         elif "key" in self.meta and block.head.kind != BlockKind.END:
             raise DamagedFile(self.name, block.offset, "a block that is not encrypted in an encrypted file")
         if codec & Codec.ZSTD:
             try:
                 if zstandard.frame_content_size(data) != block.head.raw_bytes:
-                    raise DamagedFile(self.name, block.offset, "its compressed size is not the one it claims")
+                    raise DamagedFile(self.name, block.offset, "a compressed block does not have its declared size")
                 data = zstandard.ZstdDecompressor().decompress(data, allow_extra_data=False)
             except zstandard.ZstdError as error:
                 raise DamagedFile(self.name, block.offset, f"cannot be decompressed: {error}") from None
@@ -259,12 +259,12 @@ class BlockReader:
 def _parse(fixed: bytes) -> tuple[Head, int, int] | str:
     """Head, stored size and checksum; or what is wrong."""
     if len(fixed) < _HEAD.size:
-        return "the file ends within a block's head"
+        return "the file ends within a block header"
     magic, checksum, stored, kind, codec, number, raw_bytes, count, shard, *rest = _HEAD.unpack(fixed)
     if magic != BLOCK_MAGIC:
-        return "no block begins here"
+        return "no valid block header"
     if stored > BLOCK_BYTES_MAX or raw_bytes > BLOCK_BYTES_MAX:
-        return f"a block of {max(stored, raw_bytes)} bytes"
+        return f"invalid block size of {max(stored, raw_bytes)} bytes"
     return Head(kind, codec, number, raw_bytes, count, shard, *rest), stored, checksum
 
 

@@ -84,4 +84,4 @@ def check_credentials(url: str, environment: Mapping[str, str] = os.environ) -> 
         return
     if url.startswith("gs://") and Path(environment.get("HOME", "/"), _GOOGLE_FILE).exists():
         return
-    raise ConfigError(f"{url}: there are no credentials for it: {ways.remedy}")
+    raise ConfigError(f"{url}: no credentials found: {ways.remedy}")

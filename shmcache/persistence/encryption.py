@@ -73,7 +73,7 @@ class FileCipher:
     def unseal(self, data: bytes, context: bytes) -> bytes:
         """Raises WrongKey if its key is not in the key file, ValueError if it was altered or is out of place."""
         if len(data) < _ID_BYTES + _NONCE_BYTES + _TAG_BYTES:
-            raise ValueError("too short to be sealed")
+            raise ValueError("too short to be an encrypted block")
         key, nonce = data[:_ID_BYTES], data[_ID_BYTES : _ID_BYTES + _NONCE_BYTES]
         if key not in self._keys:
             raise WrongKey(f"encrypted with key {key.hex()}; {self._name} has {', '.join(known.hex() for known in self._keys)}")
@@ -100,13 +100,13 @@ def load_cipher(path: str | Path) -> FileCipher:
     lines = [line.strip() for line in decoded(text, str(path), "replace").splitlines()]
     lines = [line for line in lines if line and not line.startswith("#")]
     if len(text) > KEY_FILE_BYTES_MAX or not 1 <= len(lines) <= DATA_KEYS_MAX:
-        raise ConfigError(f"data_key_file: {path} must hold 1 to {DATA_KEYS_MAX} keys, one a line")
+        raise ConfigError(f"data_key_file: {path} must contain 1 to {DATA_KEYS_MAX} keys, one per line")
     keys = []
     for line in lines:
         key = _parse_key(line)
         if key is None:
             # The line itself is not shown: it may be a key with a slip in it.
-            raise ConfigError(f"data_key_file: {path}: a key is {KEY_BYTES} bytes in hex or base64 (`shmcache keys generate --data FILE` makes one)")
+            raise ConfigError(f"data_key_file: {path}: a key must be {KEY_BYTES} bytes in hex or base64 (`shmcache keys generate --data FILE` creates one)")
         keys.append(key)
     return FileCipher(keys, str(path))
 
@@ -114,11 +114,11 @@ def load_cipher(path: str | Path) -> FileCipher:
 def generate_key_file(path: Path) -> str:
     """Write a new key to a new file; returns its id. Raises ConfigError if the file exists."""
     key = secrets.token_bytes(KEY_BYTES)
-    text = f"# shmcache data key {key_id(key).hex()}: without this file what is encrypted with it is lost\n{key.hex()}\n"
+    text = f"# shmcache data key {key_id(key).hex()}: data encrypted with this key cannot be read without this file\n{key.hex()}\n"
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        raise ConfigError(f"{path} exists: a data key is never replaced") from None
+        raise ConfigError(f"{path} exists: a data key is never overwritten") from None
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from None
     with open(fd, "w") as file:

@@ -114,11 +114,12 @@ class Fetching:
         plan = _read_plan(self._folder)
         if plan is not None and (plan.url, plan.until_ms) != (self._archive.url, self._until_ms):
             raise ConfigError(
-                f"restore: one from {plan.url} is not finished (until {plan.until_ms}): finish it with the same options, or remove {self._into}"
+                f"restore: a restore from {plan.url} (until {plan.until_ms}) is not finished: repeat it "
+                f"with the same options, or remove {self._into}"
             )
         is_resumed = plan is not None
         plan = plan or self._begin()
-        self._log.info("restore from the archive", url=plan.url, objects=len(plan.sizes), bytes=plan.bytes, resumed=is_resumed)
+        self._log.info("restoring from the archive", url=plan.url, objects=len(plan.sizes), bytes=plan.bytes, resumed=is_resumed)
         try:
             self._fetch_all(plan)
         except (NoSuchObject, DamagedFile):
@@ -207,10 +208,10 @@ class Fetching:
                 self._fetched += at
             while at < size:
                 if self._failed.is_set():
-                    raise _GivenUp(f"{name}: given up because of another object")
+                    raise _GivenUp(f"{name}: cancelled because another download failed")
                 data = self._archive.read(name, at, min(ARCHIVE_PART_BYTES, size - at))
                 if not data:
-                    raise DamagedFile(f"{self._archive.url}/{name}", at, f"it ends here, {size} bytes were listed")
+                    raise DamagedFile(f"{self._archive.url}/{name}", at, f"the object is truncated: its listed size is {size} bytes")
                 file.write(data)
                 at += len(data)
                 with self._lock:
@@ -222,14 +223,14 @@ class Fetching:
         where = f"{self._archive.url}/{name}"
         if crc32 is not None:
             if file_crc32(path) != crc32:
-                raise DamagedFile(where, 0, "its checksum is not the one in the manifest")
+                raise DamagedFile(where, 0, "its checksum does not match the manifest")
             return
         try:
             found = scan(path)
         except DamagedFile as damage:
             raise DamagedFile(where, damage.offset, damage.what) from None
         if not found.is_whole and not self._is_abandoned(found.meta.number, sizes):
-            raise DamagedFile(where, found.end, found.torn.what if found.torn else "the segment does not say that it ends here")
+            raise DamagedFile(where, found.end, found.torn.what if found.torn else "the segment has no end marker")
 
     def _is_abandoned(self, number: int, sizes: dict[str, int]) -> bool:
         """Whether a segment was given up, as its disk had failed: what follows it does not go on from it then."""

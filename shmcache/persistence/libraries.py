@@ -36,7 +36,7 @@ def unpack(packed: bytes, name: str, cipher: Cipher | None) -> tuple[bytes, str]
     reader = BlockReader(io.BytesIO(packed), name, FileKind.LIBRARIES, cipher)
     found = list(reader)
     if [block.head.kind for block in found] != [BlockKind.LIBRARIES, BlockKind.END]:
-        raise DamagedFile(name, reader.at, "it is not libraries and an end")
+        raise DamagedFile(name, reader.at, "expected a block of function libraries and an end marker")
     return reader.records(found[0]), str(reader.meta.get("key", ""))
 
 
@@ -49,7 +49,7 @@ def of_manifest(manifest: Manifest, cipher: Cipher | None) -> bytes | None:
     """Those of a snapshot; None if it has none, or knows nothing of such. Raises DamagedFile, WrongKey."""
     if not manifest.libraries:
         return None
-    name = f"the libraries of snapshot {manifest.number}"
+    name = f"the function libraries of snapshot {manifest.number}"
     try:
         packed = base64.b64decode(manifest.libraries, validate=True)
     except (binascii.Error, ValueError) as error:

@@ -23,7 +23,7 @@ def hold_folder(folder: Path, who: str) -> int:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         fd = os.open(folder / FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except (FileExistsError, NotADirectoryError):
-        raise NotADirectoryError(f"the data folder {folder} cannot be made: a file is in its way") from None
+        raise NotADirectoryError(f"cannot create the data directory {folder}: a file is in its way") from None
     for left in reversed(range(_TRIES)):
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -34,7 +34,7 @@ def hold_folder(folder: Path, who: str) -> int:
                 continue
             holder = os.read(fd, _NAME_BYTES_MAX).decode("utf-8", "replace")
             os.close(fd)
-            raise ConfigError(f"the data folder {folder} is in use by {holder or 'another process'}: stop that first") from None
+            raise ConfigError(f"the data directory {folder} is in use by {holder or 'another process'}: stop that first") from None
     os.ftruncate(fd, 0)
     os.pwrite(fd, f"{who} (pid {os.getpid()})".encode(), 0)
     return fd

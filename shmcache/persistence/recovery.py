@@ -82,7 +82,7 @@ def close_open_segments(files: Files, folder: Path, cipher: Cipher | None, log: 
                 scan, aside = close_torn(files, path, cipher)
                 if aside is not None:
                     log.warning(
-                        "torn end of the append-only file cut off", file=str(path), offset=scan.end, kept=str(aside),
+                        "truncated the incomplete tail of the append-only file", file=str(path), offset=scan.end, kept=str(aside),
                         reason=scan.torn.what if scan.torn else "",
                     )  # fmt: skip
                 if number == numbers[-1]:
@@ -91,7 +91,7 @@ def close_open_segments(files: Files, folder: Path, cipher: Cipher | None, log: 
         except DamagedFile as damage:
             if number >= needed > 0:
                 raise
-            log.error("damage in a part of the append-only file that the newest snapshot does not need", reason=str(damage))
+            log.error("corruption in a part of the append-only file that the newest snapshot does not need", reason=str(damage))
             next_continues = False
     return last
 
@@ -107,7 +107,7 @@ def check_keys(folder: Path, cipher: Cipher | None) -> None:
             keys[reader.name] = str(reader.meta.get("key", ""))
     for name, key in keys.items():
         if key and (cipher is None or not cipher.knows(key)):
-            given = "its file was not given: give --data-key-file" if cipher is None else "--data-key-file has not that one"
+            given = "no key file was given: specify --data-key-file" if cipher is None else "that key is not in --data-key-file"
             raise WrongKey(f"{name}: encrypted with key {key}, and {given}")
 
 
@@ -160,7 +160,7 @@ def _chain(folder: Path, numbers: list[int], first: int, cipher: Cipher | None) 
                 # Other data began here, and no snapshot of them was finished: what was before is the last that is whole.
                 break
             if found and meta.follows != follows:
-                raise DamagedFile(reader.name, 0, "it does not go on from the segment before, but from another file")
+                raise DamagedFile(reader.name, 0, "it continues a different file than the previous segment")
             follows = reader.file_id.hex()
         found.append(number)
         expected += 1
@@ -275,9 +275,9 @@ def _records(restore: Restore, shard: int, shards: int, slots: bytes, cipher: Ci
         with open_segment(segment_path(restore.folder, number), cipher) as (meta, reader):
             of_all = len(meta.starts) != shards
             if previous is None and snapshot is not None and snapshot.lineage != meta.lineage:
-                raise DamagedFile(reader.name, 0, "it does not belong to the logs that the snapshot was made of")
+                raise DamagedFile(reader.name, 0, "it does not belong to the same write logs as the snapshot")
             if previous is not None and previous[0].lineage == meta.lineage and previous[1] != meta.starts:
-                raise DamagedFile(reader.name, 0, f"it begins at {meta.starts}, the one before ended at {previous[1]}")
+                raise DamagedFile(reader.name, 0, f"it begins at {meta.starts}, but the previous segment ended at {previous[1]}")
             known = ends if snapshot is not None and snapshot.lineage == meta.lineage else {}
             positions = dict(meta.starts)
             wanted = _segment_records(reader, positions, known, None if of_all else shard, restore.until_ms)
@@ -295,7 +295,7 @@ def _own(pieces: Iterator[_Piece], shard: int, shards: int, slots: bytes, of_all
         try:
             part = splitter.split(piece.records)[shard]
         except _engine.EngineError as error:
-            raise DamagedFile(piece.name, piece.offset, f"its records are damaged: {error}") from None
+            raise DamagedFile(piece.name, piece.offset, f"its records are corrupt: {error}") from None
         if part:
             yield piece._replace(records=part)
 
@@ -308,7 +308,7 @@ def _snapshot_records(path: Path, number: int, part: ShardFile, cipher: Cipher |
             if block.head.kind != BlockKind.END:
                 yield _Piece(reader.records(block), reader.name, block.offset)
         if block is None or block.head.kind != BlockKind.END or block.head.number + 1 != part.blocks:
-            raise DamagedFile(reader.name, reader.at, "its last block is not its end")
+            raise DamagedFile(reader.name, reader.at, "its last block is not an end marker")
 
 
 def _segment_records(
@@ -329,12 +329,12 @@ def _segment_records(
             try:
                 records = _before(records, until_ms)
             except (IndexError, ValueError):
-                raise DamagedFile(reader.name, block.offset, "its records are damaged") from None
+                raise DamagedFile(reader.name, block.offset, "its records are corrupt") from None
         if records:
             yield _Piece(records, reader.name, block.offset)
     if not ended:
         # Every start closes what a crash left open before anything is read.
-        raise DamagedFile(reader.name, reader.at, "the segment does not say that it ends here")
+        raise DamagedFile(reader.name, reader.at, "the segment has no end marker")
 
 
 def _before(records: bytes, until_ms: int) -> bytes:
@@ -347,7 +347,7 @@ def _before(records: bytes, until_ms: int) -> bytes:
         has_more = records[at + _FLAGS_AT] & _MORE
         size = int.from_bytes(records[at : at + 4], "little")
         if size <= _FLAGS_AT:
-            raise ValueError("a record without an end")
+            raise ValueError("a record is truncated")
         at += size
         if not has_more:
             if not late:

@@ -73,18 +73,19 @@ class Report:
     @property
     def text(self) -> str:
         """For an operator."""
-        instead = "set aside, and the one before is taken; an empty start if there is none and the append-only file is not all there"
+        instead = "set aside and the previous snapshot is used. Without one, the instance starts empty unless the append-only file is complete"
         lines = [f"snapshot {number}: {damage}. It is {instead}" for number, damage in self.bad_snapshots.items()]
         for segment in self.segments:
             if segment.damage is not None:
                 lines.append(
-                    f"segment {segment.number}: {segment.damage}. Cut there, {segment.bytes - segment.end} bytes go aside; in them "
-                    f"{segment.blocks_lost} sound blocks with {segment.records_lost} records"
+                    f"segment {segment.number}: {segment.damage}. It is truncated there and "
+                    f"{segment.bytes - segment.end} bytes are set aside, including {segment.blocks_lost} "
+                    f"valid blocks with {segment.records_lost} records"
                 )
             elif segment.torn is not None:
-                lines.append(f"segment {segment.number}: torn end, {segment.torn}: a start cuts it off by itself")
-        lines += [f"segment {number}: goes on from what is lost, and is set aside as a whole" for number in self.unusable]
-        return "\n".join(lines) or "everything is sound"
+                lines.append(f"segment {segment.number}: incomplete tail, {segment.torn}: the next start truncates it automatically")
+        lines += [f"segment {number}: depends on lost data, so all of it is set aside" for number in self.unusable]
+        return "\n".join(lines) or "no corruption found"
 
 
 def inspect(folder: Path, cipher: Cipher | None = None) -> Report:
@@ -103,7 +104,7 @@ def inspect(folder: Path, cipher: Cipher | None = None) -> Report:
     for at, (segment, after) in enumerate(pairwise(segments)):
         if after.continues and not segment.is_whole and segment.damage is None:
             # Another one goes on from it, so it was whole once.
-            found = segment.torn or DamagedFile(str(segment.path), segment.end, "the segment does not say that it ends here")
+            found = segment.torn or DamagedFile(str(segment.path), segment.end, "the segment has no end marker")
             segments[at] = replace(segment, damage=found, torn=None)
     return Report(folder, tuple(segments), bad, tuple(snapshots), _unusable(segments))
 
@@ -130,7 +131,7 @@ def _look(path: Path, number: int, cipher: Cipher | None) -> SegmentReport:
             try:
                 for block in reader:
                     if is_whole:
-                        raise DamagedFile(reader.name, block.offset, "there is something behind the end")
+                        raise DamagedFile(reader.name, block.offset, "there are data after the end marker")
                     check_order(reader.name, block, positions)
                     if block.head.kind != BlockKind.END:
                         reader.records(block)

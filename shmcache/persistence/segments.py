@@ -27,7 +27,7 @@ _UNNAMED: Final = ".new"
 _SUSPECT: Final = ".failed"
 _END_BYTES_MAX: Final = 4096
 """An END block, sealed or not, is smaller."""
-OPEN_ROUND: Final = "what belongs to the blocks from here on is missing: parts of transactions over several shards"
+OPEN_ROUND: Final = "the blocks from here on contain incomplete cross-shard transactions"
 
 
 def segment_path(folder: Path, number: int) -> Path:
@@ -101,7 +101,7 @@ class SegmentWriter:
         path = segment_path(folder, meta.number)
         fresh = path.with_suffix(_UNNAMED)
         if path.exists():
-            raise FileExistsError(errno.EEXIST, "there is such a segment", str(path))
+            raise FileExistsError(errno.EEXIST, "the segment already exists", str(path))
         if fresh.exists():
             files.unlink(fresh)
         file = files.create(fresh)
@@ -193,7 +193,7 @@ def open_segment(path: Path, cipher: Cipher | None = None) -> Iterator[tuple[Seg
         reader = BlockReader(file, str(path), FileKind.LOG, cipher)
         meta = SegmentMeta.from_json(reader.meta, reader.name)
         if path.stem.isdigit() and meta.number != int(path.stem):
-            raise DamagedFile(reader.name, 0, f"this is segment {meta.number}")
+            raise DamagedFile(reader.name, 0, f"the header identifies this file as segment {meta.number}")
         yield meta, reader
 
 
@@ -234,7 +234,7 @@ def scan(path: Path, cipher: Cipher | None = None) -> Scan:
         try:
             for block in reader:
                 if is_whole:
-                    raise DamagedFile(reader.name, block.offset, "there is something behind the end")
+                    raise DamagedFile(reader.name, block.offset, "there are data after the end marker")
                 if not block.head.codec & Codec.GOES_ON:
                     before = None
                 elif before is None:
@@ -248,7 +248,7 @@ def scan(path: Path, cipher: Cipher | None = None) -> Scan:
                 raise
             for later in blocks_behind(path, reader.file_id, reader.at + 1):
                 if later.head.synced_to > reader.at:
-                    text = f"{damage.what}; below what was synced (the block at {later.offset} says so), so this is not the torn end of a crash"
+                    text = f"{damage.what}; this part had been synced (according to the block at {later.offset}), so it is not an incomplete tail left by a crash"
                     raise DamagedFile(reader.name, damage.offset, text) from None
             torn = damage
         end = reader.at

@@ -102,7 +102,7 @@ class Manifest:
             for shard in shards:
                 _check(shard)
             if any(shard.file != Path(shard.file).name for shard in shards):
-                raise ValueError("a file that is not in its folder")
+                raise ValueError("the manifest names a file outside its directory")
             return manifest
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             raise DamagedFile(name, 0, f"not a manifest: {error!r}") from None
@@ -247,7 +247,7 @@ def check_identity(reader: BlockReader, number: int | None, expected: ShardFile)
     """Raises DamagedFile if it is not the file that the manifest of snapshot `number` (None: of any) means."""
     found = reader.meta.get("snapshot") if number is not None else None, reader.meta.get("shard"), reader.file_id.hex()
     if found != (number, expected.shard, expected.id):
-        raise DamagedFile(reader.name, 0, "this is not the file that the manifest means")
+        raise DamagedFile(reader.name, 0, "this file does not match the manifest")
 
 
 def verify_shard(path: Path, expected: ShardFile, cipher: Cipher | None = None, progress: Callable[[int], None] | None = None) -> None:
@@ -264,4 +264,4 @@ def verify_shard(path: Path, expected: ShardFile, cipher: Cipher | None = None, 
             if progress is not None:
                 progress(block.end - block.offset)
     if last is None or last.head.kind != BlockKind.END or last.head.number + 1 != expected.blocks:
-        raise DamagedFile(str(path), reader.at, "its last block is not its end")
+        raise DamagedFile(str(path), reader.at, "its last block is not an end marker")

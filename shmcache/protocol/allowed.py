@@ -43,7 +43,7 @@ class AllowList:
         try:
             self._refresh()
         except Exception:
-            self._log.exception("the list of allowed keys cannot be looked at", path=str(self._path))
+            self._log.exception("cannot read the list of authorized keys", path=str(self._path))
         if key in self._keys:
             return True
         self.denied += 1
@@ -66,6 +66,6 @@ class AllowList:
         self._seen = signature
         try:
             self._keys = load_allowed(self._path) if signature else {}
-            self._log.info("allowed keys read again", keys=len(self._keys))
+            self._log.info("authorized keys reloaded", keys=len(self._keys))
         except ConfigError as error:
-            self._log.error("allowed keys not changed", reason=str(error))
+            self._log.error("cannot reload the authorized keys; the previous ones stay in use", reason=str(error))

@@ -78,10 +78,10 @@ def open_tailer(log_name: str, name: str, position: int | Literal["oldest"] | No
 
     Raises InstanceNotFound; Overtaken if the position is gone; EngineError.
     """
-    with opened(log_name, f"the log {log_name} is gone", writable=True) as fd:
+    with opened(log_name, f"the log {log_name} no longer exists", writable=True) as fd:
         # To the engine, 0 is the oldest record that there is.
         tailer = LogTailer(fd, name, 0 if position == "oldest" else position)
     if position == 0 and tailer.position:
         tailer.close()
-        raise Overtaken(f"position 0 of {log_name} is gone")
+        raise Overtaken(f"position 0 of {log_name} has been overwritten")
     return tailer

@@ -73,10 +73,10 @@ class Message(NamedTuple):
 def check_name(name: bytes) -> bytes:
     """The name itself. Raises BadChannel, LimitExceeded."""
     if not name:
-        raise BadChannel("a channel's name is empty")
+        raise BadChannel("a channel name must not be empty")
     if len(name) > CHANNEL_NAME_BYTES_MAX:
         raise LimitExceeded(
-            f"a channel's name of {len(name)} bytes; at most {CHANNEL_NAME_BYTES_MAX} "
+            f"a channel name of {len(name)} bytes is over the limit of {CHANNEL_NAME_BYTES_MAX} "
             "(CHANNEL_NAME_BYTES_MAX)"
         )
     if END in name:
@@ -145,7 +145,7 @@ def unpack_messages(frame: bytes) -> list[Message]:
             seq, topic_seq, generation, origin, number, unix_ms,
         ) = HEADER.unpack_from(frame, at)  # fmt: skip
         if version != VERSION:
-            raise ProtocolError(f"channel message of version {version}; this side speaks {VERSION}")
+            raise ProtocolError(f"channel message of version {version}; this release supports version {VERSION}")
         at += HEADER_BYTES
         middle = at + length
         after = middle + payload_length
@@ -158,7 +158,7 @@ def unpack_messages(frame: bytes) -> list[Message]:
         at = after
     if not messages or at != size:
         raise ProtocolError(
-            "a channel frame is [topic, zero byte] and messages of [header][channel][payload]"
+            "malformed channel frame: expected [topic, zero byte] and messages of [header][channel][payload]"
         )
     return messages
 

@@ -41,7 +41,7 @@ class KeyPair:
 def check_name(name: str) -> str:
     """A name that is a file's name and a word on a line. Raises ConfigError."""
     if not _NAME.fullmatch(name) or name.startswith("."):
-        raise ConfigError(f"{name!r}: a key's name is 1 to 120 letters, digits and . _ - : [ ]")
+        raise ConfigError(f"{name!r}: a key name must be 1 to 120 letters, digits and . _ - : [ ]")
     return name
 
 
@@ -70,7 +70,7 @@ def generate(folder: Path | str, name: str) -> tuple[Path, Path]:
             os.link(made_secret, secret)
             os.link(made_public, public)
     except OSError as error:
-        raise ConfigError(f"{secret} and {public.name} cannot be made: {error.strerror}") from None
+        raise ConfigError(f"cannot create {secret} and {public.name}: {error.strerror}") from None
     return secret, public
 
 
@@ -79,7 +79,7 @@ def load_keypair(path: Path | str) -> KeyPair:
     check_private("key file", path)
     public, secret = _load(path)
     if secret is None:
-        raise ConfigError(f"key file {path} holds no secret key: give the .key file, not the .pub file")
+        raise ConfigError(f"key file {path} holds no secret key: use the .key file, not the .pub file")
     if zmq.curve_public(secret) != public:
         raise ConfigError(f"key file {path}: its two keys are not a pair")
     return KeyPair(public, secret)
@@ -106,7 +106,7 @@ def _load(path: Path | str) -> tuple[bytes, bytes | None]:
     public = found["public"].encode()
     secret = found["secret"].encode() if "secret" in found else None
     if not is_key(public) or not (secret is None or is_key(secret)):
-        raise ConfigError(f"key file {path}: a key is {KEY_CHARS} characters of Z85")
+        raise ConfigError(f"key file {path}: a key must be {KEY_CHARS} characters of Z85")
     return public, secret
 
 
@@ -140,7 +140,7 @@ def _lines(path: Path) -> list[tuple[bytes, str]]:
             continue
         if not is_key(words[0]):
             raise ConfigError(
-                f"{path}, line {number}: expected KEY NAME, a key being {KEY_CHARS} characters of Z85"
+                f"{path}, line {number}: expected KEY NAME, where KEY is {KEY_CHARS} characters of Z85"
             )
         found.append((words[0].encode(), words[1] if len(words) > 1 else f"line {number}"))
     return found
@@ -156,7 +156,7 @@ def authorize(path: Path | str, key: bytes, name: str) -> Path:
     if key in known:
         raise ConfigError(f"{path} holds this key already, as {known[key]!r}")
     if name in known.values():
-        raise ConfigError(f"{path} holds another key of the name {name!r}")
+        raise ConfigError(f"{path} already holds a different key named {name!r}")
     line = f"{key.decode()} {name}\n"
     if not path.is_file():
         path, text = path / f"{name}.pub", f'curve\n    public-key = "{key.decode()}"\n'

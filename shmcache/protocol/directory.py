@@ -244,9 +244,9 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
 def _absence(instance: str) -> str:
     """What to do where there is no such instance."""
     others = sorted(filter(None, map(instance_of, glob.glob("shmcache.*.directory", root_dir=_SHM))))
-    here = f"; here are {', '.join(others[:_NAMED_MAX])}{' ...' if len(others) > _NAMED_MAX else ''}" if others else ""
+    here = f"; instances on this host: {', '.join(others[:_NAMED_MAX])}{' ...' if len(others) > _NAMED_MAX else ''}" if others else ""
     option = "" if instance == "default" else f" --name {instance}"
-    own = "" if option else "; `shmcache.Cache()` and `connect(start=True)` start one of your own"
+    own = "" if option else "; `shmcache.Cache()` and `connect(start=True)` start one automatically"
     return f"no instance {instance!r} on this host{here}. `shmcache serve{option}` starts it{own}"
 
 
@@ -310,7 +310,7 @@ class Directory:
         self.traits = _traits(fd)
         if len(self._map) < _HEADER.size + 2 * self._body_bytes:
             self._map.close()
-            raise LayoutMismatch(f"{whose} is shorter than it says: use the same release of shmcache on both sides")
+            raise LayoutMismatch(f"{whose} is shorter than its header declares: use the same release of shmcache on both sides")
 
     @classmethod
     def open(cls, instance: str) -> Self:
@@ -346,7 +346,7 @@ class Directory:
             if found is not None:
                 return replace(found, state="retired") if self.retired else found
             time.sleep(_READ_PAUSE_S)
-        raise Unavailable(f"the directory of instance {self.instance!r} is damaged")
+        raise Unavailable(f"the directory of instance {self.instance!r} is corrupt")
 
     def close(self) -> None:
         """Unmap."""
@@ -402,7 +402,7 @@ def _holder(instance: str, fd: int) -> str:
         found = directory.snapshot()
         directory.close()
     except (InstanceNotFound, LayoutMismatch, Unavailable):
-        return "a process that is just starting or of another release"
+        return "a process that is still starting or runs another release"
     return f"pid {found.supervisor_pid}"
 
 

@@ -67,7 +67,7 @@ def unpack_header(data: bytes) -> Header:
         raise ProtocolError(f"a header has {HEADER_BYTES} bytes, not {len(data)}")
     version, flags, slot, epoch, request_id, deadline_us = _unpack(data)
     if version != VERSION:
-        raise ProtocolError(f"protocol version {version}; this side speaks {VERSION}")
+        raise ProtocolError(f"protocol version {version}; this release supports version {VERSION}")
     if flags > FLAGS_ALL:
         raise ProtocolError(f"unknown flags {flags:#04x}")
     if slot > SLOT_MAX:

@@ -61,12 +61,13 @@ class HandshakeWatch:
             if kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.connected_once, self._broken_since = True, None
             elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-                self._refuse("does not accept this client's key: is it on the server's list (authorized)?")
+                self._refuse("does not accept this client's key: add it to the server's --authorized keys")
             elif value == zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH:
                 self._refuse(
-                    "does not use CURVE, but this client has a server_key: remove it, or turn curve on there"
+                    "does not use CURVE, but this client has a server_key: remove it, or start the server "
+                    "with --curve on"
                     if self._secured
-                    else "demands CURVE: give server_key and client_key (docs/operations/security.md)"
+                    else "requires CURVE: pass server_key and client_key (docs/operations/security.md)"
                 )
             elif self._secured:
                 self._broken()
@@ -76,7 +77,7 @@ class HandshakeWatch:
         if self._broken_since is None:
             self._broken_since = now
         elif now - self._broken_since >= HANDSHAKE_BROKEN_S:
-            self._refuse("breaks off every handshake: is server_key the key of that server?")
+            self._refuse("aborts every handshake: check that server_key is the public key of that server")
 
     def _refuse(self, why: str) -> None:
         self._refusal = NotAuthorized(f"{self._endpoint} {why}")

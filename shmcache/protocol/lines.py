@@ -125,7 +125,7 @@ class Opening:
         except BlockingIOError:
             return None
         if not memories:
-            raise ConnectionResetError("the worker takes no line")
+            raise ConnectionResetError("the worker refused a shared-memory channel")
         return memories[0]
 
     def descriptors(self) -> tuple[int, int] | None:

@@ -15,7 +15,7 @@ _INSTANCE: Final = re.compile(r"[A-Za-z0-9_-]{1,40}", re.ASCII)
 def check_instance_name(name: str) -> str:
     """The name itself. Raises ConfigError if it cannot name an instance."""
     if not _INSTANCE.fullmatch(name):
-        raise ConfigError(f"instance name {name!r} is not 1 to 40 of the characters A-Z a-z 0-9 _ -")
+        raise ConfigError(f"instance name {name!r} must be 1 to 40 of the characters A-Z a-z 0-9 _ -")
     return name
 
 

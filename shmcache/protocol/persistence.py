@@ -88,7 +88,7 @@ class Text(IntEnum):
 _TEXT: Final = struct.Struct("160s")
 _TROUBLES: Final = {
     State.FULL: "the disk of the append-only file is full",
-    State.FAILED: "the append-only file failed, what is on disk is not known until a snapshot succeeds",
+    State.FAILED: "the append-only file failed, and its state is unknown until a snapshot succeeds",
 }
 
 
@@ -125,7 +125,7 @@ class PersistenceRegion:
     @classmethod
     def open(cls, instance: str, *, writable: bool = False) -> Self:
         """Raises InstanceNotFound if the instance keeps nothing on disk, LayoutMismatch."""
-        absent = f"instance {instance!r} keeps nothing on disk (no --data-dir)"
+        absent = f"instance {instance!r} has no persistence (no --data-dir)"
         with opened(persistence_name(instance), absent, writable=writable) as fd:
             return cls(instance, fd, writable=writable)
 

@@ -112,7 +112,7 @@ def check_owner(name: str, uid: int | None) -> None:
         whose = str(uid)
         with contextlib.suppress(KeyError):
             whose = pwd.getpwuid(uid).pw_name
-        raise StartFailed(f"/dev/shm{name} belongs to user {whose}: have it removed, or name another instance")
+        raise StartFailed(f"/dev/shm{name} belongs to user {whose}: have it removed, or use another instance name")
 
 
 def not_permitted(name: str) -> str:
@@ -123,8 +123,8 @@ def not_permitted(name: str) -> str:
     except (OSError, KeyError):
         whose = "another user"
     return (
-        f"instance {instance_of(name)!r} belongs to {whose}, and you may not use it: "
-        "`serve --group GROUP` opens an instance to the members of a group"
+        f"instance {instance_of(name)!r} belongs to {whose}, and you have no permission to use it: `serve "
+        "--group GROUP` opens an instance to the members of a group"
     )
 
 

@@ -49,7 +49,7 @@ def split_caller(command: list[Any]) -> tuple[list[Any], Requester]:
     found = Requester(about.get(_AS), about.get(_DATABASE, 0), about.get(_TELL, False))
     is_right = type(found.rights) in (bytes, NoneType) and found.database in range(COUNT) and type(found.is_told) is bool
     if len(command) < 2 or not about.keys() <= {_AS, _DATABASE, _TELL} or not is_right:
-        raise CommandFailed("ERR", "a map at the end of a command says for whom, and where, it runs")
+        raise CommandFailed("ERR", "malformed map of caller and database at the end of a command")
     return command[:-1], found
 
 

@@ -17,7 +17,7 @@ def check_private(what: str, path: Path | str, *, opened: int | None = None) -> 
     except OSError as error:
         raise ConfigError(f"{what} {path}: {error.strerror}") from None
     if mode & 0o077:
-        raise ConfigError(f"{what} {path} has mode {mode:04o}, so that others can use the secret: chmod 600 {path}")
+        raise ConfigError(f"{what} {path} has mode {mode:04o}, so other users can access the secret: chmod 600 {path}")
 
 
 def read_secret(what: str, path: Path | str, bytes_max: int) -> bytes:

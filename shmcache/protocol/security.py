@@ -13,11 +13,10 @@ from .families import choose_family
 
 
 def _how(endpoint: str, mode: str) -> str:
-    why = "curve is on" if mode == "on" else f"{endpoint} is not loopback, so others can reach it"
+    why = "curve is on" if mode == "on" else f"{endpoint} is not loopback, so other hosts can reach it"
     return (
-        f"{why}: make a key pair with `shmcache keys generate server`, give it by --server-key server.key "
-        "and the public keys of those who may connect by --authorized FOLDER, or turn encryption off with "
-        "--curve off"
+        f"{why}: create a key pair with `shmcache keys generate server`, then pass --server-key server.key "
+        "and the clients' public keys as --authorized DIRECTORY; or turn encryption off with --curve off"
     )
 
 
@@ -116,8 +115,9 @@ class Security:
         key = curve.peer_key(curve.load_peers(self._peer_keys), endpoint)
         if key is None:
             raise ConfigError(
-                f"peer_keys: no public key for {endpoint}: give the peer's key, or a folder or file with "
-                f"keys named by host ({curve.host_of(endpoint)}), or turn encryption off with --curve off"
+                f"peer_keys: no public key for {endpoint}: specify the peer's key, or a directory or file "
+                f"with keys named by host ({curve.host_of(endpoint)}), or turn encryption off with --curve "
+                "off"
             )
         return key
 

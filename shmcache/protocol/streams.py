@@ -70,7 +70,7 @@ class Records:
         while size - at >= PREFIX_BYTES:
             length, kind = _PREFIX.unpack_from(data, at)
             if not 0 < length <= self._bytes_max:
-                raise ProtocolError(f"a record of {length} bytes; 1 to {self._bytes_max}")
+                raise ProtocolError(f"a record of {length} bytes; expected 1 to {self._bytes_max}")
             end = at + PREFIX_BYTES - 1 + length
             if end > size:
                 self._lacking = end - size

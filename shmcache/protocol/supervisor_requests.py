@@ -44,7 +44,7 @@ def ask_supervisor(
     try:
         reply = json.loads(answer)
     except ValueError:
-        raise ProtocolError("the supervisor's answer is cut off") from None
+        raise ProtocolError("the supervisor's reply is truncated") from None
     if "error" in reply:
         raise ConfigError(reply["error"])
     return dict(reply["result"])

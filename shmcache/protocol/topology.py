@@ -41,7 +41,7 @@ def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
         if slots.shards <= len(answer["shards"]):
             slots = replace(slots, reaches=bool(answer.get("reaches", False)), sweeps=bool(answer.get("sweeps", False)))
             return slots, int(answer["epoch"]), int(answer["clock_us"])
-    raise ProtocolError("the topology reply is not as documented")
+    raise ProtocolError("malformed topology reply")
 
 
 def read_slots(ranges: Sequence[Any]) -> SlotMap:
@@ -52,7 +52,7 @@ def read_slots(ranges: Sequence[Any]) -> SlotMap:
             shard_of[first : last + 1] = [shard] * (last + 1 - first)
         if len(shard_of) == frames.SLOT_MAX + 1:
             return SlotMap.of(array.array("H", shard_of), max(shard_of) + 1)
-    raise ProtocolError("the topology reply is not as documented")
+    raise ProtocolError("malformed topology reply")
 
 
 def relay_addresses(instance: str) -> dict[str, str]:
@@ -63,5 +63,5 @@ def relay_addresses(instance: str) -> dict[str, str]:
     finally:
         region.close()
     if identity is None or not identity.relay_endpoint:
-        raise Unavailable(f"the relay of instance {instance!r} listens at no tcp address: start it with --listen")
+        raise Unavailable(f"the relay of instance {instance!r} has no TCP address: start it with --listen")
     return {"relay": identity.relay_endpoint, "log": identity.log_endpoint}

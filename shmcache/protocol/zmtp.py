@@ -102,7 +102,7 @@ class Dialing:
         if came[:1] != _SIGNATURE[:1] or came[_VERSION_AT] < 3:
             raise ConnectionRefusedError("no router answers")
         if came[_MECHANISM].rstrip(b"\0") != b"NULL":
-            raise NotAuthorized(f"{self._endpoint} demands CURVE: give server_key and client_key (docs/operations/security.md)")
+            raise NotAuthorized(f"{self._endpoint} requires CURVE: pass server_key and client_key (docs/operations/security.md)")
         connection.send(_GREETING[_VERSION_AT + 1 :] + bytes((_COMMAND, len(_TYPE))) + _TYPE)
         came = yield from self._read(came[len(_GREETING) :], 2)
         end = 2 + came[1]
@@ -116,7 +116,7 @@ class Dialing:
             yield select.POLLIN
             data = self._socket.recv(4096)
             if not data:
-                raise ConnectionResetError("the other side ended the connection")
+                raise ConnectionResetError("the peer closed the connection")
             came += data
         return came
 

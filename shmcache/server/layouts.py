@@ -41,13 +41,13 @@ def check_installed() -> None:
         answer = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_ASK_S_MAX, check=True).stdout
         installed = _NOT_SAID | dict(json.loads(answer))
     except (OSError, subprocess.SubprocessError, ValueError) as error:
-        raise ConfigError(f"the package that is installed now does not start: {error}") from None
+        raise ConfigError(f"the currently installed package does not start: {error}") from None
     own = layouts()
     changed = [f"{name} {own[name]} -> {installed.get(name)}" for name in own if installed.get(name) != own[name]]
     if changed:
         raise ConfigError(
-            f"the package that is installed now has another layout ({', '.join(changed)}): a rolling restart cannot change "
-            "that, stop the instance and start it again"
+            f"the currently installed package has a different memory layout ({', '.join(changed)}), which "
+            "a rolling restart cannot change: stop the instance and start it again"
         )
 
 

@@ -80,7 +80,7 @@ def test_tuples_and_uuids_are_keys_of_their_own(cache):
 
 @pytest.mark.parametrize("key", [("a", [1]), (object(),), (frozenset("ab"),)], ids=["list", "object", "set"])
 def test_a_tuple_without_a_stable_form_is_refused(local, key):
-    with pytest.raises(DataError, match="a tuple key holds"):
+    with pytest.raises(DataError, match="a tuple key can contain only"):
         local.set(key, 1)
 
 

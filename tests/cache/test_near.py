@@ -327,7 +327,7 @@ def test_an_idle_cache_gives_up_its_copies(cache, monkeypatch):
 
 def test_the_argument(instance, monkeypatch):
     for wrong in (-1, True, 1.5, "10", None, 10**9):
-        with pytest.raises(ConfigError, match="near is a number"):
+        with pytest.raises(ConfigError, match="near must be a number"):
             shmcache.Cache(instance.tcp, near=wrong)
     assert "near_hits" not in shmcache.Cache(instance.tcp).stats()
     assert "near_hits" not in shmcache.Cache(instance.url, near=10).stats()

@@ -103,7 +103,7 @@ def test_arguments_and_attributes_are_carried(error, read):
     for found in (rebuilt, pickle.loads(pickle.dumps(rebuilt)), carried(rebuilt, Codec((b"secret",)))):
         assert isinstance(found, type(error)) and isinstance(found, LoadFailed)
         assert read(found) == read(error)
-        assert str(found) == f"the load has failed: {type(error).__name__}: {error}"
+        assert str(found) == f"the load failed: {type(error).__name__}: {error}"
 
 
 def test_a_signal_during_the_rebuild_is_not_lost():

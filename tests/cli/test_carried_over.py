@@ -99,7 +99,7 @@ def test_dump_file(source: RealRedis, instances: tuple[RunningInstance, RunningI
     assert seen(target.resp_port) == expected
     data = (folder / "dump.rdb").read_bytes()
     assert done("snapshot", "import", "-", target.name, "--keep", stdin=data)["kept"] == len(expected[0]) + 3
-    refused(shmcache("snapshot", "import", "-", target.name, stdin=data[:60]), "breaks off")
+    refused(shmcache("snapshot", "import", "-", target.name, stdin=data[:60]), "truncated")
     refused(shmcache("snapshot", "import", "-", target.name, stdin=data[:-1] + bytes([data[-1] ^ 1])), "checksum")
     refused(shmcache("snapshot", "import", "-", target.name, stdin=b"REDIS9999xxxx"), "9999")
 

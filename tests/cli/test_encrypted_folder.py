@@ -26,8 +26,8 @@ def test_commands_take_the_key(tmp_path: Path) -> None:
         ("snapshot", "restore", 1, "--data-dir", folder),
     )
     for words in commands:
-        refused(shmcache(*words), "encrypted with key", "give --data-key-file")
-        refused(shmcache(*words, "--data-key-file", other), "has not that one")
+        refused(shmcache(*words), "encrypted with key", "specify --data-key-file")
+        refused(shmcache(*words, "--data-key-file", other), "that key is not in")
     assert sorted(path.name for path in folder.rglob("*")) == before
     for words in commands:
         done = shmcache(*words, SHMCACHE_DATA_KEY_FILE=str(key))

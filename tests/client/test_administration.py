@@ -106,14 +106,14 @@ def test_changes_of_keys_are_told_from_then_on(instance: RunningInstance):
         client.set("told", 1)
         assert subscriber.get_message(timeout=10)["data"] == b"told"
         assert client.config_set("notify-keyspace-events", "")
-    with shmcache.connect(instance.tcp) as client, pytest.raises(CommandFailed, match="own host only"):
+    with shmcache.connect(instance.tcp) as client, pytest.raises(CommandFailed, match="only local clients"):
         client.config_set("notify-keyspace-events", "E$")
 
 
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (("port", 1), "'port' is no option that changes"),
+        (("port", 1), "'port' cannot be changed at run time"),
         (("maxmemory-policy", "some"), "must be one of"),
         (("maxmemory", "many"), "memory value"),
         (("maxmemory", "1000gb"), "CONFIG SET failed"),

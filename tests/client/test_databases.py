@@ -70,5 +70,5 @@ def test_asyncio(instance: RunningInstance):
 
 def test_there_are_sixteen(instance: RunningInstance):
     for db in (-1, 16):
-        with pytest.raises(ConfigError, match="databases 0 to 15"):
+        with pytest.raises(ConfigError, match="0 to 15"):
             shmcache.connect(instance.url, db=db)

@@ -95,7 +95,7 @@ def test_a_write_that_is_answered_the_second_time_has_that_answer() -> None:
 
 @pytest.mark.parametrize("code", ["READONLY", "MOVED", "OOM", "NOSPACE", "WRONGTYPE"])
 def test_a_command_that_is_refused_the_second_time_may_have_been_executed_the_first(code: str) -> None:
-    with pytest.raises(OutcomeUnknown, match="first may have happened"):
+    with pytest.raises(OutcomeUnknown, match="first attempt may have been executed"):
         sole_result(ask(results(ResponseError(code, "no"))))
 
 

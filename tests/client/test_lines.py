@@ -173,7 +173,7 @@ def test_no_more_lines_than_allowed(tmp_path) -> None:
         assert first.line() is not None
         second = Opening(f"{SCHEME}{tmp_path}/s", waits=True)
         assert accept_line(listener, lines, 1) is None
-        with pytest.raises(OSError, match="takes no line"):
+        with pytest.raises(OSError, match="refused a shared-memory channel"):
             second.line()
         second.close()
 

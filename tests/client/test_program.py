@@ -130,7 +130,7 @@ def test_sockets_that_cannot_be_seen_are_named(instance: RunningInstance):
         assert client.get("nothing") is None
         os.rename(path, f"{path}.hidden")
         try:
-            with pytest.raises(Unavailable, match=f"there is no socket {path} here.*PrivateTmp"):
+            with pytest.raises(Unavailable, match=f"the socket {path} does not exist.*PrivateTmp"):
                 client.set("k", "v")
         finally:
             os.rename(f"{path}.hidden", path)
@@ -143,7 +143,7 @@ def test_sockets_that_cannot_be_seen_are_named(instance: RunningInstance):
         ("redis://:secret@localhost:6379/0", ConfigError, "address of a Redis port.*shm://NAME"),
         ("localhost:7400", ConfigError, "is tcp://localhost:7400 meant"),
         ("nosuch", ConfigError, "is shm://nosuch meant"),
-        ("shm://nosuch", InstanceNotFound, "here are .*shmcache serve --name nosuch"),
+        ("shm://nosuch", InstanceNotFound, "instances on this host: .*shmcache serve --name nosuch"),
     ],
 )
 def test_wrong_addresses_say_what_is_meant(instance: RunningInstance, url: str, error: type[Exception], message: str):
@@ -155,7 +155,7 @@ def test_wrong_addresses_say_what_is_meant(instance: RunningInstance, url: str, 
 def test_a_redis_port_is_recognised(instance: RunningInstance):
     """Its number is easily taken for the router's."""
     began = time.monotonic()
-    with pytest.raises(Unavailable, match=r"a Redis port answers there.*--listen"):
+    with pytest.raises(Unavailable, match=r"is a Redis port.*--listen"):
         shmcache.connect(f"tcp://127.0.0.1:{instance.resp_port}", timeout=0.3)
     assert time.monotonic() - began < 30
 

@@ -145,7 +145,7 @@ def set_(model: Model, args: list[bytes]) -> Any:
         if option in (b"NX", b"XX", b"IFSTAMP"):
             stamp = 0
             if option == b"IFSTAMP":
-                wrong = "a stamp is an integer that GETSTAMP returned, or 0 for no key"
+                wrong = "a stamp must be an integer that GETSTAMP returned, or 0 for a missing key"
                 stamp = integer(options.pop(0) if options else b"", wrong)
                 if stamp < 0:
                     raise error(wrong)

@@ -255,4 +255,4 @@ def test_it_is_off_unless_asked_for() -> None:
 
 def test_all_addresses_are_the_operators_word_and_are_logged() -> None:
     with running_instance(metrics="0.0.0.0:0") as instance:
-        assert "readable without a key" in instance.log()
+        assert "metrics are unauthenticated" in instance.log()

@@ -257,7 +257,7 @@ def test_a_worker_that_never_serves_is_in_the_history(tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import os, setproctitle; setproctitle.setproctitle = lambda title: 'worker' in title and os._exit(7)")
     with instance_folder(environment={"PYTHONPATH": str(tmp_path)}) as instance:
         instance.process = instance.launch(**instance.options)
-        assert text_of(instance.name, "process_fails") == "worker 0 dies at every start (exit code 7)"
+        assert text_of(instance.name, "process_fails") == "worker 0 crashes at every start (exit code 7)"
 
 
 def test_a_process_may_fail_all_night():

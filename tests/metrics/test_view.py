@@ -69,7 +69,7 @@ def test_warnings_come_gravest_first():
         "replica b is 4.2 s behind",
         "replica c is silent",
         "a snapshot is overdue",
-        "shard 2 is nearly full and may not evict",
+        "shard 2 is nearly full and its policy does not allow eviction",
         "shard 0 is busy 98 % of its time",
     ]
 

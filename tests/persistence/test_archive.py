@@ -219,7 +219,7 @@ def test_prefix_of_another_instance(tmp_path: Path, s3: S3) -> None:
     before = s3.get("log/0000000001.aof")
     with archiving(tmp_path / "b", s3.url, environment=s3.environment, archive_every="100ms") as second:
         fill(second)
-        wait_until(lambda: "is of other data" in archive_status(second)["last_error"], 30)
+        wait_until(lambda: "belongs to other data" in archive_status(second)["last_error"], 30)
         assert has(second)
     assert s3.get("log/0000000001.aof") == before
 
@@ -303,7 +303,7 @@ def test_verified_after_upload(copied: Path, tmp_path: Path, monkeypatch: pytest
     archiver = Archiver(copied, f"file://{tmp_path}/there", keep=3, verify=True, log=structlog.get_logger())
     archiver.offer(Wanted(tuple(segment_numbers(copied)), (1,)))
     wait_until(lambda: archiver.status()["failures"] == 1, 20)
-    assert "0000000003.aof is not what was sent" in archiver.status()["last_error"]
+    assert "0000000003.aof has a wrong checksum" in archiver.status()["last_error"]
     wait_until(lambda: archiver.status()["state"] == "idle", 20)
     archiver.stop(10)
     assert sent.count("log/0000000003.aof") == 2
@@ -314,7 +314,7 @@ def test_verified_after_upload(copied: Path, tmp_path: Path, monkeypatch: pytest
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("file:///nowhere/at/all", "there is no such folder"),
+        ("file:///nowhere/at/all", "there is no such directory"),
         ("file://{tmp}", "there is no snapshot"),
         ("s3://missing/x", "s3://missing/x: there is no such bucket"),
         ("s3://bucket/empty", "s3://bucket/empty: there is no snapshot"),
@@ -339,8 +339,8 @@ def test_interrupted_restore(copied: Path, tmp_path: Path) -> None:
         refusal(instance, **options)
         fetched = tmp_path / "data" / "fetching"
         kept = [path for path in fetched.rglob("*") if path.suffix in (".aof", ".snap")]
-        assert "is not finished: give --restore" in refusal(instance, **options | {"restore": None})
-        assert "finish it with the same options" in refusal(instance, **options | {"restore": f"file://{tmp_path}"})
+        assert "is not finished: specify --restore" in refusal(instance, **options | {"restore": None})
+        assert "repeat it with the same options" in refusal(instance, **options | {"restore": f"file://{tmp_path}"})
         (copied / name).write_bytes(whole)
         # What has arrived is not asked for again: it is not even there any more.
         for path in kept:

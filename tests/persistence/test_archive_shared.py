@@ -75,7 +75,7 @@ def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypa
             failures = second.status()["failures"]
             second.offer(wanted(folders[1]))
             wait_until(lambda: second.status()["failures"] > failures, 20)
-            assert "is of other data" in second.status()["last_error"]
+            assert "belongs to other data" in second.status()["last_error"]
         put_file(self, name, path)
 
     monkeypatch.setattr(Archive, "put_file", put_slowly)
@@ -96,7 +96,7 @@ def test_who_never_finished_is_not_waited_for(folders: list[Path], url: str, mon
     Archive(f"{url}/left", retries=0, create=True).put("snapshots/0000000001/manifest.json.claim", b"somebody")
     one = archiver(folders[0], f"{url}/left")
     one.offer(wanted(folders[0]))
-    wait_until(lambda: "is of other data" in one.status()["last_error"], 20)
+    wait_until(lambda: "belongs to other data" in one.status()["last_error"], 20)
     monkeypatch.setattr(archiving, "ARCHIVE_CLAIM_S", -ARCHIVE_CLAIM_S)
     wait_until(lambda: one.status()["snapshot"] == 1, 30)
     one.stop(5)
@@ -131,7 +131,7 @@ def test_parts_grow_with_the_file(size: int) -> None:
 @pytest.mark.parametrize("url", ["s3://bucket/x", "gs://bucket/x", "az://container/x"])
 def test_without_credentials(url: str) -> None:
     """The cause and the remedy, and no question to the cloud's metadata address: that is only asked if a variable names it."""
-    with pytest.raises(ConfigError, match=r"no credentials for it: set [A-Z_]+.*; or, .* [A-Z_]+ to "):
+    with pytest.raises(ConfigError, match=r"no credentials found: set [A-Z_]+.*; or, .* [A-Z_]+ to "):
         check_credentials(url, {})
 
 

@@ -261,7 +261,7 @@ def test_damage_below_what_was_synced_is_refused(tmp_path: Path) -> None:
     whole = path.read_bytes()
     for at in range(ends[0], ends[1], 7):
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :])
-        with pytest.raises(DamagedFile, match="below what was synced") as raised:
+        with pytest.raises(DamagedFile, match="had been synced") as raised:
             close_open_segments(OS_FILES, tmp_path / "data", None, NoLog())
         assert (raised.value.name, raised.value.offset) == (str(path), ends[0])
         assert path.stat().st_size == len(whole)
@@ -276,7 +276,7 @@ def test_torn_end_is_cut_kept_and_said(tmp_path: Path, damage: Callable[[bytes],
     log = NoLog()
     close_open_segments(OS_FILES, tmp_path / "data", None, log)
     text, fields = log.lines[0]
-    assert "torn end" in text
+    assert "incomplete tail" in text
     assert fields["offset"] == ends[-2]
     assert Path(fields["kept"]).read_bytes() == torn
     assert scan(path).is_whole

@@ -66,7 +66,7 @@ def test_a_snapshot_of_an_instance_without_a_folder(instance: RunningInstance, c
 
 def test_the_command_line_asks_for_it_too(instance: RunningInstance, client: redis.Redis) -> None:
     client.set("k", 1)
-    refused(shmcache("snapshot", "list", instance.name), "keeps nothing on disk", code=2)
+    refused(shmcache("snapshot", "list", instance.name), "has no persistence", code=2)
     assert b"1 keys" in shmcache("snapshot", "save", instance.name).stdout
     assert shmcache("snapshot", "list", instance.name).stdout
 
@@ -75,7 +75,7 @@ def test_a_folder_that_cannot_be_made(tmp_path: Path) -> None:
     (tmp_path / "shmcache").write_text("not a folder")
     with running_instance(resp="127.0.0.1:0", environment={"XDG_STATE_HOME": str(tmp_path)}) as instance, redis.Redis(port=instance.resp_port) as client:
         for _ in range(2):
-            with pytest.raises(redis.ResponseError, match=r"nothing can be kept in .*--data-dir"):
+            with pytest.raises(redis.ResponseError, match=r"cannot use the data directory .*--data-dir"):
                 client.save()
         assert client.set("k", 1)
 

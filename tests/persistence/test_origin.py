@@ -94,7 +94,7 @@ def test_folder_that_was_emptied(kept: RunningInstance) -> None:
     shutil.rmtree(kept.options["data_dir"])
     kept.start()
     assert got(kept) == b"new"
-    assert "the data folder is empty" in kept.log()
+    assert "the data directory is empty" in kept.log()
 
 
 def test_run_without_a_folder_in_between(kept: RunningInstance) -> None:

@@ -31,7 +31,7 @@ def flip(path: Path, at: int) -> None:
 
 def test_nothing_to_do(folder: Path) -> None:
     assert inspect(folder).is_sound
-    assert inspect(folder).text == "everything is sound"
+    assert inspect(folder).text == "no corruption found"
     assert repair(folder)[1] == []
     assert sorted(path.name for path in folder.rglob("*")) == sorted(path.name for path in _DATA.rglob("*"))
 
@@ -41,7 +41,7 @@ def test_middle_of_the_last(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     flip(path, ends[0] + 100)
     bytes_before = path.read_bytes()
-    with pytest.raises(DamagedFile, match="below what was synced"):
+    with pytest.raises(DamagedFile, match="had been synced"):
         look(folder)
     report = inspect(folder)
     damaged = report.segments[-1]

@@ -152,7 +152,7 @@ def test_stop_just_as_the_name_is_taken(number: int) -> None:
     with instance_folder(prefix=[sys.executable, "-c", SIGNALLED % number]) as instance:
         process = instance.launch(**instance.options)
         process.communicate(timeout=60)
-        assert (process.returncode, instance.log()) == (exit_codes.STOPPED, "shmcache: stopped while it started\n")
+        assert (process.returncode, instance.log()) == (exit_codes.STOPPED, "shmcache: stopped during start-up\n")
         assert not list(Path("/dev/shm").glob(f"shmcache.{instance.name}.*"))
 
 
@@ -180,6 +180,6 @@ def test_stop_during_the_start(tmp_path: Path) -> None:
         process.terminate()
         process.communicate(timeout=30)
         assert process.returncode == exit_codes.STOPPED
-        assert "stopped while it started" in instance.log()
+        assert "stopped during start-up" in instance.log()
         assert "Traceback" not in instance.log()
         assert not directory.exists()

@@ -221,7 +221,7 @@ def test_another_layout_with_a_disk(saved: RunningInstance, kind: str) -> None:
     make_foreign(region(saved, kind))
     saved.start()
     assert f"{KEYS} keys read from snapshot 1" in saved.ready_line
-    assert "cannot be used, the data are read from disk instead" in saved.log()
+    assert "cannot be used; loading from disk instead" in saved.log()
     assert "layout version 77" in saved.log()
     check(saved)
 
@@ -286,7 +286,7 @@ def test_restore_that_is_killed(saved: RunningInstance) -> None:
     if all(region(saved, f"{shard}.{kind}").exists() for shard in range(2) for kind in ("data", "hints", "log")):
         code, text = refused(saved, data_dir=None, aof=None)
         assert code == BAD_CONFIG
-        assert "not all of them" in text
+        assert "are incomplete" in text
     saved.start()
     assert f"{KEYS} keys read from snapshot 1" in saved.ready_line
     check(saved)

@@ -174,9 +174,9 @@ def test_names_that_cannot_be(client: Any, with_channels: RunningInstance) -> No
         client.publish("a" * 4097, "m")
     with pytest.raises(LimitExceeded, match="channel_message_size"):
         client.publish("a", b"x" * ((1 << 20) + 1))
-    with pytest.raises(ResponseError, match="hub's own"):
+    with pytest.raises(ResponseError, match="reserved"):
         client.publish("__shmcache__:events", "m")
-    with pytest.raises(LimitExceeded, match="at most"):
+    with pytest.raises(LimitExceeded, match="over the limit"):
         subscriber.subscribe(*(str(n) for n in range(10_001)))
     assert not subscriber.channels
     assert client.publish("a", b"x" * (1 << 20)) == 0
@@ -222,5 +222,5 @@ def test_without_channels_there_is_an_error() -> None:
     """An instance started with --no-channels says so, over both ways in."""
     with running_instance() as instance:
         for url in (instance.url, instance.tcp):
-            with shmcache.connect(url) as client, pytest.raises(Unavailable, match="no channels"):
+            with shmcache.connect(url) as client, pytest.raises(Unavailable, match="pub/sub"):
                 client.publish("a", "b", timeout=2)

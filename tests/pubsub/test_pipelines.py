@@ -76,7 +76,7 @@ def test_what_goes_wrong_stands_in_its_place(client: Any) -> None:
     refused(ShmcacheError, "channel_message_size|bytes", lambda: piped(client, lambda p: p.publish(name, b"x" * ((1 << 20) + 1))))
     refused(DataError, "transaction", lambda: piped(client, lambda p: p.set(name, 1).publish(name, 2), True))
     assert client.get(name) == b"x", "nothing of it was executed"
-    refused(LimitExceeded, "over every limit", lambda: piped(client, lambda p: p.publish(name, bytes((64 << 20) + 1))))
+    refused(LimitExceeded, "over the maximum", lambda: piped(client, lambda p: p.publish(name, bytes((64 << 20) + 1))))
 
 
 def test_without_channels_the_other_commands_are_executed() -> None:

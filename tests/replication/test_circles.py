@@ -32,7 +32,7 @@ def takes_writes(instance: RunningInstance) -> bool:
 
 
 @pytest.mark.parametrize("call", ["demote", "replicate"])
-@pytest.mark.parametrize(("whom", "why"), [(0, "itself"), (1, "switchover"), (2, "switchover")])
+@pytest.mark.parametrize(("whom", "why"), [(0, "own address"), (1, "switchover"), (2, "switchover")])
 def test_a_primary_does_not_follow_who_follows_it(chain: list[RunningInstance], call: str, whom: int, why: str) -> None:
     """Neither itself, nor its replica, nor one further down, by whatever name of the host."""
     for address in (chain[whom].tcp, chain[whom].tcp.replace("127.0.0.1", "localhost")):

@@ -93,14 +93,14 @@ def test_a_switchover_loses_nothing_and_copies_nothing():
             client.set("new", "here")
         wait_until(lambda: shmcache.connect(one.url).get("new") == b"here", 5)
         wait_equal(one, two)
-        assert "full copy" not in one.log()
+        assert "full sync" not in one.log()
         # And back.
         assert relay_call(two.name, "switchover", {"to": one.tcp}, 20)["epoch"] == 3
         wait_caught_up(two)
         with shmcache.connect(one.url) as client:
             client.set("again", "here")
         wait_equal(one, two)
-        assert two.log().count("full copy begins") == 1, "the first one"
+        assert two.log().count("full sync started") == 1, "the first one"
 
 
 def test_a_switchover_that_the_replica_cannot_follow_changes_nothing():

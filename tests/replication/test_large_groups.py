@@ -28,7 +28,7 @@ def test_groups_larger_than_the_log(tmp_path: Path) -> None:
         wait_caught_up(two)
         wait_equal(one, two)
         assert reader.get("{t}19999") == b"19999"
-        assert two.log().count("full copy begins") == 1, "the first one"
+        assert two.log().count("full sync started") == 1, "the first one"
         one.kill()
         begin_cold(one)
         with shmcache.connect(one.url) as client:

@@ -69,12 +69,12 @@ def test_the_upstream_gives_a_slice_again_as_long_as_it_may_be_on_its_way() -> N
         first = copy.slice(0)
         ahead = copy.slice(SLICES_IN_FLIGHT - 1)
         assert copy.slice(0) == first != ahead
-        with pytest.raises(ResponseError, match="far ahead"):
+        with pytest.raises(ResponseError, match="too early"):
             copy.slice(2 * SLICES_IN_FLIGHT)
         count = SLICES_IN_FLIGHT
         while not copy.slice(count)["done"]:
             count += 1
-        with pytest.raises(ResponseError, match="long ago"):
+        with pytest.raises(ResponseError, match="no longer available"):
             copy.slice(0)
         with pytest.raises(ResponseError, match="complete"):
             copy.slice(count + 1)

@@ -59,7 +59,7 @@ def test_the_relays_own_port_is_recognised() -> None:
         identity = region.identity()
         region.close()
         with running_instance(replica_of=identity.relay_endpoint) as two:
-            wait_until(lambda: "name the address of its --listen" in shown(two), 10)
+            wait_until(lambda: "use the address of its --listen" in shown(two), 10)
 
 
 def test_min_replicas_of_redis() -> None:

@@ -50,7 +50,7 @@ def test_a_former_primary_that_lost_nothing_does_not_count_losses_when_its_relay
         wait_equal(one, two)
         assert status(one)["lost_writes"] == 0
         assert "never replicated" not in one.log()
-        assert "full copy" not in one.log()
+        assert "full sync" not in one.log()
 
 
 def test_a_relay_outlives_workers_that_are_replaced():

@@ -41,9 +41,9 @@ def test_an_old_primary_is_not_followed():
     with pytest.raises(Refusal, match="replaced"):
         check(WELCOME, replace(OWN, epoch=4), merge=False)
     check(WELCOME, replace(OWN, epoch=4), merge=True)
-    with pytest.raises(Refusal, match="itself"):
+    with pytest.raises(Refusal, match="instance's own"):
         check(WELCOME, replace(OWN, replica_id="aa"), merge=False)
-    with pytest.raises(Refusal, match="full copy"):
+    with pytest.raises(Refusal, match="full sync"):
         check(replace(WELCOME, syncing=True), OWN, merge=False)
 
 

@@ -112,7 +112,7 @@ def test_a_restarted_replica_goes_on_where_it_was():
         two.start()
         wait_caught_up(two)
         wait_equal(one, two)
-        assert "full copy" not in two.log()[before:]
+        assert "full sync" not in two.log()[before:]
 
 
 def test_a_restarted_primary_goes_on_with_its_replicas():
@@ -123,7 +123,7 @@ def test_a_restarted_primary_goes_on_with_its_replicas():
         write_all_kinds(client, 20)
         wait_caught_up(two)
         wait_equal(one, two)
-        assert two.log().count("full copy begins") == 1, "the first one"
+        assert two.log().count("full sync started") == 1, "the first one"
 
 
 def test_a_replica_that_was_paused_too_long_copies_anew_and_loses_what_was_deleted():
@@ -143,7 +143,7 @@ def test_a_replica_that_was_paused_too_long_copies_anew_and_loses_what_was_delet
         os.kill(paused, signal.SIGCONT)
         wait_equal(one, two)
         assert reader.get("old5") is None
-        assert two.log().count("full copy begins") == 2
+        assert two.log().count("full sync started") == 2
 
 
 def test_channels_reach_the_replicas():

@@ -400,7 +400,7 @@ def test_password_by_config(guarded: RunningInstance, admin: redis.Redis):
         ({"resp": "0.0.0.0:0"}, "the default user has no password"),
         ({"resp_acl_file": "user default on nopass +@all ~*\nuser x +foo\n"}, "line 2: '+foo': Unknown command or category name in ACL"),
         ({"resp_acl_file": "usr x\n"}, "line 1"),
-        ({"resp_acl_file": "user x on\nuser x on\n"}, "second time"),
+        ({"resp_acl_file": "user x on\nuser x on\n"}, "defined twice"),
         ({"resp_password_file": "secret\n"}, "mode 0644"),
     ],
 )

@@ -167,4 +167,4 @@ def test_subcommands_are_answered(name: str, client: redis.Redis) -> None:
 
 def test_there_is_no_debugger_of_scripts(client: redis.Redis) -> None:
     assert ask(client, "SCRIPT", "DEBUG", "NO") == "OK"
-    assert "no debugger" in ask(client, "SCRIPT", "DEBUG", "YES")
+    assert "debugger is not supported" in ask(client, "SCRIPT", "DEBUG", "YES")

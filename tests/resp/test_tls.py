@@ -138,7 +138,7 @@ def test_new_certificates_are_taken(secured: RunningInstance, authority: Authori
         assert client.ping()
     # Something that is no certificate changes nothing.
     Path(secured.options["resp_tls_cert"]).write_text("nonsense")
-    wait_until(lambda: "new certificates are not taken" in secured.log(), what="it is said")
+    wait_until(lambda: "cannot load the new certificates" in secured.log(), what="it is said")
     assert serial() > before
     authority.issue("server")
 
@@ -158,7 +158,7 @@ def test_tls_alone_with_certificates_of_clients(authority: Authority):
 @pytest.mark.parametrize(
     ("options", "complaint"),
     [
-        ({"resp_tls_cert": None}, "resp_tls: it needs a certificate and its key"),
+        ({"resp_tls_cert": None}, "resp_tls: TLS needs a certificate and its key"),
         ({"resp_tls_key": "/nonexistent"}, "resp_tls_key: /nonexistent: No such file"),
         ({"resp_tls_ca": "/nonexistent"}, "resp_tls_ca: /nonexistent: No such file"),
     ],

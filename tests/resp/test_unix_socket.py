@@ -56,7 +56,7 @@ def test_what_stands_at_its_path(path: Path, tmp_path: Path):
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(path))
     with running_instance(resp=f"unix://{path}"):
-        with pytest.raises(AssertionError, match="somebody listens there"), running_instance(resp=f"unix://{path}"):
+        with pytest.raises(AssertionError, match="another process listens there"), running_instance(resp=f"unix://{path}"):
             pass
         with redis.Redis(unix_socket_path=str(path)) as client:
             wait_until(client.ping, 5)

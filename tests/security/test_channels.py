@@ -84,7 +84,7 @@ def test_upstreams_are_set_from_the_host_only() -> None:
             assert connection.control("upstream")["endpoints"] == []
             refused = connection.control("upstream", endpoints=["tcp://127.0.0.1:1"])
             assert isinstance(refused, ProtocolError)
-            assert "from this host only" in str(refused)
+            assert "only local clients" in str(refused)
         assert hub_stats(instance)["upstream"]["endpoints"] == []
         with wire(control) as connection:
             assert connection.control("upstream", endpoints=["tcp://127.0.0.1:1"])["endpoints"] == ["tcp://127.0.0.1:1"]
@@ -122,5 +122,5 @@ def test_replicas_hub_joins_its_primarys_with_keys(tmp_path: Path) -> None:
 def test_hub_and_router_are_secured_alike(keys: Keys) -> None:
     """A hub that its router's clients could not talk to is refused at the start."""
     options = {"channels": True, "channels_listen": "tcp://0.0.0.0:0", **keys.of_server}
-    with pytest.raises(AssertionError, match="channels_listen: CURVE there"), running_instance(**options):
+    with pytest.raises(AssertionError, match="channels_listen: only one of"), running_instance(**options):
         pass

@@ -60,7 +60,7 @@ def test_right_keys_work_on_the_command_line(secured: RunningInstance, keys: Key
     for words in (("get", "c"), ("stats",)):
         refused = command(*words, "-u", secured.tcp)
         assert refused.returncode == 2
-        assert b"demands CURVE" in refused.stderr
+        assert b"requires CURVE" in refused.stderr
         strange = command(
             *words, "-u", secured.tcp, **variables | {"SHMCACHE_CLIENT_KEY": keys.file("stranger")}
         )
@@ -88,9 +88,9 @@ def test_unknown_client_is_refused_at_once_and_counted(secured: RunningInstance,
 def test_wrong_server_key_is_refused(secured: RunningInstance, keys: Keys) -> None:
     """A client does not talk to a server that has not the key it expects, and says so in its timeout."""
     wrong = keys.of_client() | {"server_key": keys.public("stranger")}
-    with pytest.raises(NotAuthorized, match="is server_key the key of that server"):
+    with pytest.raises(NotAuthorized, match="server_key is the public key of that server"):
         shmcache.connect(secured.tcp, **wrong)
-    with pytest.raises(NotAuthorized, match="is server_key the key of that server"):
+    with pytest.raises(NotAuthorized, match="server_key is the public key of that server"):
         ask_async(secured.tcp, **wrong)
     with pytest.raises((Unavailable, CacheTimeout), match="CURVE"):
         shmcache.connect(secured.tcp, timeout=0.3, **wrong)
@@ -98,9 +98,9 @@ def test_wrong_server_key_is_refused(secured: RunningInstance, keys: Keys) -> No
 
 def test_plain_client_is_told_and_hurts_nobody(secured: RunningInstance, keys: Keys) -> None:
     """Without keys at a secured port: a typed error for ours; a crowd of others changes nothing."""
-    with pytest.raises(NotAuthorized, match="demands CURVE"):
+    with pytest.raises(NotAuthorized, match="requires CURVE"):
         shmcache.connect(secured.tcp)
-    with pytest.raises(NotAuthorized, match="demands CURVE"):
+    with pytest.raises(NotAuthorized, match="requires CURVE"):
         ask_async(secured.tcp)
     with zmq.Context() as context, ExitStack() as open_sockets:
         crowd = [open_sockets.enter_context(context.socket(zmq.DEALER)) for _ in range(50)]
@@ -170,7 +170,7 @@ def test_loopback_stays_plain_and_the_other_address_is_secured(keys: Keys) -> No
     ) as instance:
         plain, wide = (e for e in instance.snapshot().router_endpoints if e.startswith("tcp:"))
         secured = wide.replace("0.0.0.0", "127.0.0.1")
-        with pytest.raises(NotAuthorized, match="demands CURVE"):
+        with pytest.raises(NotAuthorized, match="requires CURVE"):
             shmcache.connect(secured)
         with shmcache.connect(plain) as near, shmcache.connect(secured, **keys.of_client()) as far:
             for n in range(200):

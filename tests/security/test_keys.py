@@ -75,7 +75,7 @@ def test_files_that_are_no_keys_are_refused(tmp_path: Path) -> None:
         with pytest.raises(ConfigError):
             curve.public_key(text)
     for name in ("a/b", "..", "", "a b"):
-        with pytest.raises(ConfigError, match="name is"):
+        with pytest.raises(ConfigError, match="name must be"):
             curve.generate(tmp_path, name)
 
 
@@ -92,7 +92,7 @@ def test_allowed_keys_of_a_folder_and_of_a_file(tmp_path: Path) -> None:
     assert curve.load_allowed(file) == dict(zip(keys, "ab", strict=True))
     with pytest.raises(ConfigError, match="holds this key already, as 'a'"):
         curve.authorize(file, keys[0], "c")
-    with pytest.raises(ConfigError, match="another key of the name 'b'"):
+    with pytest.raises(ConfigError, match="a different key named 'b'"):
         curve.authorize(file, b"0" * 40, "b")
     file.write_text("#abc not a comment\n")
     with pytest.raises(ConfigError, match="line 1"):
@@ -115,7 +115,7 @@ def test_list_is_read_again_when_it_changes_but_not_at_every_question(tmp_path: 
     file.write_text("nonsense\n")
     now[0] = 3.0
     assert allowed.callback("shmcache", b"0" * 40)
-    assert any("not changed" in text for text, _ in log.lines)
+    assert any("cannot reload" in text for text, _ in log.lines)
     file.unlink()
     now[0] = 5.0
     assert not allowed.callback("shmcache", b"0" * 40)

@@ -1,4 +1,4 @@
-"""`shmcache verify` against an instance that demands CURVE at its router and its relay."""
+"""`shmcache verify` against an instance that requires CURVE at its router and its relay."""
 
 import json
 from collections.abc import Iterator
@@ -42,7 +42,7 @@ def test_without_the_right_keys_it_is_told_why(secured_pair: tuple[Keys, Running
     keys, _, two = secured_pair
     refused = command("verify", two.name)
     assert refused.returncode == 2
-    assert b"demands CURVE" in refused.stderr
+    assert b"requires CURVE" in refused.stderr
     strange = command("verify", two.name, "--server-key", keys.public("server"), "--client-key", keys.file("stranger"))
     assert strange.returncode == 2
     assert b"does not accept this client's key" in strange.stderr

@@ -125,17 +125,17 @@ def test_files_may_be_saved_by_any_editor(tmp_path: Path, way: str) -> None:
 def test_an_unknown_encoding_is_named(tmp_path: Path) -> None:
     file = tmp_path / "s.toml"
     file.write_bytes('[persistence]\ndata_dir = "/srv/Zürich"\n'.encode("latin-1"))
-    with pytest.raises(ConfigError, match=r"s.toml, line 2: this is no UTF-8 text: save the file as UTF-8"):
+    with pytest.raises(ConfigError, match=r"s.toml, line 2: this is not valid UTF-8 text: save the file as UTF-8"):
         config.load({}, str(file), {})
 
 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("[memory]\ndata_dir = 'x'", r"memory.data_dir: this option stands in \[persistence\]"),
+        ("[memory]\ndata_dir = 'x'", r"memory.data_dir: this option belongs in \[persistence\]"),
         ("[memory]\nmemori = 'x'", "there is no such option; is memory meant"),
-        ("[network]\nlisten=[]\nLISTEN=[]", "it is there twice"),
-        ("memory=1GB", "it is TOML"),
+        ("[network]\nlisten=[]\nLISTEN=[]", "is set twice"),
+        ("memory=1GB", "the format is TOML"),
     ],
 )
 def test_mistakes_in_files_are_explained(tmp_path: Path, text: str, message: str) -> None:

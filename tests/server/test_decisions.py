@@ -81,7 +81,7 @@ def test_memory_that_can_never_fit_is_refused_and_a_tight_host_is_told() -> None
 def test_too_little_memory_for_the_workers_is_refused() -> None:
     """Every shard needs the engine's minimum."""
     options = config.load({"memory": _engine.MIN_MEMORY_BYTES * 2 - 2, "workers": 2}, environ={})
-    with pytest.raises(ConfigError, match="fewer workers"):
+    with pytest.raises(ConfigError, match="lower --workers"):
         make_plan(options, {0, 1}, Path("/tmp/x"), -1, 1)
 
 
@@ -101,7 +101,7 @@ def test_socket_paths_are_bounded_and_folders_private(tmp_path: Path) -> None:
     assert folder.stat().st_mode & 0o777 == 0o700
     link = tmp_path / "link"
     link.symlink_to(folder)
-    with pytest.raises(ConfigError, match="not a folder"):
+    with pytest.raises(ConfigError, match="not a directory"):
         paths.prepare_runtime_dir(link, -1)
     assert paths.runtime_dir("", {"SHMCACHE_RUNTIME_DIR": "/a"}) == Path("/a")
     assert paths.runtime_dir("", {"XDG_RUNTIME_DIR": "/b"}) == Path("/b/shmcache")

@@ -34,7 +34,7 @@ def test_processes_of_another_kind_are_refused(tmp_path: Path, monkeypatch: pyte
     for name in ("processes", "data"):
         own = layouts()
         install(own | {name: own[name] + 1}, tmp_path, monkeypatch)
-        with pytest.raises(ConfigError, match=f"another layout \\({name} {own[name]} -> {own[name] + 1}\\): a rolling restart cannot"):
+        with pytest.raises(ConfigError, match=f"memory layout \\({name} {own[name]} -> {own[name] + 1}\\), which a rolling restart cannot"):
             check_installed()
 
 

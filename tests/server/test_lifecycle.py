@@ -92,7 +92,7 @@ def test_killed_worker_heals_with_its_data() -> None:
 def test_a_file_is_no_data_folder() -> None:
     with instance_folder() as instance:
         for path in (instance.folder / "log", instance.folder / "log/data"):
-            assert refused(instance, data_dir=path) == (1, f"shmcache: the data folder {path} cannot be made: a file is in its way\n")
+            assert refused(instance, data_dir=path) == (1, f"shmcache: cannot create the data directory {path}: a file is in its way\n")
 
 
 def test_killed_router_heals_at_the_same_port() -> None:
@@ -129,7 +129,7 @@ def test_killed_supervisor_leaves_no_orphans_and_the_next_one_takes_over() -> No
         wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in children), what="children end")
         assert not regions.supervisor_alive(instance.name)
         assert not old.retired
-        with pytest.raises(InstanceNotFound, match="does not run"):
+        with pytest.raises(InstanceNotFound, match="is not running"):
             stop(instance.name)
         instance.start()
         assert "warm" in instance.ready_line
@@ -201,7 +201,7 @@ def test_worker_that_always_dies_is_reported_and_tried_again() -> None:
             return record.state == "failed"
 
         wait_until(kill_until_failed, 20, "failed")
-        assert "dies at every start" in instance.log()
+        assert "crashes at every start" in instance.log()
         wait_until(lambda: instance.snapshot().shards[0].state == "serving", 20, "serving again")
 
 

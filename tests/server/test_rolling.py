@@ -132,7 +132,7 @@ def test_refused_when_not_whole(whole: RunningInstance) -> None:
     assert first["steps"][0]["stage"] == "stopping"
     done = restart(whole, "--rolling")
     assert done.returncode != 0
-    assert "under way" in done.stderr
+    assert "in progress" in done.stderr
     os.kill(pid, signal.SIGCONT)
     wait_until(lambda: ask_supervisor(folder, whole.name, "restarting")["is_over"], 60, "over")
     workers = [whole.worker_pid(shard) for shard in range(2)]

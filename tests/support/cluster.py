@@ -301,7 +301,7 @@ class RunningCluster:
     def summary(self) -> str:
         """What has happened, to see that the faults were any."""
         logs = [node.instance.log() for node in self.nodes]
-        copies, lost = (sum(log.count(f'"{event}"') for log in logs) for event in ("full copy begins", LOST_EVENT))
+        copies, lost = (sum(log.count(f'"{event}"') for log in logs) for event in ("full sync started", LOST_EVENT))
         flips = sum(node.flips for node in self.nodes)
         events = len(load(path for path in self._files if path.exists()))
         return (

@@ -28,7 +28,7 @@ def check(data: bytes) -> list[bytes]:
     if type(texts) is not list or len(texts) > LIBRARIES_MAX or not all(type(text) is bytes for text in texts):
         raise ValueError("not a list of libraries")
     if sum(map(len, texts)) > LIBRARIES_BYTES_MAX:
-        raise ValueError(f"libraries of more than {LIBRARIES_BYTES_MAX} bytes")
+        raise ValueError(f"the function libraries are over the limit of {LIBRARIES_BYTES_MAX} bytes")
     return texts
 
 
@@ -96,7 +96,7 @@ class Watched:
         try:
             count = len(check(data))
         except (ValueError, TypeError) as error:
-            raise ConfigError(f"what came as libraries is not: {error}") from None
+            raise ConfigError(f"malformed function libraries: {error}") from None
         self.file.write(data)
         return count
 

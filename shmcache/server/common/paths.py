@@ -71,7 +71,7 @@ def prepare_runtime_dir(folder: Path, gid: int) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         status = folder.lstat()
         if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid():
-            raise ConfigError(f"runtime_dir: {folder} is not a folder of the user that starts the server")
+            raise ConfigError(f"runtime_dir: {folder} is not a directory owned by the user that starts the server")
         # Several instances may share it, each open to another group: the modes of the sockets say to whom. Nobody else may list it.
         folder.chmod(0o711 if gid >= 0 else status.st_mode & 0o711)
     except OSError as error:
@@ -85,8 +85,8 @@ def ipc_endpoint(folder: Path, instance: str, part: str) -> str:
     path = folder / f"{instance}.{part}.sock"
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
         raise ConfigError(
-            f"runtime_dir: {path} is longer than the {SOCKET_PATH_BYTES_MAX} bytes of a unix socket's path: "
-            "choose a shorter folder or instance name"
+            f"runtime_dir: {path} is longer than the {SOCKET_PATH_BYTES_MAX} bytes that a Unix socket path "
+            "can have: choose a shorter directory or instance name"
         )
     return f"ipc://{path}"
 

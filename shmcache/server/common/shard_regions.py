@@ -87,7 +87,7 @@ def overdue_outcome_at(instance: str, decider: int, token: int, shard: int, log:
     except OSError:
         return None
     if not outcome:
-        log.error("a part of a transaction is given up: the first shard has not decided", decider=decider)
+        log.error("aborting this shard's part of a transaction: the coordinating shard has not committed it", decider=decider)
     return outcome
 
 

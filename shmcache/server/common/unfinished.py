@@ -75,7 +75,7 @@ class Unfinished:
             self._calm_bytes = resident
         # Its last frame may just have come: whoever is found twice has none.
         for fd in suspects & self._suspects:
-            self._log.warning("a connection is ended: its message is larger than --message-size", bytes=self._most)
+            self._log.warning("closing a connection: its message is larger than --message-size", bytes=self._most)
             _with_socket(fd, _end)
             self._has_ended = True
         self._suspects = suspects

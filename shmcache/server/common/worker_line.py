@@ -17,7 +17,7 @@ class WorkerLine:
         line = opening.line()
         if line is None:
             opening.close()
-            raise TimeoutError("the worker takes no line")
+            raise TimeoutError("the worker refused a shared-memory channel")
         self._line, self._take = line, take
         self.is_gone = False
         # Having looked once, it is rung for.

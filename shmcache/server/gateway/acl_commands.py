@@ -46,7 +46,7 @@ def set_user(guard: Any, name: str, rules: list[str]) -> None:
 
     def change(users: dict[str, User]) -> dict[str, User]:
         if name not in users and len(users) >= ACL_USERS_MAX:
-            raise CommandFailed("ERR", f"there are at most {ACL_USERS_MAX} users")
+            raise CommandFailed("ERR", f"there can be at most {ACL_USERS_MAX} users")
         user = users[name].copy() if name in users else User(name)
         for rule in merged(rules):
             try:

@@ -98,7 +98,7 @@ async def start(gateway: Any, role: str, **settings: Any) -> None:
     until = time.monotonic() + _START_S_MAX
     while not (await call_supervisor(gateway, "start", role=role, settings=settings))["ready"]:
         if time.monotonic() > until:
-            raise CommandFailed("ERR", f"the {role} does not start: its log says why")
+            raise CommandFailed("ERR", f"the {role} does not start: see the server's log")
         await asyncio.sleep(_START_LOOK_S)
 
 

@@ -164,12 +164,12 @@ class Waiters:
                     await self._serve_key(key)
                 except ShmcacheError as error:
                     # What a single waiter is told of: its shard cannot be asked now.
-                    self._gateway.log.debug("waiting clients not served", reason=str(error))
+                    self._gateway.log.debug("cannot serve blocked clients", reason=str(error))
                 # Who was served is answered first. What a move brought elsewhere is served in the same go.
                 await asyncio.sleep(0)
                 self._gateway.changes.drain()
         except Exception:
-            self._gateway.log.exception("waiting clients not served")
+            self._gateway.log.exception("cannot serve blocked clients")
         finally:
             self._task, self._is_late = None, False
             self._let_go()

@@ -153,7 +153,7 @@ class Changes:
             except Overtaken:
                 missed = tailer.resume_at_oldest()
                 self.missed_bytes += missed
-                self._gateway.log.warning("a write log overtook the gateway", shard=shard, missed_bytes=missed)
+                self._gateway.log.warning("log overrun: the gateway missed changes of keys", shard=shard, missed_bytes=missed)
                 self._miss()
                 more = True
                 continue

@@ -225,7 +225,7 @@ class Connection(asyncio.Protocol):
             return self.flush()
         self._resume()
         if self.unread_bytes > (RESP_UNREAD_LOGIN_BYTES_MAX if self.requests.is_strict else self.gateway.unread_bytes_max):
-            self._give_up("it sends more than can be kept while it waits")
+            self._give_up("its query buffer is over the limit")
 
     def _take(self, data: bytes) -> bool:
         """Begin what stands there, the short way as far as that goes; whether that was all, and there is nothing to flush."""
@@ -500,7 +500,7 @@ class Connection(asyncio.Protocol):
     def _failure(self, args: list[Any]) -> CommandFailed:
         """What a client is told whose command failed in a way that it should not. To be called where that is caught."""
         self.gateway.log.exception("a command failed", command=str(args[0])[:RESP_LOGGED_CHARACTERS_MAX], client=self.peer)
-        return CommandFailed("ERR", "internal error; the server's log says more")
+        return CommandFailed("ERR", "internal error; see the server's log")
 
     # --- replies ------------------------------------------------------------------------------------
     def encode(self, value: Any) -> bytes:

@@ -57,11 +57,11 @@ async def memory(client: Connection, args: list[bytes]) -> Any:
         case "USAGE":
             return await gateway.ask("MEMORY", *args[1:])
         case "DOCTOR":
-            return Verbatim("Nothing is wrong with the memory that this port knows of. `shmcache doctor` looks at the host.")
+            return Verbatim("No memory problems detected. `shmcache doctor` checks the host.")
         case "PURGE":
             return "OK"
         case "MALLOC-STATS":
-            return Verbatim("Memory is pages of shared memory: see MEMORY STATS.")
+            return Verbatim("The data are in shared memory pages: see MEMORY STATS.")
     return MemoryFigures(await asking.call_workers(gateway, "stats"), gateway.clients.values()).stats()
 
 
@@ -71,12 +71,12 @@ _NOTHING_TO_DO: Final = (
 )  # fmt: skip
 """Test suites give them. The data are in shared memory, not in this process: nothing can be lost by not reading them again."""
 _HELP: Final = (
-    ("DIGEST", "A number that every write changes."),
-    ("ERROR <text>", "An error reply with this text."),
-    ("OBJECT <key>", "The form and size of a value."),
-    ("PROTOCOL <type>", "A reply of this type: string, integer, double, null, array, set, map, attrib, push, verbatim, true, false, bignum."),
-    ("SLEEP <seconds>", "Keep this connection waiting."),
-    *((name, "Nothing is to be done: OK.") for name in _NOTHING_TO_DO),
+    ("DIGEST", "Return a number that changes with every write."),
+    ("ERROR <text>", "Return an error reply with this text."),
+    ("OBJECT <key>", "Show the encoding and size of a value."),
+    ("PROTOCOL <type>", "Return a reply of this type: string, integer, double, null, array, set, map, attrib, push, verbatim, true, false, bignum."),
+    ("SLEEP <seconds>", "Block this connection for that many seconds."),
+    *((name, "Do nothing and return OK.") for name in _NOTHING_TO_DO),
     ("HELP", "This text."),
 )
 

@@ -101,7 +101,7 @@ class Feed(asyncio.Protocol):
         try:
             endpoints = self._gateway.route.attach().snapshot.hub_endpoints
             if not endpoints:
-                raise Unavailable("this instance carries no channels (--no-channels)")
+                raise Unavailable("pub/sub is turned off on this instance (--no-channels)")
             await self._gateway.loop.create_unix_connection(lambda: self, stream_path(endpoints[1]))
         except InstanceNotFound as error:
             raise Unavailable(str(error)) from None

@@ -72,7 +72,7 @@ class Gateway:
         self.clients_max: int = min(settings.clients_max, self.clients_possible)
         if self.clients_max < settings.clients_max:
             log.warning(
-                "fewer clients than --resp-clients, because of the limit of descriptors (ulimit -n)", clients=self.clients_max, wanted=settings.clients_max
+                "the file descriptor limit (ulimit -n) allows fewer clients than --resp-clients", clients=self.clients_max, wanted=settings.clients_max
             )
         self.fast_paths = FastPaths(self)
         self.timeout_s: int = settings.timeout_s

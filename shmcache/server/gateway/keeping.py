@@ -57,7 +57,7 @@ async def waitaof(client: Connection, args: list[bytes]) -> Any:
     if local not in (0, 1) or replicas < 0:
         raise CommandFailed("ERR", _NO_NUMBER)
     if replicas:
-        raise CommandFailed("ERR", "replicas do not tell what is on their disks: numreplicas must be 0, and WAIT tells who has the writes")
+        raise CommandFailed("ERR", "replicas do not report their fsyncs: numreplicas must be 0. Use WAIT for acknowledgements of replicas")
     gateway = client.gateway
     region = _region_of(gateway.instance)
     if region is None or not region.word(Word.STATE):

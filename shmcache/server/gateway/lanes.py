@@ -163,7 +163,7 @@ class Lanes:
         try:
             step(*arguments)
         except Exception:
-            self.log.exception("a lane to a worker failed", shard=lane.shard)
+            self.log.exception("a connection to a worker failed", shard=lane.shard)
             self._lanes[lane.side].pop(lane.shard, None)
             self._abandoned()
 

@@ -14,7 +14,7 @@ OPTION: Final = "latency-monitor-threshold"
 _SAMPLES: Final = 160
 _GRAPH_LINES: Final = 4
 _MARKS: Final = "_.o#"
-_OFF: Final = f"Slow commands are not watched. CONFIG SET {OPTION} MILLISECONDS begins with it.\n"
+_OFF: Final = f"The latency monitor is off. CONFIG SET {OPTION} MILLISECONDS turns it on.\n"
 
 Spikes = dict[str, tuple[int, list[tuple[int, int]]]]
 """Event -> the most milliseconds, and for each second (unix) in which there was one the most in it, oldest first."""
@@ -74,7 +74,7 @@ def _doctor(threshold_ms: int, spikes: Spikes) -> str:
     for event, (most, samples) in spikes.items():
         mean = sum(ms for _, ms in samples) / len(samples)
         lines.append(f"{event}: in {len(samples)} second(s), {mean:.0f} ms on average, {most} ms at the most.")
-    return "\n".join([*lines, "SLOWLOG GET says which commands they were.", ""])
+    return "\n".join([*lines, "SLOWLOG GET lists these commands.", ""])
 
 
 @answers("LATENCY DOCTOR", "LATENCY GRAPH", "LATENCY HISTOGRAM", "LATENCY HISTORY", "LATENCY LATEST", "LATENCY RESET")

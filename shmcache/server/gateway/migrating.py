@@ -112,4 +112,4 @@ async def _send(gateway: Any, target: _Target, key: bytes, *, copy: bool, replac
             return
         # What is there is ours, and old.
         replace = True
-    raise CommandFailed("ERR", "a key is written to all the time: it was copied, and stays here as well")
+    raise CommandFailed("ERR", "a key kept changing during the transfer: it was copied, but not deleted here")

@@ -60,7 +60,7 @@ def _say(found: dict[str, Any], log: Any) -> None:
     if isinstance(error, OSError):
         say_unaccepted(str(error))
     else:
-        log.error("the event loop met an error", reason=found.get("message"), exc_info=error)
+        log.error("unhandled error in the event loop", reason=found.get("message"), exc_info=error)
 
 
 async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:

@@ -45,7 +45,7 @@ async def _carry_out(client: Connection, name: str, args: list[Any]) -> Any:
     if part == "DEBUG":
         if word(args[2]) == "NO":
             return "OK"
-        raise CommandFailed("ERR", "there is no debugger of scripts here")
+        raise CommandFailed("ERR", "the script debugger is not supported")
     if name == "FUNCTION" and part == "STATS" and (found := [one for one in await _running(client) if one.is_function]):
         return _stats(found[0])
     return await client.gateway.ask(name, *args[1:])

@@ -134,4 +134,4 @@ async def shutdown(client: Connection, args: list[bytes]) -> Any:
 def module(client: Connection, args: list[bytes]) -> Any:
     if word(args[1]) == "LIST":
         return []
-    raise CommandFailed("ERR", "there are no modules here")
+    raise CommandFailed("ERR", "modules are not supported")

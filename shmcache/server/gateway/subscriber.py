@@ -50,7 +50,7 @@ class Subscriber:
         """In force when it returns; messages wait until `release`. Raises ShmcacheError."""
         topics = [topic_of(kind, name) for name in names]
         if self.total + len(names) > CHANNEL_SUBSCRIPTIONS_MAX:
-            raise LimitExceeded(f"a client has at most {CHANNEL_SUBSCRIPTIONS_MAX} subscriptions")
+            raise LimitExceeded(f"a client can have at most {CHANNEL_SUBSCRIPTIONS_MAX} subscriptions")
         await self._feed.connect()
         if self._held is None:
             self._held = []
@@ -61,7 +61,7 @@ class Subscriber:
         if await self._feed.settled(topics[-1]) & REFUSED:
             for name in names:
                 self._drop(kind, name)
-            raise LimitExceeded("the hub takes no more subscriptions")
+            raise LimitExceeded("the hub has reached its subscription limit")
 
     async def unsubscribe(self, kind: bytes, names: list[bytes]) -> None:
         """Out of force when it returns: the hub does not count them any more. Unknown names do not matter."""

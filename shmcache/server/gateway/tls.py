@@ -29,7 +29,7 @@ def _load(context: ssl.SSLContext, settings: TlsSettings) -> None:
     check_private("resp_tls_key:", settings.key)
 
     def no_passphrase() -> str:
-        raise ConfigError(f"resp_tls_key: {settings.key} is encrypted: only keys without a passphrase are taken")
+        raise ConfigError(f"resp_tls_key: {settings.key} is encrypted: only keys without a passphrase are supported")
 
     try:
         context.load_cert_chain(settings.cert, settings.key, no_passphrase)
@@ -71,6 +71,6 @@ class Certificates:
             make_context(self._settings)
             _load(self.context, self._settings)
         except ConfigError as error:
-            self._log.error("new certificates are not taken", reason=str(error))
+            self._log.error("cannot load the new certificates; the previous ones stay in use", reason=str(error))
         else:
             self._log.info("new certificates are in use")

@@ -76,7 +76,7 @@ def _checked(prefixes: list[bytes], former: list[bytes]) -> list[bytes]:
                 raise CommandFailed("ERR", f"Prefix '{_text(prefix)}' overlaps with another provided prefix '{_text(other)}'. {more}")
     found = list(dict.fromkeys([*former, *prefixes]))
     if len(found) > RESP_TRACKING_PREFIXES_MAX:
-        raise CommandFailed("ERR", f"a client has at most {RESP_TRACKING_PREFIXES_MAX} prefixes")
+        raise CommandFailed("ERR", f"a client can have at most {RESP_TRACKING_PREFIXES_MAX} prefixes")
     return found
 
 

@@ -111,7 +111,7 @@ def queue(client: Any, row: Row | None, args: list[Any]) -> Any:
     elif client.gateway.is_full() and Queued(row, args, transaction.database).denies_oom:
         error = client.gateway.refuses(row, args, _FULL)
     elif len(transaction.commands) >= RESP_QUEUED_COMMANDS_MAX:
-        error = CommandFailed("ERR", f"a transaction has at most {RESP_QUEUED_COMMANDS_MAX} commands")
+        error = CommandFailed("ERR", f"a transaction can have at most {RESP_QUEUED_COMMANDS_MAX} commands")
     if error is not None:
         transaction.is_broken = True
         return error

@@ -134,7 +134,7 @@ class LogEvents:
             except Overtaken:
                 missed = tailer.resume_at_oldest()
                 self.missed_bytes += missed
-                self._log.warning("write log overtook the key events", shard=shard, missed_bytes=missed)
+                self._log.warning("log overrun: keyspace notifications were lost", shard=shard, missed_bytes=missed)
                 # What was missed may have changed any key: whoever keeps copies must drop them all.
                 if "I" in self.letters:
                     messages.append((INVALIDATE_CHANNEL, b""))

@@ -151,7 +151,7 @@ class Streams:
         elif kind == UNSUBSCRIBE:
             self._unsubscribe(peer, body)
         else:
-            raise ProtocolError("not a record of a client")
+            raise ProtocolError("malformed client record")
 
     def _unsubscribe(self, peer: _Peer, topic: bytes) -> None:
         times = peer.topics.get(topic, 0)

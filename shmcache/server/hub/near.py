@@ -84,7 +84,7 @@ class NearSessions:
             case _ if not arguments:
                 return reply(self._open())
             case _:
-                raise ProtocolError("near: the arguments are none, or session, seq, wait_ms, add, stamps and drop")
+                raise ProtocolError("near: expected no arguments, or session, seq, wait_ms, add, stamps and drop")
         if (session := self._sessions.get(number)) is None:
             return reply(None)
         if seq != session.seq + 1:

@@ -81,7 +81,7 @@ class Requests:
             else:
                 commands = codec.decode_commands(message[-1])
                 if len(commands) > CLIENT_BATCH_COMMANDS_MAX:
-                    raise LimitExceeded(f"{len(commands)} commands; at most {CLIENT_BATCH_COMMANDS_MAX}")
+                    raise LimitExceeded(f"a request of {len(commands)} commands is over the limit of {CLIENT_BATCH_COMMANDS_MAX}")
                 results = [self._command(command) for command in commands]
             self._flush()
             payload = codec.encode_results(results)
@@ -120,7 +120,7 @@ class Requests:
             return ResponseError("ERR", str(error))
         if upper == "PING":
             return "PONG"
-        return ResponseError("ERR", f"the hub has no such command: {str(name)[:40]!r}, {len(command)} words")
+        return ResponseError("ERR", f"unknown hub command {str(name)[:40]!r} with {len(command)} words")
 
     def _publish_short(self, data: bytes) -> Any:
         """A message as topic and payload."""
@@ -139,14 +139,15 @@ class Requests:
         try:
             check_name(name)
             if name.startswith(RESERVED_PREFIX):
-                raise BadChannel(f"channels {RESERVED_PREFIX.decode()}... are the hub's own")
+                raise BadChannel(f"channels that begin with {RESERVED_PREFIX.decode()} are reserved")
         except BadChannel as error:
             return ResponseError("ERR", str(error))
         except LimitExceeded as error:
             return ResponseError("LIMIT", str(error))
         if len(payload) > self._message_bytes_max:
             text = (
-                f"a message of {len(payload)} bytes; at most {self._message_bytes_max} (channel_message_size)"
+                f"a message of {len(payload)} bytes is over the limit of {self._message_bytes_max} "
+                "(channel_message_size)"
             )
             return ResponseError("LIMIT", text)
         core.counts["published"] += 1
@@ -196,17 +197,17 @@ class Requests:
         if call == "notify":
             if "letters" in arguments:
                 if not local:
-                    raise ProtocolError("notify: the letters are set from this host only, by its unix socket")
+                    raise ProtocolError("notify: only local clients can change this, over the Unix socket")
                 letters = arguments["letters"]
                 if not isinstance(letters, str) or len(letters) > 64 or set(letters) - set(NOTIFY_LETTERS):
-                    raise ProtocolError(f"notify: `letters` are some of {NOTIFY_LETTERS}")
+                    raise ProtocolError(f"notify: `letters` must be taken from {NOTIFY_LETTERS}")
                 return {"letters": self._notify(letters)}
             return {"letters": self._notify(None)}
         if call == "upstream":
             if "endpoints" in arguments:
                 if not local:
                     # Else everyone who may publish could carry all channels off to a host of his own.
-                    raise ProtocolError("upstream: the endpoints are set from this host only, by its unix socket")
+                    raise ProtocolError("upstream: only local clients can change this, over the Unix socket")
                 endpoints = arguments["endpoints"]
                 if (
                     not isinstance(endpoints, list)
@@ -216,7 +217,8 @@ class Requests:
                     )
                 ):
                     raise ProtocolError(
-                        f"upstream: `endpoints` is not up to {CHANNEL_UPSTREAMS_MAX} of tcp://HOST:PORT"
+                        f"upstream: `endpoints` must be up to {CHANNEL_UPSTREAMS_MAX} addresses of the "
+                        "form tcp://HOST:PORT"
                     )
                 self._set_upstreams(endpoints)
             return self._figures()["upstream"]

@@ -213,7 +213,7 @@ class UpstreamLink:
             if now - self._heard_at <= CHANNEL_LINK_LOST_S:
                 self._call(self._control, "ping")
                 return
-            self._log.warning("upstream hub lost", endpoint=self.endpoints[self._turn])
+            self._log.warning("lost the connection to the upstream hub", endpoint=self.endpoints[self._turn])
             self._drop()
         if self._router is not None:
             self._close(self._router)
@@ -223,7 +223,7 @@ class UpstreamLink:
         except ConfigError as error:
             # The keys were there when the endpoint was set.
             self._router = None
-            self._log.warning("upstream cannot be joined", endpoint=self.endpoints[self._turn], reason=str(error))
+            self._log.warning("cannot connect to the upstream hub", endpoint=self.endpoints[self._turn], reason=str(error))
             return
         self._call(self._router, "channels", wait=True)
 
@@ -260,7 +260,7 @@ class UpstreamLink:
         self._heard_at = time.monotonic()
         if isinstance(answer, dict) and not self.up:
             self.up = True
-            self._log.info("joined to an upstream hub", endpoint=self.endpoints[self._turn])
+            self._log.info("connected to an upstream hub", endpoint=self.endpoints[self._turn])
 
     def _drop(self) -> None:
         for socket in (self._router, self._control, self._sub):

@@ -31,7 +31,7 @@ class KeptLibraries:
                 self._saved = found[0]
         except (ShmcacheError, OSError) as error:
             # What is in force is better than what nobody can read.
-            log.warning("the libraries of functions on disk cannot be read, they are written anew", reason=str(error))
+            log.warning("the function libraries on disk cannot be read; rewriting them", reason=str(error))
 
     def step(self, now: float) -> None:
         """Look, if it is time. `now` in seconds."""
@@ -51,18 +51,18 @@ class KeptLibraries:
         except (OSError, ValueError) as error:
             self._due = now + PERSISTENCE_RETRY_MS / 1000
             if str(error) != self.last_error:
-                self._log.error("the libraries of functions are not on the disk", reason=str(error))
+                self._log.error("cannot save the function libraries", reason=str(error))
             self.last_error = str(error)
             return
         self._saved, self.last_error = self._watched.data, ""
-        self._log.info("libraries of functions saved", count=count)
+        self._log.info("function libraries saved", count=count)
 
     def for_manifest(self) -> str:
         """Those in force, for a snapshot that begins."""
         try:
             self._watched.look()
         except OSError as error:
-            self._log.warning("a snapshot without libraries of functions", reason=str(error))
+            self._log.warning("the snapshot does not include the function libraries", reason=str(error))
             return ""
         data = self._watched.data
         return "" if data == NONE else in_manifest(data, self._cipher)

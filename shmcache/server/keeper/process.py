@@ -125,14 +125,14 @@ class Keeper:
             if stop.set:
                 return False
             if time.monotonic() > until:
-                raise InstanceNotFound("not all workers have come up")
+                raise InstanceNotFound("not all workers have started")
             time.sleep(0.01)
         self._snapshot = snapshot
         self._shards = len(snapshot.shards)
         self._reader = open_reader(snapshot)
         prepare_folder(self._folder)
         for name in remove_unfinished(self._folder):
-            self._log.warning("what a crash left of a snapshot is removed", snapshot=name)
+            self._log.warning("removing an incomplete snapshot left by a crash", snapshot=name)
         numbers = snapshot_numbers(self._folder)
         self._last = read_manifest(self._folder, numbers[-1]) if numbers else None
         self._libraries = KeptLibraries(self._settings, self._cipher, self._log)
@@ -153,9 +153,9 @@ class Keeper:
             self._archive = KeeperArchive(self._settings, self._log)
         self._tailers: list[_engine.LogTailer] = []
         if starts is None or not self._open_tailers(starts):
-            self._rebase("what is on disk does not lead to the data in memory")
+            self._rebase("the files on disk do not match the data in memory")
         if self._settings.saves_first and self._walk is None:
-            self._begin_snapshot("the data are of an earlier moment than the newest on disk")
+            self._begin_snapshot("the data were recovered to a point before the newest on disk")
         self._selector.add(self._admin, self._on_call)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
         return True
@@ -239,7 +239,7 @@ class Keeper:
         self._retry_at, idle_since = 0.0, time.monotonic()
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
             if self._owes_snapshot and self._walk is None and time.monotonic() >= self._retry_at:
-                self._begin_snapshot("the instance stops")
+                self._begin_snapshot("the instance is stopping")
             if busy := self._turn():
                 self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
             if busy or self._walk is not None:
@@ -320,9 +320,9 @@ class Keeper:
     def _overtaken(self, shard: int, reason: str) -> None:
         """Writes were faster than the disk, by more than a ring."""
         self.overtaken += 1
-        self._log.error("the log of a shard was not read in time", shard=shard, reason=reason)
+        self._log.error("log overrun: a shard's write log was overwritten before it was saved", shard=shard, reason=reason)
         if self._walk is not None:
-            self._drop_walk(f"the log of shard {shard} was faster than the snapshot")
+            self._drop_walk(f"log overrun: writes to shard {shard} outran the snapshot")
         if self._aof is None:
             self._open_tailers({})
         else:
@@ -345,12 +345,12 @@ class Keeper:
             self._region.store(Word.STATE, State.OFF)
         elif aof is None:
             self._open_aof(policy)
-            self._rebase("it is asked for")
+            self._rebase("requested by a client")
         else:
             aof.policy = policy
             self._gathering = Gathering() if policy == "always" else None
         self._settings = replace(self._settings, aof=policy)
-        self._log.info("the append-only file has another policy", policy=policy)
+        self._log.info("the fsync policy of the append-only file changed", policy=policy)
         self._tell_workers()
 
     def _tell_workers(self) -> None:
@@ -368,9 +368,9 @@ class Keeper:
         assert self._aof is not None
         self._retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
         if self._walk is not None:
-            self._drop_walk("the append-only file begins anew")
+            self._drop_walk("the append-only file is restarting")
         self._open_tailers({})
-        self._log.info("the append-only file begins anew, with a snapshot", reason=reason)
+        self._log.info("restarting the append-only file with a snapshot", reason=reason)
         try:
             segment = self._aof.rebase(dict(enumerate(self._rounds.positions)))
         except OSError as error:
@@ -378,12 +378,12 @@ class Keeper:
         self._start_walk(segment, is_base=True)
 
     def _begin_snapshot(self, reason: str) -> None:
-        self._log.info("snapshot begins", reason=reason)
+        self._log.info("snapshot started", reason=reason)
         segment = 0
         if self._aof is not None:
             segment = self._aof.rotate()
             if not segment:
-                return self._snapshot_failed(OSError(self._aof.last_error or "the append-only file takes nothing at present"))
+                return self._snapshot_failed(OSError(self._aof.last_error or "the append-only file is not writable"))
         else:
             self._open_tailers({})
         self._start_walk(segment, is_base=False)
@@ -445,7 +445,7 @@ class Keeper:
             self._aof.based()
             self._tell_workers()
         self._log.info(
-            "snapshot made", number=walk.number, bytes=self._last.bytes, keys=self._last.keys,
+            "snapshot finished", number=walk.number, bytes=self._last.bytes, keys=self._last.keys,
             seconds=round(time.monotonic() - walk.began, 3),
         )  # fmt: skip
         self._retire()

@@ -85,7 +85,7 @@ class Handler(BaseHTTPRequestHandler):
             self.refuse(503, str(error))
         except Exception:
             self.server.log.exception("no metrics")
-            self.refuse(500, "a fault of this server; its log says more")
+            self.refuse(500, "internal error; see the server's log")
         else:
             self.answer(200, content_type, body)
 

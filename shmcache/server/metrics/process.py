@@ -75,7 +75,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         report(settings, error=f"{failure}: {reason}", kind="Listen")
         return exit_codes.START_FAILED
     if settings.listen and not is_loopback(f"tcp://{settings.listen}"):
-        log.warning("metrics are readable without a key, and not encrypted, for all who reach this address", listen=settings.listen)
+        log.warning("metrics are unauthenticated and unencrypted: any client that reaches this address can read them", listen=settings.listen)
     report(settings, ready=True, **{"port": 0} | {name: server.server_port for name, server in servers.items()})
     selector = selectors.PollSelector()
     for server in servers.values():

@@ -175,7 +175,7 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
         yield f"a snapshot is overdue{cause}"
     for number, shard in figures.shards.items():
         if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * shard["memory_bytes"]:
-            yield f"shard {number} is nearly full and may not evict"
+            yield f"shard {number} is nearly full and its policy does not allow eviction"
     for shard in found["shards"]:
         if (shard["busy"] or 0) >= BUSY_WARNING:
             yield f"shard {shard['shard']} is busy {shard['busy'] * 100:.0f} % of its time"

@@ -55,9 +55,9 @@ class RelayCalls:
                 return self.status()
             case "replication":
                 # A replica asks the router for this port.
-                raise ConfigError("this is the port of its relay; name the address of its --listen")
+                raise ConfigError("this is the port of its relay; use the address of its --listen")
         if not trusted:
-            raise ResponseError("DENIED", f"{call!r} is for operators on the host itself")
+            raise ResponseError("DENIED", f"{call!r} is allowed only from the instance's own host")
         match call:
             case "replicate" | "demote":
                 if not arguments.get("primary"):
@@ -139,5 +139,5 @@ def _start(arguments: dict[str, Any]) -> int | None:
     if arguments.get("from") is None:
         return None
     if (start := int(arguments["from"])) < 0:
-        raise ValueError("a piece begins at 0 or behind it")
+        raise ValueError("the start offset must not be negative")
     return start

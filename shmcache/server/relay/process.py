@@ -134,7 +134,7 @@ class RelayProcess:
             if snapshot.router_endpoints and all(r.state == "serving" and r.endpoints for r in snapshot.shards):
                 break
             if time.monotonic() > until:
-                raise InstanceNotFound("not all workers and the router have come up")
+                raise InstanceNotFound("not all workers and the router have started")
             time.sleep(0.01)
         else:
             return None
@@ -225,7 +225,7 @@ class RelayProcess:
 
     def ask(self, address: str, call: str, arguments: dict[str, Any], take: Callable[[Any], None]) -> None:
         if len(self.questions) >= QUESTIONS_MAX:
-            return take(LimitExceeded(f"{QUESTIONS_MAX} questions to other instances are open (QUESTIONS_MAX)"))
+            return take(LimitExceeded(f"{QUESTIONS_MAX} requests to other instances are outstanding (QUESTIONS_MAX)"))
         question = Question(self, address, call, arguments, take)
         self.questions.append(question)
         question.ask_router()
@@ -267,7 +267,7 @@ class RelayProcess:
             try:
                 line = WorkerLine(endpoint, partial(self._on_worker, shard))
             except (OSError, _engine.EngineError) as error:
-                self._log.debug("no line to a worker yet", shard=shard, reason=str(error))
+                self._log.debug("no shared-memory channel to a worker yet", shard=shard, reason=str(error))
                 continue
             del self._to_open[shard]
             self._workers[shard] = line
@@ -311,7 +311,7 @@ class RelayProcess:
             self._log.error("records cannot be applied", shard=failure.shard, reason=failure.reason)
             self.relay.applier.forget()
             for link in self.relay.links.values():
-                link.fail(f"shard {failure.shard} cannot apply: {failure.reason}")
+                link.fail(f"shard {failure.shard} cannot apply records: {failure.reason}")
 
     def _on_upstream_request(self, call: str, arguments: dict[str, Any], answer: Any) -> None:
         """An upstream asks something of this replica, over the link's own connection."""
@@ -347,7 +347,7 @@ class RelayProcess:
         is_sealed = socket is self._peers and len(message) == 4
         inner = unseal(message) if is_sealed else message
         if inner is None or len(inner) < 3:
-            self._log.debug("a damaged call was dropped")
+            self._log.debug("a corrupt call was dropped")
             return
         self._carry_out(socket, inner, seal if is_sealed else list)
 
@@ -381,7 +381,7 @@ class RelayProcess:
         except (ShmcacheError, _engine.EngineError) as error:
             return reply(error)
         except (KeyError, TypeError, ValueError, IndexError, OverflowError, AttributeError) as error:
-            return reply(ResponseError("PROTOCOL", f"the arguments of the call are not as documented: {error!r}"))
+            return reply(ResponseError("PROTOCOL", f"malformed arguments of the call: {error!r}"))
         if result is not None:
             reply(result)
 

@@ -190,7 +190,7 @@ class Router:
             try:
                 self._security.client(back, upstream)
             except ConfigError as error:
-                self._log.error("writes are not forwarded", primary=upstream, reason=str(error))
+                self._log.error("cannot forward writes to the primary", primary=upstream, reason=str(error))
                 back.close()
                 self._routing.set_forwarding(False)
                 return
@@ -209,7 +209,7 @@ class Router:
                 folder = self._settings.folder or socket_folder(self._directory.snapshot())
                 ask_supervisor(folder, self._settings.instance, "start", role="relay")
             except ShmcacheError as error:
-                self._log.error("no relay for a replica", reason=str(error))
+                self._log.error("cannot start the relay for a replica", reason=str(error))
 
         self._relay_starter = threading.Thread(target=ask, name="start relay", daemon=True)
         self._relay_starter.start()

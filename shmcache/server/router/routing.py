@@ -132,7 +132,7 @@ class Routing:
         self._forget(lane)
         for route, key in refused:
             header = frames.Header(0, 0, 0, key[1], 0)
-            self._refuse(route, header, "UNAVAILABLE", "the worker ended before it took the request; not executed")
+            self._refuse(route, header, "UNAVAILABLE", "the worker exited before it received the request; not executed")
 
     def set_forwarding(self, forwards: bool) -> None:
         """Whether writes go to the primary; the process has opened or closed the way there. They wait until `ask_clock` is answered."""
@@ -171,7 +171,7 @@ class Routing:
                 self._counts["replies"] += 1
                 return self._send_reply([message[0], *found])
         if len(message) < 3:
-            return self._refuse(message[:1], None, "PROTOCOL", "a message is [header][payload]")
+            return self._refuse(message[:1], None, "PROTOCOL", "malformed message: expected [header][payload]")
         try:
             header = frames.unpack_header(message[-2])
         except ProtocolError as error:
@@ -256,7 +256,7 @@ class Routing:
     def _put_aside(self, message: Message, header: frames.Header) -> None:
         """Kept until `close`: a client that were refused now would be back before this router has gone, and what it sent then lost."""
         if self._late_bytes + len(message[-1]) > ROUTER_BACKLOG_BYTES_MAX:
-            return self._refuse(message[:-2], header, "UNAVAILABLE", "the router is about to end; not executed")
+            return self._refuse(message[:-2], header, "UNAVAILABLE", "the router is stopping; not executed")
         self._late_bytes += len(message[-1])
         self._late.append((message, header))
 
@@ -267,7 +267,7 @@ class Routing:
             lane.backlog, lane.backlog_bytes = deque(), 0
         late, self._late, self._late_bytes = self._late, [], 0
         for message, header in late:
-            self._refuse(message[:-2], header, "UNAVAILABLE", "the router ended; not executed")
+            self._refuse(message[:-2], header, "UNAVAILABLE", "the router stopped; not executed")
 
     def expire(self, everything: bool = False) -> None:
         """Refuse what has waited too long for a worker that does not come; or all that waits for the primary."""
@@ -305,7 +305,7 @@ class Routing:
     def _unavailable(self, shard: int, message: Message, header: frames.Header) -> None:
         self._settle((message[0], header.request_id))
         self._refuse(
-            message[:-2], header, "UNAVAILABLE", f"shard {shard} has no worker at present; not executed"
+            message[:-2], header, "UNAVAILABLE", f"the worker of shard {shard} is not running; not executed"
         )
 
     def _settle(self, key: Key) -> None:
@@ -335,7 +335,7 @@ class Routing:
             result = router_stats(self._figures())
         elif call in ("overview", "clients"):
             if not self._observe(call, lambda found: self._tell(message, header, found)):
-                self._refuse(message[:-2], header, "UNAVAILABLE", "too many observers ask at once")
+                self._refuse(message[:-2], header, "UNAVAILABLE", "too many monitoring requests at once")
             return True
         elif call == "replication":
             try:
@@ -344,12 +344,12 @@ class Routing:
                 if any(endpoint.startswith("tcp://") for endpoint in self._snapshot.router_endpoints):
                     # It has done without so far.
                     self._start_relay()
-                    self._refuse(message[:-2], header, "UNAVAILABLE", "the relay of this instance is being started; ask again")
+                    self._refuse(message[:-2], header, "UNAVAILABLE", "the relay of this instance is starting; try again")
                 else:
                     self._refuse(message[:-2], header, "ERR", str(error))
                 return True
         elif call in RELAY_CALLS:
-            self._refuse(message[:-2], header, "PROTOCOL", f"{call!r} is between the relay and its workers")
+            self._refuse(message[:-2], header, "PROTOCOL", f"{call!r} is reserved for the relay and its workers")
             return True
         else:
             if call == "administer":

@@ -56,7 +56,7 @@ class WorkerLines:
         try:
             opening = Opening(endpoint, waits=False, is_router=True, open_ms=_OPEN_MS)
         except OSError as error:
-            self._log.debug("no line to a worker yet", shard=shard, reason=str(error))
+            self._log.debug("no shared-memory channel to a worker yet", shard=shard, reason=str(error))
             return
         if opening.pid != pid:
             # Its successor, at the same path: the directory will tell.
@@ -70,7 +70,7 @@ class WorkerLines:
         try:
             line = opening.line()
         except (OSError, _engine.EngineError) as error:
-            self._log.debug("a worker takes no line", shard=shard, reason=str(error))
+            self._log.debug("a worker refused a shared-memory channel", shard=shard, reason=str(error))
             line = None
         if line is None:
             opening.close()

@@ -123,7 +123,7 @@ class Functions:
         try:
             texts = check(self._file.read())
         except (OSError, ValueError) as error:
-            raise CommandFailed("ERR", f"the libraries cannot be read: {error}") from None
+            raise CommandFailed("ERR", f"the function libraries cannot be read: {error}") from None
         for library in self._libraries.values():
             for function in library.functions:
                 lua.drop(function.name)
@@ -139,7 +139,7 @@ class Functions:
             self._file.write(msgpack.packb([library.text for library in self._libraries.values()]))
         except OSError as error:
             self.forget()
-            raise CommandFailed("ERR", f"the libraries cannot be kept: {error.strerror}") from None
+            raise CommandFailed("ERR", f"the function libraries cannot be stored: {error.strerror}") from None
         self._seen = self._file.version()
 
     def begin_transaction(self) -> None:
@@ -210,7 +210,7 @@ class Functions:
 
     def _check_room(self, more: int) -> None:
         if len(self._libraries) >= LIBRARIES_MAX or more + sum(len(one.text) for one in self._libraries.values()) > LIBRARIES_BYTES_MAX:
-            raise ResponseError("LIMIT", f"there are at most {LIBRARIES_MAX} libraries of {LIBRARIES_BYTES_MAX} bytes together")
+            raise ResponseError("LIMIT", f"the limit is {LIBRARIES_MAX} libraries, with {LIBRARIES_BYTES_MAX} bytes in total")
 
     # --- FUNCTION -----------------------------------------------------------------------------------
     def counts(self) -> dict[bytes, dict[bytes, int]]:
@@ -264,7 +264,7 @@ class Functions:
                 raise CommandFailed("ERR", f"Unknown option given: {option.decode('utf-8', 'replace')}")
         text = rest[-1]
         if len(text) > SCRIPT_BYTES_MAX:
-            raise ResponseError("LIMIT", f"a library has at most {SCRIPT_BYTES_MAX} bytes")
+            raise ResponseError("LIMIT", f"a library can have at most {SCRIPT_BYTES_MAX} bytes")
         self._check_room(len(text))
         library = self._load(lua, text, replace=len(rest) > 1)
         self._save(lua)

@@ -59,10 +59,10 @@ class Publisher:
         try:
             check_name(channel)
             if len(message) > CHANNEL_MESSAGE_BYTES_MAX:
-                raise LimitExceeded(f"a message of {len(message)} bytes is over every limit ({CHANNEL_MESSAGE_BYTES_MAX})")
+                raise LimitExceeded(f"a message of {len(message)} bytes is over the maximum of {CHANNEL_MESSAGE_BYTES_MAX} bytes")
             size = self._bytes + len(channel) + len(message)
             if len(self._waiting) >= SCRIPT_PUBLISHED_MAX or size > SCRIPT_PUBLISHED_BYTES_MAX:
-                raise LimitExceeded(f"a script publishes at most {SCRIPT_PUBLISHED_MAX} messages, of {SCRIPT_PUBLISHED_BYTES_MAX} bytes")
+                raise LimitExceeded(f"a script can publish at most {SCRIPT_PUBLISHED_MAX} messages, with {SCRIPT_PUBLISHED_BYTES_MAX} bytes in total")
             (receivers,) = self._ask([("PUBSUB", PUBLISHING[name], channel)])
         except (BadChannel, LimitExceeded) as error:
             raise CommandFailed("ERR", str(error)) from None
@@ -97,7 +97,7 @@ class Publisher:
             try:
                 self._start_hub()
             except ShmcacheError:
-                raise Unavailable("this instance carries no channels") from None
+                raise Unavailable("pub/sub is turned off on this instance") from None
         if self._socket is None:
             self._socket = zmq.Context.instance().socket(zmq.DEALER)
             self._socket.setsockopt(zmq.LINGER, 0)

@@ -55,7 +55,7 @@ def refusal(error: CommandError) -> Exception:
 
 
 def _deny(_object: Any, _name: Any, _is_setting: bool) -> Any:
-    raise AttributeError("scripts reach no objects of the host")
+    raise AttributeError("scripts cannot access Python objects")
 
 
 class Runtime:
@@ -312,7 +312,7 @@ class Runtime:
         try:
             return work(*args)
         except Exception as error:
-            self._log.exception("a function for scripts failed")
+            self._log.exception("a built-in function for scripts failed")
             self._put(self._table({"err": f"ERR internal: {error!r}".encode()}))
             return True
         finally:

@@ -37,7 +37,7 @@ _DIRECT: Final = [spec.name for spec in _engine.COMMANDS if spec.name not in key
 """Commands that the owner carries out for a script without a look at them, unless somebody wants one."""
 _FOR_SOMEBODY: Final = RUN_SCRIPTS | keyspaces.CHANGING | database_keys.OF_ALL_KEYS
 """Commands that depend on who asks, or in which database."""
-_KILLED: Final = "Script killed by user with SCRIPT KILL, or because it ran for longer than its time limit; nothing of it was done"
+_KILLED: Final = "Script killed by user with SCRIPT KILL, or because it ran for longer than its time limit; its writes were discarded"
 
 
 def whole_number(text: bytes) -> int:
@@ -185,7 +185,7 @@ class Scripts:
         self._in_batch = bool(flags & frames.TRANSACTION)
         most = _engine.MAX_TRANSACTION_COMMANDS if self._in_batch else _engine.MAX_BATCH_COMMANDS
         if len(commands) > most:
-            raise LimitExceeded(f"{len(commands)} commands in one message, at most {most}")
+            raise LimitExceeded(f"a message of {len(commands)} commands is over the limit of {most}")
         self._may_write = not flags & frames.READ_ONLY
         if self._owner.script_flushes != self._flushes:
             self._follow_flush()
@@ -290,7 +290,7 @@ class Scripts:
             args = [part if type(part) is bytes else str(part).encode() for part in command]
             name = args[0].upper().decode("latin-1")
             if not is_plain and name not in _FOR_SOMEBODY:
-                raise CommandFailed("ERR", "only what runs a script is carried out for a user")
+                raise CommandFailed("ERR", "only script commands can be executed on behalf of a user")
             self._caller = None if requester.rights is None else Caller(requester.rights)
             self._database = requester.database
             self._told = Told() if requester.is_told else None
@@ -344,7 +344,7 @@ class Scripts:
         if sha in self._known:
             return sha
         if len(text) > SCRIPT_BYTES_MAX:
-            raise ResponseError("LIMIT", f"a script has at most {SCRIPT_BYTES_MAX} bytes")
+            raise ResponseError("LIMIT", f"a script can have at most {SCRIPT_BYTES_MAX} bytes")
         body, flags = script_flags(text)
         if self.lua.is_full:
             self._begin_anew()
@@ -479,7 +479,7 @@ class Scripts:
             result = work(*arguments)
         except TimeIsUp:
             self._abandon()
-            self._log.warning("a script was ended: it ran for too long, or SCRIPT KILL was called")
+            self._log.warning("a script was stopped: it ran for too long, or SCRIPT KILL was called")
             if self._in_batch:
                 raise
             raise CommandFailed("ERR", _KILLED) from None

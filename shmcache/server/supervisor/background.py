@@ -99,7 +99,8 @@ def memory_bytes(host_bytes: int, free_bytes: int) -> int:
     least = 2 * (OWN_MEMORY_BYTES_MIN + log_bytes(OWN_MEMORY_BYTES_MIN))
     if free_bytes < least:
         raise NoSpace(
-            f"/dev/shm has {free_bytes // _MB} MB free, the smallest cache needs {least // _MB}: docker run --shm-size=1g"
+            f"/dev/shm has {free_bytes // _MB} MB free, but the smallest cache needs {least // _MB} MB: "
+            "enlarge it (docker run --shm-size=1g)"
         )
     half = free_bytes // 2
     return min(OWN_MEMORY_BYTES_MAX, host_bytes // 8, half - log_bytes(half)) // _MB * _MB
@@ -142,8 +143,9 @@ def _discards_leftovers(config: Config) -> bool:
         return False
     if instance != own_instance() and Trait.BACKGROUND not in traits_of(instance):
         raise ConfigError(
-            f"it has data from `shmcache serve`, which a background server would remove at its end: "
-            f"`shmcache serve --name {instance}` serves them, `shmcache stop {instance} --purge` removes them"
+            "it has data from `shmcache serve`, which an auto-started server would remove when it stops: "
+            f"`shmcache serve --name {instance}` serves them, `shmcache stop {instance} --purge` removes "
+            "them"
         )
     try:
         adoptable(leftovers(instance))

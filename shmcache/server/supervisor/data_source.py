@@ -73,7 +73,7 @@ class Found:
         if self.warm or self.restore is not None:
             return self.text(0)
         memory = "a cold start" if config.instance.cold else "no data in /dev/shm"
-        return f"{memory}, and {'nothing in the data folder' if config.persistence.data_dir else 'no --data-dir'}"
+        return f"{memory}, and {'nothing in the data directory' if config.persistence.data_dir else 'no --data-dir'}"
 
 
 def find_data(config: Config, plan: Plan, log: Any) -> Found:
@@ -90,8 +90,8 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
         warm = adoptable(left)
         if warm and _is_half_restored(plan.instance):
             raise ConfigError(
-                "data_dir: an earlier start ended while it read its data from disk, what is in /dev/shm is not all of them: "
-                "give the --data-dir of then, or --cold to begin empty"
+                "data_dir: an earlier start was interrupted while it loaded from disk, so the data in "
+                "/dev/shm are incomplete: specify the same --data-dir again, or --cold to start empty"
             )
         return Found(_fitted(config, plan, left, warm, log))
     cipher = open_cipher(config.persistence.data_key_file)
@@ -102,7 +102,7 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
         warm = frozenset()
     until_ms = config.persistence.until
     if warm and until_ms:
-        raise ConfigError("until: there are data in /dev/shm: give --cold to begin with those of that time instead")
+        raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
         return Found(_fitted(config, plan, left, warm, log))
     if _fetch(config, folder, log):
@@ -113,13 +113,13 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
         if restore is None:
             # Nothing else has what may be in there.
             raise trouble
-        log.warning("what is in /dev/shm cannot be used, the data are read from disk instead", reason=str(trouble))
+        log.warning("the data in /dev/shm cannot be used; loading from disk instead", reason=str(trouble))
     remove_regions(plan.instance, keep_history=True)
     if restore is None:
-        log.info("nothing on disk: an empty start", data_dir=str(folder))
+        log.info("nothing on disk: starting empty", data_dir=str(folder))
     else:
         log.info(
-            "data are read from disk", snapshot=restore.snapshot.number if restore.snapshot else None, segments=len(restore.segments),
+            "loading data from disk", snapshot=restore.snapshot.number if restore.snapshot else None, segments=len(restore.segments),
             until_ms=until_ms, log_ends_ms=scan.last_ms if scan is not None else None,
         )  # fmt: skip
     return Found(frozenset(), restore, followed_from(restore, scan) if restore else None)
@@ -135,14 +135,14 @@ def _fetch(config: Config, folder: Path, log: Any) -> bool:
 
     begun = unfinished(folder)
     if begun and not url:
-        raise ConfigError(f"restore: one from {begun} into {folder} is not finished: give --restore {begun} again, or empty the folder")
+        raise ConfigError(f"restore: a restore from {begun} into {folder} is not finished: specify --restore {begun} again, or empty the directory")
     if url and (begun or is_empty(folder)):
         Fetching(url, folder, OS_FILES, log, config.persistence.until).run()
         # Of whatever was here before; those of the archive are in its snapshot.
         (folder / LIBRARIES).unlink(missing_ok=True)
         return True
     if url:
-        log.info("the data folder has data: nothing is fetched from the archive", data_dir=str(folder), restore=url)
+        log.info("the data directory has data: nothing is fetched from the archive", data_dir=str(folder), restore=url)
     return False
 
 
@@ -165,7 +165,7 @@ def _bring_back(folder: Path, file: LibrariesFile, restore: Restore | None, ciph
     data = _on_disk(folder, restore, cipher)
     if data is not None and data != file.read():
         file.write(data)
-        log.info("libraries of functions are read from disk")
+        log.info("loading function libraries from disk")
 
 
 def _on_disk(folder: Path, restore: Restore | None, cipher: Cipher | None) -> bytes | None:
@@ -224,7 +224,7 @@ def _usable(plan: Plan) -> tuple[frozenset[int], list[Leftover], ShmcacheError |
             kept = ", ".join(map(str, sorted(warm)))
             raise ConfigError(f"only shard(s) {kept} of {shards} are left in /dev/shm: start with --cold to begin empty")
         if _is_half_restored(plan.instance):
-            raise ConfigError("an earlier start ended while it read its data from disk: start with --cold to begin empty")
+            raise ConfigError("an earlier start was interrupted while it loaded from disk: start with --cold to begin empty")
         # Whose logs these are, and how they are followed, stands there.
         with contextlib.suppress(InstanceNotFound):
             ReplicationRegion.open(plan.instance).close()
@@ -236,16 +236,17 @@ def _usable(plan: Plan) -> tuple[frozenset[int], list[Leftover], ShmcacheError |
 def _belongs(plan: Plan, folder: Path, log: Any) -> bool:
     """Whether what is in /dev/shm may go on as the data of this folder. Raises OSError."""
     if not snapshot_numbers(folder) and not segment_numbers(folder):
-        log.warning("the data folder is empty: the data in /dev/shm are kept, and saved there", data_dir=str(folder))
+        log.warning("the data directory is empty: keeping the data in /dev/shm and saving them there", data_dir=str(folder))
         return True
     if is_restored(folder):
-        log.warning("the data folder was brought back to an earlier state: it is read, and what is in /dev/shm is removed", data_dir=str(folder))
+        log.warning("the data directory was restored to an earlier state: loading it and discarding the data in /dev/shm", data_dir=str(folder))
         return False
     try:
         region = PersistenceRegion.open(plan.instance)
     except InstanceNotFound:
         log.warning(
-            "the data in /dev/shm come from a run without a data folder: they are kept, and saved over those in the folder; --cold takes the folder's",
+            "the data in /dev/shm come from a run without a data directory: they are kept and will "
+            "overwrite those in the directory; --cold loads the directory instead",
             data_dir=str(folder),
         )
         return True
@@ -254,7 +255,7 @@ def _belongs(plan: Plan, folder: Path, log: Any) -> bool:
             return True
     finally:
         region.close()
-    log.warning("the data in /dev/shm are not those of this data folder: it is read, and they are removed", data_dir=str(folder))
+    log.warning("the data in /dev/shm do not belong to this data directory: loading the directory and discarding them", data_dir=str(folder))
     return False
 
 
@@ -308,7 +309,7 @@ def _join(region: PersistenceRegion, folder: Path, log: Any) -> None:
         join(OS_FILES, folder, region)
     except OSError as error:
         # The disk is full, say: what the two have in common stays valid.
-        log.warning("the data folder takes nothing at present", data_dir=str(folder), reason=str(error))
+        log.warning("the data directory is not writable", data_dir=str(folder), reason=str(error))
 
 
 def sign_off(config: Config, plan: Plan, log: Any) -> None:

@@ -66,7 +66,7 @@ def make_plan(
         raise ConfigError(
             f"memory: {format_size(config.memory.memory)} over {workers} workers is "
             f"{format_size(shard_memory)} each; a shard needs at least "
-            f"{format_size(_engine.MIN_MEMORY_BYTES)}: give more memory or fewer workers"
+            f"{format_size(_engine.MIN_MEMORY_BYTES)}: raise --memory or lower --workers"
         )
     free = sorted(cores - taken)
     pinned = config.instance.pin and len(free) >= workers
@@ -150,7 +150,7 @@ def needs_keeper(config: Config) -> bool:
     if options.data_dir:
         return True
     if options.aof != "off" or options.snapshot_every or options.snapshot_after_writes or options.until or options.archive or options.restore:
-        raise ConfigError("data_dir: a folder is needed for snapshots, the append-only file, archive and restore: give --data-dir")
+        raise ConfigError("data_dir: snapshots, the append-only file, archive and restore need a directory: specify --data-dir")
     return False
 
 
@@ -192,9 +192,9 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
     """Settings of the relay process. Raises ConfigError when the options contradict each other."""
     options = config.replication
     if options.peers and options.replica_of:
-        raise ConfigError("peers: an instance is a replica or has two-way peers, not both")
+        raise ConfigError("peers: an instance can be a replica or have active-active peers, not both")
     if options.peers and not options.node:
-        raise ConfigError("node: two-way peers need a number each, 1 to 511, no two the same: give --node")
+        raise ConfigError("node: each active-active peer needs a unique number from 1 to 511: specify --node")
     return RelaySettings(
         instance=plan.instance,
         endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
@@ -247,8 +247,9 @@ def hub_settings(config: Config, plan: Plan) -> HubSettings:
         secured = security.needs_curve(channels.channels_listen)
         if routers and all(security.needs_curve(endpoint) != secured for endpoint in routers):
             raise ConfigError(
-                "channels_listen: CURVE there and none at the router, or the other way round: clients, who ask the router "
-                "for it, do the same at both. Let both be loopback or both not, or say --curve on or --curve off"
+                "channels_listen: only one of the hub and the router would use CURVE, but clients use the "
+                "same setting for both. Make both addresses loopback or both public, or specify --curve "
+                "on or --curve off"
             )
         host, _, port = channels.channels_listen.rpartition(":")
         listen += [channels.channels_listen, f"{host}:{int(port) + 1 if int(port) else 0}"]
@@ -309,7 +310,7 @@ def _tls_settings(options: RespConfig) -> TlsSettings | None:
     if not options.resp_tls:
         return None
     if not options.resp_tls_cert or not options.resp_tls_key:
-        raise ConfigError("resp_tls: it needs a certificate and its key: resp_tls_cert, resp_tls_key")
+        raise ConfigError("resp_tls: TLS needs a certificate and its key: set resp_tls_cert and resp_tls_key")
     host, _, port = options.resp_tls.rpartition(":")
     return TlsSettings(
         listen=options.resp_tls,

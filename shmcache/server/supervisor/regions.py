@@ -133,8 +133,8 @@ def leftovers(instance: str) -> list[Leftover]:
                     info = _look_at(fd, kind) or info
                 except _engine.EngineError as error:
                     raise LayoutMismatch(
-                        f"the region {name} that an earlier run left cannot be used ({error}): "
-                        "start with --cold to remove it and begin empty"
+                        f"the region {name} from an earlier run cannot be used ({error}): start with "
+                        "--cold to remove it and begin empty"
                     ) from None
         found.append(Leftover(shard, frozenset(present), info))
     return found
@@ -184,10 +184,9 @@ def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | N
 
     if needed_bytes > total_bytes:
         raise NoSpace(
-            f"memory: {format_size(needed_bytes)} (with logs) do not fit into /dev/shm, which is "
-            f"{format_size(total_bytes)} in all: lower --memory, or enlarge it "
-            "(mount -o remount,size=... /dev/shm; "
-            "docker run --shm-size=...)"
+            f"memory: {format_size(needed_bytes)} (with write logs) do not fit into /dev/shm, whose size "
+            f"is {format_size(total_bytes)}: lower --memory, or enlarge it (mount -o remount,size=... "
+            "/dev/shm; docker run --shm-size=...)"
         )
     if needed_bytes > free_bytes:
         return (

@@ -35,7 +35,7 @@ def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any) -> None
     settings = [replace(worker_settings(config, plan, shard), create=False, data_dir="") for shard in range(plan.workers)]
     unfit = [item for item in found if item.info is not None and not fits(item, plan.workers, plan.shard_memory_bytes)]
     is_replica = any(item.info is not None and item.info["is_replica"] for item in unfit)
-    log.info("data of an earlier run move to other shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
+    log.info("moving the data of an earlier run to the new shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
     for item in unfit:
         if item.shard < SHARDS_MAX and not _info(item)["clean"]:
             _repair(replace(settings[0], shard=item.shard), log)

@@ -44,13 +44,14 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
             continue
         if default.is_open and options.resp_protected:
             raise ConfigError(
-                f"resp: {listen} can be reached from other hosts, and the default user has no password: give it one (resp_password, "
-                "resp_password_file, or resp_acl_file), listen at loopback only, or say --resp-protected no"
+                f"resp: {listen} can be reached from other hosts, and the default user has no password: "
+                "set one (resp_password, resp_password_file, or resp_acl_file), listen on loopback only, "
+                "or specify --resp-protected no"
             )
         if default.is_open:
-            log.warning("everybody who reaches the RESP port may use it: the default user has no password", listen=listen)
+            log.warning("any client that reaches the RESP port can use it: the default user has no password", listen=listen)
         if not encrypted:
-            log.warning("passwords and data cross the network as they are: this RESP address has no TLS", listen=listen)
+            log.warning("passwords and data cross the network unencrypted: this RESP address has no TLS", listen=listen)
     port, tls = first.port, first.tls
     kept: tuple[int, ...] = ()
     if tls:
@@ -89,7 +90,7 @@ def _password(config: Config) -> str:
     if not path:
         return password
     if password:
-        raise ConfigError("resp_password_file: there is a resp_password too: give one of them")
+        raise ConfigError("resp_password_file: resp_password is set too: use only one of them")
     text = read_secret("resp_password_file:", path, RESP_SECRET_BYTES_MAX)
     found = text.decode("utf-8", "surrogateescape").removesuffix("\n").removesuffix("\r")
     if not found or len(text) > RESP_SECRET_BYTES_MAX or "\n" in found:
@@ -107,7 +108,7 @@ def listen_at(path: str, gid: int) -> socket.socket:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as other:
             other.settimeout(1)
             if other.connect_ex(path) in (0, errno.EAGAIN):
-                raise OSError(errno.EADDRINUSE, "somebody listens there")
+                raise OSError(errno.EADDRINUSE, "another process listens there")
         remove_socket(path)
         before = os.umask(0o177)
         try:

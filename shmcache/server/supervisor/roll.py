@@ -74,7 +74,7 @@ class Rolling:
             absent = [child.role for child in self._others() if not child.ready]
             if absent:
                 if now - self._waits_since > RESTART_STEP_S_MAX:
-                    self._give_up(f"{', '.join(absent)} did not serve for {RESTART_STEP_S_MAX:g} s")
+                    self._give_up(f"{', '.join(absent)} was not ready for {RESTART_STEP_S_MAX:g} s")
                 return False
             step.stage, step.pid, step.since = Stage.STOPPING, step.child.pid, now
             self._end(step.child, False)
@@ -91,7 +91,7 @@ class Rolling:
             step.stage, self._waits_since = Stage.DONE, now
             return True
         if step.seconds > RESTART_STEP_S_MAX:
-            self._give_up(f"{step.child.role} did not come back within {RESTART_STEP_S_MAX:g} s; it is tried on")
+            self._give_up(f"{step.child.role} did not come back within {RESTART_STEP_S_MAX:g} s; the supervisor keeps trying to start it")
         return False
 
     def _give_up(self, reason: str) -> None:

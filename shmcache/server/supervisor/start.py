@@ -78,7 +78,7 @@ def run(config: Config, launch: Launch | None = None) -> int:
     except (ShmcacheError, OSError) as error:
         return complain(error, exit_codes.START_FAILED, launch)
     except KeyboardInterrupt:
-        return complain("stopped while it started", exit_codes.STOPPED, launch)
+        return complain("stopped during start-up", exit_codes.STOPPED, launch)
 
 
 def complain(error: Exception | str, code: int, launch: Launch | None) -> int:
@@ -157,7 +157,7 @@ def _run(config: Config, launch: Launch | None) -> int:
                     add_region(plan, data_folder(config))
                     held.push(folder.pop_all())
             except (OSError, LayoutMismatch, NoSpace) as error:
-                raise ConfigError(f"nothing can be kept in {data_folder(config)}: {getattr(error, 'strerror', error)}; start with --data-dir") from None
+                raise ConfigError(f"cannot use the data directory {data_folder(config)}: {getattr(error, 'strerror', error)}; choose another with --data-dir") from None
             return children[KEEPER][0]
 
         def first_of(kind: Kind) -> Child:
@@ -266,7 +266,7 @@ def _end_own_instance(log: Any) -> None:
         while is_running(own) and time.monotonic() < until:
             time.sleep(0.02)
     if is_running(own):
-        log.warning(f"your own instance is in use: Cache() stays there, in new processes too, until `shmcache stop {own}`")
+        log.warning(f"your auto-started instance is in use: Cache() keeps using it, in new processes too, until `shmcache stop {own}`")
 
 
 def _http_addresses(settings: Any) -> str:
@@ -286,13 +286,13 @@ def _check_space(config: Config, plan: Plan, limit_bytes: int | None, log: Any) 
         space.f_bavail * space.f_frsize + own,
     )
     if warning:
-        log.warning("little space in /dev/shm", detail=warning)
+        log.warning("low free space in /dev/shm", detail=warning)
     if limit_bytes is not None and (detail := check_limit(needed, plan.workers, limit_bytes)):
         if "memory" in config.memory.model_fields_set:
             raise NoSpace(detail)
-        log.warning("little memory in this container", detail=detail)
+        log.warning("low memory limit in this container", detail=detail)
     if _engine.DEBUG_BUILD:
-        log.warning("this is a debug build of the engine: slow")
+        log.warning("the engine is a debug build, which is many times slower")
 
 
 def _leave(config: Config, plan: Plan, log: Any, *, has_unsaved: bool) -> None:

@@ -47,7 +47,7 @@ def _stop(instance: str, timeout: float) -> int:
         if not (pid := _locker(instance)):
             raise
     if not supervisor_alive(instance):
-        raise InstanceNotFound(f"instance {instance!r} does not run (it left its regions behind)")
+        raise InstanceNotFound(f"instance {instance!r} is not running (its regions are still in /dev/shm)")
     late = CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped within {timeout:g} s")
     try:
         pidfd = kernel.pidfd_open(pid)
@@ -57,7 +57,7 @@ def _stop(instance: str, timeout: float) -> int:
     try:
         if not holds_directory(pid, instance):
             if snapshot is None:
-                raise Unavailable(f"instance {instance!r} is of another release and cannot be stopped from here")
+                raise Unavailable(f"instance {instance!r} runs another release: stop it with that release")
             _stop_elsewhere(snapshot, timeout, late)
             return pid
         if pidfd < 0:

@@ -139,7 +139,7 @@ class Supervisor:
 
     def _abandon(self) -> int:
         """A successor may run already, whose sockets an ordered stop would remove."""
-        self._log.warning("the instance's objects in /dev/shm were removed: it ends")
+        self._log.warning("the instance's objects in /dev/shm were removed: stopping")
         self._directory.update(state="stopping")
         self._kill_all()
         self._privacy.clear_mark()
@@ -185,13 +185,13 @@ class Supervisor:
                 return self._restart()
             case "stop":
                 # Somebody who speaks to the RESP port, in the name of this user, says SHUTDOWN.
-                self._log.info("asked to stop")
+                self._log.info("stop requested")
                 self._stop_reason = "SHUTDOWN, or `shmcache stop`"
                 self._on_signal()
                 return {}
             case "restarting" if self._rolling is not None:
                 return self._rolling.status()
-        raise ConfigError(f"the supervisor knows no call {call!r}")
+        raise ConfigError(f"unknown supervisor call {call!r}")
 
     def _start_on_demand(self, role: str, settings: dict[str, Any]) -> dict[str, Any]:
         """`settings` are those that CONFIG SET has changed: its successors, too, shall have them."""
@@ -221,10 +221,10 @@ class Supervisor:
     def _restart(self) -> dict[str, Any]:
         """Begin a rolling restart. Raises ConfigError if this is not the time for one."""
         if self._rolling is not None and not self._rolling.is_over:
-            raise ConfigError("a rolling restart is under way")
+            raise ConfigError("a rolling restart is already in progress")
         absent = [child.role for child in self._children if not child.ready]
         if not self._serving or self._signals or absent:
-            raise ConfigError(f"the instance is not whole: {', '.join(absent) or 'it stops'}; try again when all its processes serve")
+            raise ConfigError(f"the instance is not ready: {', '.join(absent) or 'it is stopping'}; try again when all its processes are running")
         check_installed()
         turns = [(child, kind.stop_s_max) for kind in KINDS for child in self._children if child.kind is kind]
         self._log.info("rolling restart", processes=len(turns))
@@ -250,7 +250,7 @@ class Supervisor:
             return
         rolling.step()
         if rolling.error:
-            self._log.error("rolling restart given up", reason=rolling.error)
+            self._log.error("rolling restart aborted", reason=rolling.error)
             self._recorder.report("restart_failed", reason=rolling.error)
         elif rolling.is_over:
             self._log.info("rolling restart done")
@@ -265,7 +265,7 @@ class Supervisor:
         self._requests.renew()
         for child in self._children:
             if child.ready and not all(path.exists() for path in child.sockets) and not (self._rolling and self._rolling.expects(child)):
-                self._log.warning("the file of a socket is gone: its process is started again", role=child.role)
+                self._log.warning("a socket file was removed: restarting its process", role=child.role)
                 child.ready = False
                 self._end(child, False)
 
@@ -393,7 +393,7 @@ class Supervisor:
             "restart_in_s": delay,
         }
         if failed:
-            self._log.error("child dies at every start", **fields)
+            self._log.error("child crashes at every start", **fields)
         else:
             self._log.warning("child died, starting it again", **fields)
 

@@ -69,7 +69,7 @@ class Instance:
         finally:
             directory.close()
         if not all(record.endpoints for record in shards):
-            raise Unavailable("not all workers are up; not executed")
+            raise Unavailable("not all workers are running; not executed")
         return [self.ask(record.endpoints[0], call, per_shard[shard] if per_shard else arguments) for shard, record in enumerate(shards)]
 
     def hub(self, call: str, **arguments: Any) -> Any:
@@ -79,7 +79,7 @@ class Instance:
         finally:
             directory.close()
         if not endpoints:
-            raise CommandFailed("ERR", "this instance carries no channels (--no-channels)")
+            raise CommandFailed("ERR", "pub/sub is turned off on this instance (--no-channels)")
         return self.ask(endpoints[0], call, arguments)
 
     def _keeper(self) -> str:
@@ -100,7 +100,7 @@ class Instance:
         until = time.monotonic() + ADMINISTRATION_S
         while not ask_supervisor(self._folder, self._name, "start", role=role, settings=settings)["ready"]:
             if time.monotonic() > until:
-                raise CommandFailed("ERR", f"the {role} does not start: its log says why")
+                raise CommandFailed("ERR", f"the {role} does not start: see the server's log")
             time.sleep(_START_LOOK_S)
 
 
@@ -163,7 +163,7 @@ class Commands:
         wanted: dict[str, Any] = {}
         for name, text in zip(map(str.lower, words[::2]), words[1::2], strict=True):
             if name not in live_options.CHECKS:
-                raise CommandFailed("ERR", f"'{name}' is no option that changes while the instance runs, or one of the Redis port alone")
+                raise CommandFailed("ERR", f"'{name}' cannot be changed at run time, or only through the Redis port")
             if name in wanted:
                 raise _failed(name, "duplicate parameter")
             try:
@@ -172,7 +172,7 @@ class Commands:
                 raise _failed(name, str(error)) from None
         letters = wanted.pop(live_options.NOTIFY, None)
         if letters is not None and not is_local:
-            raise _failed(live_options.NOTIFY, "it is set from the instance's own host only")
+            raise _failed(live_options.NOTIFY, "only local clients can set it")
         if of_workers := {name: value for name, value in wanted.items() if name in live_options.OF_WORKERS}:
             per_shard = live_options.for_workers(of_workers, len(self._instance.workers("configure")), self._start_bytes)
             try:
@@ -219,7 +219,7 @@ class Administration:
     def begin(self, words: list[str], is_local: bool, reply: Reply) -> None:
         """`reply` gets the result, a ResponseError or Unavailable, in the worker's thread. Raises LimitExceeded."""
         if self._running >= ADMINISTRATION_CALLS_MAX:
-            raise LimitExceeded(f"{ADMINISTRATION_CALLS_MAX} administrative commands are under way")
+            raise LimitExceeded(f"{ADMINISTRATION_CALLS_MAX} administrative commands are already in progress")
         if self._bell < 0:
             self._bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             self._watch(self._bell, self._hear)

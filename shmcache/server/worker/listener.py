@@ -88,7 +88,7 @@ class Doors:
         try:
             accepted = accept_line(self._listener, self._lines, self._lines_max)
         except (OSError, _engine.EngineError) as error:
-            self._log.warning("a client's line could not be taken up", reason=str(error))
+            self._log.warning("cannot open a client's shared-memory channel", reason=str(error))
             # Whoever waits there would wake this process again at once: `update` looks again.
             self._epoll.modify(self._listener.fileno(), 0)
             return

@@ -163,7 +163,7 @@ class Service:
             if message is not None:
                 self._answer(message)
             for waiter in self._waiters.take_all():
-                self._refuse(waiter[:-2], frames.unpack_header(waiter[-2]), "UNAVAILABLE", "the worker ends; not executed")
+                self._refuse(waiter[:-2], frames.unpack_header(waiter[-2]), "UNAVAILABLE", "the worker is stopping; not executed")
             self._review()
             now = time.monotonic()
             if message is not None or self._doors.served > served:
@@ -187,11 +187,11 @@ class Service:
         header, by = frames.unpack_header(old[-2]), frames.request_id_of(new[-2])
         if (old[:-2], header.request_id) != (new[:-2], by):
             reply = frames.pack_header(frames.ERROR, header.slot, self._epoch, header.request_id, by if old[0] == new[0] else 0)
-            self._doors.send([*old[:-2], reply, codec.encode_error(SUPERSEDED, "the same holder has asked again")])
+            self._doors.send([*old[:-2], reply, codec.encode_error(SUPERSEDED, "superseded by a newer request of the same holder")])
 
     def _answer(self, message: Message, ticket: int = 0) -> None:
         if len(message) < 3:
-            return self._refuse(message[:1], None, "PROTOCOL", "a message is [header][payload]")
+            return self._refuse(message[:1], None, "PROTOCOL", "malformed message: expected [header][payload]")
         if message[-2][:1] == _PEERS and type(message[0]) is int:
             return self._across(message)
         payload = message[-1]
@@ -201,7 +201,7 @@ class Service:
             return self._refuse(message[:-2], None, "PROTOCOL", str(error))
         flags, slot, _, request_id, deadline_us = header
         if deadline_us and frames.is_late(header):
-            return self._refuse(message[:-2], header, "DEADLINE", "the deadline passed before execution")
+            return self._refuse(message[:-2], header, "DEADLINE", "the request timed out before execution")
         if flags & frames.CONTROL:
             return self._control(message, header)
         options: dict[str, Any] = {}
@@ -310,11 +310,11 @@ class Service:
     def _release(self, message: Message, header: frames.Header, have: int, wanted: int, is_durable: bool) -> None:
         """Send a reply that was held, or say what it has waited for in vain."""
         if not is_durable:
-            reason = self._replicating.disk.trouble() or "the disk did not take it in time"
+            reason = self._replicating.disk.trouble() or "the write did not reach the disk in time"
             return self._refuse(message[:-2], header, "NOTDURABLE", f"{reason}; executed in memory only")
         if have >= wanted:
             return self._doors.send(message)
-        text = f"applied locally, acknowledged by {have} of {wanted}"
+        text = f"applied locally, acknowledged by {have} of {wanted} replicas"
         self._refuse(message[:-2], header, "NOTREPLICATED", text, {"acknowledged": have, "needed": wanted})
 
     def _refuse(
@@ -407,7 +407,7 @@ class Service:
 
     def _refuse_aside(self, message: Message) -> None:
         with contextlib.suppress(ProtocolError, IndexError):
-            self._refuse(message[:-2], frames.unpack_header(message[-2]), "UNAVAILABLE", "the shard is held by a transaction; not executed")
+            self._refuse(message[:-2], frames.unpack_header(message[-2]), "UNAVAILABLE", "the shard is locked by a transaction; not executed")
 
     def _wait(self, message: Message, header: frames.Header, arguments: dict[str, Any]) -> None:
         """Answer with the number of replicas that have all that is in the log now, when it is reached or too late."""
@@ -450,7 +450,7 @@ class Service:
         if call == "configure":
             unknown = set(arguments) - set(LIVE_OPTIONS)
             if unknown:
-                raise ProtocolError(f"not a live option: {', '.join(sorted(map(str, unknown)))}")
+                raise ProtocolError(f"cannot be changed at run time: {', '.join(sorted(map(str, unknown)))}")
             if arguments:
                 self._owner.configure(**arguments)
                 self._log.info("options changed", **arguments)

@@ -102,11 +102,11 @@ class Replicating:
         """Why a batch must not be executed now; None if it may."""
         if not flags & frames.READ_ONLY:
             if self.paused:
-                return "UNAVAILABLE", "the primary hands its role over; not executed"
+                return "UNAVAILABLE", "a switchover is in progress; not executed"
             if trouble := self.disk.trouble():
                 return "NOTDURABLE", f"{trouble}; not executed"
             if self._min_replicas and self._lacks_replicas():
-                return "NOREPLICAS", f"fewer than {self._min_replicas} replicas are connected and close; not executed"
+                return "NOREPLICAS", f"fewer than {self._min_replicas} replicas are connected and within --min-replicas-lag; not executed"
         staleness_ms = options.get("max_staleness_ms")
         after = options.get("after_stamp")
         if staleness_ms is None and after is None:
@@ -117,7 +117,7 @@ class Replicating:
         if staleness_ms is not None:
             age_ms = time.time_ns() // 1_000_000 - region.word(Word.CURRENT_AS_OF_MS)
             if age_ms > staleness_ms:
-                return "STALE", f"this replica is {age_ms} ms behind, {staleness_ms} are allowed"
+                return "STALE", f"this replica is {age_ms} ms behind; max_staleness allows {staleness_ms} ms"
         if after is not None:
             shards = region.word(Word.UPSTREAM_SHARDS)
             if shards == 0 or region.stamp(slot * shards // SLOTS) < after:

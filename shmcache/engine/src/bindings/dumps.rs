@@ -194,7 +194,7 @@ fn id_of(text: &str) -> PyResult<StreamId> {
         Some((ms, seq)) => number(ms).zip(number(seq)),
         None => number(text).map(|ms| (ms, 0)),
     };
-    let (ms, seq) = id.ok_or_else(|| EngineError::new_err(format!("{text:?} is no id of a stream's entry")))?;
+    let (ms, seq) = id.ok_or_else(|| EngineError::new_err(format!("{text:?} is not a stream entry ID")))?;
     Ok(StreamId { ms, seq })
 }
 
@@ -214,7 +214,7 @@ fn make_dump<'py>(
         "set" => Kind::Set,
         "zset" => Kind::Zset,
         "stream" => Kind::Stream,
-        other => return Err(EngineError::new_err(format!("{other:?} is no type of a value"))),
+        other => return Err(EngineError::new_err(format!("{other:?} is not a value type"))),
     };
     let mut writing = Writing::new(kind, (kind == Kind::Hash) as u64, true);
     for item in value.try_iter()? {
@@ -232,7 +232,7 @@ fn make_dump<'py>(
                 let text: &[u8] = text.extract()?;
                 let score = float_of(text);
                 let score =
-                    score.ok_or_else(|| EngineError::new_err(format!("{:?} is no score", String::from_utf8_lossy(text))))?;
+                    score.ok_or_else(|| EngineError::new_err(format!("{:?} is not a valid score", String::from_utf8_lossy(text))))?;
                 writing.put(member.extract()?, &score.to_le_bytes(), 0);
             }
             _ => {

@@ -46,7 +46,7 @@ pub fn own(error: OwnError) -> PyErr {
     match error {
         OwnError::Setting(what) => EngineError::new_err(what),
         OwnError::Layout(what) => LayoutMismatch::new_err(what),
-        OwnError::Damaged(what) => EngineError::new_err(format!("the region is damaged: {what}")),
+        OwnError::Damaged(what) => EngineError::new_err(format!("the region is corrupt: {what}")),
         OwnError::NoSpace(what) => NoSpace::new_err(what),
         OwnError::Io(error) => EngineError::new_err(error.to_string()),
     }
@@ -54,7 +54,7 @@ pub fn own(error: OwnError) -> PyErr {
 
 pub fn apply(error: ApplyError) -> PyErr {
     match error {
-        ApplyError::Corrupt(at, what) => EngineError::new_err(format!("the record at byte {at} is damaged: {what}")),
+        ApplyError::Corrupt(at, what) => EngineError::new_err(format!("the record at byte {at} is corrupt: {what}")),
         ApplyError::Refused(Refused::NoSpace) => {
             NoSpace::new_err("a record cannot be applied: NoSpace, the system has no memory left for the region")
         }
@@ -72,11 +72,11 @@ pub fn unread(error: Unread) -> PyErr {
 
 pub fn tail(error: TailError) -> PyErr {
     match error {
-        TailError::Overtaken => Overtaken::new_err("the log has overwritten what was to be read next"),
-        TailError::NoPlace => EngineError::new_err("all places for tailers are taken"),
+        TailError::Overtaken => Overtaken::new_err("log overrun: the next records have been overwritten"),
+        TailError::NoPlace => EngineError::new_err("the maximum number of log readers is reached"),
         TailError::Layout(what) => LayoutMismatch::new_err(what),
         TailError::Corrupt(position, what) => {
-            EngineError::new_err(format!("the record at log position {position} is damaged: {what}"))
+            EngineError::new_err(format!("the record at log position {position} is corrupt: {what}"))
         }
         TailError::Io(error) => EngineError::new_err(error.to_string()),
     }

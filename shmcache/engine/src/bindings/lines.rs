@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 pub type Frame<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
 fn gone(_: Gone) -> PyErr {
-    LineGone::new_err("the other side of the line is gone")
+    LineGone::new_err("the peer closed the shared-memory channel")
 }
 
 fn header(bytes: &[u8]) -> PyResult<&Header> {

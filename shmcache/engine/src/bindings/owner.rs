@@ -29,12 +29,12 @@ pub struct PyOwner {
 fn policy(name: &str) -> PyResult<Policy> {
     Policy::from_name(name).ok_or_else(|| {
         let known = Policy::ALL.map(|(name, _)| name).join(", ");
-        EngineError::new_err(format!("no eviction policy {name:?}; there are {known}"))
+        EngineError::new_err(format!("unknown eviction policy {name:?}; the policies are {known}"))
     })
 }
 
 fn damaged(what: String) -> PyErr {
-    EngineError::new_err(format!("the region contradicts itself: {what}"))
+    EngineError::new_err(format!("the region is inconsistent: {what}"))
 }
 
 fn bitmap_length() -> PyErr {
@@ -147,7 +147,7 @@ impl PyOwner {
         // Attaching checks what it costs little to check. What damage still trips over is found by an assertion: nothing that outlives the
         // panic was changed but the region, and that is refused.
         let owner = std::panic::catch_unwind(|| Owner::attach_deciding(data, hints, log, commit_prepared))
-            .map_err(|_| EngineError::new_err("the region is damaged: attaching tripped over it"))?
+            .map_err(|_| EngineError::new_err("the region is corrupt: attaching to it failed"))?
             .map_err(errors::own)?;
         Ok(PyOwner::wrap(owner))
     }
@@ -390,7 +390,7 @@ impl PyOwner {
                     Some((limit, most)) => {
                         let wanted: usize = value.extract()?;
                         if wanted > most {
-                            return Err(EngineError::new_err(format!("{name} is at most {most}")));
+                            return Err(EngineError::new_err(format!("{name} must be at most {most}")));
                         }
                         *limit = wanted;
                     }

@@ -129,7 +129,7 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         } else if option.eq_ignore_ascii_case(b"ifstamp") {
             at += 1;
             let stamp = args.get(at).and_then(|text| parse_int(text)).filter(|&stamp| stamp >= 0);
-            let stamp = stamp.ok_or_else(|| Fail::err("a stamp is an integer that GETSTAMP returned, or 0 for no key"))?;
+            let stamp = stamp.ok_or_else(|| Fail::err("a stamp must be an integer that GETSTAMP returned, or 0 for a missing key"))?;
             let wanted = if stamp == 0 {
                 Condition::Absent
             } else {

@@ -20,7 +20,7 @@ const TIMED_TOGETHER: usize = 8;
 const FULL_REPLY_BYTES: usize = 256 << 20;
 /// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
 const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
-const NOT_EXECUTED: &str = "not executed: the replies before it fill a message";
+const NOT_EXECUTED: &str = "not executed: the earlier replies already fill the message";
 const QUICK_NS: u64 = 2_000;
 /// One batch must not hold the shard for long: who has more to do sends several.
 pub const MAX_BATCH_COMMANDS: usize = 16_384;
@@ -147,7 +147,7 @@ fn parse(payload: &[u8], flags: u32) -> Result<Parsed, Unfit> {
     };
     if commands > most {
         return Err(Unfit::TooLarge(format!(
-            "a {name} has at most {most} commands, this one has {commands}"
+            "a {name} can have at most {most} commands; this one has {commands}"
         )));
     }
     let mut arguments = SmallVec::with_capacity((commands * 3).min(payload.len()));
@@ -160,7 +160,7 @@ fn parse(payload: &[u8], flags: u32) -> Result<Parsed, Unfit> {
         }
         if count > MAX_ARGUMENTS {
             return Err(Unfit::TooLarge(format!(
-                "a command has at most {MAX_ARGUMENTS} arguments, this one has {count}"
+                "a command can have at most {MAX_ARGUMENTS} arguments; this one has {count}"
             )));
         }
         for _ in 0..count {
@@ -328,7 +328,7 @@ impl Owner {
                             out.error("MOVED", NOT_EXECUTED);
                         } else {
                             self.refuse(
-                                Fail::new("ERR", "the reply is larger than 512 MB: ask for less at a time"),
+                                Fail::new("ERR", "the reply is larger than 512 MB: request less at a time"),
                                 &mut out,
                             );
                         }

@@ -55,7 +55,7 @@ fn number(text: &[u8], name: &str, range: RangeInclusive<u64>) -> Result<u64, Fa
     parse_int(text)
         .and_then(|number| u64::try_from(number).ok())
         .filter(|number| range.contains(number))
-        .ok_or_else(|| Fail::err(format!("{name} is an integer from {} to {}", range.start(), range.end())))
+        .ok_or_else(|| Fail::err(format!("{name} must be an integer from {} to {}", range.start(), range.end())))
 }
 
 fn claim<'a>(want: Want, args: &Args<'a>) -> Result<Claim<'a>, Fail> {
@@ -64,7 +64,7 @@ fn claim<'a>(want: Want, args: &Args<'a>) -> Result<Claim<'a>, Fail> {
         return Err(Refused::KeyTooLong.into());
     }
     if !(1..=MAX_HOLDER_BYTES).contains(&holder.len()) {
-        return Err(Fail::err(format!("a holder has 1 to {MAX_HOLDER_BYTES} bytes")));
+        return Err(Fail::err(format!("a holder must have 1 to {MAX_HOLDER_BYTES} bytes")));
     }
     Ok(Claim {
         want,
@@ -199,7 +199,7 @@ fn leave(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
                 return Err(Fail::err(format!("DETAIL has at most {MAX_DETAIL_BYTES} bytes")));
             }
             if text.len() > MAX_FAILURE_BYTES {
-                return Err(Fail::err(format!("the text of ERROR has at most {MAX_FAILURE_BYTES} bytes")));
+                return Err(Fail::err(format!("the text of ERROR can have at most {MAX_FAILURE_BYTES} bytes")));
             }
             Some((text, detail, number(ms, "the time of ERROR", 0..=MAX_FAILURE_MS)?))
         }

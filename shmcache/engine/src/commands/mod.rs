@@ -110,12 +110,12 @@ impl From<Refused> for Fail {
                 "the value is larger than its shard's memory: raise `maxmemory`, or `--memory` at the next start",
             ),
             Refused::NoSpace => Fail::new("NOSPACE", "the host has no memory left for the region (/dev/shm is full)"),
-            Refused::NameTooLong => Fail::new("LIMIT", "a field or member of a large collection has at most 65522 bytes"),
+            Refused::NameTooLong => Fail::new("LIMIT", "a field or member of a large collection can have at most 65522 bytes"),
             Refused::KeyTooLong => Fail::new("LIMIT", "the key is longer than 65536 bytes"),
             Refused::ValueTooLong => Fail::new("LIMIT", "the value is longer than 512 MB"),
             Refused::Unavailable => Fail::new(
                 "UNAVAILABLE",
-                "another shard of the command's keys is busy or being started; not executed",
+                "another shard that the command needs is busy or starting; not executed",
             ),
             Refused::Wider => Fail::new(
                 cross::WIDER,
@@ -123,7 +123,7 @@ impl From<Refused> for Fail {
             ),
             Refused::GroupTooLarge => Fail::new(
                 "LIMIT",
-                "the transaction changes more than the write log takes at a time: 1 GB, longer values not counted",
+                "the transaction's writes exceed the write log's limit of 1 GB, not counting large values",
             ),
         }
     }
@@ -163,7 +163,7 @@ pub fn resolve(args: &Args) -> Result<&'static Spec, Fail> {
     if args.iter().any(|arg| is_reserved(arg)) && spec.key_positions(args).any(|at| is_reserved(args[at])) {
         return Err(Fail::new(
             "LIMIT",
-            "keys that begin with ff 50 00 ff are kept for the parts of large collections",
+            "keys that begin with the bytes ff 50 00 ff are reserved for the parts of large collections",
         ));
     }
     Ok(spec)

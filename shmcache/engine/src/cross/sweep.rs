@@ -67,7 +67,7 @@ fn outcome(sweep: Sweep, answer: Option<Vec<u8>>) -> Result<(), Fail> {
     match (answer, sweep) {
         (Some(results), _) => Answer::all(&results)?.into_iter().try_for_each(|one| one.checked().map(drop)),
         // A second attempt would swap the other shards back.
-        (None, Sweep::Swap(..)) => Err(Fail::err("a worker did not answer: the databases may be swapped in part")),
+        (None, Sweep::Swap(..)) => Err(Fail::err("a worker did not answer: the databases may be partly swapped")),
         (None, _) => Err(Refused::Unavailable.into()),
     }
 }

@@ -89,7 +89,7 @@ pub fn unpack(message: &[u8]) -> Result<(Header, &[u8]), String> {
         return Err("the header's checksum is wrong".to_owned());
     }
     if data[0] != VERSION {
-        return Err(format!("log frames of version {}; this side speaks {VERSION}", data[0]));
+        return Err(format!("log frames of version {}; this release supports version {VERSION}", data[0]));
     }
     let header = Header {
         flags: data[1],

@@ -174,7 +174,7 @@ impl LogTailer {
         }
         if tailer.position > ring::readable_to(tailer.map.word(log::HEAD)) {
             return Err(TailError::Layout(format!(
-                "position {} lies behind the log's end",
+                "position {} is beyond the end of the log",
                 tailer.position
             )));
         }

@@ -41,7 +41,7 @@ pub fn check_header(load: impl Fn(u64) -> u64, object_bytes: u64) -> Result<(), 
     let version = load(header::LAYOUT_VERSION);
     if version != LAYOUT_VERSION {
         return Err(OwnError::Layout(format!(
-            "the region has layout version {version}, this program has {LAYOUT_VERSION}"
+            "the region has layout version {version}, this release needs {LAYOUT_VERSION}"
         )));
     }
     let (table, index, heap, committed, bytes) = (

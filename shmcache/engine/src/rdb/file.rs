@@ -132,7 +132,7 @@ impl DumpFile {
         Damage {
             offset: self.offset + self.at as u64,
             what: match trouble {
-                Trouble::Short => "the file breaks off".into(),
+                Trouble::Short => "the file is truncated".into(),
                 Trouble::Bad => "damaged".into(),
                 Trouble::Unknown(code) => {
                     format!("RDB type {code} is unknown and cannot be skipped: import from the running server instead")
@@ -146,13 +146,13 @@ impl DumpFile {
         let (magic, version) = match source.chunk::<9>()? {
             [b'V', b'A', b'L', b'K', b'E', b'Y', version @ ..] => ("VALKEY", version.to_vec()),
             [b'R', b'E', b'D', b'I', b'S', version @ ..] => ("REDIS", version.to_vec()),
-            _ => return Err(Trouble::Fail(crate::commands::Fail::err("this is no dump file of Redis"))),
+            _ => return Err(Trouble::Fail(crate::commands::Fail::err("this is not a Redis RDB file"))),
         };
         let version: Option<u16> = std::str::from_utf8(&version).ok().and_then(|version| version.parse().ok());
         let version = version.ok_or(Trouble::Bad)?;
         if !is_known(version) || (magic == "VALKEY") != (version >= types::VALKEY) {
             return Err(Trouble::Fail(crate::commands::Fail::err(format!(
-                "version {version} of {magic}'s dump files is not known: copy the running server instead"
+                "unsupported version {version} of {magic}'s RDB format: import from the running server instead"
             ))));
         }
         self.version = version;
@@ -166,7 +166,7 @@ impl DumpFile {
                     let crc = crc64(self.crc, &[END]);
                     if !matches!(source.word()?, known if known == 0 || known == crc) {
                         return Err(Trouble::Fail(crate::commands::Fail::err(
-                            "the checksum is wrong: something in it is damaged",
+                            "the checksum is wrong: the file is corrupt",
                         )));
                     }
                 }
@@ -316,7 +316,7 @@ mod tests {
         assert!((1..data.len()).all(|step| found(&data, step).unwrap() == whole));
         let what = |data: &[u8]| found(data, 7).unwrap_err();
         for cut in 9..data.len() - 8 {
-            assert_eq!(what(&data[..cut]).what, "the file breaks off", "{cut}");
+            assert_eq!(what(&data[..cut]).what, "the file is truncated", "{cut}");
         }
         let last = data.len() - 1;
         data[last] ^= 1;

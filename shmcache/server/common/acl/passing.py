@@ -62,7 +62,7 @@ def _unpacked(data: bytes) -> tuple[Permissions, ...]:
     try:
         return tuple(_read(*one) for one in msgpack.unpackb(data))
     except (ValueError, TypeError, AttributeError) as error:
-        raise CommandFailed("ERR", f"the rights of the user cannot be read: {error!r}") from None
+        raise CommandFailed("ERR", f"the user's permissions cannot be read: {error!r}") from None
 
 
 _known = functools.lru_cache(ACL_PASSED_CACHED)(_unpacked)
@@ -77,6 +77,6 @@ def _read(begins_with_all: bool, listed: list[str], first_args: dict[str, list[b
     made.all_keys = patterns is None
     for pattern, kind in patterns or ():
         if kind not in _KINDS:
-            raise ValueError(f"no kind of access: {kind!r}")
+            raise ValueError(f"unknown access type: {kind!r}")
         made.add_pattern(pattern.decode("utf-8", "surrogateescape"), kind)
     return made

@@ -34,8 +34,9 @@ _DENIED: Final = {
     "channel": "this user has no permissions to access one of the channels used as arguments",
 }
 PROTECTED: Final = (
-    b"-DENIED This port is in protected mode: the default user has no password, so only clients of this host are let in. "
-    b"Give it one (--resp-password, or ACL SETUSER default from this host), or start with --resp-protected no.\r\n"
+    b"-DENIED This port is in protected mode: the default user has no password, so only clients on this "
+    b"host may connect. Set a password (--resp-password, or ACL SETUSER default from this host), or start "
+    b"with --resp-protected no.\r\n"
 )
 _NOBODY: Final = User("")
 
@@ -78,7 +79,7 @@ class Guard:
         except ConfigError as error:
             # The old rules stay in force; tried again when they change once more.
             self._shared.seen = self.turn[0]
-            self._log.error("the users cannot be read", reason=str(error))
+            self._log.error("the ACL users cannot be read", reason=str(error))
         self._changed(before)
 
     def change(self, how: Any) -> None:

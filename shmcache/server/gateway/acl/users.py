@@ -113,7 +113,8 @@ class User:
             log.warning("ACL rules for commands that do not exist here have no effect", user=self.name, rules=" ".join(words))
         if words := [one.databases for one in rules if one.databases]:
             log.warning(
-                "ACL rules that are limited to some databases allow nothing here: use alldbs and key patterns",
+                "ACL rules that are limited to some databases grant no access here: use alldbs and key "
+                "patterns",
                 user=self.name,
                 rules=" ".join(words),
             )
@@ -181,7 +182,7 @@ def parse(text: str) -> dict[str, User]:
         try:
             user = _parse_line(line)
             if user.name in users:
-                raise BadRule(f"the user '{user.name}' stands here for a second time")
+                raise BadRule(f"the user '{user.name}' is defined twice")
             if len(users) >= ACL_USERS_MAX:
                 raise BadRule(f"more than {ACL_USERS_MAX} users")
         except BadRule as error:
@@ -193,7 +194,7 @@ def parse(text: str) -> dict[str, User]:
 def _parse_line(line: str) -> User:
     words = line.split()
     if words[0].lower() != "user" or len(words) < 2:
-        raise BadRule(f"it begins with {words[0]!r}, not with 'user NAME'")
+        raise BadRule(f"the line begins with {words[0]!r}, not with 'user NAME'")
     check_name(words[1])
     user = User(words[1])
     for rule in merged(words[2:]):

@@ -26,7 +26,7 @@ from ..view import Row, named
 from .forecast import curves
 
 _PLOTTED: Final = ("time", "ops_per_s", "hit_ratio", "busy", "used_bytes", "memory_bytes", "evicted_per_s", "keys")
-_FAULT: Final = "a fault of this server; its log says more"
+_FAULT: Final = "internal error; see the server's log"
 
 
 class PageData:
@@ -52,7 +52,7 @@ class PageData:
                 self._survey_at = float("inf")
                 Thread(target=self._survey, name="page survey", daemon=True).start()
             if not self._changed.wait(METRICS_CONNECTION_S_MAX):
-                raise Unavailable("the instance gave no figures in time")
+                raise Unavailable("the instance did not return its statistics in time")
             if isinstance(self._latest, str):
                 raise Unavailable(self._latest)
             return self._latest | {"memory": self._memory}
@@ -114,7 +114,7 @@ class PageData:
     def _reason(self, error: Exception) -> str:
         if isinstance(error, ShmcacheError | OSError):
             return shown(str(error))
-        self._log.exception("no figures for the page")
+        self._log.exception("cannot collect statistics for the page")
         return _FAULT
 
     def close(self) -> None:

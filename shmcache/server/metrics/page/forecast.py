@@ -17,6 +17,6 @@ def curves(instance: str, stop: Event) -> Iterator[Row]:
         silent, now = curve.poll(), time.monotonic()
         if now >= due:
             if is_warm:
-                yield {"points": [], "reason": f"shard {silent[0]} gives no samples"} if silent else curve.result()
+                yield {"points": [], "reason": f"shard {silent[0]} provides no samples"} if silent else curve.result()
             curve.restart_counts()
             is_warm, due = True, now + min(now - began, PAGE_CURVE_S_MAX)

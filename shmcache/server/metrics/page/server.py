@@ -89,7 +89,7 @@ class _Handler(Handler):
 
     def _refuse_size(self, until: float) -> None:
         self.requestline, self.request_version = "", self.protocol_version
-        self.refuse(431, f"a request may have {PAGE_REQUEST_BYTES_MAX} bytes")
+        self.refuse(431, f"a request can have at most {PAGE_REQUEST_BYTES_MAX} bytes")
         # Closing with unread bytes would reset the connection, and the client might lose the answer.
         self.connection.shutdown(socket.SHUT_WR)
         while self._receive(PAGE_REQUEST_BYTES_MAX, until):
@@ -103,7 +103,7 @@ class _Handler(Handler):
             self.refuse(403, "the page is served as localhost or 127.0.0.1 only")
             return False
         if self.command != "GET":
-            self.refuse(405, "the page only reads", ("Allow", "GET"))
+            self.refuse(405, "the page is read-only", ("Allow", "GET"))
             return False
         return True
 
