@@ -21,7 +21,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "A {{ $labels.process }} of {{ $labels.instance }} does not answer. Run `shmcache status`."
+          summary: "A {{ $labels.process }} process of {{ $labels.instance }} does not answer. Run `shmcache status`."
 
       # Not changes(): it counts several deaths between two scrapes as one.
       - alert: ShmcacheWorkerRestarts
@@ -48,14 +48,14 @@ groups:
         expr: shmcache_aof_state{state=~"full|failed"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "The append-only file of {{ $labels.instance }} is in state {{ $labels.state }}. Run `shmcache doctor`."
+          summary: "The append-only file of {{ $labels.instance }} is in state {{ $labels.state }}, so writes do not reach the disk. Run `shmcache doctor`."
 
       - alert: ShmcacheSnapshotOverdue
         expr: shmcache_snapshot_overdue == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A snapshot of {{ $labels.instance }} failed or is late. Run `shmcache doctor`."
+          summary: "A snapshot of {{ $labels.instance }} failed or is overdue. Run `shmcache doctor`."
 
       - alert: ShmcacheReplicaBehind
         expr: shmcache_replica_lag_seconds > 5 or shmcache_replica_age_seconds > 5

@@ -15,7 +15,10 @@ Timeout = int | timedelta | None
 
 
 class ShmCache(BaseCache):
-    """`url` and `options` are those of `shmcache.Cache`. A timeout of 0 means no end."""
+    """A cachelib cache. `url` and further keyword arguments are those of `shmcache.Cache`.
+
+    A timeout of 0 means no expiry.
+    """
 
     serializer: Any = None
     """One of cachelib's, in place of shmcache's own encoding. Its output is not sealed."""

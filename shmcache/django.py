@@ -86,7 +86,11 @@ os.register_at_fork(after_in_child=_CacheAfterFork.forget)
 
 
 class Cache(BaseCache):  # type: ignore[misc]
-    """`close`, which Django calls after each request, does nothing: connections belong to the process."""
+    """A Django cache backend: `"BACKEND": "shmcache.django.Cache"`.
+
+    `LOCATION` is the address, and `OPTIONS` holds other arguments of `shmcache.Cache`. `close`, which Django
+    calls after each request, does nothing: the process keeps its connections.
+    """
 
     _cache = _CacheAfterFork()
 
@@ -97,7 +101,7 @@ class Cache(BaseCache):  # type: ignore[misc]
         _CacheAfterFork.backends.add(self)
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
-        """Seconds from now. None: no end. 0: the value is not kept."""
+        """Return the TTL in seconds. None means no expiry, and 0 stores nothing."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return None if seconds is None else min(max(float(seconds), 0), CACHE_TTL_S_MAX)
 
@@ -112,7 +116,7 @@ class Cache(BaseCache):  # type: ignore[misc]
         return {names[name]: value for name, value in self._cache.get_many(names).items()}
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        """If many callers miss the key at once, one of them calls `default`."""
+        """Return the value or store `default`. If many callers miss at once, only one calls `default`."""
         ttl = self.get_backend_timeout(timeout)
         if not callable(default) or ttl == 0:
             return super().get_or_set(key, default, timeout, version)
@@ -138,7 +142,7 @@ class Cache(BaseCache):  # type: ignore[misc]
         self._cache.store({self.make_and_validate_key(key, version): value}, self.get_backend_timeout(timeout))
 
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
-        """The keys that were not stored."""
+        """Store the values and return the keys that were not stored."""
         names = self._names(data, version)
         dropped = self._cache.store({name: data[key] for name, key in names.items()}, self.get_backend_timeout(timeout))
         return [key for name, key in names.items() if name in dropped]

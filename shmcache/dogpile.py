@@ -29,7 +29,10 @@ def _restored(stored: Any) -> Any:
 
 
 class Backend(CacheBackend):
-    """`arguments` are those of `shmcache.Cache`."""
+    """A dogpile.cache backend: `make_region().configure("shmcache")`.
+
+    `arguments` holds the arguments of `shmcache.Cache`.
+    """
 
     def __init__(self, arguments: Mapping[str, Any]) -> None:
         # dogpile.cache requires that a backend accepts arguments of other backends.

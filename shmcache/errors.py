@@ -1,57 +1,68 @@
-"""All errors that shmcache raises, in one tree.
+"""The exceptions of shmcache. Each class says when it is raised.
 
 ShmcacheError
-├── ConfigError              an option is wrong; names the option and where it came from
-├── InstanceNotFound         no instance of that name runs on this host
-│   └── StartFailed          and it could not be started; has the server's last line
-├── LoadFailed               the load that this caller has waited for raised an exception
-├── InstanceExists           another server of that name runs already
-├── LayoutMismatch           a region was written by another layout version
-├── NoSpace                  /dev/shm or the memory cgroup is full
-├── DamagedFile              a snapshot or log file is not what was written; names the file and the offset
-├── WrongKey                 a file is encrypted, and its key was not given; names the file and the key
-├── ArchiveError             the object store does not answer, or does not have what it should; names the object
-├── NotDurable               a write is applied in memory, but not on disk; or refused because the disk does not take any more
-├── WatchError               a watched key was changed before the transaction; nothing of it was executed
-├── LockError                a lock is not held, or cannot be had (also ValueError)
-│   ├── LockTimeout          it was not free in time (also CacheTimeout)
-│   └── LockNotOwnedError    it expired or was removed: somebody else may hold it
-│       └── LockLost         the same, found at the end of a `Cache.lock` block
-├── ProtocolError            bytes that are not the protocol
-├── LimitExceeded            a message, batch or queue is over its limit
-├── BadChannel               a channel's name or pattern that there cannot be (also ValueError)
-├── DataError                an argument has a type that cannot be stored (also TypeError)
-├── Unsupported              redis-py has this method, the clients here have not; says what to use instead (also AttributeError)
-├── NotReplicated            a write is applied locally, but fewer replicas have it than were asked for
-├── NotEnoughReplicas        refused: too few replicas are connected (min_replicas_to_write); nothing was executed
-├── TooStale                 refused: the replica is further behind than the read allows
-├── Unavailable              nobody answers for the shard (also ConnectionError)
-│   ├── OutcomeUnknown       a write was sent and its reply never came: it may or may not have happened
-│   └── NotAuthorized        the server refused the connection: a key is missing, wrong or not on its list
-├── CacheTimeout             the call's time ran out; a write may or may not have happened (also TimeoutError)
-└── ResponseError            a command's error reply, by its code:
-    ├── CommandFailed        ERR        ├── WrongType   WRONGTYPE     ├── OutOfMemory  OOM
-    ├── CrossSlot            CROSSSLOT  ├── Moved       MOVED         └── ReadOnly     READONLY
-    └── ShardFull            NOSPACE                                      └── Unblocked  UNBLOCKED
+├── ConfigError
+├── InstanceNotFound
+│   └── StartFailed
+├── LoadFailed
+├── InstanceExists
+├── LayoutMismatch
+├── NoSpace
+├── DamagedFile
+├── WrongKey
+├── ArchiveError
+├── NotDurable
+├── WatchError
+├── LockError (also ValueError)
+│   ├── LockNotOwnedError
+│   │   └── LockLost
+│   └── LockTimeout (also CacheTimeout)
+├── ProtocolError
+├── LimitExceeded
+├── BadChannel (also ValueError)
+├── DataError (also TypeError)
+├── Unsupported (also AttributeError)
+├── NotReplicated
+├── NotEnoughReplicas
+├── TooStale
+├── Unavailable (also ConnectionError)
+│   ├── OutcomeUnknown
+│   └── NotAuthorized
+├── CacheTimeout (also TimeoutError)
+└── ResponseError
+    ├── CommandFailed
+    ├── WrongType
+    ├── OutOfMemory
+    ├── CrossSlot
+    ├── Moved
+    ├── Wider
+    ├── NotReached
+    ├── ReadOnly
+    │   └── Unblocked
+    ├── StalePlan
+    ├── ScriptLacksReplicas (also NotEnoughReplicas)
+    ├── ScriptNotDurable (also NotDurable)
+    ├── ShardFull
+    └── OverLimit (also LimitExceeded)
 """
 
 from typing import Any
 
 
 class ShmcacheError(Exception):
-    """Base of everything that shmcache raises on purpose."""
+    """The base class of all shmcache errors."""
 
 
 class ConfigError(ShmcacheError):
-    """An option's value or source is wrong."""
+    """An option or argument is invalid. The message names the option and where it came from."""
 
 
 class InstanceNotFound(ShmcacheError):
-    """No instance of that name runs on this host (or it has just stopped)."""
+    """No instance of that name runs on this host."""
 
 
 class StartFailed(InstanceNotFound):
-    """The server that a client tried to start has ended. `log` is the path of its log."""
+    """An auto-started server failed to start. The message is its last line; `log` is the path of its log."""
 
     def __init__(self, message: str, log: str = "") -> None:
         super().__init__(message)
@@ -59,9 +70,10 @@ class StartFailed(InstanceNotFound):
 
 
 class LoadFailed(ShmcacheError):
-    """Another caller's load has raised an exception: `kind` is the name of its class, `text` its message.
+    """The load that this caller waited for raised an exception, with class name `kind` and message `text`.
 
-    Where that exception can be rebuilt, this one is also an instance of its class, with its arguments and attributes.
+    If that exception can be rebuilt, this one is also an instance of its class, with its arguments and
+    attributes.
     """
 
     def __init__(self, kind: str, text: str) -> None:
@@ -73,19 +85,21 @@ class LoadFailed(ShmcacheError):
 
 
 class InstanceExists(ShmcacheError):
-    """A server of that name runs already."""
+    """An instance of that name is already running."""
 
 
 class LayoutMismatch(ShmcacheError):
-    """A shared memory object is not ours or has another layout version."""
+    """A shared memory region has another layout version, or does not belong to shmcache."""
 
 
 class NoSpace(ShmcacheError):
-    """/dev/shm or the memory cgroup has no room for a region."""
+    """/dev/shm or the memory cgroup is full."""
 
 
 class DamagedFile(ShmcacheError):
-    """A file of the persistence is not what was written there. `name`, `offset` in bytes, `what` is wrong."""
+    """A snapshot or append-only file is corrupt. `name` is the file, `offset` the byte and `what`
+    the fault.
+    """
 
     def __init__(self, name: str, offset: int, what: str) -> None:
         super().__init__(f"{name}, offset {offset}: {what}")
@@ -93,23 +107,26 @@ class DamagedFile(ShmcacheError):
 
 
 class WrongKey(ShmcacheError):
-    """A file of the persistence is encrypted with a key that was not given."""
+    """A file is encrypted with a key that was not provided."""
 
 
 class ArchiveError(ShmcacheError):
-    """An object store cannot be reached, or does not have what it should have."""
+    """The archive's object store is unreachable, or an object is missing or wrong."""
 
 
 class NotDurable(ShmcacheError):
-    """The append-only file does not take writes (its disk is full, or failed). The message says whether this write was executed in memory."""
+    """The append-only file's disk is full or has failed.
+
+    The message says whether the write was applied in memory.
+    """
 
 
 class WatchError(ShmcacheError):
-    """A watched key was changed before the transaction was executed; nothing of it was."""
+    """A watched key changed, so the transaction was not executed."""
 
 
 class LockError(ShmcacheError, ValueError):
-    """A lock is not held, or could not be had in time. `lock_name`: its key."""
+    """A lock is not held or could not be acquired. `lock_name` is its key."""
 
     def __init__(self, message: str = "", lock_name: Any = None) -> None:
         super().__init__(message)
@@ -117,38 +134,35 @@ class LockError(ShmcacheError, ValueError):
 
 
 class LockNotOwnedError(LockError):
-    """The lock has expired or was removed: somebody else may hold it."""
+    """The lock expired or was deleted, so another client may hold it."""
 
 
 class LockLost(LockNotOwnedError):
-    """A lock had ended before its block did."""
+    """A lock or permit of `Cache` expired or was deleted before its release."""
 
 
 class ProtocolError(ShmcacheError):
-    """A frame or payload that does not follow docs/internals/protocol.md."""
+    """A message does not follow the wire protocol (docs/internals/protocol.md)."""
 
 
 class LimitExceeded(ShmcacheError):
-    """A message, batch or queue is over its limit; nothing was executed."""
+    """A message, batch or queue is over its limit. Nothing was executed."""
 
 
 class BadChannel(ShmcacheError, ValueError):
-    """A channel's name is empty, contains a zero byte, or is reserved."""
+    """A channel name is empty, too long, reserved, or contains a zero byte."""
 
 
 class DataError(ShmcacheError, TypeError):
-    """An argument is neither bytes, str, int nor float."""
+    """An argument is invalid, or a value has a type that cannot be stored."""
 
 
 class Unsupported(ShmcacheError, AttributeError):
-    """A method of redis-py's that this client does not have. The message says what there is instead."""
+    """This client lacks a redis-py method. The message names the alternative."""
 
 
 class NotReplicated(ShmcacheError):
-    """A write took effect here, but fewer replicas acknowledged it in time than were asked for.
-
-    `acknowledged` of `needed` replicas have it.
-    """
+    """A write was applied, but only `acknowledged` of the `needed` replicas confirmed it in time."""
 
     def __init__(self, message: str, acknowledged: int = 0, needed: int = 0) -> None:
         super().__init__(message)
@@ -156,40 +170,42 @@ class NotReplicated(ShmcacheError):
 
 
 class NotEnoughReplicas(ShmcacheError):
-    """Fewer replicas than `min_replicas_to_write` are connected and close; nothing was executed."""
+    """Fewer than `min_replicas_to_write` replicas are connected and in sync. Nothing was executed."""
 
 
 class TooStale(ShmcacheError):
-    """The replica that was asked is further behind than the read allows."""
+    """The replica lags by more than `max_staleness`."""
 
 
 class Unavailable(ShmcacheError, ConnectionError):
-    """The shard's worker could not be reached; nothing was executed."""
+    """The server could not be reached. Nothing was executed, unless the error is an OutcomeUnknown."""
 
 
 class OutcomeUnknown(Unavailable):
-    """A write went out and its reply never came: it may or may not have happened. Also when it was sent again and refused then."""
+    """The reply to a write was lost, so it may or may not have been executed.
+
+    This includes a write that was sent again and then refused.
+    """
 
 
 class NotAuthorized(Unavailable):
-    """The server refused the connection's handshake: a key is missing, wrong or not on its list."""
+    """The server refused the handshake: a key is missing, wrong or not authorized."""
 
 
 class CacheTimeout(ShmcacheError, TimeoutError):
-    """The call's time ran out.
+    """The call timed out.
 
-    A read changed nothing. A write that may be repeated (a plain SET, a DEL) may or may not have happened,
-    and is not executed any more: doing it again is safe. One that may not be repeated ends as
-    `OutcomeUnknown`.
+    An idempotent write, such as a plain SET or DEL, may have been executed. It will not be executed later,
+    and is safe to repeat. Other writes raise OutcomeUnknown instead.
     """
 
 
 class LockTimeout(LockError, CacheTimeout):
-    """A lock, or a permit of a semaphore, was not free in time."""
+    """A lock or semaphore could not be acquired in time."""
 
 
 class ResponseError(ShmcacheError):
-    """A command's error reply. `code` is its class (`WRONGTYPE`), `message` the rest."""
+    """An error reply to a command, with its `code` (such as `WRONGTYPE`) and `message`."""
 
     default_code = "ERR"
 
@@ -203,47 +219,51 @@ class ResponseError(ShmcacheError):
 
 
 class CommandFailed(ResponseError):
-    """ERR: wrong arity, syntax, not an integer, unknown command ..."""
+    """ERR: an unknown command, a syntax error, a wrong number of arguments or an invalid value."""
 
 
 class WrongType(ResponseError):
-    """WRONGTYPE: the key holds another kind of value."""
+    """WRONGTYPE: the key holds another type of value."""
 
     default_code = "WRONGTYPE"
 
 
 class OutOfMemory(ResponseError):
-    """OOM: the memory limit is reached and the policy may not evict."""
+    """OOM: the memory limit is reached, and the eviction policy cannot free enough."""
 
     default_code = "OOM"
 
 
 class CrossSlot(ResponseError):
-    """CROSSSLOT: the keys of one command or transaction hash to different slots."""
+    """CROSSSLOT: the keys are in different slots, and the request reached a server that cannot combine
+    shards.
+
+    That is an older release, or a replica that forwards writes.
+    """
 
     default_code = "CROSSSLOT"
 
 
 class Moved(ResponseError):
-    """MOVED: the shard that was asked does not own the key's slot (any more)."""
+    """MOVED: the shard does not own the key's slot."""
 
     default_code = "MOVED"
 
 
 class Wider(ResponseError):
-    """WIDER: the command, or the script, needs more shards than its keys say; the first one carries it out. No program sees it."""
+    """WIDER: a command or script needs more shards than its keys name. The client handles this itself."""
 
     default_code = "WIDER"
 
 
 class NotReached(ResponseError):
-    """UNAVAILABLE: a shard that the command needs beside the one that was asked is busy or being started; nothing was done."""
+    """UNAVAILABLE: another shard that the command needs is busy or starting. Nothing was executed."""
 
     default_code = "UNAVAILABLE"
 
 
 class ReadOnly(ResponseError):
-    """READONLY: a write to a replica, or in a message flagged read-only."""
+    """READONLY: a write was sent to a replica, or in a read-only request."""
 
     default_code = "READONLY"
 
@@ -259,31 +279,31 @@ class Unblocked(ReadOnly):
 
 
 class StalePlan(ResponseError):
-    """REPLAN: the request was split by an outdated slot map, and not executed. The client plans again; no program sees it."""
+    """REPLAN: the request used an outdated slot map and was not executed. The client handles this itself."""
 
     default_code = "REPLAN"
 
 
 class ScriptLacksReplicas(ResponseError, NotEnoughReplicas):
-    """NOREPLICAS: the write of one script among other commands."""
+    """NOREPLICAS: NotEnoughReplicas as the result of one script in a batch."""
 
     default_code = "NOREPLICAS"
 
 
 class ScriptNotDurable(ResponseError, NotDurable):
-    """MISCONF: the same while the append-only file takes no writes."""
+    """MISCONF: NotDurable as the result of one script in a batch."""
 
     default_code = "MISCONF"
 
 
 class ShardFull(ResponseError):
-    """NOSPACE: the host's shared memory is full, the write did not happen."""
+    """NOSPACE: /dev/shm is full. The write was not executed."""
 
     default_code = "NOSPACE"
 
 
 class OverLimit(ResponseError, LimitExceeded):
-    """LIMIT: a key or value is longer than the engine takes."""
+    """LIMIT: a key or value is too large."""
 
     default_code = "LIMIT"
 

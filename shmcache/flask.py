@@ -17,6 +17,11 @@ _UNSET_PREFIX: Final = "flask_cache_"
 
 
 class Cache(ShmCache, BaseCache):
+    """A Flask-Caching backend: `CACHE_TYPE = "shmcache.flask.Cache"`.
+
+    `CACHE_SHMCACHE_URL` is the address, and `CACHE_OPTIONS` holds other arguments of `shmcache.Cache`.
+    """
+
     _sealing_app: Flask | None = None
 
     @classmethod

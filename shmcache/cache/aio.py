@@ -20,13 +20,19 @@ _Argument = TypeVar("_Argument")
 
 
 class Cache(BaseCache):
-    """The methods of `shmcache.Cache`, awaited. A load may be a coroutine function; a plain one runs in the loop."""
+    """The methods of `shmcache.Cache`, awaited. It has no dict operators.
+
+    A load may be a coroutine function; a plain function runs in the event loop. `memoize`, `stats`, `lock`
+    and `semaphore` are not awaited. Use `async for` with `keys`. `aclose` is an alias of `close`.
+    """
 
     @property
     def client(self) -> Client:
+        """The asyncio `Client` of the same instance. It does not apply the prefix."""
         return self._loop_driver.client
 
     async def get(self, key: Key, default: Any = None) -> Any:
+        """Return the value, or `default` if it is missing or stale."""
         value = self._state.fetch(key)
         if value is MISSING:
             self._state.counts["misses"] += 1
@@ -34,15 +40,18 @@ class Cache(BaseCache):
         return await self._loops.get(key, default) if value is UNSURE else value
 
     async def view(self, key: Key) -> Any:
+        """Return a zero-copy, read-only view of the value. See `shmcache.Cache.view`."""
         value = self._state.view(key)
         return await complete_view(self._loops, key, value) if value is MISSING or value is UNSURE else value
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
+        """Return a dict of the keys that were found and their values."""
         return await self._loops.get_many(keys)
 
     async def get_or_compute(
         self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value:
+        """Return the value, or load it with stampede protection. See `shmcache.Cache.get_or_compute`."""
         value: _Value = self._state.fetch(key)
         if value is MISSING or value is UNSURE:
             value = await compute(self._loops, key, value, load, self._state.rules(ttl, how))
@@ -57,30 +66,39 @@ class Cache(BaseCache):
         ttl: Ttl = DEFAULT,
         **how: Unpack[LoadOptions],
     ) -> dict[_Argument, Any]:
+        """Return a dict with a value for each argument. See `shmcache.Cache.get_or_compute_many`."""
         return await compute_many(self._loops, arguments, load_many, key, self._state.rules(ttl, how))
 
     async def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
+        """Store a value. Raise DataError if it cannot be serialized."""
         await self._loops.set([(key, value)], ttl, tags)
 
     async def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
+        """Call `set` for each item, in batches. It is not atomic."""
         await self._loops.set_many(mapping, ttl, tags)
 
     async def add(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> bool:
+        """Store a value only if the key has none. Return whether it was stored."""
         return await self._loops.add(key, value, ttl, tags)
 
     async def touch(self, key: Key, ttl: Ttl = DEFAULT) -> bool:
+        """Set a new TTL. Return whether the key has a value."""
         return await self._loops.touch(key, ttl)
 
     async def incr(self, key: Key, by: int = 1, *, ttl: Ttl = DEFAULT) -> int:
+        """Atomically increment a counter and return its new value."""
         return await self._loops.incr(key, by, ttl)
 
     async def pop(self, key: Key, default: Any = None) -> Any:
+        """Atomically delete the key and return its value, or `default`."""
         return await self._loops.pop(key, default)
 
     async def ttl(self, key: Key) -> float | None:
+        """Return the seconds until the value expires or becomes stale. See `shmcache.Cache.ttl`."""
         return await remaining_ttl(self._loops, key)
 
     async def keys(self) -> AsyncIterator[Any]:
+        """Iterate over the keys that have a value, without the prefix, using SCAN."""
         cursor = 0
         while True:
             cursor, names = await next_keys(self._loops, cursor)
@@ -92,6 +110,7 @@ class Cache(BaseCache):
             await asyncio.sleep(0)
 
     async def count(self) -> int:
+        """Return the number of keys. It scans the instance."""
         total = 0
         async for _ in self.keys():
             total += 1
@@ -101,24 +120,31 @@ class Cache(BaseCache):
         return self.keys()
 
     async def delete(self, key: Key) -> bool:
+        """Delete a key and return whether it existed."""
         return await self._loops.delete_one(key)
 
     async def delete_many(self, keys: Iterable[Key]) -> int:
+        """Delete keys and return how many existed."""
         return await self._loops.delete_many(keys)
 
     async def delete_tag(self, *tags: Key) -> None:
+        """Invalidate all values that have one of these tags."""
         await self._loops.delete_tags(tags)
 
     async def clear(self) -> None:
+        """Delete all keys with this cache's prefix; without a prefix, all of database 0."""
         await self._loops.clear()
 
     def lock(self, name: Key, ttl: Seconds = LOCK_TTL_S, *, timeout: Seconds | None = None) -> AsyncLock:
+        """Return a lock for `async with`. See `shmcache.Cache.lock`."""
         return AsyncLock(self._threads.driver, self._loop_driver, name, ttl, timeout)
 
     def semaphore(self, name: Key, most: int, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> AsyncSemaphore:
+        """Return a semaphore for `async with`. See `shmcache.Cache.semaphore`."""
         return AsyncSemaphore(self._threads.driver, self._loop_driver, name, most, ttl, timeout)
 
     async def close(self) -> None:
+        """Finish background refreshes and disconnect. The cache reconnects if it is used again."""
         await self._loop_driver.close()
         self._state.close()
 

@@ -31,12 +31,15 @@ class BaseCache:
         timeout: float = CLIENT_TIMEOUT_S,
         **keys: str | None,
     ) -> None:
-        """Opens nothing: the first call does. Raises ConfigError.
+        """Create a cache, which connects at its first call. Raise ConfigError for an invalid argument.
 
-        `url`, `timeout`, `keys`: as for `connect`. `prefix` stands before all keys. `ttl`: seconds, for calls that
-        give none; None: no end. `start`: whether a server is started if none runs; by default if there is no address.
-        `when_down`: whether calls go on without a server, or raise. `pickle`: secret keys that seal pickled values.
-        `near`: by tcp, this process keeps copies of so many hot values (docs/guides/near-cache.md).
+        * `url`, `timeout`, and `server_key`, `client_key` and `curve` in `keys`: as for `connect`.
+        * `prefix`: precedes all keys, tags and locks.
+        * `ttl`: the default TTL; None means no expiry.
+        * `start`: whether to start a server if none runs. The default is true if there is no address.
+        * `when_down`: during an outage, "load" treats reads as misses and drops writes; "raise" raises.
+        * `pickle`: secret keys that sign pickled values, the newest first.
+        * `near`: over TCP, how many hot values this process keeps (docs/guides/near-cache.md).
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
@@ -63,16 +66,22 @@ class BaseCache:
     @overload
     def memoize(self, ttl: Ttl = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
     def memoize(self, ttl: Any = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
-        """A decorator that keeps the results of a function or coroutine function, as `get_or_compute` does.
+        """Decorate a function or coroutine function to cache its results (docs/guides/memoize.md).
 
-        `key`, and each of `tags`, is a pattern over its parameters, such as "price:{sku}". `key` may also be a
-        function of the same arguments. `ignore`: names or positions of arguments that do not affect the result.
-        `version`: results stay valid until this changes, instead of until the code changes.
+        The decorated function has the methods of `Memoized`. `ttl`, `stale`, `none_ttl` and `load_timeout`
+        are those of `get_or_compute`.
+
+        * `key`: a pattern over the parameters, such as "price:{sku}", or a function of the same arguments.
+        * `tags`: patterns of the same form.
+        * `ignore`: names or positions of arguments that do not affect the result.
+        * `version`: results stay valid until this changes, instead of until the code changes.
         """
         if callable(ttl):
             return memoized(self, DEFAULT, key, how, ttl)
         return partial(memoized, self, ttl, key, how)
 
     def stats(self) -> dict[str, int]:
-        """Counters of this object: hits, misses, loads, waits, stale, refused, dropped."""
+        """Return this object's counters: `hits`, `misses`, `loads`, `waits`, `stale`, `refused` and
+        `dropped`.
+        """
         return self._state.stats()

@@ -147,21 +147,27 @@ class _Guard(ABC):
 
 class _BlockingGuard(_Guard):
     def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> bool:
-        """Whether it was acquired. Waits up to `timeout` seconds, by default the object's own; -1 is no limit."""
+        """Return whether it was acquired.
+
+        Wait up to `timeout` seconds: by default the object's own, -1 for no limit.
+        """
         return run(self._acquire(self._threads, self._wait_ms(blocking, timeout)))
 
     def release(self) -> None:
-        """Raises LockError if this object does not hold it, LockLost if it had ended before."""
+        """Release it. Raise LockError if this object does not hold it, or LockLost if it ended early."""
         run(self._release(self._threads, None))
 
 
 class _AsyncGuard(_Guard):
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> bool:
-        """Whether it was acquired. Waits up to `timeout` seconds, by default the object's own; -1 is no limit."""
+        """Return whether it was acquired.
+
+        Wait up to `timeout` seconds: by default the object's own, -1 for no limit.
+        """
         return await self._acquire(self._loops, self._wait_ms(blocking, timeout))
 
     async def release(self) -> None:
-        """Raises LockError if this object does not hold it, LockLost if it had ended before."""
+        """Release it. Raise LockError if this object does not hold it, or LockLost if it ended early."""
         await self._release(self._loops, None)
 
 
@@ -229,7 +235,7 @@ class Semaphore(_Guard):
 
 
 class BlockingLock(Lock, _BlockingGuard):
-    """A lock of `shmcache.Cache`."""
+    """The result of `Cache.lock`, for `with` or `async with`. Threads and tasks may share it."""
 
 
 class AsyncLock(Lock, _AsyncGuard):
@@ -237,7 +243,7 @@ class AsyncLock(Lock, _AsyncGuard):
 
 
 class BlockingSemaphore(Semaphore, _BlockingGuard):
-    """A semaphore of `shmcache.Cache`."""
+    """The result of `Cache.semaphore`, for `with` or `async with`. Threads and tasks may share it."""
 
 
 class AsyncSemaphore(Semaphore, _AsyncGuard):

@@ -33,7 +33,7 @@ class MemoizeOptions(LoadOptions, total=False):
 
 
 class CacheInfo(NamedTuple):
-    """As in functools, for the calls of this process. The server limits and holds the results: no sizes."""
+    """Hits and misses of this process, as in functools. The sizes are None: the server holds the results."""
 
     hits: int
     misses: int
@@ -42,7 +42,10 @@ class CacheInfo(NamedTuple):
 
 
 class Memoized(Protocol[Parameters, Result]):
-    """For a coroutine function `delete`, `refresh` and `cache_clear` are awaited, too."""
+    """A function decorated with `memoize`. `__wrapped__` is the original function.
+
+    For a coroutine function, `delete`, `refresh` and `cache_clear` are awaited too.
+    """
 
     def __call__(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result: ...
 
@@ -54,19 +57,19 @@ class Memoized(Protocol[Parameters, Result]):
     def __get__(self, instance: object, owner: type, /) -> "Memoized[..., Result]": ...
 
     def key(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> str:
-        """The key of this call, without the cache's prefix."""
+        """Return the key for these arguments, without the cache's prefix."""
 
     def delete(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Any:
-        """Forget the result of this call."""
+        """Delete the stored result for these arguments."""
 
     def refresh(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
-        """Call the function now, and keep its result."""
+        """Call the function now, store its result and return it."""
 
     def cache_clear(self) -> Any:
-        """Forget all its results, and reset `cache_info`."""
+        """Delete all results of the function, and reset `cache_info`."""
 
     def cache_info(self) -> CacheInfo:
-        """How many calls of this process got a stored result, and how many ran the function."""
+        """Return this process's `hits` and `misses`, as in functools."""
 
 
 class Decorator(Protocol):

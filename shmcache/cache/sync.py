@@ -24,15 +24,20 @@ _NO_TAGS: Tags = ()
 
 
 class Cache(BaseCache):
-    """Python values that all processes of the host share (docs/guides/cache.md). Safe for threads and forks."""
+    """Python values shared by all processes of a host (docs/guides/cache.md). Thread-safe and fork-safe.
+
+    Times are seconds or a `timedelta`. An omitted `ttl` means the cache's default; None means no expiry. The
+    cache supports `cache[key]`, assignment, `del`, `in`, `len`, iteration and `with`. Invalid arguments raise
+    DataError.
+    """
 
     @property
     def client(self) -> Client:
-        """The plain client, with Redis' commands. It knows nothing of the prefix."""
+        """The Redis-style `Client` of the same instance. It does not apply the prefix."""
         return self._state.client
 
     def get(self, key: Key, default: Any = None) -> Any:
-        """The value, or `default` if there is no fresh one."""
+        """Return the value, or `default` if it is missing or stale."""
         value = self._state.fetch(key)
         if value is MISSING:
             self._state.counts["misses"] += 1
@@ -40,24 +45,30 @@ class Cache(BaseCache):
         return run(self._threads.get(key, default)) if value is UNSURE else value
 
     def view(self, key: Key) -> Any:
-        """A read-only ndarray, `pyarrow.Table` or memoryview of the value, without a copy (docs/guides/views.md).
+        """Return a zero-copy, read-only ndarray, `pyarrow.Table` or memoryview (docs/guides/views.md).
 
-        None if there is no fresh value. Raises DataError for a value of another type.
+        Return None if the value is missing or stale. Raise DataError for a value of another type.
         """
         value = self._state.view(key)
         return run(complete_view(self._threads, key, value)) if value is MISSING or value is UNSURE else value
 
     def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
-        """The keys that were found, with their values."""
+        """Return a dict of the keys that were found and their values."""
         return run(self._threads.get_many(keys))
 
     def get_or_compute(self, key: Key, load: Callable[[], _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]) -> _Value:
-        """The value. If it is missing, one caller of all processes calls `load`, and the others get its result.
+        """Return the value, or call `load()` and store its result, with stampede protection.
 
-        `stale`: seconds after `ttl` in which the old value is returned while it is loaded anew in the background.
-        `none_ttl`: how long a None is kept. `tags`: see `delete_tag`. `load_timeout`: seconds after which the next
-        waiter loads, too. Waiters get CacheTimeout after twice `load_timeout`. If the load raises, they get an
-        exception that is a LoadFailed and, where it can be rebuilt, an instance of the original class.
+        If many callers in any processes miss at once, one loads and the others wait for its result.
+
+        * `stale`: seconds after `ttl` in which the old value is returned while it is refreshed in the
+          background.
+        * `none_ttl`: the TTL of a None result; `ttl` by default.
+        * `tags`: see `delete_tag`.
+        * `load_timeout`: seconds after which the next waiter loads too; 30 by default.
+
+        Waiters get CacheTimeout after twice `load_timeout`. If the load raises, they get a LoadFailed that is
+        also an instance of the original class, if that can be rebuilt.
         """
         value: _Value = self._state.fetch(key)
         if value is MISSING or value is UNSURE:
@@ -73,28 +84,35 @@ class Cache(BaseCache):
         ttl: Ttl = DEFAULT,
         **how: Unpack[LoadOptions],
     ) -> dict[_Argument, Any]:
-        """The value for each argument. `load_many` gets the missing ones, and returns a dict or their values in order."""
+        """Return a dict with a value for each argument, like `get_or_compute`.
+
+        `load_many` gets a list of the missing arguments, and returns a dict or their values in order. `key`
+        is a pattern that turns an argument into a key, such as "user:{}".
+        """
         return run(compute_many(self._threads, arguments, load_many, key, self._state.rules(ttl, how)))
 
     def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = _NO_TAGS) -> None:
-        """Keep a value for `ttl` seconds; None: without an end. Raises DataError if it cannot be stored."""
+        """Store a value. Raise DataError if it cannot be serialized."""
         if tags is not _NO_TAGS or not self._threads.set_now(key, value, ttl):
             run(self._threads.set([(key, value)], ttl, tags))
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
-        """`set` for each item. It is no transaction."""
+        """Call `set` for each item, in batches. It is not atomic."""
         run(self._threads.set_many(mapping, ttl, tags))
 
     def add(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> bool:
-        """`set` if the key has no value; whether it had none."""
+        """Store a value only if the key has none. Return whether it was stored."""
         return run(self._threads.add(key, value, ttl, tags))
 
     def touch(self, key: Key, ttl: Ttl = DEFAULT) -> bool:
-        """Give the value a new `ttl`; whether there is one."""
+        """Set a new TTL. Return whether the key has a value."""
         return run(self._threads.touch(key, ttl))
 
     def incr(self, key: Key, by: int = 1, *, ttl: Ttl = DEFAULT) -> int:
-        """Add to a counter, atomically. A missing one begins at 0, and gets `ttl`."""
+        """Atomically increment a counter and return its new value.
+
+        A missing counter starts at 0 and gets `ttl`.
+        """
         return run(self._threads.incr(key, by, ttl))
 
     def pop(self, key: Key, default: Any = None) -> Any:
@@ -102,11 +120,15 @@ class Cache(BaseCache):
         return run(self._threads.pop(key, default))
 
     def ttl(self, key: Key) -> float | None:
-        """Seconds until the value expires or becomes stale; `math.inf` if it never does, None if there is none."""
+        """Return the seconds until the value expires or becomes stale: `math.inf` if never, None if it is
+        missing.
+        """
         return run(remaining_ttl(self._threads, key))
 
     def keys(self) -> Iterator[Any]:
-        """The keys that have a value, without the prefix, by SCAN. An int key comes back as a str."""
+        """Iterate over the keys that have a value, without the prefix, using SCAN. Int keys come
+        back as str.
+        """
         cursor = 0
         while True:
             cursor, names = run(next_keys(self._threads, cursor))
@@ -115,19 +137,19 @@ class Cache(BaseCache):
                 return
 
     def count(self) -> int:
-        """The number of `keys`, as `len`. It scans the instance."""
+        """Return the number of keys, like `len`. It scans the instance."""
         return sum(1 for _ in self.keys())
 
     def delete(self, key: Key) -> bool:
-        """Whether there was such a key. The result of a load that is under way will not be stored."""
+        """Delete a key and return whether it existed. A load of it that is in progress will not be stored."""
         return run(self._threads.delete_one(key))
 
     def delete_many(self, keys: Iterable[Key]) -> int:
-        """How many of them there were."""
+        """Delete keys and return how many existed."""
         return run(self._threads.delete_many(keys))
 
     def delete_tag(self, *tags: Key) -> None:
-        """All values that have one of these tags are missing from now on."""
+        """Invalidate all values that have one of these tags, in constant time."""
         run(self._threads.delete_tags(tags))
 
     def clear(self) -> None:
@@ -135,22 +157,23 @@ class Cache(BaseCache):
         run(self._threads.clear())
 
     def lock(self, name: Key, ttl: Seconds = LOCK_TTL_S, *, timeout: Seconds | None = None) -> BlockingLock:
-        """A lock for `with`, `async with`, or `acquire` and `release`; first come first served. It is not reentrant.
+        """Return a lock for all processes and hosts (docs/guides/locks.md). It is fair and not reentrant.
 
-        It is renewed while it is held, and free `ttl` seconds after its holder was killed. Entering raises
-        LockTimeout after `timeout` seconds; leaving raises LockLost if the lock had ended before.
+        The lock is renewed while it is held, and is free `ttl` seconds after its holder is killed. Entering
+        `with` raises LockTimeout after `timeout` seconds. Leaving it raises LockLost if the lock ended early.
         """
         return BlockingLock(self._threads.driver, self._loop_driver, name, ttl, timeout)
 
     def semaphore(self, name: Key, most: int, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> BlockingSemaphore:
-        """As `lock`, for up to `most` holders. A permit ends with its process.
+        """Return a semaphore: like `lock`, for up to `most` holders. A permit ends with its process.
 
-        With `ttl` it also ends so many seconds after its holder was stopped, and releasing it then raises LockLost.
+        With `ttl`, a permit also expires that long after its holder is paused; releasing it then raises
+        LockLost.
         """
         return BlockingSemaphore(self._threads.driver, self._loop_driver, name, most, ttl, timeout)
 
     def close(self) -> None:
-        """Finish background refreshes, and give up connections and mappings. A cache that is used again connects again."""
+        """Finish background refreshes and disconnect. The cache reconnects if it is used again."""
         self._state.close()
 
     def __enter__(self) -> Self:
@@ -193,5 +216,5 @@ def cached(ttl: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]
 @overload
 def cached(ttl: Ttl = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
 def cached(ttl: Any = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
-    """`memoize` of a `Cache()` that all such functions share."""
+    """Like `Cache.memoize`, on a default `Cache()` that all such functions share."""
     return _default().memoize(ttl, key=key, **how)

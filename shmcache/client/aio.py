@@ -23,9 +23,10 @@ from .waiting import waiting_steps
 
 
 class Client(ClientCore):
-    """The methods of `shmcache.Client`, to be awaited.
+    """The methods of `shmcache.Client`, awaited. It connects at its first call, or at `await client`.
 
-    It connects at the first use; `await client` connects at once.
+    `pipeline`, `pubsub`, `lock`, `register_script` and `with_options` are not awaited, and return asyncio
+    objects. Use `async for` with the `*_iter` methods. `aclose` is an alias of `close`.
     """
 
     def __init__(
@@ -43,7 +44,7 @@ class Client(ClientCore):
         self._channels = LoopChannels(self._access)
 
     def register_script(self, script: str | bytes) -> AsyncScript:
-        """A script as an object that is called with `keys=` and `args=`."""
+        """Return an `AsyncScript`, which is called with `keys=` and `args=`."""
         return AsyncScript(self, script)
 
     async def _run_async(self, args: tuple[Any, ...], timeout: float | None) -> Any:
@@ -55,7 +56,7 @@ class Client(ClientCore):
         return self._run_async(args, timeout)
 
     async def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
-        """List of values in the keys' order, None for a missing one. Not one moment over several shards."""
+        """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
         wanted = key_list(keys, args)
         return await self._run_async(("MGET", *wanted), timeout) if wanted else []
 
@@ -88,21 +89,24 @@ class Client(ClientCore):
     async def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None
     ) -> list[int]:
-        """Send many `(channel, message)` in as few requests as possible; the receivers of each."""
+        """Publish `(channel, message)` pairs in as few requests as possible.
+
+        Return each one's `publish` result.
+        """
         counts: list[int] = []
         for request in self._batches(messages):
             counts += await self._ask_hub_async(request, list, timeout)
         return counts
 
     def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub:
-        """An object that subscribes to channels and receives their messages."""
+        """Return a `PubSub`, which subscribes to channels and receives their messages."""
         return PubSub(self, ignore_subscribe_messages)
 
     def _after_fork(self) -> None:
         self._channels.after_fork()
 
     async def open(self) -> Self:
-        """Connect now. Raises InstanceNotFound, Unavailable, LayoutMismatch."""
+        """Connect now. Raise InstanceNotFound, Unavailable or LayoutMismatch on failure."""
         await self._channels.run(self._open_steps())
         return self
 
@@ -123,7 +127,7 @@ class Client(ClientCore):
         await self.close()
 
     async def close(self) -> None:
-        """Give up sockets and mappings. A client that is used again connects again."""
+        """Close sockets and unmap shared memory. The client reconnects if it is used again."""
         self._channels.close()
         self._leave_reader()
         self._route.detach()
@@ -131,18 +135,18 @@ class Client(ClientCore):
     aclose = close
 
     def pipeline(self, transaction: bool = False, shard_hint: None = None) -> "Pipeline":
-        """Collect commands (without `await`) and send them together by `await pipeline.execute()`."""
+        """Return a `Pipeline`. Queue commands without `await`, then `await pipeline.execute()`."""
         return Pipeline(self, transaction)
 
     def lock(self, name: Key, timeout: float | None = None, sleep: float = 0.1, blocking: bool = True, blocking_timeout: float | None = None,
              lock_class: type[AsyncLock] = AsyncLock, thread_local: bool = True, raise_on_release_error: bool = True) -> AsyncLock:  # fmt: skip
-        """As `shmcache.Client.lock`, with `async with` and methods that are awaited."""
+        """Like `shmcache.Client.lock`. Use `async with`, or await the lock's methods."""
         return lock_class(self, name, timeout, sleep, blocking, blocking_timeout, thread_local, raise_on_release_error)
 
     async def transaction(
         self, func: Callable[["Pipeline"], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool = False, watch_delay: float | None = None
     ) -> Any:
-        """As `shmcache.Client.transaction`; `func` may be a coroutine function."""
+        """Like `shmcache.Client.transaction`. `func` may be a coroutine function."""
         async with self.pipeline(transaction=True) as pipe:
             while True:
                 try:
@@ -160,7 +164,7 @@ class Client(ClientCore):
     async def scan_iter(
         self, match: Key | None = None, count: int | None = None, _type: str | None = None
     ) -> AsyncIterator[Any]:
-        """All keys that match, by SCAN."""
+        """Iterate over the matching keys with SCAN."""
         cursor = 0
         while True:
             cursor, keys = await self.scan(cursor, match, count, _type)
@@ -172,7 +176,9 @@ class Client(ClientCore):
     async def hscan_iter(
         self, name: Key, match: Key | None = None, count: int | None = None, no_values: bool | None = None
     ) -> AsyncIterator[Any]:
-        """All fields and values that match, or all fields, by HSCAN."""
+        """Iterate over the matching `(field, value)` pairs with HSCAN, or over the fields with
+        `no_values`.
+        """
         cursor = 0
         while True:
             cursor, found = await self.hscan(name, cursor, match, count, no_values)
@@ -182,7 +188,7 @@ class Client(ClientCore):
                 return
 
     async def sscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> AsyncIterator[Any]:
-        """All members that match, by SSCAN."""
+        """Iterate over the matching members with SSCAN."""
         cursor = 0
         while True:
             cursor, members = await self.sscan(name, cursor, match, count)
@@ -192,7 +198,7 @@ class Client(ClientCore):
                 return
 
     async def zscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> AsyncIterator[Any]:
-        """All `(member, score)` of which the member matches, by ZSCAN."""
+        """Iterate over the matching `(member, score)` pairs with ZSCAN."""
         cursor = 0
         while True:
             cursor, pairs = await self.zscan(name, cursor, match, count)
@@ -203,12 +209,15 @@ class Client(ClientCore):
 
 
 class Pipeline(PipelineCore):
-    """Collected commands of an asyncio client."""
+    """Like `shmcache.Pipeline`. Queue commands without `await`; await `execute`, `watch` and `unwatch`.
+
+    Between `watch` and `multi`, commands run immediately and are awaited.
+    """
 
     _client: Client
 
     async def execute(self, raise_on_error: bool = True, *, timeout: float | None = None) -> list[Any]:
-        """As `shmcache.Pipeline.execute`."""
+        """Like `shmcache.Pipeline.execute`."""
         commands, names = self._take()
         if not commands:
             return []
@@ -219,12 +228,12 @@ class Pipeline(PipelineCore):
         return self._finish(commands, names, results, raise_on_error)
 
     async def watch(self, *names: Key) -> bool:
-        """As `shmcache.Pipeline.watch`; commands are awaited from here on, until `multi`."""
+        """Like `shmcache.Pipeline.watch`. Until `multi`, commands are awaited."""
         self._watched({name: await self._client.key_stamp(name) for name in names})
         return True
 
     async def unwatch(self) -> bool:
-        """Watch nothing any more."""
+        """Stop watching all keys."""
         self.reset()
         return True
 
@@ -251,9 +260,9 @@ def connect(
     client_key: str | None = None,
     curve: str | None = None,
 ) -> Client:
-    """An asyncio client: await it, enter it by `async with`, or use it directly.
+    """Return an asyncio client. Await it, use it in `async with`, or call its methods directly.
 
-    Arguments as `shmcache.connect`.
+    The arguments are those of `shmcache.connect`.
     """
     options = RequestOptions(ack, ack_timeout, max_staleness)
     keys = {"server_key": server_key, "client_key": client_key, "curve": curve}

@@ -30,7 +30,10 @@ _Result = TypeVar("_Result")
 
 
 class Client(ClientCore):
-    """A connected client. Any number of threads may use one; a forked child may go on using it."""
+    """A client with redis-py's methods (docs/guides/client.md). Threads and forked children may share it.
+
+    Leaving a `with` block closes it.
+    """
 
     def __init__(
         self,
@@ -47,11 +50,13 @@ class Client(ClientCore):
         self._channels = Channels(self._access)
 
     def register_script(self, script: str | bytes) -> Script:
-        """A script as an object that is called with `keys=` and `args=`."""
+        """Return a `Script`, which is called with `keys=` and `args=`."""
         return Script(self, script)
 
     def get(self, name: Key, *, timeout: float | None = None) -> Any:
-        """The value, None if there is none. On the host: one look into shared memory, no socket, no lock."""
+        """Return the value, or None. On the server's host it reads shared memory, without a
+        socket or lock.
+        """
         # CPython specializes the load of an instance attribute, but not a method call through one.
         read = self._reader_get
         try:
@@ -61,7 +66,7 @@ class Client(ClientCore):
             return self._run(("GET", name), timeout)
 
     def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
-        """List of values in the keys' order, None for a missing one. Not one moment over several shards."""
+        """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
         wanted = key_list(keys, args)
         if not wanted:
             return []
@@ -71,21 +76,21 @@ class Client(ClientCore):
             return self._run(("MGET", *wanted), timeout)
 
     def hget(self, name: Key, key: Key, *, timeout: float | None = None) -> Any:
-        """The field's value, None if there is none. On the host: as `get`."""
+        """Return the value of a field, or None. On the server's host it reads shared memory."""
         try:
             return self._reader_hget(name, key)
         except (EngineError, CommandError, TypeError):
             return self._run(("HGET", name, key), timeout)
 
     def sismember(self, name: Key, value: Value, *, timeout: float | None = None) -> Any:
-        """1 if it is a member, else 0. On the host: as `get`."""
+        """Return 1 if `value` is a member, else 0. On the server's host it reads shared memory."""
         try:
             return self._reader_sismember(name, value)
         except (EngineError, CommandError, TypeError):
             return self._run(("SISMEMBER", name, value), timeout)
 
     def zscore(self, name: Key, value: Value, *, timeout: float | None = None) -> Any:
-        """The score, None if there is no such member. On the host: as `get`."""
+        """Return a member's score, or None. On the server's host it reads shared memory."""
         try:
             return self._reader_zscore(name, value)
         except (EngineError, CommandError, TypeError):
@@ -158,14 +163,17 @@ class Client(ClientCore):
     def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None
     ) -> list[int]:
-        """Send many `(channel, message)` in as few requests as possible; the receivers of each."""
+        """Publish `(channel, message)` pairs in as few requests as possible.
+
+        Return each one's `publish` result.
+        """
         counts: list[int] = []
         for request in self._batches(messages):
             counts += self._ask_hub(request, list, timeout)
         return counts
 
     def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub:
-        """An object that subscribes to channels and receives their messages."""
+        """Return a `PubSub`, which subscribes to channels and receives their messages."""
         return PubSub(self, ignore_subscribe_messages)
 
     def _drive(self, steps: Generator[Step, Any, _Result]) -> _Result:
@@ -175,32 +183,42 @@ class Client(ClientCore):
         self._channels.after_fork()
 
     def open(self) -> Self:
-        """Connect now. Raises InstanceNotFound, Unavailable, LayoutMismatch."""
+        """Connect now. Raise InstanceNotFound, Unavailable or LayoutMismatch on failure."""
         self._drive(self._open_steps())
         return self
 
     def close(self) -> None:
-        """Give up sockets and mappings. A client that is used again connects again."""
+        """Close sockets and unmap shared memory. The client reconnects if it is used again."""
         self._channels.close()
         self._channels = Channels(self._access)
         self._leave_reader()
         self._route.detach()
 
     def pipeline(self, transaction: bool = False, shard_hint: None = None) -> "Pipeline":
-        """Collect commands and send them together. A `transaction` is all or nothing, over any shards."""
+        """Return a `Pipeline`.
+
+        With `transaction=True` it is atomic, also across shards. `shard_hint` is ignored.
+        """
         return Pipeline(self, transaction)
 
     def lock(self, name: Key, timeout: float | None = None, sleep: float = 0.1, blocking: bool = True, blocking_timeout: float | None = None,
              lock_class: type[Lock] = Lock, thread_local: bool = True, raise_on_release_error: bool = True) -> Lock:  # fmt: skip
-        """A lock that all processes share, also as a context manager; see `Lock`."""
+        """Return a `Lock` on the key `name`, as in redis-py. It is also a context manager.
+
+        * `timeout`: seconds after which the lock expires; None means never.
+        * `blocking`, `blocking_timeout`, `sleep`: whether `acquire` waits, for how many seconds at most, and
+          the seconds between its attempts.
+        * `thread_local`: whether each thread that uses the object holds the lock separately.
+        """
         return lock_class(self, name, timeout, sleep, blocking, blocking_timeout, thread_local, raise_on_release_error)
 
     def transaction(
         self, func: Callable[["Pipeline"], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool = False, watch_delay: float | None = None
     ) -> Any:
-        """Call `func` with a pipeline that watches these keys and execute it, again until none of them was changed meanwhile.
+        """Call `func` with a pipeline that watches the keys, and execute it.
 
-        The results, or with `value_from_callable` what `func` returned.
+        Retry until no watched key has changed. Return the pipeline's results, or with `value_from_callable`
+        the result of `func`.
         """
         with self.pipeline(transaction=True) as pipe:
             while True:
@@ -217,7 +235,7 @@ class Client(ClientCore):
     def scan_iter(
         self, match: Key | None = None, count: int | None = None, _type: str | None = None
     ) -> Iterator[Any]:
-        """All keys that match, by SCAN."""
+        """Iterate over the matching keys with SCAN."""
         cursor = 0
         while True:
             cursor, keys = self.scan(cursor, match, count, _type)
@@ -228,7 +246,9 @@ class Client(ClientCore):
     def hscan_iter(
         self, name: Key, match: Key | None = None, count: int | None = None, no_values: bool | None = None
     ) -> Iterator[Any]:
-        """All fields and values that match, or all fields, by HSCAN."""
+        """Iterate over the matching `(field, value)` pairs with HSCAN, or over the fields with
+        `no_values`.
+        """
         cursor = 0
         while True:
             cursor, found = self.hscan(name, cursor, match, count, no_values)
@@ -237,7 +257,7 @@ class Client(ClientCore):
                 return
 
     def sscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> Iterator[Any]:
-        """All members that match, by SSCAN."""
+        """Iterate over the matching members with SSCAN."""
         cursor = 0
         while True:
             cursor, members = self.sscan(name, cursor, match, count)
@@ -246,7 +266,7 @@ class Client(ClientCore):
                 return
 
     def zscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> Iterator[Any]:
-        """All `(member, score)` of which the member matches, by ZSCAN."""
+        """Iterate over the matching `(member, score)` pairs with ZSCAN."""
         cursor = 0
         while True:
             cursor, pairs = self.zscan(name, cursor, match, count)
@@ -279,16 +299,19 @@ class Client(ClientCore):
 
 
 class Pipeline(PipelineCore):
-    """Collected commands of a sync client. Not for several threads at once."""
+    """Queues commands and sends them together. Use it from one thread at a time.
+
+    It has the command methods of `Client`. Each queues its command and returns the pipeline.
+    """
 
     _client: Client
 
     def execute(self, raise_on_error: bool = True, *, timeout: float | None = None) -> list[Any]:
-        """Run what was collected; results in order.
+        """Run the queued commands and return their results in order.
 
-        With `raise_on_error` the first error is raised at the end, else errors stand in the list. `CrossSlot`
-        and `LimitExceeded` of a transaction are raised before it is sent; one over several shards may raise `OutcomeUnknown`, or `Unavailable`
-        if nothing of it was done.
+        With `raise_on_error`, the first error is raised after all commands have run; otherwise errors are
+        items of the list. A transaction raises WatchError if a watched key changed, LimitExceeded if it is
+        too large, Unavailable if it was not executed, and OutcomeUnknown if its reply was lost.
         """
         commands, names = self._take()
         if not commands:
@@ -311,12 +334,15 @@ class Pipeline(PipelineCore):
         return results
 
     def watch(self, *names: Key) -> bool:
-        """Have `execute` raise WatchError if one of these keys is changed before. Commands run at once from here on, until `multi`."""
+        """Make `execute` raise WatchError if one of the keys changes.
+
+        Until `multi`, commands run immediately.
+        """
         self._watched({name: self._client.key_stamp(name) for name in names})
         return True
 
     def unwatch(self) -> bool:
-        """Watch nothing any more."""
+        """Stop watching all keys."""
         self.reset()
         return True
 
@@ -343,17 +369,21 @@ def connect(
     client_key: str | None = None,
     curve: str | None = None,
 ) -> Client:
-    """A connected client of `shm://NAME` or `tcp://HOST:PORT`. None: SHMCACHE_URL, else `default` or the own instance.
+    """Connect to an instance and return a `Client`.
 
-    `start`: start a server on this host whenever none runs (docs/guides/auto-start.md); raises StartFailed if that fails.
+    * `url`: `shm://NAME` or `tcp://HOST:PORT`. The default is `SHMCACHE_URL`, else the instance `default`,
+      else the auto-started instance.
+    * `decode_responses`: return `str` (UTF-8) instead of `bytes`.
+    * `timeout`: seconds for one call, including retries.
+    * `db`: the database, 0 to 15.
+    * `start`: start a server on this host whenever none runs (docs/guides/auto-start.md).
+    * `ack`, `ack_timeout`, `max_staleness`: see `Client.with_options`.
+    * `server_key`, `client_key`: for TCP, the server's public key or its file, and the file of this client's
+      key pair (docs/operations/security.md).
+    * `curve`: "off" allows an unencrypted connection to an address that is not loopback.
 
-    `decode_responses`: data comes as `str` (UTF-8) instead of `bytes`. `timeout`: seconds for one call with
-    all its retries. `db`: one of the 16 databases. `ack`, `ack_timeout`, `max_staleness`: see `Client.with_options`. Raises ConfigError (the
-    url, an option), InstanceNotFound, Unavailable, LayoutMismatch.
-
-    By tcp: `server_key` is the server's public key (or its file), `client_key` the file of this client's key
-    pair; `curve="off"` allows a plain connection to an address that is not loopback (docs/operations/security.md).
-    Raises NotAuthorized when the server refuses the keys.
+    Raise ConfigError for an invalid argument, NotAuthorized if the server refuses the keys, and
+    InstanceNotFound, StartFailed, Unavailable or LayoutMismatch if the instance cannot be used.
     """
     options = RequestOptions(ack, ack_timeout, max_staleness)
     keys = {"server_key": server_key, "client_key": client_key, "curve": curve}

@@ -81,10 +81,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         start: bool = False,
         **keys: str | None,
     ) -> None:
-        """Does not connect yet. `timeout` is seconds for a whole call with its retries. `db`: the database.
-
-        `start`, and `keys` (server_key, client_key, curve): as for `connect`.
-        """
+        """Unlike `connect`, the constructor connects only at the first call. See `connect` for the arguments."""
         if keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(keys.keys() - set(OPTIONS)))}")
         if db not in range(COUNT):
@@ -113,7 +110,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
 
     @classmethod
     def from_url(cls, url: str, **options: Any) -> Self:
-        """A client of that address, which connects when it is used first. Options as for `connect`."""
+        """Create a client that connects at its first call. It takes the arguments of `Client`."""
         return cls(url, **options)
 
     def __repr__(self) -> str:
@@ -132,11 +129,15 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     def with_options(
         self, *, ack: Ack | None = None, ack_timeout: float | None = None, max_staleness: float | None = None
     ) -> Self:
-        """This client with other wishes, for one call or many; it shares connections and mappings.
+        """Return a client with other replication options, which shares this client's connections.
 
-        `ack`: replicas that must have a write before it returns (a number, "quorum", "all"), else `NotReplicated` is raised: applied
-        here, not acknowledged. `ack_timeout`: seconds to wait for them. `max_staleness`: seconds that a replica may be behind when it answers a
-        read, else `TooStale`. What is not named stays as it is.
+        Options that are not given keep their values.
+
+        * `ack`: how many replicas must have a write before it returns: a number, "quorum" or "all". Otherwise
+          the write raises NotReplicated, although it was applied locally.
+        * `ack_timeout`: seconds to wait for these acknowledgements.
+        * `max_staleness`: seconds that a replica may lag when it answers a read. Otherwise the read raises
+          TooStale.
         """
         given: dict[str, Any] = {"ack": ack, "ack_timeout": ack_timeout, "max_staleness": max_staleness}
         view = copy.copy(self)
@@ -147,11 +148,16 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         return view
 
     def wait(self, num_replicas: int, timeout: int) -> Any:
-        """How many replicas have all that was written so far; waits until they are `num_replicas`, at most `timeout` ms (0: the call's own)."""
+        """Wait until `num_replicas` replicas have all writes so far. Return how many have them.
+
+        `timeout` is in milliseconds. The client's own timeout limits it, and applies if it is 0.
+        """
         return self._run(("WAIT", num_replicas, timeout))
 
     def execute_command(self, *args: Any, timeout: float | None = None) -> Any:
-        """Any command by name, as `execute_command("SET", "k", 1)`; results as the methods give them."""
+        """Run any command by name, as in `execute_command("SET", "k", 1)`. The result is that of
+        its method.
+        """
         publish = publisher(self, args)
         return super().execute_command(*args, timeout=timeout) if publish is None else publish(*args[1:], timeout=timeout)
 

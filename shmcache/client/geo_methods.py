@@ -11,7 +11,7 @@ Timeout = float | None
 
 
 class GeoMethods:
-    """Every command on places. They are members of sorted sets."""
+    """Geospatial indexes. They are stored as sorted sets."""
 
     __slots__ = ()
 
@@ -21,7 +21,10 @@ class GeoMethods:
     def geoadd(
         self, name: Key, values: Sequence[Value], nx: bool = False, xx: bool = False, ch: bool = False, *, timeout: Timeout = None
     ) -> Any:
-        """How many members are new, with `ch` also the moved ones. `values`: longitude, latitude, member, and so on."""
+        """Add positions from a flat list of longitude, latitude and member.
+
+        Return the number of new members; with `ch`, moved members count too.
+        """
         if nx and xx:
             raise DataError("geoadd: nx and xx are mutually exclusive")
         if len(values) % 3 != 0:
@@ -29,15 +32,15 @@ class GeoMethods:
         return self._run(("GEOADD", name, *flags(nx=nx, xx=xx, ch=ch), *values), timeout)
 
     def geodist(self, name: Key, place1: Value, place2: Value, unit: str | None = None, *, timeout: Timeout = None) -> Any:
-        """The distance, metres if `unit` says nothing else; None if a member is missing."""
+        """Return the distance in `unit` (metres by default), or None if a member is missing."""
         return self._run(("GEODIST", name, place1, place2, *(() if unit is None else (unit,))), timeout)
 
     def geohash(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:
-        """List of geohashes of 11 characters (str), None for a missing member."""
+        """Return a list of 11-character geohashes (str), with None for a missing member."""
         return self._run(("GEOHASH", name, *values), timeout)
 
     def geopos(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:
-        """List of `(longitude, latitude)`, None for a missing member."""
+        """Return a list of `(longitude, latitude)`, with None for a missing member."""
         return self._run(("GEOPOS", name, *values), timeout)
 
     def georadius(
@@ -45,7 +48,10 @@ class GeoMethods:
         withcoord: bool = False, withhash: bool = False, count: int | None = None, sort: str | None = None, store: Key | None = None,
         store_dist: Key | None = None, any: bool = False, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """As `geosearch` within a radius of a place; with `store` or `store_dist`, a key, how many are stored."""
+        """Like `geosearch` by radius.
+
+        With a key in `store` or `store_dist`, store the members and return their number.
+        """
         options = _options(withdist, withcoord, withhash, count, sort, any) + _store(store, store_dist)
         return self._run(("GEORADIUS", name, longitude, latitude, radius, unit or "m", *options), timeout)
 
@@ -54,7 +60,7 @@ class GeoMethods:
         withhash: bool = False, count: int | None = None, sort: str | None = None, store: Key | None = None,
         store_dist: Key | None = None, any: bool = False, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """As `georadius`, around a member."""
+        """Like `georadius`, around a member."""
         options = _options(withdist, withcoord, withhash, count, sort, any) + _store(store, store_dist)
         return self._run(("GEORADIUSBYMEMBER", name, member, radius, unit or "m", *options), timeout)
 
@@ -64,10 +70,11 @@ class GeoMethods:
         count: int | None = None, any: bool = False, withcoord: bool = False, withdist: bool = False, withhash: bool = False,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """List of members around a member or a place, within a radius or a box.
+        """Return the members within a radius or box around a member or position.
 
-        With `withdist`, `withhash`, `withcoord` each is a list: member, distance in `unit`, score (int), `(longitude, latitude)`. `sort`: ASC or DESC, by
-        distance. `count`: at most so many, the nearest unless `any`.
+        With `withdist`, `withhash` or `withcoord`, each result is a list: member, distance in `unit`, score
+        (int), `(longitude, latitude)`. `sort` is ASC or DESC, by distance. `count` limits the results to the
+        nearest ones, or with `any` to the first ones found.
         """
         options = _options(withdist, withcoord, withhash, count, sort, any)
         return self._run(("GEOSEARCH", name, *_shape(member, longitude, latitude, unit, radius, width, height), *options), timeout)
@@ -77,7 +84,10 @@ class GeoMethods:
         unit: str = "m", radius: float | None = None, width: float | None = None, height: float | None = None, sort: str | None = None,
         count: int | None = None, any: bool = False, storedist: bool = False, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """How many members, found as by `geosearch`, are stored under `dest`; with `storedist` their scores are the distances."""
+        """Store the result of `geosearch` in `dest` and return its size.
+
+        With `storedist`, the scores are the distances.
+        """
         options = [*_options(False, False, False, count, sort, any), *flags(storedist=storedist)]
         shape = _shape(member, longitude, latitude, unit, radius, width, height)
         return self._run(("GEOSEARCHSTORE", dest, name, *shape, *options), timeout)

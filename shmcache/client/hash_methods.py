@@ -23,7 +23,7 @@ Timeout = float | None
 
 
 class HashMethods:
-    """Every command on hashes. `key` is the field, as in redis-py."""
+    """Hashes. As in redis-py, `name` is the hash and `key` is usually a field."""
 
     __slots__ = ()
 
@@ -31,7 +31,7 @@ class HashMethods:
     def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     def hget(self, name: Key, key: Key, *, timeout: Timeout = None) -> Any:
-        """The field's value, None if there is none."""
+        """Return the value of a field, or None."""
         return self._run(("HGET", name, key), timeout)
 
     def hset(
@@ -44,59 +44,62 @@ class HashMethods:
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """How many fields are new. `items` is a flat list of fields and values."""
+        """Set fields and return the number of new ones. `items` is a flat list of fields and values."""
         return self._run(("HSET", name, *_pairs("hset", key, value, mapping, items)), timeout)
 
     def hsetnx(self, name: Key, key: Key, value: Value, *, timeout: Timeout = None) -> Any:
-        """1 if the field was absent and is set now, else 0."""
+        """Set a field if it does not exist. Return 1 if it was set, else 0."""
         return self._run(("HSETNX", name, key, value), timeout)
 
     def hmset(self, name: Key, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:
-        """True. As `hset` with a mapping."""
+        """Like `hset` with a mapping, but return True."""
         return self._run(("HMSET", name, *_pairs("hmset", None, None, mapping, None)), timeout)
 
     def hmget(self, name: Key, keys: Any, *args: Key, timeout: Timeout = None) -> Any:
-        """List of values in the fields' order, None for a missing one."""
+        """Return the values of the fields in order, with None for a missing field."""
         return self._run(("HMGET", name, *key_list(keys, args)), timeout)
 
     def hgetall(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Dict of all fields and values."""
+        """Return a dict of all fields and values."""
         return self._run(("HGETALL", name), timeout)
 
     def hkeys(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """List of all fields."""
+        """Return a list of all fields."""
         return self._run(("HKEYS", name), timeout)
 
     def hvals(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """List of all values."""
+        """Return a list of all values."""
         return self._run(("HVALS", name), timeout)
 
     def hlen(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Number of fields."""
+        """Return the number of fields."""
         return self._run(("HLEN", name), timeout)
 
     def hexists(self, name: Key, key: Key, *, timeout: Timeout = None) -> Any:
-        """Whether the field exists."""
+        """Return whether the field exists."""
         return self._run(("HEXISTS", name, key), timeout)
 
     def hstrlen(self, name: Key, key: Key, *, timeout: Timeout = None) -> Any:
-        """Length of the field's value in bytes, 0 if there is none."""
+        """Return the length of a field's value in bytes, or 0 for a missing field."""
         return self._run(("HSTRLEN", name, key), timeout)
 
     def hdel(self, name: Key, *keys: Key, timeout: Timeout = None) -> Any:
-        """How many fields there were."""
+        """Delete fields and return how many existed."""
         return self._run(("HDEL", name, *keys), timeout)
 
     def hincrby(self, name: Key, key: Key, amount: int = 1, *, timeout: Timeout = None) -> Any:
-        """The new number."""
+        """Increment a field and return its new value."""
         return self._run(("HINCRBY", name, key, amount), timeout)
 
     def hincrbyfloat(self, name: Key, key: Key, amount: float = 1.0, *, timeout: Timeout = None) -> Any:
-        """The new number as float."""
+        """Increment a field and return its new value as a float."""
         return self._run(("HINCRBYFLOAT", name, key, amount), timeout)
 
     def hrandfield(self, key: Key, count: int | None = None, withvalues: bool = False, *, timeout: Timeout = None) -> Any:
-        """A random field or None; with `count` a list, with values a flat one. A negative count may repeat some."""
+        """Return a random field or None; with `count`, a list.
+
+        A negative `count` allows repeats. With `withvalues`, each field is followed by its value.
+        """
         options = () if count is None else (count, *flags(withvalues=withvalues))
         return self._run(("HRANDFIELD", key, *options), timeout)
 
@@ -110,7 +113,7 @@ class HashMethods:
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """`(next cursor, dict)`, without values `(next cursor, fields)`; 0 begins and ends. What is always there is given at least once."""
+        """Return `(next cursor, dict)`, or `(next cursor, fields)` with `no_values`. See `scan`."""
         options = [*scan_options(match, count), *flags(novalues=bool(no_values))]
         return self._run(("HSCAN", name, cursor, *options), timeout)
 
@@ -119,52 +122,56 @@ class HashMethods:
         self, name: Key, seconds_left: Seconds, *fields: Key, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
         timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """A number for each field: -2 no such field, 0 the condition was not met, 1 set, 2 deleted, as the time has passed."""
+        """Set the TTL of fields in seconds.
+
+        Return a code for each: 1 set, 2 deleted because the time has passed, 0 condition not met, -2 no such
+        field.
+        """
         return self._run(("HEXPIRE", name, seconds(seconds_left), *flags(nx=nx, xx=xx, gt=gt, lt=lt), *listed(fields)), timeout)
 
     def hpexpire(
         self, name: Key, ms_left: Seconds, *fields: Key, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
         timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """As `hexpire`, in milliseconds."""
+        """Like `hexpire`, in milliseconds."""
         return self._run(("HPEXPIRE", name, milliseconds(ms_left), *flags(nx=nx, xx=xx, gt=gt, lt=lt), *listed(fields)), timeout)
 
     def hexpireat(
         self, name: Key, when: Moment, *fields: Key, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
         timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """As `hexpire`, at a moment in unix seconds or a datetime."""
+        """Like `hexpire`, at a Unix time in seconds or a datetime."""
         return self._run(("HEXPIREAT", name, unix_seconds(when), *flags(nx=nx, xx=xx, gt=gt, lt=lt), *listed(fields)), timeout)
 
     def hpexpireat(
         self, name: Key, when: Moment, *fields: Key, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
         timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """As `hexpire`, at a moment in unix milliseconds or a datetime."""
+        """Like `hexpire`, at a Unix time in milliseconds or a datetime."""
         return self._run(("HPEXPIREAT", name, unix_milliseconds(when), *flags(nx=nx, xx=xx, gt=gt, lt=lt), *listed(fields)), timeout)
 
     def httl(self, key: Key, *fields: Key, timeout: Timeout = None) -> Any:
-        """Seconds left of each field, rounded up; -1 without deadline, -2 without field."""
+        """Return each field's TTL in seconds, rounded up: -1 if it has none, -2 for a missing field."""
         return self._run(("HTTL", key, *listed(fields)), timeout)
 
     def hpttl(self, key: Key, *fields: Key, timeout: Timeout = None) -> Any:
-        """Milliseconds left of each field; -1 without deadline, -2 without field."""
+        """Like `httl`, in milliseconds."""
         return self._run(("HPTTL", key, *listed(fields)), timeout)
 
     def hexpiretime(self, key: Key, *fields: Key, timeout: Timeout = None) -> Any:
-        """Deadline of each field, unix seconds; -1 without, -2 without field."""
+        """Return each field's expiry time in Unix seconds: -1 if it has none, -2 for a missing field."""
         return self._run(("HEXPIRETIME", key, *listed(fields)), timeout)
 
     def hpexpiretime(self, key: Key, *fields: Key, timeout: Timeout = None) -> Any:
-        """Deadline of each field, unix milliseconds; -1 without, -2 without field."""
+        """Like `hexpiretime`, in milliseconds."""
         return self._run(("HPEXPIRETIME", key, *listed(fields)), timeout)
 
     def hpersist(self, name: Key, *fields: Key, timeout: Timeout = None) -> Any:
-        """1 for each field whose deadline was removed, -1 without deadline, -2 without field."""
+        """Remove the TTL of fields. Return for each: 1 removed, -1 it had none, -2 no such field."""
         return self._run(("HPERSIST", name, *listed(fields)), timeout)
 
     def hgetdel(self, name: Key, *keys: Key, timeout: Timeout = None) -> Any:
-        """List of the fields' values, which are gone now."""
+        """Delete fields and return a list of their values."""
         return self._run(("HGETDEL", name, *listed(keys)), timeout)
 
     def hgetex(
@@ -178,7 +185,7 @@ class HashMethods:
         persist: bool = False,
         timeout: Timeout = None,
     ) -> Any:
-        """List of the fields' values; changes their deadlines."""
+        """Return a list of the fields' values, and change their TTL."""
         options = expiry_options(ex, px, exat, pxat) + flags(persist=persist)
         return self._run(("HGETEX", name, *options, *listed(keys)), timeout)
 
@@ -198,7 +205,10 @@ class HashMethods:
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """1 if the fields are set now, else 0. `data_persist_option`: `FNX` (only if none of them exists) or `FXX` (only if all do)."""
+        """Set fields with a TTL. Return 1 if they were set, else 0.
+
+        `data_persist_option` is `FNX` (only if none of the fields exists) or `FXX` (only if all exist).
+        """
         condition = [] if data_persist_option is None else [getattr(data_persist_option, "value", data_persist_option)]
         pairs = _pairs("hsetex", key, value, mapping, items)
         options = [*condition, *expiry_options(ex, px, exat, pxat), *flags(keepttl=keepttl)]

@@ -263,7 +263,7 @@ def as_bytes(name: Any) -> bytes:
 
 
 class ChannelMethods:
-    """Commands about channels; the base of both clients. What `_ask_hub` returns, a method returns."""
+    """Publishing. Pipelines have only `publish` and `spublish` (docs/guides/pubsub.md)."""
 
     __slots__ = ()
     decode_responses: bool
@@ -272,34 +272,34 @@ class ChannelMethods:
     def _ask_hub(self, request: Request, finish: Callable[[list[Any]], Any], timeout: Timeout) -> Any: ...
 
     def publish(self, channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
-        """Send a message to all subscribers; how many subscriptions it met at this instance's hub."""
+        """Publish a message. Return the number of subscriptions on this instance that it matched."""
         return self._ask_hub(publishing_one(CHANNEL, channel, message), _first, timeout)
 
     def spublish(self, shard_channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
-        """As `publish`, to a shard channel."""
+        """Like `publish`, to a shard channel."""
         return self._ask_hub(publishing_one(SHARD, shard_channel, message), _first, timeout)
 
     def _batches(self, messages: Iterable[tuple[Key, Value]]) -> list[Request]:
         return batches(publish_command("PUBLISH", channel, message) for channel, message in messages)
 
     def pubsub_channels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
-        """Channels that have subscribers, of those that match the pattern."""
+        """Return the channels that have subscribers and match the pattern."""
         return self._ask_hub(asking(plain(("PUBSUB", "CHANNELS", pattern))), self._names, timeout)
 
     def pubsub_shardchannels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
-        """Shard channels that have subscribers."""
+        """Like `pubsub_channels`, for shard channels."""
         return self._ask_hub(asking(plain(("PUBSUB", "SHARDCHANNELS", pattern))), self._names, timeout)
 
     def pubsub_numsub(self, *args: Key, timeout: Timeout = None) -> Any:
-        """`(channel, subscriptions)` of each channel that is named."""
+        """Return `(channel, number of subscriptions)` for each channel."""
         return self._ask_hub(asking(plain(("PUBSUB", "NUMSUB", *args))), self._counts, timeout)
 
     def pubsub_shardnumsub(self, *args: Key, timeout: Timeout = None) -> Any:
-        """`(shard channel, subscriptions)` of each one that is named."""
+        """Like `pubsub_numsub`, for shard channels."""
         return self._ask_hub(asking(plain(("PUBSUB", "SHARDNUMSUB", *args))), self._counts, timeout)
 
     def pubsub_numpat(self, *, timeout: Timeout = None) -> Any:
-        """Number of different patterns that are subscribed to."""
+        """Return the number of distinct patterns that have subscribers."""
         return self._ask_hub(asking(("PUBSUB", "NUMPAT")), _first, timeout)
 
     def _text(self, name: bytes) -> Any:

@@ -114,7 +114,7 @@ class LockCore:
 
 
 class Lock(LockCore):
-    """A lock of a sync client."""
+    """A redis-py-style lock, from `Client.lock`. It is not renewed automatically."""
 
     def _run(self, calls: Calls) -> Any:
         result = None
@@ -127,27 +127,32 @@ class Lock(LockCore):
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
     ) -> bool:
-        """Whether the lock is held now. What is not given is as the lock was made."""
+        """Try to acquire the lock and return whether it is held. Arguments default to those of
+        `Client.lock`.
+        """
         return bool(self._run(self._acquire(sleep, blocking, blocking_timeout, token)))
 
     def release(self) -> None:
-        """Give it up. Raises LockError if it is not held, LockNotOwnedError if somebody else may hold it."""
+        """Release the lock.
+
+        Raise LockError if it is not held, or LockNotOwnedError if it expired or was deleted.
+        """
         self._run(self._release())
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
-        """Hold it for so many more seconds, or with `replace_ttl` for so many from now on. Raises as `release`."""
+        """Add seconds to the lock's TTL, or with `replace_ttl` replace it. Raise the errors of `release`."""
         return bool(self._run(self._extend(additional_time, replace_ttl)))
 
     def reacquire(self) -> bool:
-        """Hold it for its timeout from now on. Raises as `release`."""
+        """Reset the lock's TTL to its `timeout`. Raise the errors of `release`."""
         return bool(self._run(self._reacquire()))
 
     def owned(self) -> bool:
-        """Whether this thread holds it."""
+        """Return whether this thread holds the lock."""
         return bool(self._run(self._owned()))
 
     def locked(self) -> bool:
-        """Whether anybody holds it."""
+        """Return whether any client holds the lock."""
         return bool(self._run(self._locked()))
 
     def __enter__(self) -> Self:
@@ -164,7 +169,7 @@ class Lock(LockCore):
 
 
 class AsyncLock(LockCore):
-    """The same for the asyncio client: every method is awaited."""
+    """A `Lock` of the asyncio client. All its methods are awaited."""
 
     async def _run(self, calls: Calls) -> Any:
         result = None

@@ -40,7 +40,7 @@ Timeout = float | None
 
 
 class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMethods, SetMethods, StreamMethods, ValueMethods, ZsetMethods):
-    """Every command that concerns data; the base of both clients and both pipelines."""
+    """Strings, keys and expiry."""
 
     __slots__ = ()
 
@@ -52,7 +52,9 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         return self._run(args)
 
     def execute_command(self, *args: Any, timeout: Timeout = None) -> Any:
-        """Any command by name, as `execute_command("SET", "k", 1)`; results as the methods give them."""
+        """Run any command by name, as in `execute_command("SET", "k", 1)`. The result is that of
+        its method.
+        """
         if not args:
             raise DataError("execute_command needs a command")
         name = args[0].decode() if isinstance(args[0], bytes) else str(args[0])
@@ -62,7 +64,7 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
 
     # --- strings ---------------------------------------------------------------------------------
     def get(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """The value, None if there is none."""
+        """Return the value, or None if the key does not exist."""
         return self._run(("GET", name), timeout)
 
     def set(
@@ -82,34 +84,38 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """True; None if `nx`, `xx`, `ifeq` or `ifne` forbade it; with `get` the old value or None."""
+        """Set a value. Return True, or None if `nx`, `xx`, `ifeq` or `ifne` prevented it.
+
+        With `get`, return the old value or None. `ex` and `px` are a TTL in seconds or milliseconds; `exat`
+        and `pxat` are Unix times.
+        """
         if ex is px is exat is pxat is ifeq is ifne is None and not (nx or xx or keepttl or get):
             return self._run(("SET", name, value), timeout)
         options = expiry_options(ex, px, exat, pxat) + flags(nx=nx, xx=xx, keepttl=keepttl, get=get)
         return self._run(("SET", name, value, *options, *comparison(ifeq, ifne)), timeout)
 
     def delex(self, name: Key, ifeq: Value | None = None, ifne: Value | None = None, *, timeout: Timeout = None) -> Any:
-        """Delete the key, if its value equals `ifeq` or differs from `ifne`: 1 or 0."""
+        """Delete the key if its value equals `ifeq`, or differs from `ifne`. Return 1 or 0."""
         return self._run(("DELEX", name, *comparison(ifeq, ifne)), timeout)
 
     def setnx(self, name: Key, value: Value, *, timeout: Timeout = None) -> Any:
-        """Whether it was absent and is set now."""
+        """Set a value if the key does not exist. Return whether it was set."""
         return self._run(("SETNX", name, value), timeout)
 
     def setex(self, name: Key, time: Seconds, value: Value, *, timeout: Timeout = None) -> Any:
-        """True."""
+        """Set a value with a TTL in seconds. Return True."""
         return self._run(("SETEX", name, seconds(time), value), timeout)
 
     def psetex(self, name: Key, time_ms: Seconds, value: Value, *, timeout: Timeout = None) -> Any:
-        """True."""
+        """Set a value with a TTL in milliseconds. Return True."""
         return self._run(("PSETEX", name, milliseconds(time_ms), value), timeout)
 
     def getset(self, name: Key, value: Value, *, timeout: Timeout = None) -> Any:
-        """The old value or None."""
+        """Set a value and return the old one, or None."""
         return self._run(("GETSET", name, value), timeout)
 
     def getdel(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """The value, which is gone now, or None."""
+        """Delete the key and return its value, or None."""
         return self._run(("GETDEL", name), timeout)
 
     def getex(
@@ -123,61 +129,61 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """The value or None; changes its expiry."""
+        """Return the value or None, and change its TTL."""
         options = expiry_options(ex, px, exat, pxat) + flags(persist=persist)
         return self._run(("GETEX", name, *options), timeout)
 
     def mget(self, keys: Any, *args: Key, timeout: Timeout = None) -> Any:
-        """List of values in the keys' order, None for a missing one. Not one moment over several shards."""
+        """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
         return self._run(("MGET", *key_list(keys, args)), timeout)
 
     def mset(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:
-        """True. Atomic per shard."""
+        """Set several values atomically, also across shards. Return True."""
         return self._run(("MSET", *_pairs(mapping)), timeout)
 
     def msetnx(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:
-        """Whether all were absent and are set now. The keys share a slot."""
+        """Set several values atomically if none of the keys exists. Return whether they were set."""
         return self._run(("MSETNX", *_pairs(mapping)), timeout)
 
     def incr(self, name: Key, amount: int = 1, *, timeout: Timeout = None) -> Any:
-        """The new number."""
+        """Increment a counter and return its new value."""
         return self._run(("INCRBY", name, amount), timeout)
 
     def incrby(self, name: Key, amount: int = 1, *, timeout: Timeout = None) -> Any:
-        """The new number."""
+        """The same as `incr`."""
         return self._run(("INCRBY", name, amount), timeout)
 
     def decr(self, name: Key, amount: int = 1, *, timeout: Timeout = None) -> Any:
-        """The new number."""
+        """Decrement a counter and return its new value."""
         return self._run(("DECRBY", name, amount), timeout)
 
     def decrby(self, name: Key, amount: int = 1, *, timeout: Timeout = None) -> Any:
-        """The new number."""
+        """The same as `decr`."""
         return self._run(("DECRBY", name, amount), timeout)
 
     def incrbyfloat(self, name: Key, amount: float = 1.0, *, timeout: Timeout = None) -> Any:
-        """The new number as float."""
+        """Increment a number and return its new value as a float."""
         return self._run(("INCRBYFLOAT", name, amount), timeout)
 
     def append(self, key: Key, value: Value, *, timeout: Timeout = None) -> Any:
-        """The new length in bytes."""
+        """Append to a value and return its new length in bytes."""
         return self._run(("APPEND", key, value), timeout)
 
     def strlen(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Length in bytes, 0 if there is none."""
+        """Return the length in bytes, or 0 for a missing key."""
         return self._run(("STRLEN", name), timeout)
 
     def getrange(self, key: Key, start: int, end: int, *, timeout: Timeout = None) -> Any:
-        """The bytes from `start` to `end` inclusive; negative counts from the end."""
+        """Return the bytes from `start` to `end`, inclusive. A negative offset counts from the end."""
         return self._run(("GETRANGE", key, start, end), timeout)
 
     def setrange(self, name: Key, offset: int, value: Value, *, timeout: Timeout = None) -> Any:
-        """The new length in bytes."""
+        """Overwrite bytes from `offset` on. Return the new length."""
         return self._run(("SETRANGE", name, offset, value), timeout)
 
     # --- compare and set --------------------------------------------------------------------------
     def get_stamped(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """`(value, stamp)` or None. The stamp is a number that grows with every write of the key."""
+        """Return `(value, stamp)`, or None. The stamp is a version that grows with every write of the key."""
         return self._run(("GETSTAMP", name), timeout)
 
     def set_if_stamp(
@@ -193,7 +199,10 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """True if the key still had that stamp (0: did not exist) and is set now, else None."""
+        """Compare-and-set: write only if the key still has this stamp (0: does not exist).
+
+        Return True or None.
+        """
         options = expiry_options(ex, px, exat, pxat) + flags(keepttl=keepttl)
         return self._run(("SET", name, value, "IFSTAMP", stamp, *options), timeout)
 
@@ -209,7 +218,7 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """Whether the expiry was set."""
+        """Set the TTL in seconds. Return whether it was set."""
         return self._run(("EXPIRE", name, seconds(time), *flags(nx=nx, xx=xx, gt=gt, lt=lt)), timeout)
 
     def pexpire(
@@ -223,63 +232,63 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """Whether the expiry was set; `time` in milliseconds."""
+        """Like `expire`, in milliseconds."""
         return self._run(("PEXPIRE", name, milliseconds(time), *flags(nx=nx, xx=xx, gt=gt, lt=lt)), timeout)
 
     def expireat(
         self, name: Key, when: Moment, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """Whether the expiry was set; `when` in unix seconds or a datetime."""
+        """Like `expire`, at a Unix time in seconds or a datetime."""
         return self._run(("EXPIREAT", name, unix_seconds(when), *flags(nx=nx, xx=xx, gt=gt, lt=lt)), timeout)
 
     def pexpireat(
         self, name: Key, when: Moment, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """Whether the expiry was set; `when` in unix milliseconds or a datetime."""
+        """Like `expire`, at a Unix time in milliseconds or a datetime."""
         options = flags(nx=nx, xx=xx, gt=gt, lt=lt)
         return self._run(("PEXPIREAT", name, unix_milliseconds(when), *options), timeout)
 
     def expiretime(self, key: Key, *, timeout: Timeout = None) -> Any:
-        """Unix seconds; -1 without expiry, -2 without key."""
+        """Return the expiry time in Unix seconds: -1 if there is none, -2 for a missing key."""
         return self._run(("EXPIRETIME", key), timeout)
 
     def pexpiretime(self, key: Key, *, timeout: Timeout = None) -> Any:
-        """Unix milliseconds; -1 without expiry, -2 without key."""
+        """Like `expiretime`, in milliseconds."""
         return self._run(("PEXPIRETIME", key), timeout)
 
     def ttl(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Seconds left; -1 without expiry, -2 without key."""
+        """Return the TTL in seconds: -1 if there is none, -2 for a missing key."""
         return self._run(("TTL", name), timeout)
 
     def pttl(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Milliseconds left; -1 without expiry, -2 without key."""
+        """Like `ttl`, in milliseconds."""
         return self._run(("PTTL", name), timeout)
 
     def persist(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Whether an expiry was removed."""
+        """Remove the TTL. Return whether there was one."""
         return self._run(("PERSIST", name), timeout)
 
     # --- keys -------------------------------------------------------------------------------------
     def delete(self, *names: Key, timeout: Timeout = None) -> Any:
-        """How many there were."""
+        """Delete keys and return how many existed."""
         return self._run(("DEL", *names), timeout)
 
     def unlink(self, *names: Key, timeout: Timeout = None) -> Any:
-        """As `delete`."""
+        """The same as `delete`."""
         return self._run(("UNLINK", *names), timeout)
 
     def exists(self, *names: Key, timeout: Timeout = None) -> Any:
-        """How many there are; a key named twice counts twice."""
+        """Return how many of the keys exist. A repeated key counts each time."""
         return self._run(("EXISTS", *names), timeout)
 
     def touch(self, *args: Key, timeout: Timeout = None) -> Any:
-        """How many there are; marks them as used."""
+        """Mark keys as recently used. Return how many exist."""
         return self._run(("TOUCH", *args), timeout)
 
     def type(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """`string` or `none`."""
+        """Return the key's type, such as `string` or `hash`, or `none` for a missing key."""
         return self._run(("TYPE", name), timeout)
 
     def scan(
@@ -291,68 +300,71 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """`(next cursor, keys)`; 0 begins and ends. A key that is always there is given at least once."""
+        """Return `(next cursor, keys)`. A scan starts and ends with cursor 0.
+
+        A key that exists during the whole scan is returned at least once.
+        """
         return self._run(scan_args(cursor, match, count, _type), timeout)
 
     def keys(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
-        """List of all keys that match."""
+        """Return a list of all keys that match a glob pattern."""
         return self._run(("KEYS", pattern), timeout)
 
     def randomkey(self, *, timeout: Timeout = None) -> Any:
-        """Some key, None if there is none."""
+        """Return a random key, or None if there are no keys."""
         return self._run(("RANDOMKEY",), timeout)
 
     def rename(self, src: Key, dst: Key, *, timeout: Timeout = None) -> Any:
-        """True. Both share a slot."""
+        """Rename a key, replacing `dst`. Return True."""
         return self._run(("RENAME", src, dst), timeout)
 
     def renamenx(self, src: Key, dst: Key, *, timeout: Timeout = None) -> Any:
-        """Whether `dst` was absent. Both share a slot."""
+        """Rename a key if `dst` does not exist. Return whether it was renamed."""
         return self._run(("RENAMENX", src, dst), timeout)
 
     def copy(
         self, source: Key, destination: Key, destination_db: int | None = None, replace: bool = False,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """Whether it was copied. Both share a slot."""
+        """Copy a key. Return whether it was copied."""
         options: list[Any] = [] if destination_db is None else ["DB", destination_db]
         return self._run(("COPY", source, destination, *options, *flags(replace=replace)), timeout)
 
     def move(self, name: Key, db: int, *, timeout: Timeout = None) -> Any:
-        """Whether the key went to another database of the Redis port, which had none of that name."""
+        """Move a key to another database, unless it exists there. Return whether it was moved."""
         return self._run(("MOVE", name, db), timeout)
 
     def object(self, infotype: str, key: Key, *, timeout: Timeout = None) -> Any:
-        """What is known of a key: `encoding`, `refcount`, `idletime` or `freq`."""
+        """Return a property of a key: `encoding`, `refcount`, `idletime` or `freq`."""
         return self._run(("OBJECT", infotype, key), timeout)
 
     # --- server -----------------------------------------------------------------------------------
     def dbsize(self, *, timeout: Timeout = None) -> Any:
-        """How many keys there are."""
+        """Return the number of keys. In database 0, the keys of all databases count."""
         return self._run(("DBSIZE",), timeout)
 
     def flushall(self, asynchronous: bool = False, *, timeout: Timeout = None) -> Any:
-        """True. Removes every key of every shard."""
+        """Delete all keys of all databases. Return True."""
         return self._run(("FLUSHALL", *flags(**{"async": asynchronous})), timeout)
 
     def flushdb(self, asynchronous: bool = False, *, timeout: Timeout = None) -> Any:
-        """True. Removes every key of this client's database."""
+        """Delete all keys of this client's database. Return True."""
         return self._run(("FLUSHDB", "ASYNC") if asynchronous else ("FLUSHDB",), timeout)
 
     def ping(self, message: Value | None = None, *, timeout: Timeout = None) -> Any:
-        """True, or the message."""
+        """Return True, or `message` if it is given."""
         return self._run(("PING",) if message is None else ("PING", message), timeout)
 
     def echo(self, value: Value, *, timeout: Timeout = None) -> Any:
-        """The value."""
+        """Return `value`."""
         return self._run(("ECHO", value), timeout)
 
     def time(self, *, timeout: Timeout = None) -> Any:
-        """`(unix seconds, microseconds)` of the server's clock."""
+        """Return the server's clock as `(Unix seconds, microseconds)`."""
         return self._run(("TIME",), timeout)
 
     def info(self, section: str | None = None, *args: str, timeout: Timeout = None) -> Any:
-        """Dict of fields; counters are sums over the shards."""
+        """Return a dict of server statistics. Counters are summed over the shards."""
         return self._run(("INFO", *(() if section is None else (section,)), *args), timeout)
 
 

@@ -52,29 +52,32 @@ class PipelineCore(CommandMethods):
 
     # GET and SET are shorter than the inherited way, because pipelines are used where speed counts.
     def get(self, name: Key, *, timeout: float | None = None) -> Self:
-        """Adds GET."""
+        """Queue GET."""
         if timeout is not None:
             return self._run(("GET", name), timeout)
         self._commands.append(("GET", name))
         return self
 
     def set(self, name: Key, value: Value, *options: Any, **named: Any) -> Self:
-        """Adds SET; options as `Client.set` has them."""
+        """Queue SET, with the options of `Client.set`."""
         if options or named:
             return super().set(name, value, *options, **named)  # type: ignore[no-any-return]
         self._commands.append(("SET", name, value))
         return self
 
     def publish(self, channel: Key, message: Value, *, timeout: float | None = None) -> Self:
-        """Adds PUBLISH. Messages go out in their order when all other commands of the pipeline have been executed; a transaction takes none."""
+        """Queue PUBLISH.
+
+        Messages are sent in order after all other commands have run. Not allowed in a transaction.
+        """
         return self._run(publish_command("PUBLISH", channel, message), timeout)
 
     def spublish(self, shard_channel: Key, message: Value, *, timeout: float | None = None) -> Self:
-        """Adds SPUBLISH, as `publish`."""
+        """Queue SPUBLISH, like `publish`."""
         return self._run(publish_command("SPUBLISH", shard_channel, message), timeout)
 
     def execute_command(self, *args: Any, timeout: float | None = None) -> Self:
-        """Adds any command by name."""
+        """Queue any command by name."""
         publish = publisher(self, args)
         found = super().execute_command(*args, timeout=timeout) if publish is None else publish(*args[1:], timeout=timeout)
         return found  # type: ignore[no-any-return]
@@ -92,7 +95,7 @@ class PipelineCore(CommandMethods):
         self.__dict__.update(get=partial(CommandMethods.get, self), set=partial(CommandMethods.set, self))
 
     def multi(self) -> None:
-        """From here on commands are collected again, as a transaction."""
+        """Queue the following commands as a transaction."""
         if self._commands:
             raise DataError("Commands without an initial WATCH have already been issued")
         self._transaction = True
@@ -103,7 +106,7 @@ class PipelineCore(CommandMethods):
         self.__dict__.pop("set", None)
 
     def reset(self) -> None:
-        """Forget what was collected and what is watched."""
+        """Discard the queued commands and stop watching keys. `discard` is an alias."""
         self._commands, self._stamps = [], {}
         self._collect()
 

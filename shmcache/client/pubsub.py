@@ -82,20 +82,22 @@ class PubSubCore:
 
     @property
     def subscribed(self) -> bool:
-        """Whether there is a subscription, or something left to be read."""
+        """Whether there are subscriptions or unread messages."""
         return bool(self._state.entries or self._state.events)
 
     @property
     def channels(self) -> dict[Any, Handler | None]:
-        """Handlers by channel, None for one without."""
+        """A dict from each subscribed channel to its handler, or to None."""
         return self._named(CHANNEL)
 
     @property
     def patterns(self) -> dict[Any, Handler | None]:
+        """Like `channels`, for patterns."""
         return self._named(PATTERN)
 
     @property
     def shard_channels(self) -> dict[Any, Handler | None]:
+        """Like `channels`, for shard channels."""
         return self._named(SHARD)
 
     def _named(self, kind: bytes) -> dict[Any, Handler | None]:
@@ -342,7 +344,7 @@ def _seq_of(frame: bytes, topic: bytes) -> int:
 
 
 class PubSub(PubSubCore):
-    """Subscriptions of a sync client, with redis-py's methods. Not for several threads at once."""
+    """A subscriber with redis-py's methods, from `Client.pubsub`. Use it from one thread at a time."""
 
     _client: "Client"
 
@@ -379,15 +381,16 @@ class PubSub(PubSubCore):
         timeout: float | None = None,
         **kwargs: Handler,
     ) -> None:
-        """Subscribe to channels; `name=handler` calls the handler with each message instead of returning it.
+        """Subscribe to channels. With `name=handler`, the handler gets that channel's messages.
 
-        In force when it returns: what is published from then on comes. `replay`: also the last so many messages, `replay_seconds`: those of the last
-        seconds, as far as the hub keeps them. Raises BadChannel, LimitExceeded, CacheTimeout, Unavailable.
+        The subscription is active when the call returns. `replay` also delivers that many earlier messages,
+        and `replay_seconds` those of the last seconds, if the hub has kept them. Raise BadChannel,
+        LimitExceeded, CacheTimeout or Unavailable on failure.
         """
         self._drive(self._subscribe_steps(CHANNEL, args, kwargs, replay, replay_seconds, timeout))
 
     def psubscribe(self, *args: Key, timeout: float | None = None, **kwargs: Handler) -> None:
-        """Subscribe to patterns (`news.*`)."""
+        """Subscribe to glob patterns, such as `news.*`."""
         self._drive(self._subscribe_steps(PATTERN, args, kwargs, 0, 0, timeout))
 
     def ssubscribe(
@@ -402,22 +405,24 @@ class PubSub(PubSubCore):
         self._drive(self._subscribe_steps(SHARD, args, kwargs, replay, replay_seconds, timeout))
 
     def unsubscribe(self, *args: Key) -> None:
-        """From these channels, or from all."""
+        """Unsubscribe from these channels, or from all."""
         self._unsubscribe(CHANNEL, args)
 
     def punsubscribe(self, *args: Key) -> None:
-        """From these patterns, or from all."""
+        """Unsubscribe from these patterns, or from all."""
         self._unsubscribe(PATTERN, args)
 
     def sunsubscribe(self, *args: Key) -> None:
-        """From these shard channels, or from all."""
+        """Unsubscribe from these shard channels, or from all."""
         self._unsubscribe(SHARD, args)
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
     ) -> dict[str, Any] | None:
-        """The next message as a dict (`type`, `pattern`, `channel`, `data`, `seq`), or a `Missed`; None if none comes within `timeout` seconds
-        (None: wait for ever), or if a handler took it.
+        """Return the next message as a dict (`type`, `pattern`, `channel`, `data`, `seq`), or a `Missed`.
+
+        Return None if a handler took the message, or if none arrives within `timeout` seconds. A `timeout` of
+        None means no limit.
         """
         found = self._drive(self._message_steps(timeout))
         if found is None:
@@ -431,7 +436,7 @@ class PubSub(PubSubCore):
         return message  # type: ignore[no-any-return]
 
     def listen(self) -> Iterator[dict[str, Any]]:
-        """Messages as they come, as long as there are subscriptions."""
+        """Yield messages for as long as there are subscriptions."""
         while self.subscribed:
             message = self.get_message(timeout=None)
             if message is not None:
@@ -444,15 +449,16 @@ class PubSub(PubSubCore):
         daemon: bool = False,
         exception_handler: Callable[[BaseException, "PubSub", "PubSubThread"], None] | None = None,
     ) -> "PubSubThread":
-        """Start a thread that calls the handlers, and `callback` with what has none. Stop it with
-        `.stop()`.
+        """Start and return a thread that calls the handlers, and `callback` for all other messages.
+
+        Its `stop()` method ends it and closes the subscriber.
         """
         thread = PubSubThread(self, callback, sleep_time, daemon, exception_handler)
         thread.start()
         return thread
 
     def close(self) -> None:
-        """Unsubscribe from everything and give up the socket. It may be used again."""
+        """Unsubscribe from everything and close the socket. The subscriber can be used again."""
         self._reset()
 
     reset = close
@@ -467,7 +473,7 @@ class PubSub(PubSubCore):
 
 
 class PubSubThread(threading.Thread):
-    """Reads messages until it is stopped. The subscriber belongs to it meanwhile."""
+    """Reads messages until it is stopped. Other threads must not use its subscriber meanwhile."""
 
     def __init__(
         self,
@@ -496,5 +502,5 @@ class PubSubThread(threading.Thread):
         self._pubsub.close()
 
     def stop(self) -> None:
-        """Ask it to end; it closes its subscriber."""
+        """Ask the thread to exit. It closes its subscriber."""
         self._stop_asked.set()

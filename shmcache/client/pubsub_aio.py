@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 
 class PubSub(PubSubCore):
-    """Subscriptions of an asyncio client: the methods of the sync one, to be awaited. Not for several
-    tasks at once.
+    """The methods of the sync `PubSub`, awaited, without `run_in_thread`. Use it from one task at a time.
+
+    Use `async for` with `listen`. A handler may be a coroutine function.
     """
 
     _client: "Client"
@@ -114,7 +115,7 @@ class PubSub(PubSubCore):
         await self._drive(self._subscribe_steps(CHANNEL, args, kwargs, replay, replay_seconds, timeout))
 
     async def psubscribe(self, *args: Key, timeout: float | None = None, **kwargs: Handler) -> None:
-        """Subscribe to patterns (`news.*`)."""
+        """Subscribe to glob patterns, such as `news.*`."""
         await self._drive(self._subscribe_steps(PATTERN, args, kwargs, 0, 0, timeout))
 
     async def ssubscribe(
@@ -129,15 +130,15 @@ class PubSub(PubSubCore):
         await self._drive(self._subscribe_steps(SHARD, args, kwargs, replay, replay_seconds, timeout))
 
     async def unsubscribe(self, *args: Key) -> None:
-        """From these channels, or from all."""
+        """Unsubscribe from these channels, or from all."""
         self._unsubscribe(CHANNEL, args)
 
     async def punsubscribe(self, *args: Key) -> None:
-        """From these patterns, or from all."""
+        """Unsubscribe from these patterns, or from all."""
         self._unsubscribe(PATTERN, args)
 
     async def sunsubscribe(self, *args: Key) -> None:
-        """From these shard channels, or from all."""
+        """Unsubscribe from these shard channels, or from all."""
         self._unsubscribe(SHARD, args)
 
     async def get_message(
@@ -158,14 +159,14 @@ class PubSub(PubSubCore):
         return message  # type: ignore[no-any-return]
 
     async def listen(self) -> AsyncIterator[dict[str, Any]]:
-        """Messages as they come, as long as there are subscriptions."""
+        """Yield messages for as long as there are subscriptions."""
         while self.subscribed:
             message = await self.get_message(timeout=None)
             if message is not None:
                 yield message
 
     async def close(self) -> None:
-        """Unsubscribe from everything and give up the socket. It may be used again."""
+        """Unsubscribe from everything and close the socket. The subscriber can be used again."""
         self._reset()
 
     aclose = reset = close

@@ -10,7 +10,7 @@ Timeout = float | None
 
 
 class ServerMethods:
-    """Part of both clients; pipelines have none of them."""
+    """Administration. Pipelines do not have these methods."""
 
     __slots__ = ()
 
@@ -19,52 +19,57 @@ class ServerMethods:
 
     # --- options -----------------------------------------------------------------------------------
     def config_get(self, pattern: Key = "*", *args: Key, timeout: Timeout = None) -> Any:
-        """Dict of the options that match: of those that change while the instance runs, by Redis' names."""
+        """Return a dict of the run-time options that match, under Redis' names."""
         return self._run(("CONFIG", "GET", pattern, *args), timeout)
 
     def config_set(self, name: Key, value: Value, *args: Value, timeout: Timeout = None) -> Any:
-        """Set an option, and more of them by `args`, for all processes of the instance; True."""
+        """Set an option in all processes of the instance. `args` holds further names and values.
+        Return True.
+        """
         return self._run(("CONFIG", "SET", name, value, *args), timeout)
 
     # --- slow commands ------------------------------------------------------------------------------
     def slowlog_get(self, num: int | None = None, *, timeout: Timeout = None) -> Any:
-        """The newest slow commands (10, or `num`; -1: all) as dicts; `duration` in microseconds. Whose they were is not known."""
+        """Return the newest `num` slow commands (default 10, -1 for all) as dicts.
+
+        `duration` is in microseconds. The entries do not identify the client.
+        """
         return self._run(("SLOWLOG", "GET") if num is None else ("SLOWLOG", "GET", num), timeout)
 
     def slowlog_len(self, *, timeout: Timeout = None) -> Any:
-        """How many there are."""
+        """Return the number of entries in the slow log."""
         return self._run(("SLOWLOG", "LEN"), timeout)
 
     def slowlog_reset(self, *, timeout: Timeout = None) -> Any:
-        """Forget them; True."""
+        """Empty the slow log. Return True."""
         return self._run(("SLOWLOG", "RESET"), timeout)
 
     # --- data on disk -------------------------------------------------------------------------------
     def save(self, *, timeout: Timeout = None) -> Any:
-        """Make a snapshot and wait for it, an hour at most unless `timeout` says otherwise; True."""
+        """Write a snapshot and wait for it, by default for up to an hour. Return True."""
         return self._run(("SAVE",), ADMINISTRATION_SAVE_S if timeout is None else timeout)
 
     def bgsave(self, schedule: bool = True, *, timeout: Timeout = None) -> Any:
-        """Begin a snapshot; True."""
+        """Start a snapshot in the background. Return True."""
         return self._run(("BGSAVE",), timeout)
 
     def bgrewriteaof(self, *, timeout: Timeout = None) -> Any:
-        """Begin a snapshot, after which older segments of the append-only file go; True."""
+        """Start a snapshot, after which older segments of the append-only file are deleted. Return True."""
         return self._run(("BGREWRITEAOF",), timeout)
 
     def lastsave(self, *, timeout: Timeout = None) -> Any:
-        """When the last snapshot ended, or the worker began if there is none: a datetime in local time."""
+        """Return when the last snapshot finished, or else when the worker started, as a local datetime."""
         return self._run(("LASTSAVE",), timeout)
 
     # --- the client itself ---------------------------------------------------------------------------
     def client_id(self, *, timeout: Timeout = None) -> Any:
-        """The number of this client object, which no other on the host has."""
+        """Return the ID of this client object, which is unique on the host."""
         return self._run(("CLIENT", "ID"), timeout)
 
     def client_setname(self, name: str, *, timeout: Timeout = None) -> Any:
-        """Name this client object, for `client_getname`; True."""
+        """Name this client object. The server does not see the name. Return True."""
         return self._run(("CLIENT", "SETNAME", name), timeout)
 
     def client_getname(self, *, timeout: Timeout = None) -> Any:
-        """The name that it was given, or None."""
+        """Return the name from `client_setname`, or None."""
         return self._run(("CLIENT", "GETNAME"), timeout)

@@ -15,7 +15,7 @@ Id = int | bytes | str
 
 
 class StreamMethods:
-    """Every command on streams. Those that may wait do so for `block` ms, 0 for ever, and look again every few milliseconds."""
+    """Streams. `block` is the time to wait for entries in milliseconds; 0 means no limit."""
 
     __slots__ = ()
 
@@ -30,7 +30,10 @@ class StreamMethods:
         self, name: Key, fields: Mapping[Any, Value], id: Id = "*", maxlen: int | None = None, approximate: bool = True, nomkstream: bool = False,
         minid: Id | None = None, limit: int | None = None, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """The new entry's id; None if `nomkstream` forbade it. `maxlen`, `minid`: as `xtrim`. Raises DataError without fields."""
+        """Append an entry and return its ID, or None if `nomkstream` prevented it.
+
+        `maxlen` and `minid` trim as in `xtrim`. Raise DataError if `fields` is empty.
+        """
         if not fields:
             raise DataError("xadd needs at least one field and value")
         trims = _trims(maxlen, minid, approximate, limit) if maxlen is not None or minid is not None else ()
@@ -38,78 +41,89 @@ class StreamMethods:
         return self._run(("XADD", name, *flags(nomkstream=nomkstream), *trims, id, *pairs), timeout)
 
     def xlen(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """Number of entries."""
+        """Return the number of entries."""
         return self._run(("XLEN", name), timeout)
 
     def xrange(self, name: Key, min: Id = "-", max: Id = "+", count: int | None = None, *, timeout: Timeout = None) -> Any:
-        """List of the entries from one id to another, both included; `"(5-0"` is not."""
+        """Return the entries from ID `min` to `max`, inclusive. A prefix, as in `"(5-0"`,
+        excludes that ID.
+        """
         return self._run(("XRANGE", name, min, max, *_count(count)), timeout)
 
     def xrevrange(self, name: Key, max: Id = "+", min: Id = "-", count: int | None = None, *, timeout: Timeout = None) -> Any:
-        """As `xrange`, the last entry first."""
+        """Like `xrange`, in reverse order."""
         return self._run(("XREVRANGE", name, max, min, *_count(count)), timeout)
 
     def xdel(self, name: Key, *ids: Id, timeout: Timeout = None) -> Any:
-        """How many entries there were."""
+        """Delete entries and return how many existed."""
         return self._run(("XDEL", name, *ids), timeout)
 
     def xtrim(
         self, name: Key, maxlen: int | None = None, approximate: bool = True, minid: Id | None = None, limit: int | None = None,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """How many of the oldest entries were deleted, so that `maxlen` remain, or those from `minid` on; `approximate`: by hundreds.
+        """Delete the oldest entries, keeping `maxlen` or those from `minid` on. Return how many were deleted.
 
-        Raises DataError without one of the two, or with both.
+        `approximate` deletes in units of 100. Raise DataError unless exactly one of the two limits is given.
         """
         return self._run(("XTRIM", name, *_trims(maxlen, minid, approximate, limit)), timeout)
 
     def xread(self, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None) -> Any:
-        """`[[name, entries], ...]` of the streams that have entries behind the given ids; `$` is the last one. `streams`: name -> id."""
+        """Return `[[name, entries], ...]` for the streams with newer entries.
+
+        `streams` maps each name to the ID after which to read; `$` is the last ID.
+        """
         return self._run_waiting(("XREAD", *_count(count), *_block(block), *_streams(streams)))
 
     # --- groups -----------------------------------------------------------------------------------
     def xgroup_create(
         self, name: Key, groupname: Key, id: Id = "$", mkstream: bool = False, entries_read: int | None = None, *, timeout: Timeout = None
     ) -> Any:
-        """True. The group reads what comes behind `id`."""
+        """Create a consumer group that reads the entries after `id`. Return True."""
         return self._run(("XGROUP", "CREATE", name, groupname, id, *flags(mkstream=mkstream), *_read(entries_read)), timeout)
 
     def xgroup_setid(self, name: Key, groupname: Key, id: Id, entries_read: int | None = None, *, timeout: Timeout = None) -> Any:
-        """True. The group goes on behind `id`."""
+        """Make a group continue after `id`. Return True."""
         return self._run(("XGROUP", "SETID", name, groupname, id, *_read(entries_read)), timeout)
 
     def xgroup_destroy(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
-        """1 if there was such a group."""
+        """Delete a group. Return 1 if it existed."""
         return self._run(("XGROUP", "DESTROY", name, groupname), timeout)
 
     def xgroup_createconsumer(self, name: Key, groupname: Key, consumername: Key, *, timeout: Timeout = None) -> Any:
-        """1 if it is new."""
+        """Create a consumer. Return 1 if it is new."""
         return self._run(("XGROUP", "CREATECONSUMER", name, groupname, consumername), timeout)
 
     def xgroup_delconsumer(self, name: Key, groupname: Key, consumername: Key, *, timeout: Timeout = None) -> Any:
-        """How many entries were pending for it."""
+        """Delete a consumer and return the number of its pending entries."""
         return self._run(("XGROUP", "DELCONSUMER", name, groupname, consumername), timeout)
 
     def xreadgroup(
         self, groupname: Key, consumername: Key, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None, noack: bool = False
     ) -> Any:
-        """As `xread` for one consumer of a group: behind `>` what the group was not given yet, behind an id what is pending for this consumer."""
+        """Like `xread`, for a consumer of a group.
+
+        The ID `>` reads undelivered entries; any other ID reads this consumer's pending entries after it.
+        """
         options = (*_count(count), *_block(block), *flags(noack=noack))
         return self._run_waiting(("XREADGROUP", "GROUP", groupname, consumername, *options, *_streams(streams)))
 
     def xack(self, name: Key, groupname: Key, *ids: Id, timeout: Timeout = None) -> Any:
-        """How many of the entries were pending."""
+        """Acknowledge entries and return how many were pending."""
         return self._run(("XACK", name, groupname, *ids), timeout)
 
     def xpending(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
-        """`{"pending": n, "min": id, "max": id, "consumers": [{"name": ..., "pending": n}, ...]}`"""
+        """Return `{"pending": n, "min": id, "max": id, "consumers": [{"name": ..., "pending": n}, ...]}`."""
         return self._run(("XPENDING", name, groupname), timeout)
 
     def xpending_range(
         self, name: Key, groupname: Key, min: Id, max: Id, count: int, consumername: Key | None = None, idle: int | None = None,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """List of pending entries: `message_id`, `consumer`, `time_since_delivered` (ms), `times_delivered`. `idle`: pending for so many ms at least."""
+        """Return a list of pending entries that have been idle for at least `idle` ms.
+
+        Each is a dict of `message_id`, `consumer`, `time_since_delivered` (ms) and `times_delivered`.
+        """
         options = () if idle is None else ("IDLE", idle)
         return self._run(("XPENDING", name, groupname, *options, min, max, count, *(() if consumername is None else (consumername,))), timeout)
 
@@ -117,7 +131,10 @@ class StreamMethods:
         self, name: Key, groupname: Key, consumername: Key, min_idle_time: int, message_ids: Sequence[Id], idle: int | None = None,
         time: int | None = None, retrycount: int | None = None, force: bool = False, justid: bool = False, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """List of the entries (with `justid` their ids) that this consumer has now: those that were pending for `min_idle_time` ms."""
+        """Take over entries that have been pending for `min_idle_time` ms.
+
+        Return them, or with `justid` their IDs.
+        """
         if not message_ids:
             raise DataError("xclaim needs at least one ID")
         options: list[Any] = []
@@ -131,20 +148,23 @@ class StreamMethods:
         self, name: Key, groupname: Key, consumername: Key, min_idle_time: int, start_id: Id = "0-0", count: int | None = None, justid: bool = False,
         *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
-        """`[where to go on, entries, ids of deleted ones]`; with `justid` the list of ids alone, as redis-py has it."""
+        """Scan and claim pending entries.
+
+        Return `[next ID, entries, deleted IDs]`, or with `justid` only the IDs.
+        """
         return self._run(("XAUTOCLAIM", name, groupname, consumername, min_idle_time, start_id, *_count(count), *flags(justid=justid)), timeout)
 
     # --- what is known ----------------------------------------------------------------------------
     def xinfo_stream(self, name: Key, full: bool = False, *, timeout: Timeout = None) -> Any:
-        """What is known of a stream, by names; with `full` also its first entries and all groups."""
+        """Return a dict that describes the stream; with `full`, also its first entries and all groups."""
         return self._run(("XINFO", "STREAM", name, *flags(full=full)), timeout)
 
     def xinfo_groups(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """List of what is known of each group, by names."""
+        """Return a dict for each group."""
         return self._run(("XINFO", "GROUPS", name), timeout)
 
     def xinfo_consumers(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
-        """List of what is known of each consumer, by names."""
+        """Return a dict for each consumer of a group."""
         return self._run(("XINFO", "CONSUMERS", name, groupname), timeout)
 
 

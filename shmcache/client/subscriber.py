@@ -31,14 +31,16 @@ Handler = Callable[[dict[str, Any]], Any]
 
 
 class Missed(dict[str, Any]):
-    """Messages of a channel (or pattern) that never came: `count` of them, None if nobody knows how many."""
+    """Delivered in place of lost messages. It is a dict whose `type` is `missed`."""
 
     @property
     def channel(self) -> Any:
+        """The channel or pattern whose messages were lost."""
         return self["channel"]
 
     @property
     def count(self) -> int | None:
+        """The number of lost messages, or None if it is unknown."""
         return self["data"]  # type: ignore[no-any-return]
 
 

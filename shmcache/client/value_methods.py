@@ -11,7 +11,7 @@ Timeout = float | None
 
 
 class ValueMethods:
-    """Part of `CommandMethods`."""
+    """Sorting, serialization and inspection of keys."""
 
     __slots__ = ()
 
@@ -32,10 +32,11 @@ class ValueMethods:
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """Sorted elements of a list, set or sorted set; with `store` their number, and the list is under that key.
+        """Return the sorted elements of a list, set or sorted set; with `store`, store them and return their
+        number.
 
-        `by` and `get` are patterns: of `*` the element is put in place; `key->field` is a hash's field, `#` the element. There are
-        no `groups`.
+        `by` and `get` are patterns: `*` is replaced by the element, `key->field` names a hash field, and `#`
+        is the element itself. `groups` is not supported.
         """
         wanted = _get_list(get)
         options = _sort_options(start, num, by, wanted, desc, alpha)
@@ -57,11 +58,11 @@ class ValueMethods:
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """As `sort`, without `store`: a replica answers it too."""
+        """Like `sort` without `store`. It also works on a replica."""
         return self._run(("SORT_RO", key, *_sort_options(start, num, by, _get_list(get), desc, alpha)), timeout)
 
     def dump(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """The value as bytes that `restore` takes, here and in Redis; None if there is none."""
+        """Serialize a value for `restore`, here or in Redis. Return None for a missing key."""
         return self._run(("DUMP", name), timeout)
 
     def restore(
@@ -76,7 +77,11 @@ class ValueMethods:
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """b"OK": the key has the value that `dump` gave. `ttl` is ms, 0 for none; with `absttl` it is unix ms. Raises ResponseError (BUSYKEY)."""
+        """Create a key from a dump and return `b"OK"`.
+
+        Raise ResponseError (BUSYKEY) if it exists, unless `replace`. `ttl` is in milliseconds (0: no expiry),
+        or a Unix time in milliseconds with `absttl`.
+        """
         options: list[Any] = flags(replace=replace, absttl=absttl)
         if idletime is not None:
             options += ("IDLETIME", idletime)
@@ -85,12 +90,17 @@ class ValueMethods:
         return self._run(("RESTORE", name, milliseconds(ttl), value, *options), timeout)
 
     def memory_usage(self, key: Key, samples: int | None = None, *, timeout: Timeout = None) -> Any:
-        """Bytes that a key takes with all its parts, None if there is none. Of a large collection `samples` parts are looked at (0: all)."""
+        """Return the bytes that a key uses, or None.
+
+        A large collection is estimated from `samples` parts (0: all).
+        """
         options = () if samples is None else ("SAMPLES", samples)
         return self._run(("MEMORY", "USAGE", key, *options), timeout)
 
     def key_stamp(self, name: Key, *, timeout: Timeout = None) -> Any:
-        """The stamp of a key of any kind, 0 if there is none. It grows with every write of the key."""
+        """Return the stamp (version) of a key of any type, or 0 for a missing key. It grows with
+        every write.
+        """
         return self._run(("KEYSTAMP", name), timeout)
 
 

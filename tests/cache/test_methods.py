@@ -85,7 +85,7 @@ def test_clear_keeps_to_its_prefix(make):
         (lambda cache: cache.set("k" * 70_000, 1), "at most"),
         (lambda cache: cache.get_many("abc"), "must be a list"),
         (lambda cache: cache.set_many([1]), "mapping"),
-        *[(lambda cache, ttl=ttl: cache.set("k", 1, ttl), "ttl is") for ttl in (-1, "60", float("nan"), True, 1e30)],
+        *[(lambda cache, ttl=ttl: cache.set("k", 1, ttl), "ttl must be") for ttl in (-1, "60", float("nan"), True, 1e30)],
         (lambda cache: cache.set("k", 1, tags="prices"), "must be a list"),
         (lambda cache: cache.set("k", 1, tags=range(17)), "16 tags"),
         (lambda cache: cache.set("k", 1, tags=["t" * 97]), "96 bytes"),

@@ -113,7 +113,7 @@ def test_torn_end(instance: RunningInstance, tmp_path: Path):
     path.write_bytes(path.read_bytes()[:-150])
     done = shmcache("aof", "verify", "--data-dir", tmp_path)
     assert done.returncode == 0
-    assert b"incomplete tail" in done.stdout
+    assert b"torn end" in done.stdout
     assert b"torn at" in shmcache("aof", "info", "--data-dir", tmp_path).stdout
     assert b"the next start truncates it" in shmcache("aof", "repair", "--data-dir", tmp_path, "--yes").stdout
     assert begin_cold(instance) in (238, 239)

@@ -224,7 +224,7 @@ def test_replicas_disk_and_restarts(tab: Chrome, tmp_path: Path):
         expect(tab, "replication", "following")
         expect(tab, "disk", "good (everysec)")
         assert cli("set", "a", "1", "--name", primary.name).returncode == 0
-        expect(tab, "disk", "Sync p99")
+        expect(tab, "disk", "fsync p99")
         assert re.search(r"(?s)sync p99 \d.*following", cli("top", primary.tcp, "--once").stdout)
         assert cli("restart", "--rolling", primary.name).returncode == 0
         assert address_of(primary) == first

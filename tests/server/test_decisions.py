@@ -72,7 +72,7 @@ def test_regions_that_a_worker_can_take_stay_where_they_are() -> None:
 
 def test_memory_that_can_never_fit_is_refused_and_a_tight_host_is_told() -> None:
     """Larger than /dev/shm in all: an error with advice. Larger than what is free now: a warning."""
-    with pytest.raises(NoSpace, match=r"64.0 MB in all.*shm-size"):
+    with pytest.raises(NoSpace, match=r"size is 64.0 MB.*shm-size"):
         regions.check_space(1 << 30, 64 << 20, 64 << 20)
     assert "are free" in str(regions.check_space(1 << 30, 2 << 30, 1 << 20))
     assert regions.check_space(1 << 20, 2 << 30, 1 << 30) is None

@@ -143,7 +143,7 @@ def test_refused_when_not_whole(whole: RunningInstance) -> None:
         asked = pool.submit(ask_supervisor, folder, whole.name, "restart")
         time.sleep(0.2)
         os.kill(whole.pid, signal.SIGCONT)
-        with pytest.raises(ConfigError, match="not whole: router"):
+        with pytest.raises(ConfigError, match="not ready: router"):
             asked.result(10)
     assert workers == [whole.worker_pid(shard) for shard in range(2)]
 

@@ -97,7 +97,7 @@ const PLOTS = [
     field: "hit_ratio", title: "Hit ratio", format: percent, axis: wholePercent, top: () => 1,
     detail: (total) => (known(total.hit_ratio) ? `${count(total.misses_per_s)} misses per second` : "no reads now"),
   },
-  { field: "busy", title: "Busiest shard", format: wholePercent, top: () => 1, detail: () => "of its time at work" },
+  { field: "busy", title: "Busiest shard", format: wholePercent, top: () => 1, detail: () => "of its time busy" },
   {
     field: "used_bytes", title: "Memory", format: size, top: (rows) => Math.max(1, ...rows.map((row) => row.memory_bytes ?? 0)),
     detail: (total) => `of ${size(total.memory_bytes)}`,
@@ -177,7 +177,7 @@ function drawPlots() {
     const detail = state.cursor ? `at ${moment(pointed?.time ?? state.cursor)}` : plot.detail(row);
     plot.figure.replaceChildren(element("b", "", plot.format(row?.[plot.field])), " ", element("small", "", detail));
     plot.summary.textContent = values.length
-      ? `lowest ${plot.format(Math.min(...values))} · highest ${plot.format(highest)}` : "no figures in this time";
+      ? `lowest ${plot.format(Math.min(...values))} · highest ${plot.format(highest)}` : "no data in this range";
     drawCurve(plot, rows, events, Math.max(highest, plot.top?.(rows) ?? roundUp(highest)));
   }
 }
@@ -220,7 +220,7 @@ function drawCurve(plot, rows, events, topValue) {
 
 function drawStatus() {
   const { now, trouble, paused } = state;
-  const old = now ? ` The figures below are from ${clock(now.time)}.` : "";
+  const old = now ? ` The statistics below are from ${clock(now.time)}.` : "";
   const warnings = trouble ? [trouble + old] : now?.warnings ?? [];
   const lines = warnings.slice(0, WARNINGS_MAX).map((text) => element("p", "bad", `! ${text}`));
   if (paused) lines.unshift(element("p", "", `Paused.${old}`));
@@ -251,7 +251,7 @@ function drawTraffic(now) {
     ["Memory", (row) => percent(row.memory_bytes ? row.used_bytes / row.memory_bytes : null)],
     ["Evicted/s", (row) => count(row.evicted_per_s), "wide"],
   ]));
-  fill("hot", table(now.hot_keys ?? [], now.hot_keys ? "No key stands out." : "This instance gives no samples.", [
+  fill("hot", table(now.hot_keys ?? [], now.hot_keys ? "No hot keys." : "This instance provides no samples.", [
     ["Key", (row) => row.shown, "name"],
     ["Ops/s", (row) => count(row.ops_per_s)],
     ["Share", (row) => bar(row.share)],
@@ -277,7 +277,7 @@ function drawEvents() {
 function forecast(curve, role) {
   if (!curve) return role === "replica" ? "see the primary's page" : "no gain while nothing is evicted";
   const [now, then] = [100, 120].map((wanted) => curve.points.find((row) => row.percent === wanted));
-  if (!then) return curve.reason ? `not known, ${curve.reason}` : "measuring…";
+  if (!then) return curve.reason ? `unknown: ${curve.reason}` : "measuring…";
   const hits = then.high - then.low > 0.005 ? `between ${percent(then.low)} and ${percent(then.high)}` : percent(then.hit_ratio);
   return `hits ${percent(now.hit_ratio)} → ${hits} (measured over ${duration(Math.round(curve.seconds))})`;
 }
@@ -285,28 +285,28 @@ function forecast(curve, role) {
 function drawStorage({ memory, curve, role, replication, disk }) {
   fill("curve", element("p", "", `+20 % memory: ${forecast(curve, role)}`));
   byId("surveyed").textContent = memory?.time ? `estimated at ${moment(memory.time)}` : "";
-  fill("patterns", table(memory?.patterns ?? [], memory ? memory.error ?? "There were no keys." : "Looking at the keys…", [
+  fill("patterns", table(memory?.patterns ?? [], memory ? memory.error ?? "There were no keys." : "Sampling the keys…", [
     ["Pattern", (row) => row.shown, "name"],
     ["Keys", (row) => compact(row.keys), "wide"],
     ["Memory", (row) => size(row.bytes)],
     ["Share", (row) => bar(row.bytes / (memory.bytes || 1))],
   ]), ...more(memory?.more));
-  fill("replication", table(replication, "No replica and no upstream is known.", [
+  fill("replication", table(replication, "No replicas or upstreams.", [
     ["Peer", (row) => `${row.kind} ${row.name}`, "name"],
     ["State", (row) => flagged(row.state !== "following", row.state)],
-    ["Behind", (row) => duration(row.lag_s)],
+    ["Lag", (row) => duration(row.lag_s)],
     ["Records", (row) => count(row.lag_records), "wide"],
   ]));
-  fill("disk", table(disk ? diskFacts(disk) : [], "Nothing is kept on disk.", [["", (row) => row[0]], ["", (row) => row[1], "text"]]));
+  fill("disk", table(disk ? diskFacts(disk) : [], "Persistence is off.", [["", (row) => row[0]], ["", (row) => row[1], "text"]]));
 }
 
 function diskFacts(disk) {
-  const snapshot = known(disk.snapshot_age_s) ? `${duration(disk.snapshot_age_s)} ago, ${size(disk.snapshot_bytes)}` : "none known";
+  const snapshot = known(disk.snapshot_age_s) ? `${duration(disk.snapshot_age_s)} ago, ${size(disk.snapshot_bytes)}` : "none";
   return [
     ["Append-only file", flagged(["full", "failed"].includes(disk.aof), disk.aof + (disk.aof_policy ? ` (${disk.aof_policy})` : ""))],
-    ...(known(disk.sync_p99_s) ? [["Sync p99", duration(disk.sync_p99_s)]] : []),
+    ...(known(disk.sync_p99_s) ? [["fsync p99", duration(disk.sync_p99_s)]] : []),
     ["Last snapshot", flagged(disk.snapshot_overdue, snapshot + (disk.snapshot_overdue ? "; the next is overdue" : ""))],
-    ["Writes since", count(disk.writes_since_snapshot)],
+    ["Writes since then", count(disk.writes_since_snapshot)],
     ...(disk.last_error ? [["Last error", disk.last_error]] : []),
   ];
 }
@@ -328,7 +328,7 @@ async function ask(resource) {
   const { token } = state;
   const options = { headers: { Authorization: `Bearer ${token}` }, signal: AbortSignal.timeout(ANSWER_MS) };
   const reply = await fetch(`data/${resource}`, options).catch(() => null);
-  if (!reply) throw new Error("No answer: the instance has stopped, or the tunnel to it. Trying again.");
+  if (!reply) throw new Error("No answer: the instance has stopped, or the tunnel to it is closed. Retrying.");
   if (reply.status === 401) {
     if (state.token === token) state.token = "";
     throw new Error(`The token is not valid; each start of the instance makes a new one. ${NEW_ADDRESS}`);
