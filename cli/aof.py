@@ -10,7 +10,7 @@ from .folder import DataKeyFile, StoppedDir, data_cipher, existing_folder
 from .options import Json
 from .outcome import REFUSED
 
-aof = typer.Typer(no_args_is_help=True, help="Look at, check and repair an append-only file.")
+aof = typer.Typer(no_args_is_help=True, help="Inspect, verify and repair the append-only file (AOF).")
 
 
 def register(app: typer.Typer) -> None:
@@ -19,7 +19,7 @@ def register(app: typer.Typer) -> None:
 
 @aof.command()
 def info(data_dir: StoppedDir, as_json: Json = False) -> None:
-    """The files of the log: what they begin with, what they end with."""
+    """List the AOF segments with their size, last write time and state."""
     from shmcache.config import format_size
     from shmcache.errors import DamagedFile
     from shmcache.persistence.segments import scan, segment_numbers, segment_path
@@ -58,16 +58,16 @@ def info(data_dir: StoppedDir, as_json: Json = False) -> None:
     for row in rows:
         words = f"{row['number']:>6}  {format_size(row['bytes']):>9}  "
         if "error" in row:
-            print(f"{words}damaged: {shown(row['error'])}")
+            print(f"{words}corrupt: {shown(row['error'])}")
             continue
-        end = "whole" if row["is_whole"] else f"torn at offset {row['end']}" if row["torn"] else "not ended"
+        end = "complete" if row["is_whole"] else f"incomplete at offset {row['end']}" if row["torn"] else "not closed"
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime((row["last_ms"] or row["created_ms"]) / 1000))
-        print(f"{words}{row['blocks']:>8,} blocks  up to {when}  {'goes on' if row['continues'] else 'begins anew'}, {end}")
+        print(f"{words}{row['blocks']:>8,} blocks  up to {when}  {'continues the previous segment' if row['continues'] else 'starts a new AOF'}, {end}")
 
 
 @aof.command()
 def verify(data_dir: StoppedDir, as_json: Json = False) -> None:
-    """Read every block of the log. Damage is named by file and offset, and is exit code 1."""
+    """Verify every block of the AOF. Exits with 1 and prints the file and offset if one is corrupt."""
     from shmcache.persistence.locking import holder_of
     from shmcache.persistence.segments import segment_numbers, segment_path
 
@@ -85,10 +85,10 @@ def verify(data_dir: StoppedDir, as_json: Json = False) -> None:
 @aof.command()
 def repair(
     data_dir: StoppedDir,
-    yes: Annotated[bool, typer.Option("--yes", help="Do it; without, it is only said what would be done.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Apply the repair. Without this option, only report what would be lost.")] = False,
     data_key_file: DataKeyFile = "",
 ) -> None:
-    """Make the folder of a stopped instance readable again: damage is cut out. What is cut off is kept beside, and no start reads it any more."""
+    """Truncate the corrupt AOF of a stopped instance so that it can start. The removed data is saved in separate files."""
     from shmcache.persistence.locking import folder_held
     from shmcache.persistence.repair import inspect
     from shmcache.persistence.repair import repair as carry_out
@@ -102,7 +102,7 @@ def repair(
         if report.is_sound:
             return
         if not yes:
-            print("nothing is done without --yes: what is cut off is lost for every later start")
+            print("nothing was changed; pass --yes to repair. The instance will never load the truncated writes")
             raise typer.Exit(REFUSED)
         _, kept = carry_out(folder, cipher)
-    print("done; what was taken out is kept in " + ", ".join(map(str, kept)))
+    print("repaired; the removed data is saved in " + ", ".join(map(str, kept)))

@@ -49,7 +49,7 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
     def root(
         context: typer.Context,
         version: bool = typer.Option(False, "--version", help="Print the version and exit."),
-        url: str | None = typer.Option(None, "--url", "-u", help="The same as --url of a command.", show_default=False),
+        url: str | None = typer.Option(None, "--url", "-u", help="Instance to use, like the --url option of a command.", show_default=False),
     ) -> None:
         context.obj = url
         if version:

@@ -22,13 +22,13 @@ def _bytes(text: str) -> bytes:
 
 
 def publish(
-    channel: str,
-    message: Annotated[str, typer.Argument(help="The message; - reads it from stdin.")],
-    shard: Annotated[bool, typer.Option("--shard", help="To the shard channel of that name.")] = False,
+    channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
+    message: Annotated[str, typer.Argument(help="Message to publish; - reads it from stdin.")],
+    shard: Annotated[bool, typer.Option("--shard", help="Publish to a shard channel (SPUBLISH).")] = False,
     url: Url = None,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Publish a message; print how many subscriptions it met."""
+    """Publish a message and print the number of subscriptions that received it."""
     from .connection import open_client
 
     data = sys.stdin.buffer.read() if message == "-" else _bytes(message)
@@ -38,20 +38,20 @@ def publish(
 
 
 def subscribe(
-    channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...")],
+    channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...", help="Channels to subscribe to.")],
     pattern: Annotated[
-        bool, typer.Option("--pattern", "-p", help="The names are patterns (news.*).")
+        bool, typer.Option("--pattern", "-p", help="Subscribe to glob patterns, such as news.*.")
     ] = False,
-    shard: Annotated[bool, typer.Option("--shard", help="The names are those of shard channels.")] = False,
-    replay: Annotated[int, typer.Option("--replay", help="Begin with the last so many messages.", min=0)] = 0,
+    shard: Annotated[bool, typer.Option("--shard", help="Subscribe to shard channels.")] = False,
+    replay: Annotated[int, typer.Option("--replay", help="Replay this many earlier messages.", min=0)] = 0,
     count: Annotated[
-        int, typer.Option("--count", "-c", help="End after so many messages; 0: never.", min=0)
+        int, typer.Option("--count", "-c", help="Exit after this many messages; 0: no limit.", min=0)
     ] = 0,
     as_json: Json = False,
     url: Url = None,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Print messages as they come, one a line: channel, number, data. End with Ctrl-C."""
+    """Print messages until Ctrl-C, one per line: channel, sequence number and data."""
     from .connection import open_client
 
     end_with_reader()
@@ -77,5 +77,5 @@ def _line(message: dict[str, Any], as_json: bool) -> str:
         return json.dumps(reply.as_json(message))
     channel = reply.quoted(message["channel"])
     if message["type"] == "missed":
-        return f"# {channel}: {'unknown how many' if message['data'] is None else message['data']} missed"
+        return f"# {channel}: {'unknown number' if message['data'] is None else message['data']} missed"
     return f"{channel} {message['seq']} {reply.quoted(message['data'])}"

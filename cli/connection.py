@@ -12,8 +12,8 @@ DEFAULT_INSTANCE = "default"
 
 
 _WITHOUT = {
-    "relay": "it takes part in no replication. `shmcache replicate` makes it a replica. To let replicas follow it, {relay_listen}",
-    "keeper": "it keeps nothing on disk. `shmcache snapshot save` begins to",
+    "relay": "replication is not set up. `shmcache replicate` makes it a replica. To accept replicas, {relay_listen}",
+    "keeper": "persistence is off. `shmcache snapshot save` turns it on",
 }
 """What it means that an instance runs without one of its processes."""
 
@@ -88,7 +88,7 @@ def check_running(name: str) -> None:
     from shmcache.protocol.presence import is_running
 
     if not is_running(name):
-        raise InstanceNotFound(f"instance {name!r} is not running: `shmcache history {name}` tells how it ended")
+        raise InstanceNotFound(f"instance {name!r} is not running: `shmcache history {name}` shows why it stopped")
 
 
 def how_to_set(name: str, option: str, value: str) -> str:
@@ -121,7 +121,7 @@ def start_process(name: str, part: str, timeout: float = 5.0) -> None:
     until = time.monotonic() + timeout
     while not ask_supervisor(folder, name, "start", role=part)["ready"]:
         if time.monotonic() > until:
-            raise Unavailable(f"the {part} of instance {name!r} does not start: its log says why")
+            raise Unavailable(f"the {part} of instance {name!r} did not start: see the instance's log")
         time.sleep(0.05)
 
 
@@ -236,7 +236,7 @@ def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddres
     directory.close()
     check_running(snapshot.instance)
     if any(not record.endpoints for record in snapshot.shards):
-        raise Unavailable(f"instance {snapshot.instance!r} is {snapshot.state}: not all of its workers are there")
+        raise Unavailable(f"instance {snapshot.instance!r} is {snapshot.state}: not all of its workers are running")
     # A worker looks only at its own requests' flags here, so any slot does; the first of the shard is exact.
     slots = [int.from_bytes(snapshot.slots[i : i + 2], "little") for i in range(0, len(snapshot.slots), 2)]
     return [ShardAddress(r.shard, r.endpoints[0], slots.index(r.shard)) for r in snapshot.shards]

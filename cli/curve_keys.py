@@ -10,11 +10,11 @@ Authorized = Annotated[
     typer.Option(
         "--authorized",
         envvar="SHMCACHE_AUTHORIZED",
-        help="The server's list: folder of .pub files, or a file of lines.",
+        help="Authorized keys: a directory of .pub files, or a file with KEY NAME lines.",
     ),
 ]
 
-keys = typer.Typer(no_args_is_help=True, help="Make, show and authorize the keys of servers and clients.")
+keys = typer.Typer(no_args_is_help=True, help="Manage CURVE keys and keys for encryption at rest.")
 
 
 def register(app: typer.Typer) -> None:
@@ -24,33 +24,33 @@ def register(app: typer.Typer) -> None:
 @keys.command()
 def generate(
     name: Annotated[
-        str, typer.Argument(help="Of the key pair: NAME.key is secret, NAME.pub may be given away.")
+        str, typer.Argument(help="Name of the key pair: NAME.key is secret, NAME.pub is public.")
     ] = "",
-    folder: Annotated[Path, typer.Option("--folder", help="Where the files go.")] = Path(),
+    folder: Annotated[Path, typer.Option("--folder", help="Directory for the key files.")] = Path(),
     data: Annotated[
-        Path | None, typer.Option("--data", metavar="FILE", help="Make a key that encrypts data on disk instead, for --data-key-file.")
+        Path | None, typer.Option("--data", metavar="FILE", help="Instead of a key pair, write a key for encryption at rest (--data-key-file).")
     ] = None,
 ) -> None:
-    """Make a key pair, or with --data a key for data on disk. Files that exist are not replaced."""
+    """Generate a CURVE key pair or a data encryption key. Existing files are never overwritten."""
     if (data is None) == (not name):
         raise typer.BadParameter("give either a NAME for a key pair, or --data FILE for a data key")
     if data is not None:
         from shmcache.persistence.encryption import generate_key_file
 
-        print(f"{data}  secret, key {generate_key_file(data)}: keep a copy, without it the data are lost")
+        print(f"{data}  secret, key {generate_key_file(data)}: back it up; the data cannot be read without it")
         return
     from shmcache.protocol import curve
 
     secret, public = curve.generate(folder, name)
-    print(f"{secret}  secret: stays on its host\n{public}  {curve.public_key(public).decode()}")
+    print(f"{secret}  secret: keep it on this host\n{public}  {curve.public_key(public).decode()}")
 
 
 @keys.command(context_settings={"ignore_unknown_options": True})
 def show(
     file: Annotated[str, typer.Argument(help="A .key or .pub file.")],
-    url: Annotated[bool, typer.Option("--url", help="As it stands in a URL: ?server_key=...")] = False,
+    url: Annotated[bool, typer.Option("--url", help="URL-encode the key, for ?server_key=...")] = False,
 ) -> None:
-    """Print the public key of a file."""
+    """Print the public key in a key file."""
     from urllib.parse import quote
 
     from shmcache.protocol.curve import public_key
@@ -63,12 +63,12 @@ def show(
 @keys.command(context_settings={"ignore_unknown_options": True})
 def authorize(
     key: Annotated[
-        str, typer.Argument(metavar="PUBLICKEY|FILE", help="A public key, or the file that holds it.")
+        str, typer.Argument(metavar="PUBLICKEY|FILE", help="A public key, or a file that contains it.")
     ],
-    name: Annotated[str, typer.Option("--name", help="Whose key it is.")],
+    name: Annotated[str, typer.Option("--name", help="Name of the client that owns the key.")],
     authorized: Authorized,
 ) -> None:
-    """Let the holder of a key connect. A running server takes note within a second."""
+    """Authorize a client's public key. A running server applies the change within a second."""
     from shmcache.protocol import curve
 
     print(f"{curve.authorize(authorized, curve.public_key(key), name)}: {name} may connect")
@@ -76,7 +76,7 @@ def authorize(
 
 @keys.command("list")
 def list_(authorized: Authorized) -> None:
-    """Print who may connect: KEY NAME, one a line."""
+    """List the authorized keys, one KEY NAME pair per line."""
     from shmcache.protocol.curve import load_allowed
     from shmcache.protocol.shown import shown
 

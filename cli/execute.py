@@ -18,9 +18,9 @@ def execute(
     words: Annotated[list[str], typer.Argument(help="The command and its arguments, e.g. SET greeting hello EX 60")],
     url: Url = None,
     timeout: Timeout = 5.0,
-    raw: Annotated[bool, typer.Option("--raw", help="Write data as they are.")] = False,
+    raw: Annotated[bool, typer.Option("--raw", help="Print the reply without quoting or formatting.")] = False,
 ) -> None:
-    """Run one command and print its reply as redis-cli does. Behind `--` all words are the command's own."""
+    """Run a Redis command and print the reply like redis-cli. Arguments after -- are never read as options."""
     from . import reply
     from .connection import raw_reply
 

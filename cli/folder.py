@@ -6,13 +6,13 @@ from typing import Annotated, Any
 import typer
 
 DataDir = Annotated[
-    Path | None, typer.Option("--data-dir", help="A data folder, instead of that of a running instance.", show_default=False)
+    Path | None, typer.Option("--data-dir", help="Data directory to use instead of a running instance's.", show_default=False)
 ]
 StoppedDir = Annotated[
-    Path, typer.Option("--data-dir", envvar="SHMCACHE_DATA_DIR", help="The data folder of an instance that does not run.")
+    Path, typer.Option("--data-dir", envvar="SHMCACHE_DATA_DIR", help="Data directory of a stopped instance.")
 ]
 DataKeyFile = Annotated[
-    str, typer.Option("--data-key-file", envvar="SHMCACHE_DATA_KEY_FILE", help="Of data that are encrypted.", show_default=False)
+    str, typer.Option("--data-key-file", envvar="SHMCACHE_DATA_KEY_FILE", help="Key file, if the data is encrypted.", show_default=False)
 ]
 
 
@@ -35,12 +35,12 @@ def keeper_call(name: str, call: str, arguments: dict[str, Any] | None = None, t
     from .connection import call_process, process_endpoint, start_process
 
     if not supervisor_alive(name):
-        raise InstanceNotFound(f"instance {name!r} is not running; for what it left on disk name its folder with --data-dir")
+        raise InstanceNotFound(f"instance {name!r} is not running; pass --data-dir to use its files on disk")
     if start:
         start_process(name, "keeper", timeout)
     PersistenceRegion.open(name).close()
     if not Path(process_endpoint(name, "keeper").removeprefix("ipc://")).exists():
-        raise Unavailable(f"the keeper of instance {name!r} is not up (yet)")
+        raise Unavailable(f"the keeper of instance {name!r} is not running or still starting")
     return call_process(name, "keeper", call, arguments, timeout)
 
 
@@ -51,9 +51,9 @@ def existing_folder(path: Path) -> Path:
     from shmcache.persistence.snapshots import FOLDER as SNAPSHOTS
 
     if not path.is_dir():
-        raise ConfigError(f"{path} is not a folder")
+        raise ConfigError(f"{path} is not a directory")
     if not (path / SNAPSHOTS).is_dir() or not (path / LOG).is_dir():
-        raise ConfigError(f"{path} is not a data folder: it has no {SNAPSHOTS}/ and {LOG}/")
+        raise ConfigError(f"{path} is not a data directory: it has no {SNAPSHOTS}/ and {LOG}/")
     return path
 
 

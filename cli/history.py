@@ -25,7 +25,7 @@ _FIGURES: Final = (
 )
 Since = Annotated[
     str | None,
-    typer.Option("--since", help="22:00, 2h, or a date such as '2026-11-24 18:00'; local time.", show_default=False),
+    typer.Option("--since", help="Start of the period, in local time: 22:00, 2h (ago) or '2026-11-24 18:00'.", show_default=False),
 ]
 
 
@@ -43,7 +43,7 @@ def parse_since(text: str, now: float) -> float:
         hour, minute, second, *_ = map(int, f"{text}:0".split(":"))
         today = datetime.datetime.fromtimestamp(now).replace(hour=hour, minute=minute, second=second, microsecond=0)
         return (today - datetime.timedelta(days=today.timestamp() > now)).timestamp()
-    raise ValueError(f"--since {text[:40]!r} is no time: write 22:00, 2h or '2026-11-24 18:00'")
+    raise ValueError(f"--since {text[:40]!r} is not a valid time: use 22:00, 2h or '2026-11-24 18:00'")
 
 
 def _date(moment: float) -> str:
@@ -89,7 +89,7 @@ def _start(row: dict[str, Any]) -> float:
 
 
 def history(name: Instance = "default", since: Since = None, as_json: Json = False) -> None:
-    """Show what happened: starts, deaths, flushes, evictions, and a day of figures. Also of a stopped instance."""
+    """Show starts, crashes, flushes, evictions and the last day's metrics, also for a stopped instance."""
     from shmcache.observation.history import read_history
     from shmcache.protocol.directory import Directory
     from shmcache.server.supervisor.regions import list_objects

@@ -41,14 +41,14 @@ Instance = Annotated[str, Choice(is_local=True, has_argument=True)]
 InstanceOption = Annotated[str, Choice(is_local=True, has_argument=False)]
 InstanceOrAll = Annotated[str | None, Choice(is_local=True, has_argument=True, or_all=True)]
 
-_NAME: Final = Annotated[str | None, typer.Argument(metavar="NAME", help="The instance: a name on this host, or a URL. [default: default, else your own]", show_default=False)]
-_NAME_OPTION: Final = Annotated[str | None, typer.Option("--name", help="Instance to use: its name, on this host.", show_default=False)]
+_NAME: Final = Annotated[str | None, typer.Argument(metavar="NAME", help="Instance to use, as a name or a URL, like --name or --url.", show_default=False)]
+_NAME_OPTION: Final = Annotated[str | None, typer.Option("--name", help="Name of an instance on this host.", show_default=False)]
 _URL_OPTION: Final = Annotated[
     str | None,
     typer.Option(
         "--url",
         "-u",
-        help=f"Instance to use: shm://NAME on this host, tcp://HOST:PORT elsewhere. Also {VARIABLE}. Default: shm://default, else your own",
+        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT. Default: {VARIABLE}, then shm://default, then your auto-started instance.",
         show_default=False,
     ),
 ]
@@ -58,7 +58,7 @@ def chosen(given: list[str], environ: str | None) -> str | None:
     """What was said on the command line, else by the variable. Raises ConfigError if it names different instances."""
     targets = {(target.instance, target.endpoint): each for each in given for target in [parse_target(each)]}
     if len(targets) > 1:
-        raise ConfigError(f"name one instance, not {' and '.join(targets.values())}")
+        raise ConfigError(f"specify one instance, not {' and '.join(targets.values())}")
     return given[0] if given else environ or None
 
 
@@ -72,7 +72,7 @@ def local_name(command: str, url: str | None) -> str:
     """The name of an instance on this host. Raises ConfigError for another host's."""
     target = parse_target(url)
     if target.instance is None:
-        raise ConfigError(f"{command} works on an instance of this host, and {url} is an address: say `shmcache {command} --name NAME`")
+        raise ConfigError(f"{command} needs an instance on this host, but {url} is a network address: use `shmcache {command} --name NAME`")
     return target.instance
 
 

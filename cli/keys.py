@@ -23,12 +23,12 @@ def _bytes(text: str) -> bytes:
 
 
 def get(
-    key: str,
-    raw: Annotated[bool, typer.Option("--raw", help="Write the stored bytes, also of a value that Cache stored.")] = False,
+    key: Annotated[str, typer.Argument(help="Name of the key.")],
+    raw: Annotated[bool, typer.Option("--raw", help="Print the stored bytes without decoding a Cache value.")] = False,
     url: Url = None,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Write a key's value to stdout, followed by a newline; a Python value of Cache as text. Exit code 1 if the key is not there."""
+    """Print a key's value and a newline. Cache values are decoded. Exits with 1 if the key does not exist."""
     from .cached_values import readable
     from .connection import open_client
     from .outcome import REFUSED
@@ -43,16 +43,16 @@ def get(
 
 
 def set_(
-    key: str,
-    value: Annotated[str, typer.Argument(help="The value; - reads it from stdin.")],
-    ex: Annotated[float | None, typer.Option("--ex", help="Expire after this many seconds.")] = None,
-    nx: Annotated[bool, typer.Option("--nx", help="Only if the key is not there.")] = False,
-    xx: Annotated[bool, typer.Option("--xx", help="Only if the key is there.")] = False,
-    keepttl: Annotated[bool, typer.Option("--keepttl", help="Keep the expiry that the key has.")] = False,
+    key: Annotated[str, typer.Argument(help="Name of the key.")],
+    value: Annotated[str, typer.Argument(help="Value to store; - reads it from stdin.")],
+    ex: Annotated[float | None, typer.Option("--ex", help="TTL in seconds.")] = None,
+    nx: Annotated[bool, typer.Option("--nx", help="Set the key only if it does not exist.")] = False,
+    xx: Annotated[bool, typer.Option("--xx", help="Set the key only if it exists.")] = False,
+    keepttl: Annotated[bool, typer.Option("--keepttl", help="Keep the key's current TTL.")] = False,
     url: Url = None,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Set a key. Exit code 1 if --nx or --xx kept it from being set."""
+    """Set a key. Exits with 1 if --nx or --xx prevents the write."""
     from .connection import open_client
     from .outcome import REFUSED
 
@@ -66,9 +66,9 @@ def set_(
 
 
 def delete(
-    keys: Annotated[list[str], typer.Argument(metavar="KEY...")], url: Url = None, timeout: Timeout = 5.0
+    keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Keys to delete.")], url: Url = None, timeout: Timeout = 5.0
 ) -> None:
-    """Delete keys; print how many there were."""
+    """Delete keys and print the number deleted."""
     from .connection import open_client
 
     with open_client(url, timeout) as client:
@@ -77,12 +77,12 @@ def delete(
 
 def scan(
     match: Annotated[str | None, typer.Option("--match", "-m", help="Glob pattern that keys must match.")] = None,
-    count: Annotated[int, typer.Option("--count", help="Keys to look at per step.", min=1)] = 1000,
-    kind: Annotated[str | None, typer.Option("--type", help="Only keys of this type.")] = None,
+    count: Annotated[int, typer.Option("--count", help="Keys to examine per SCAN call.", min=1)] = 1000,
+    kind: Annotated[str | None, typer.Option("--type", help="List only keys of this type.")] = None,
     url: Url = None,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Write all keys to stdout, one a line."""
+    """List keys, one per line."""
     from .connection import open_client
     from .reply import write
 

@@ -16,9 +16,9 @@ def register(app: typer.Typer) -> None:
 
 def log(
     name: Instance = "default",
-    shard: Annotated[int | None, typer.Option("--shard", help="Only this shard.")] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new records; end with Ctrl-C.")] = False,
-    new: Annotated[bool, typer.Option("--new", help="Begin at the end, not at the oldest record.")] = False,
+    shard: Annotated[int | None, typer.Option("--shard", help="Show only this shard.")] = None,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new records until Ctrl-C.")] = False,
+    new: Annotated[bool, typer.Option("--new", help="Skip the existing records.")] = False,
     as_json: Json = False,
 ) -> None:
     """Print the records of the write log: every write, expiry and eviction."""
@@ -29,7 +29,7 @@ def log(
     end_with_reader()
     for item in tail(name, shard, from_="end" if new else "oldest", follow=follow):
         if isinstance(item, Missed):
-            print(f"# shard {item.shard}: overtaken, {item.missed_bytes} bytes missed", flush=follow)
+            print(f"# shard {item.shard}: log overrun, {item.missed_bytes} bytes missed", flush=follow)
             continue
         record = item.record
         if as_json:

@@ -16,17 +16,17 @@ _WAIT_S_MAX = 2_000_000.0
 def finite(seconds: float | None) -> float | None:
     """Callback of options that are a wait, for which people write `inf`."""
     if seconds is not None and math.isnan(seconds):
-        raise typer.BadParameter("nan is no number of seconds")
+        raise typer.BadParameter("nan is not a number of seconds")
     return seconds and max(-_WAIT_S_MAX, min(seconds, _WAIT_S_MAX))
 
 
-Timeout = Annotated[float, typer.Option("--timeout", help="Seconds to wait for an answer.", min=0.001, callback=finite)]
+Timeout = Annotated[float, typer.Option("--timeout", help="Request timeout in seconds.", min=0.001, callback=finite)]
 Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 ServerKey = Annotated[
     str | None,
     typer.Option(
         "--server-key",
-        help="By tcp: the server's public key, or its file. Also SHMCACHE_SERVER_KEY.",
+        help="For tcp:// with CURVE: the server's public key or its file. Default: SHMCACHE_SERVER_KEY.",
         show_default=False,
     ),
 ]
@@ -34,7 +34,7 @@ ClientKey = Annotated[
     str | None,
     typer.Option(
         "--client-key",
-        help="By tcp: the file of this client's key pair. Also SHMCACHE_CLIENT_KEY.",
+        help="For tcp:// with CURVE: this client's key file. Default: SHMCACHE_CLIENT_KEY.",
         show_default=False,
     ),
 ]

@@ -17,7 +17,7 @@ def register(app: typer.Typer) -> None:
 
 
 def page(name: Instance = "default", as_json: Json = False) -> None:
-    """Print the address of the web page (`serve --page PORT`, or SHMCACHE_PAGE). It holds a token: treat it as a password."""
+    """Print the URL of the monitoring web page (`serve --page PORT`). It contains a token: treat it as a password."""
     from shmcache.protocol.directory import Directory
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.metrics.page.address import HOST, AddressFile
@@ -33,4 +33,4 @@ def page(name: Instance = "default", as_json: Json = False) -> None:
         fail(f"instance {name!r} has no page: {how_to_set(name, 'page', '9122')}, or use `shmcache top`")
     print(json.dumps({"url": address.url, **address._asdict()}) if as_json else address.url)
     if sys.stdout.isatty() and not as_json:
-        print(f"From another host, first: ssh -L {address.port}:{HOST}:{address.port} HOST", file=sys.stderr)
+        print(f"To open it from another host, first run: ssh -L {address.port}:{HOST}:{address.port} HOST", file=sys.stderr)

@@ -8,7 +8,7 @@ import typer
 from .instance import Instance
 from .options import Json, Timeout
 
-Address = Annotated[str, typer.Argument(help="Router address of the primary, tcp://HOST:PORT.")]
+Address = Annotated[str, typer.Argument(help="The primary's --listen address, tcp://HOST:PORT.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -26,7 +26,7 @@ def relay_call(name: str, call: str, arguments: dict[str, Any] | None = None, ti
 
 
 def replicas(name: Instance = "default", as_json: Json = False, timeout: Timeout = 5.0) -> None:
-    """Role, links and followers: who replicates what from whom, how far behind, and the last error. For Prometheus: `serve --metrics`."""
+    """Show the replication role, and each link's state, lag and last error. For Prometheus, use `serve --metrics`."""
     found = relay_call(name, "replicas", timeout=timeout)
     print(json.dumps(found, indent=1) if as_json else as_text(found))
 
@@ -38,7 +38,7 @@ def as_text(found: dict[str, Any]) -> str:
 
     lines = [
         f"{found['instance']}: {found['role']}, epoch {found['epoch']}, {found['shards']} shard(s)"
-        + (", takes no writes (switching over)" if found["paused"] else "")
+        + (", writes paused for a switchover" if found["paused"] else "")
         + (f", dropped {found['lost_writes']} writes that were never replicated" if found["lost_writes"] else "")
     ]
     for link in found["links"]:
@@ -57,26 +57,26 @@ def as_text(found: dict[str, Any]) -> str:
 
 
 def replicate(primary: Address, name: Instance = "default", timeout: Timeout = 30.0) -> None:
-    """Make an instance a replica of another, live."""
+    """Make a running instance a replica of another."""
     print(as_text(relay_call(name, "replicate", {"primary": primary}, timeout, start=True)))
 
 
 def promote(name: Instance = "default", timeout: Timeout = 10.0) -> None:
-    """Make a replica the primary. The former one, if it comes back, becomes a replica of it."""
+    """Promote a replica to primary (failover). The former primary becomes its replica once it is reachable."""
     print(as_text(relay_call(name, "promote", timeout=timeout)))
 
 
 def demote(primary: Address, name: Instance = "default", timeout: Timeout = 10.0) -> None:
-    """Make a primary a replica of another; what that one never got of it is dropped."""
+    """Make a primary a replica of another instance. Writes that the new primary never received are discarded."""
     print(as_text(relay_call(name, "demote", {"primary": primary}, timeout, start=True)))
 
 
 def switchover(
-    to: Annotated[str, typer.Argument(help="Name, id or router address of the replica that takes over.")],
+    to: Annotated[str, typer.Argument(help="Name, id or --listen address of the replica to promote.")],
     name: Instance = "default",
     timeout: Timeout = 20.0,
 ) -> None:
-    """Hand the role over to a replica without losing a write."""
+    """Swap the roles of a primary and one of its replicas without losing writes."""
     from shmcache.protocol.shown import shown
 
     found = relay_call(name, "switchover", {"to": to}, timeout)
@@ -85,12 +85,12 @@ def switchover(
 
 def verify(
     name: Instance = "default",
-    against: Annotated[str | None, typer.Option("--against", help="Router address tcp://HOST:PORT, with keys after ? if it has some; default: what this instance follows.")] = None,
-    most: Annotated[int, typer.Option("--most", help="Differing keys to name at most.")] = 20,
+    against: Annotated[str | None, typer.Option("--against", help="The other instance's --listen address, tcp://HOST:PORT, with any CURVE keys as URL parameters. Default: this instance's primary.")] = None,
+    most: Annotated[int, typer.Option("--most", help="Maximum number of differing keys to list.")] = 20,
     as_json: Json = False,
     timeout: Timeout = 60.0,
 ) -> None:
-    """Compare an instance with another, slot by slot, and name the keys that differ."""
+    """Compare two instances and list the keys that differ. Exits with 1 if any do."""
     from functools import partial
 
     from shmcache.errors import ConfigError
@@ -101,12 +101,12 @@ def verify(
 
     target = parse_target(against) if against else None
     if target is not None and target.endpoint is None:
-        raise ConfigError(f"--against {against}: the other instance is named by its router's address, tcp://HOST:PORT")
+        raise ConfigError(f"--against {against}: expected the other instance's --listen address, tcp://HOST:PORT")
     status = relay_call(name, "replicas", timeout=timeout)
     followed = status["upstream"] or next((link["upstream"] for link in status["links"]), "")
     address = (target.endpoint if target else None) or followed
     if not address:
-        raise ConfigError(f"instance {name!r} follows nobody: name the other one with --against")
+        raise ConfigError(f"instance {name!r} is not a replica: specify the other instance with --against")
     # Router and relay of an instance have the same keys.
     with ControlChannel(timeout, target.url if target else None) as channel:
         relay = channel.call(address, "replication")["relay"]

@@ -20,10 +20,10 @@ def register(app: typer.Typer) -> None:
 
 def restart(
     name: Instance = "default",
-    rolling: Annotated[bool, typer.Option("--rolling", help="One process at a time, while the instance serves.")] = False,
+    rolling: Annotated[bool, typer.Option("--rolling", help="Restart one process at a time while the instance keeps serving. Required.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Restart the workers of an instance of this host one at a time, then its router, relay, hub and keeper; the supervisor stays."""
+    """Restart all processes of a local instance except the supervisor, one at a time, for example after an upgrade."""
     from shmcache.errors import ConfigError
     from shmcache.protocol.directory import Directory
     from shmcache.server.common.paths import socket_folder
@@ -31,8 +31,8 @@ def restart(
 
     if not rolling:
         raise ConfigError(
-            "restart: say --rolling. A restart with the supervisor is `shmcache stop` and then the command that started it, "
-            "whose options only you know; the data stay in memory meanwhile"
+            "restart requires --rolling. To restart the supervisor too, run `shmcache stop`, then the command that started "
+            "the instance; the data stays in shared memory"
         )
     directory = Directory.open(name)
     folder = socket_folder(directory.snapshot())
@@ -53,7 +53,7 @@ def restart(
     if status["error"]:
         from shmcache.errors import Unavailable
 
-        raise Unavailable(f"the rolling restart was given up: {status['error']}")
+        raise Unavailable(f"the rolling restart was aborted: {status['error']}")
 
 
 def _say(status: dict[str, Any], said: dict[str, str]) -> None:
@@ -63,5 +63,5 @@ def _say(status: dict[str, Any], said: dict[str, str]) -> None:
         if stage == "waiting" or said.get(role) == stage:
             continue
         said[role] = stage
-        ending = f"serves again after {step['seconds']:.2f} s, pid {step['pid']}" if stage == "done" else stage
+        ending = f"ready after {step['seconds']:.2f} s, pid {step['pid']}" if stage == "done" else stage
         print(f"[{number}/{len(status['steps'])}] {role}: {ending}", flush=True)

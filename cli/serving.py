@@ -4,14 +4,31 @@ import inspect
 from typing import Annotated, Any
 
 import typer
+from typer.core import TyperCommand
 
 from .instance import Instance, chosen, local_name
 from .options import finite
 
 
 def register(app: typer.Typer) -> None:
-    app.command("serve")(_serve_with_options())
+    app.command("serve", cls=_PlainHelp)(_serve_with_options())
     app.command("stop")(stop)
+
+
+class _PlainHelp(TyperCommand):
+    """Help as plain text, by group. At 80 columns Rich's tables would truncate the names of options."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        groups: dict[str, list[tuple[str, str]]] = {}
+        options: list[Any] = list(self.get_params(ctx))
+        for option in options:
+            flags = " / ".join([*option.opts, *option.secondary_opts]) + ("" if option.is_flag else f" {option.metavar}")
+            groups.setdefault(getattr(option, "rich_help_panel", None) or "options", []).append((flags, option.help))
+        self.format_usage(ctx, formatter)
+        self.format_help_text(ctx, formatter)
+        for group, rows in groups.items():
+            with formatter.section(group.capitalize()):
+                formatter.write_dl(rows, col_max=28)
 
 
 def _parameter(option: Any) -> inspect.Parameter:
@@ -21,8 +38,9 @@ def _parameter(option: Any) -> inspect.Parameter:
     if option.choices:
         text += f" One of {', '.join(option.choices)}."
     unit = f" {option.unit}" if option.unit and option.unit != "bytes" else ""
-    text += f" [default: {option.default_text}{unit}]" if option.default_text else ""
-    declared = typer.Option(flags, help=text, show_default=False, rich_help_panel=f"[{option.group}]")
+    text += f" Default: {option.default_text}{unit}." if option.default_text else ""
+    metavar = {"bytes": "SIZE", "ms": "DURATION"}.get(option.unit) or {int: "N", tuple: "LIST"}.get(option.kind, "VALUE")
+    declared = typer.Option(flags, metavar=metavar, help=text, show_default=False, rich_help_panel=option.group)
     annotation = Annotated[kind, declared]
     return inspect.Parameter(option.name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
 
@@ -31,7 +49,7 @@ def _serve_with_options() -> Any:
     from shmcache.config import OPTIONS
 
     def serve(*, context: typer.Context, config: str | None = None, **given: Any) -> None:
-        """Run an instance in the foreground until SIGTERM or Ctrl-C. Options also come from the environment and a file."""
+        """Run an instance in the foreground until SIGTERM or Ctrl-C. Options can also come from environment variables and a TOML file."""
         from shmcache.config import load
         from shmcache.server import run
 
@@ -42,7 +60,7 @@ def _serve_with_options() -> Any:
         arguments = {name: ",".join(value) if isinstance(value, list) else value for name, value in arguments.items()}
         raise typer.Exit(run(load(arguments, config)))
 
-    file_option = Annotated[str | None, typer.Option("--config", help="TOML file with options.", show_default=False)]
+    file_option = Annotated[str | None, typer.Option("--config", metavar="FILE", help="TOML configuration file.", show_default=False)]
     parameters = [
         inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context),
         inspect.Parameter("config", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=file_option),
@@ -55,10 +73,10 @@ def _serve_with_options() -> Any:
 
 def stop(
     name: Instance = "default",
-    purge: Annotated[bool, typer.Option("--purge", help="Also remove its data from /dev/shm.")] = False,
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the stop.", callback=finite)] = 30.0,
+    purge: Annotated[bool, typer.Option("--purge", help="Also remove the instance's data from /dev/shm.")] = False,
+    timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the shutdown.", callback=finite)] = 30.0,
 ) -> None:
-    """Stop an instance of this host. Its data stay for a warm restart, unless --purge or a client has started it."""
+    """Shut down a local instance gracefully. Its data stays in /dev/shm for a warm restart, unless it is ephemeral or auto-started."""
     from shmcache.errors import InstanceNotFound
     from shmcache.protocol.directory import Trait, traits_of
     from shmcache.protocol.presence import count_clients
@@ -77,7 +95,7 @@ def stop(
     if purge:
         from shmcache.config import format_size
 
-        words.append(f"{format_size(regions.purge(name))} given back")
+        words.append(f"{format_size(regions.purge(name))} freed")
     if clients:
-        words.append(f"{clients} process(es) used it: their next call starts another")
+        words.append(f"{clients} process(es) used it: their next call starts a new instance")
     print("; ".join(words))

@@ -139,16 +139,16 @@ def as_text(found: dict[str, Any]) -> str:
 
     memory = format_size(found["memory_bytes"])
     if not found["running"]:
-        return f"{found['instance']}: not running; its regions in /dev/shm take {memory}"
+        return f"{found['instance']}: not running; its regions in /dev/shm use {memory}"
     if "shards" not in found:
-        return f"{found['instance']}: starting, or of another release; its regions in /dev/shm take {memory}"
+        return f"{found['instance']}: starting, or from another release; its regions in /dev/shm use {memory}"
     shards = found["shards"]
     alive = sum(shard["owner_alive"] for shard in shards)
     lines = [
         f"{found['instance']}: {found['state']}, pid {found['pid']}, up {found['uptime_s']:.0f} s",
-        f"  owners  {alive} of {len(shards)} alive"
+        f"  workers {alive} of {len(shards)} alive"
         + "".join(f", shard {s['shard']} is down" for s in shards if not s["owner_alive"])
-        + "".join(f", shard {s['shard']} has hung for {s['stalled_s']} s" for s in shards if s.get("stalled_s")),
+        + "".join(f", shard {s['shard']} has been unresponsive for {s['stalled_s']} s" for s in shards if s.get("stalled_s")),
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
         f"  router  {shown(' '.join(found['router_endpoints'])) or 'none'}",
@@ -158,7 +158,7 @@ def as_text(found: dict[str, Any]) -> str:
         lines.append(f"  log     {shown(found['log'])}")
     lines.append(f"  clients {found.get('client_processes', 0)} process(es)")
     if idle_s := found.get("idle_timeout_s"):
-        lines[-1] += f"; ends {f'{idle_s:g} s' if idle_s % 60 else f'{idle_s / 60:g} min'} after the last one"
+        lines[-1] += f"; stops {f'{idle_s:g} s' if idle_s % 60 else f'{idle_s / 60:g} min'} after the last one exits"
     if replica := found["replication"]:
         lines.append(
             f"  replica of {replica['follows']}  {replica['state']}"
@@ -173,7 +173,7 @@ def status(
     name: InstanceOrAll = None,
     as_json: Json = False,
 ) -> None:
-    """Show the instances on this host: processes, shards, memory, endpoints."""
+    """Show the instances on this host with their processes, shards, memory and endpoints."""
     from shmcache.server.supervisor import regions
 
     chosen = name or named_by_variable()

@@ -28,7 +28,7 @@ def divided(words: list[str], options: dict[str, bool], *, any_word: bool) -> tu
             # -uURL
             own.append(word)
         elif word.startswith("--") and not (data and any_word):
-            raise typer.BadParameter(f"there is no option {flag}. Data that begin with -- stand behind a -- of their own: -- {word}")
+            raise typer.BadParameter(f"unknown option {flag}. To pass an argument that starts with --, put -- before it: -- {word}")
         else:
             data.append(word)
     return own, data

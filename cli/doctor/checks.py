@@ -61,7 +61,7 @@ def _enlarge(name: str, level: Level, finding: str, advice: str, size_bytes: flo
 def check_room(total_bytes: int, free_bytes: int, full_bytes: int, allocated_bytes: int) -> Check:
     """Whether the running instances, which have `allocated_bytes` of /dev/shm, can grow to `full_bytes`."""
     name, available = "room for all instances", free_bytes + allocated_bytes
-    finding = f"they may take {full_bytes // MIB} MiB, /dev/shm has {available // MIB} MiB for them"
+    finding = f"they can grow to {full_bytes // MIB} MiB, /dev/shm has {available // MIB} MiB for them"
     if full_bytes <= available:
         return Check(name, "ok", finding)
     size = total_bytes - available + full_bytes * 9 / 8
@@ -74,7 +74,7 @@ def check_defrag(defrag: str | None) -> Check:
     if choice != "always":
         return Check(name, "ok", choice or "none")
     command = "echo defer > /sys/kernel/mm/transparent_hugepage/defrag"
-    return Check(name, "warn", choice, "a worker that takes memory waits while the kernel compacts it", command)
+    return Check(name, "warn", choice, "workers stall while the kernel compacts memory: defer the compaction", command)
 
 
 def check_synchronised(error_us: int | None, replicates: bool) -> Check:
@@ -84,7 +84,7 @@ def check_synchronised(error_us: int | None, replicates: bool) -> Check:
         return Check(name, "ok", "unknown: adjtimex is not allowed here")
     if error_us < CLOCK_ERROR_US_MAX:
         return Check(name, "ok", f"within {error_us / 1000:.0f} ms")
-    advice = "replicas need the same time for deadlines and stamps: run chrony or systemd-timesyncd on the host"
+    advice = "replication needs synchronised clocks for TTLs and timestamps: run chrony or systemd-timesyncd on the host"
     return Check(name, "fail" if replicates else "warn", "not synchronised", advice, SYNCHRONISE)
 
 
@@ -92,10 +92,10 @@ def check_space(total_bytes: int, free_bytes: int) -> Check:
     """Room in /dev/shm for regions."""
     finding = f"{free_bytes // MIB} MiB free of {total_bytes // MIB} MiB"
     if total_bytes <= CONTAINER_DEFAULT_BYTES:
-        advice = "this is a container's default of 64 MB: start it with --shm-size (Kubernetes: an emptyDir of medium Memory)"
+        advice = "64 MB is the container default: start the container with --shm-size (Kubernetes: an emptyDir of medium Memory)"
         return Check("space in /dev/shm", "fail", finding, advice, container_option="--shm-size=4g")
     if free_bytes < MIN_FREE_BYTES:
-        advice = "remove what is stale (shmcache doctor --clean), or enlarge it"
+        advice = "remove stopped instances (shmcache doctor --clean), or enlarge /dev/shm"
         return _enlarge("space in /dev/shm", "warn", finding, advice, total_bytes * 9 / 8 + MIN_FREE_BYTES)
     return Check("space in /dev/shm", "ok", finding)
 
@@ -105,11 +105,11 @@ def check_allowance(cores: float | None, cpus: int, memory_bytes: int | None, to
     name = "limits of the container"
     if cores is None and memory_bytes is None:
         return Check(name, "ok", "none")
-    finding = f"{cores or cpus:g} of {cpus} CPUs, " + ("all memory" if memory_bytes is None else f"{memory_bytes // MIB} MiB of memory")
+    finding = f"{cores or cpus:g} of {cpus} CPUs, " + ("no memory limit" if memory_bytes is None else f"{memory_bytes // MIB} MiB of memory")
     if memory_bytes is not None and memory_bytes < total_bytes:
         return Check(
             name, "warn", finding,
-            "what is in /dev/shm counts: with --memory, logs and processes above this limit the kernel kills processes",
+            "/dev/shm counts against this limit: the kernel kills processes if --memory, write logs and processes exceed it",
             container_option=f"--memory={math.ceil(total_bytes * 9 / 8 / MIB)}m",
         )  # fmt: skip
     return Check(name, "ok", finding)
@@ -123,12 +123,12 @@ def check_remove_ipc(setting: str | None, uid: int, lingering: bool, user: str =
     if setting.lower() in ("no", "n", "false", "f", "0", "off"):
         return Check(name, "ok", "RemoveIPC=no")
     if uid < FIRST_SYSTEM_UID:
-        return Check(name, "ok", f"RemoveIPC=yes spares system users (uid {uid})")
+        return Check(name, "ok", f"RemoveIPC=yes does not apply to system users (uid {uid})")
     if lingering:
-        return Check(name, "ok", f"uid {uid} lingers: it never logs out")
+        return Check(name, "ok", f"lingering is enabled for uid {uid}")
     return Check(
         name, "fail", f"RemoveIPC=yes: the regions of uid {uid} are deleted when its last session ends",
-        "set RemoveIPC=no in /etc/systemd/logind.conf, or run `loginctl enable-linger`, or serve as a system user",
+        "set RemoveIPC=no in /etc/systemd/logind.conf, or run `loginctl enable-linger`, or run the server as a system user",
         shlex.join(["loginctl", "enable-linger", user or str(uid)]),
     )  # fmt: skip
 
@@ -140,7 +140,7 @@ def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_neede
         finding = "the kernel has no transparent huge pages"
         if not is_needed:
             return Check(name, "ok", finding)
-        advice = "they speed up lookups over many GB: boot a kernel that has them"
+        advice = "huge pages speed up lookups in large instances: boot a kernel that supports them"
         return Check(name, "warn", finding, advice, "grep -l TRANSPARENT_HUGEPAGE=y /boot/config-*")
     choice = shmem_enabled.partition("[")[2].partition("]")[0] or "never"
     mount = mount_huge or "never"
@@ -149,11 +149,11 @@ def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_neede
         return Check(name, "ok", f"{finding}; no instance is over 4 GB")
     if choice == "deny":
         command = "echo never > /sys/kernel/mm/transparent_hugepage/shmem_enabled"
-        return Check(name, "warn", finding, "let the mounts decide", command)
+        return Check(name, "warn", finding, "`deny` overrides the mount option of /dev/shm: set `never` instead", command)
     # `advise` gives none: memory is taken by fallocate, which heeds no madvise.
     if choice == "force" or mount in ("always", "within_size"):
         return Check(name, "ok", finding)
-    advice = "they speed up lookups over many GB; a container gets them with a folder of the host's as its /dev/shm"
+    advice = "huge pages speed up lookups in large instances; in a container, mount a host tmpfs directory as /dev/shm"
     return Check(name, "warn", finding, advice, "mount -o remount,huge=within_size /dev/shm")
 
 
@@ -161,11 +161,11 @@ def check_open_files(soft: int, hard: int) -> Check:
     """RLIMIT_NOFILE: sockets of clients, three descriptors per shard."""
     finding = f"{soft} (hard limit {hard})"
     if hard < MIN_OPEN_FILES:
-        advice = f"raise it in the unit (LimitNOFILE={DESCRIPTORS_ADVISED}), or in the shell that starts the server"
+        advice = f"raise the limit in the systemd unit (LimitNOFILE={DESCRIPTORS_ADVISED}), or in the shell that starts the server"
         command = f"sudo prlimit --pid $$ --nofile={DESCRIPTORS_ADVISED}"
         return Check("open files", "fail", finding, advice, command, container_option=f"--ulimit nofile={DESCRIPTORS_ADVISED}")
     if soft < MIN_OPEN_FILES:
-        return Check("open files", "ok", f"{finding}: the server raises its own")
+        return Check("open files", "ok", f"{finding}: the server raises its soft limit")
     return Check("open files", "ok", finding)
 
 
@@ -175,20 +175,20 @@ def check_memlock(soft_bytes: int) -> Check:
     finding = "unlimited" if unlimited else f"{soft_bytes // 1024} KiB"
     if unlimited or soft_bytes >= MIN_MEMLOCK_BYTES:
         return Check("locked memory", "ok", finding)
-    return Check("locked memory", "ok", f"{finding}; regions are not locked, they may be swapped if there is swap")
+    return Check("locked memory", "ok", f"{finding}; regions are not locked in memory and can be swapped out")
 
 
 def check_clock(source: str | None, now_s: float, later_s: float, monotonic_step_s: float) -> Check:
     """Expiry and stamps are wall-clock times: it must be set, and go at the rate of the monotonic clock."""
     finding = f"source {source or 'unknown'}"
     if now_s < CLOCK_EARLIEST_S:
-        return Check("clock", "fail", f"{finding}; it says {now_s:.0f} s since 1970", "set the time (chrony, ntpd)", SYNCHRONISE)
+        return Check("clock", "fail", f"{finding}; the clock is not set (Unix time {now_s:.0f})", "set the time (chrony, ntpd)", SYNCHRONISE)
     drift = abs((later_s - now_s) - monotonic_step_s)
     if drift > 0.05:
-        return Check("clock", "warn", f"{finding}; it stepped by {drift * 1000:.0f} ms", "slew the time, do not step it", SYNCHRONISE)
+        return Check("clock", "warn", f"{finding}; the clock jumped by {drift * 1000:.0f} ms", "configure NTP to slew the clock instead of stepping it", SYNCHRONISE)
     if source in ("hpet", "acpi_pm", "jiffies"):
         advice = "boot with clocksource=tsc or clocksource=kvm-clock, if the kernel offers one"
-        return Check("clock", "warn", f"{finding}: each reading is a system call", advice, f"cat {CLOCK_SOURCES}/available_clocksource")
+        return Check("clock", "warn", f"{finding}: each clock read is a system call", advice, f"cat {CLOCK_SOURCES}/available_clocksource")
     return Check("clock", "ok", finding)
 
 
@@ -203,11 +203,11 @@ def check_layout(region: str, found: int | None, own: int) -> Check:
     """`found` None: the object is not a region at all."""
     name = f"layout of {region}"
     if found is None:
-        advice = "a crash while it was made leaves this: remove the instance's regions"
-        return Check(name, "warn", "not a region of shmcache", advice, command_for(instance_of(region) or region, "doctor", "--clean"))
+        advice = "a crash during its creation can cause this: remove the instance's regions"
+        return Check(name, "warn", "not a shmcache region", advice, command_for(instance_of(region) or region, "doctor", "--clean"))
     if found != own:
-        advice = "restart the instance cold; only data in its --data-dir survive that"
-        return Check(name, "fail", f"version {found}, this program has {own}", advice, serve_option="--cold")
+        advice = "restart the instance with --cold; only the data in its --data-dir is kept"
+        return Check(name, "fail", f"version {found}, this release uses {own}", advice, serve_option="--cold")
     return Check(name, "ok", f"version {own}")
 
 
@@ -215,10 +215,10 @@ def check_stale(instance: str, alive: bool, allocated_bytes: int) -> Check:
     """Regions whose server is gone: kept for a warm restart, or left by a crash."""
     name = f"instance {instance}"
     if alive:
-        return Check(name, "ok", f"runs; {allocated_bytes // MIB} MiB")
+        return Check(name, "ok", f"running; {allocated_bytes // MIB} MiB")
     return Check(
-        name, "warn", f"not running; its regions take {allocated_bytes // MIB} MiB",
-        f"start it as before to go on with them (`shmcache history {instance}` tells how it ended), or remove them",
+        name, "warn", f"not running; its regions use {allocated_bytes // MIB} MiB",
+        f"start it with the same options to keep the data (`shmcache history {instance}` shows why it stopped), or remove the regions",
         command_for(instance, "doctor", "--clean"),
     )  # fmt: skip
 
@@ -227,7 +227,7 @@ def check_aof(instance: str, state: str, trouble: str) -> Check:
     """The append-only file of an instance that runs."""
     name = f"append-only file of {instance}"
     if trouble:
-        advice = "make room on the disk of --data-dir: it is tried again every second; after a fault, save a snapshot"
+        advice = "free space in --data-dir; the write is retried every second. After an I/O error, save a snapshot"
         return Check(name, "fail", trouble, advice, command_for(instance, "snapshot save"))
     return Check(name, "ok", state)
 
@@ -235,5 +235,5 @@ def check_aof(instance: str, state: str, trouble: str) -> Check:
 def check_workers(instance: str, workers: int, cpus: int) -> Check:
     name = f"workers of {instance}"
     if workers > cpus:
-        return Check(name, "warn", f"{workers} workers, {cpus} CPUs", "workers wait for each other: start fewer", serve_option=f"--workers {cpus}")
+        return Check(name, "warn", f"{workers} workers, {cpus} CPUs", "the workers compete for CPUs: start fewer", serve_option=f"--workers {cpus}")
     return Check(name, "ok", f"{workers} workers, {cpus} CPUs")

@@ -18,12 +18,12 @@ def register(app: typer.Typer) -> None:
 
 def doctor(
     name: InstanceOrAll = None,
-    clean: Annotated[bool, typer.Option("--clean", help="Remove the regions of instances that do not run.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before removing.")] = False,
-    disk: Annotated[bool, typer.Option("--disk", help="Also time syncs in each data folder: writes 80 KB.")] = False,
+    clean: Annotated[bool, typer.Option("--clean", help="Remove the data of stopped instances from /dev/shm.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation.")] = False,
+    disk: Annotated[bool, typer.Option("--disk", help="Also measure fsync latency in each data directory (writes 80 KB).")] = False,
     as_json: Json = False,
 ) -> None:
-    """Check this host and the instances on it; say what to do. Exit code 1 if a check fails."""
+    """Check this host and its instances, and suggest fixes. Exits with 1 if a check fails."""
     from shmcache.protocol.shown import shown
 
     from .facts import all_checks
@@ -40,7 +40,7 @@ def doctor(
                 print(f"{'':6}{'':<{width}}  -> {shown(check.advice)}")
             if check.command:
                 print(f"{'':6}{'':<{width}}     {shown(check.command)}")
-            for place, option in (("option of serve:", check.serve_option), ("option of a container:", check.container_option)):
+            for place, option in (("serve option:", check.serve_option), ("container option:", check.container_option)):
                 if option:
                     print(f"{'':6}{place:>{width}}     {shown(option)}")
     if any(check.level == "fail" for check in checks):
@@ -58,7 +58,7 @@ def _clean(only: str | None, yes: bool, quiet: bool) -> list[str]:
         if any(item.in_use for item in mine) or regions.supervisor_alive(name):
             continue
         size = sum(item.allocated_bytes for item in mine) // (1 << 20)
-        if not yes and not typer.confirm(f"Remove the {len(mine)} objects of {name} ({size} MiB)?", err=quiet):
+        if not yes and not typer.confirm(f"Remove the {len(mine)} shared memory objects of {name} ({size} MiB)?", err=quiet):
             continue
         regions.purge(name)
         removed.append(name)

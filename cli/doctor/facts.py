@@ -142,7 +142,7 @@ def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]
     owners = {uid for item in objects if (uid := owner_of(item.name)) is not None}
     results = _host_checks(running, owners) + [check for own in found.values() for check in own]
     if times_disk and not any(check.name.startswith(("sync time", "disk access")) for check in results):
-        results.append(Check("sync time", "ok", "not measured: no running instance shows a data folder"))
+        results.append(Check("sync time", "ok", "not measured: no running instance has a visible data directory"))
     return results
 
 

@@ -58,7 +58,7 @@ def _set_property(unit: str, setting: str) -> str:
 def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_bytes: int, unit: str, setting: str = "MemoryMax") -> Check:
     """`others_bytes`: the demand of other instances in its control group. `unit`: its systemd unit, if it has one; `setting`: what limits it there."""
     name, needed = f"container memory of {instance}", demand.total_bytes + others_bytes
-    finding = f"it may take {demand.total_bytes // MIB} MiB"
+    finding = f"the instance can grow to {demand.total_bytes // MIB} MiB"
     if limit_bytes is None:
         return Check(name, "ok", f"no limit, {finding}")
     finding = f"limit {limit_bytes // MIB} MiB, {finding}"
@@ -67,10 +67,10 @@ def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_
     if needed <= limit_bytes:
         return Check(name, "ok", finding)
     limit, fitting = math.ceil(needed / MIB), (limit_bytes - others_bytes - demand.fixed_bytes) * 8 // 9 // MIB
-    advice = "the kernel may kill or throttle it when it fills: raise the limit"
+    advice = "the kernel may kill or throttle the instance as it fills: raise the limit"
     command, option = _set_property(unit, f"{setting}={limit}M"), ""
     if fitting * MIB >= demand.workers * SHARD_BYTES_MIN:
-        advice += ", or give it less memory, which may evict keys"
+        advice += ", or lower --memory, which may evict keys"
         option = f"--memory {fitting}MB"
         command = command or command_for(instance, "exec", "CONFIG", "SET", "maxmemory", f"{fitting}mb")
     return Check(name, "fail", finding, advice, command, option, f"--memory={limit}m")
@@ -106,7 +106,7 @@ def check_swap(instance: str, swapped_bytes: int, unit: str, limit_bytes: int | 
     if not swapped_bytes:
         return Check(name, "ok", "nothing is swapped out")
     finding = f"{math.ceil(swapped_bytes / MIB)} MiB of its regions are swapped out"
-    advice = "reads wait for the disk: keep it out of swap; pages return when they are read"
+    advice = "reads of swapped pages wait for the disk: disable swap for the instance; pages are swapped in when read"
     command = _set_property(unit, "MemorySwapMax=0") or "sysctl vm.swappiness=0"
     option = f"--memory-swap={math.ceil(limit_bytes / MIB)}m" if limit_bytes else ""
     return Check(name, "warn", finding, advice, command, container_option=option)
@@ -118,20 +118,20 @@ def check_releases(instance: str, processes: Sequence[Process]) -> Check:
     supervisor, *children = processes
     engines = {child.engine for child in children} - {""}
     if len(engines) > 1 or any(child.is_outdated for child in children):
-        finding = "its processes are of several installations" if len(engines) > 1 else "the package was replaced"
-        return Check(name, "warn", finding, "load the installed one", command_for(instance, "restart", "--rolling"))
+        finding = "its processes run different installations" if len(engines) > 1 else "the package was replaced"
+        return Check(name, "warn", finding, "load the installed release with a rolling restart", command_for(instance, "restart", "--rolling"))
     if supervisor.is_outdated:
-        return Check(name, "ok", "the installed one; the supervisor follows at the next full start")
-    return Check(name, "ok", "the installed one")
+        return Check(name, "ok", "up to date, except for the supervisor, which is upgraded at the next full restart")
+    return Check(name, "ok", "up to date")
 
 
 def check_heartbeats(instance: str, silent_s: Sequence[float]) -> Check:
     """`silent_s`: by shard, the time since its worker's last tick."""
     name = f"shards of {instance}"
     if silent := [str(shard) for shard, seconds in enumerate(silent_s) if seconds > HISTORY_STALL_S]:
-        finding = f"no sign of life for {max(silent_s):.0f} s from worker {', '.join(silent)}"
-        return Check(name, "warn", finding, "it is dead, stopped or in a long command", command_for(instance, "history"))
-    return Check(name, "ok", "all workers run")
+        finding = f"no heartbeat for {max(silent_s):.0f} s from worker {', '.join(silent)}"
+        return Check(name, "warn", finding, "the worker is dead, stopped or executing a long command", command_for(instance, "history"))
+    return Check(name, "ok", "all workers are running")
 
 
 def check_disk(instance: str, keeper: Mapping[str, Any], free_bytes: int, used_bytes: int) -> Check:
@@ -145,20 +145,20 @@ def check_disk(instance: str, keeper: Mapping[str, Any], free_bytes: int, used_b
         return Check(name, "ok", finding)
     option = "--snapshot-keep 1" if len(keeper["snapshots"]) > 1 else ""
     level: Level = "fail" if free_bytes <= snapshot else "warn"
-    return Check(name, level, finding, "make room, or move the folder to a larger disk", f"du -h {quoted(folder)}", option)
+    return Check(name, level, finding, "free disk space, or move the data directory to a larger disk", f"du -h {quoted(folder)}", option)
 
 
 def check_file_system(instance: str, folder: str, kind: str) -> Check:
     name, finding = f"data folder of {instance}", f"{folder} is on {kind}"
-    advice = "stop the instance and move the folder to a local disk"
+    advice = "stop the instance and move the data directory to a local disk"
     if kind in ("tmpfs", "ramfs"):
-        return Check(name, "warn", f"{finding}: a reboot loses it", advice, LOCAL_DISKS)
+        return Check(name, "warn", f"{finding}: the data is lost at a reboot", advice, LOCAL_DISKS)
     if kind in ("overlay", "fuse.fuse-overlayfs"):
         option = "-v " + quoted(f"shmcache-{instance}:{IMAGE_HOME if folder.startswith(IMAGE_HOME + '/') else folder}")
-        advice = "save a copy of the folder, then put it on a volume"
-        return Check(name, "warn", f"{finding}: it is removed with the container", advice, container_option=option)
+        advice = "back up the data directory, then move it to a volume"
+        return Check(name, "warn", f"{finding}: the data is removed with the container", advice, container_option=option)
     if kind in ("nfs", "nfs4", "cifs", "smb3"):
-        return Check(name, "warn", f"{finding}: syncs and locks depend on the network", advice, LOCAL_DISKS)
+        return Check(name, "warn", f"{finding}: fsync and file locks depend on the network", advice, LOCAL_DISKS)
     return Check(name, "ok", finding)
 
 
@@ -167,18 +167,18 @@ def check_sync(instance: str, folder: str, policy: str, times_ms: Sequence[float
     finding = f"p99 {p99:.1f} ms at {folder}, with aof {policy}"
     if p99 <= SYNC_MS_MAX.get(policy, math.inf):
         return Check(name, "ok", finding)
-    advice = "serve with a --data-dir on a faster disk"
+    advice = "use a --data-dir on a faster disk"
     if p99 > SYNC_MS_MAX["everysec"]:
         return Check(name, "warn", finding, advice, LOCAL_DISKS)
     command = command_for(instance, "exec", "CONFIG", "SET", "appendfsync", "everysec")
-    return Check(name, "warn", finding, f"{advice}, or with --aof everysec, which risks a second of writes", command, "--aof everysec")
+    return Check(name, "warn", finding, f"{advice}, or --aof everysec, which can lose a second of writes", command, "--aof everysec")
 
 
 def check_snapshot(instance: str, keeper: Mapping[str, Any]) -> Check:
     name = f"snapshots of {instance}"
     if keeper.get("snapshot_overdue"):
-        finding = f"overdue: {keeper['last_error'] or 'it takes long'}"
-        return Check(name, "warn", finding, "remove the cause, then save", command_for(instance, "snapshot save"))
+        finding = f"overdue: {keeper['last_error'] or 'the snapshot is slow'}"
+        return Check(name, "warn", finding, "fix the cause, then save a snapshot", command_for(instance, "snapshot save"))
     return Check(name, "ok", f"{len(keeper['snapshots'])} on disk")
 
 
@@ -187,15 +187,15 @@ def check_replication(instance: str, relay: Mapping[str, Any]) -> Check:
     name, troubles = f"replication of {instance}", []
     for link in relay["links"]:
         if link["state"] != "following":
-            troubles.append(f"it does not follow {link['upstream']} ({link['last_error'] or link['state']})")
+            troubles.append(f"not replicating from {link['upstream']} ({link['last_error'] or link['state']})")
         elif (link["lag_ms"] or 0) > 1000 * REPLICA_BEHIND_S:
-            troubles.append(f"it is {link['lag_ms'] / 1000:.0f} s behind {link['upstream']}")
+            troubles.append(f"the instance is {link['lag_ms'] / 1000:.0f} s behind {link['upstream']}")
     for replica in relay["replicas"]:
         if not replica["connected"]:
             troubles.append(f"replica {replica['name']} has been silent for {replica['silent_ms'] / 1000:.0f} s")
         elif replica["lag_ms"] > 1000 * REPLICA_BEHIND_S:
             troubles.append(f"replica {replica['name']} is {replica['lag_ms'] / 1000:.0f} s behind")
     if troubles:
-        advice = "start the other side, or check its load and the network: replicas catch up by themselves"
+        advice = "start the other instance, or check its load and the network; replicas catch up automatically"
         return Check(name, "warn", "; ".join(troubles), advice, command_for(instance, "replicas"))
     return Check(name, "ok", f"{relay['role']}, {len(relay['replicas'])} replica(s)")

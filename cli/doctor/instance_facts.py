@@ -115,7 +115,7 @@ class Running:
             return call_process(self.name, part, call, timeout=_ASK_S)
         except ShmcacheError as error:
             command = command_for(self.name, "history")
-            self._unanswered.append(Check(f"{part} of {self.name}", "warn", str(error), "see whether it died", command))
+            self._unanswered.append(Check(f"{part} of {self.name}", "warn", str(error), "check whether the process crashed", command))
             return None
 
     def checks(self, all_running: Sequence["Running"], times_disk: bool) -> Iterator[Check]:
@@ -128,7 +128,7 @@ class Running:
             yield checks.check_snapshot(self.name, self._keeper)
         if not self._processes or not _sees_cgroups_of(self._pid):
             finding = "not visible from here: limits and disk are not checked"
-            advice = "run doctor as its user, in its container (podman exec)"
+            advice = "run doctor as the instance's user, in its container (podman exec)"
             yield Check(f"processes of {self.name}", "warn", finding, advice, command_for(self.name, "doctor"))
             return
         yield from self._process_checks(all_running)
@@ -137,7 +137,7 @@ class Running:
                 yield from self._disk_checks(self._keeper, times_disk)
             except OSError as error:
                 finding, folder = f"{self._keeper['data_dir']}: {error.strerror}", quoted(self._keeper["data_dir"])
-                advice = "the data folder must exist, be writable and have room"
+                advice = "the data directory must exist, be writable and have free space"
                 yield Check(f"disk access of {self.name}", "warn", finding, advice, f"ls -ld {folder} && df -h {folder}")
 
     def _process_checks(self, all_running: Sequence["Running"]) -> Iterator[Check]:

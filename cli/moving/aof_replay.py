@@ -193,7 +193,7 @@ class Replay:
         try:
             self._libraries[library_head(code)[0]] = code
         except CommandFailed as error:
-            self.skipped[f"library that is refused ({error})"] += 1
+            self.skipped[f"library that was rejected ({error})"] += 1
 
     def _function(self, command: Command) -> None:
         match command[1].upper():
@@ -241,7 +241,7 @@ class Replay:
 
 
 def _why(error: CommandError) -> str:
-    return "over the limits" if error.code == "LIMIT" else f"that is refused ({error})"
+    return "over the limits" if error.code == "LIMIT" else f"that was rejected ({error})"
 
 
 def _database(word: bytes) -> int:

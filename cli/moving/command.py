@@ -18,8 +18,8 @@ from ..options import Json, finite
 from ..outcome import REFUSED
 from ..pipe import end_with_reader
 
-File = Annotated[str, typer.Argument(metavar="FILE|-", help="A file; - is stdin or stdout. A name that ends in .zst is zstd.")]
-Keep = Annotated[bool, typer.Option("--keep/--replace", help="Keys that are there already stay / get the new value.")]
+File = Annotated[str, typer.Argument(metavar="FILE|-", help="Output file; - is stdout. A name ending in .zst is compressed with zstd.")]
+Keep = Annotated[bool, typer.Option("--keep/--replace", help="Keep or replace keys that already exist.")]
 
 
 class Encoding(StrEnum):
@@ -31,12 +31,12 @@ def export(
     file: File,
     name: Instance = "default",
     data_dir: DataDir = None,
-    number: Annotated[int | None, typer.Option("--number", help="With --data-dir: that snapshot as it is, without the log.", min=1)] = None,
-    encoding: Annotated[Encoding, typer.Option("--format", help="Of the records.")] = Encoding.JSON,
+    number: Annotated[int | None, typer.Option("--number", help="Export only this snapshot, without the AOF. Requires --data-dir.", min=1)] = None,
+    encoding: Annotated[Encoding, typer.Option("--format", help="Output format: JSON lines or msgpack.")] = Encoding.JSON,
     data_key_file: DataKeyFile = "",
     as_json: Json = False,
 ) -> None:
-    """Write all keys of an instance, or of a data folder, as a stream that other programs can read (docs/operations/import-export.md)."""
+    """Export all keys of an instance or a data directory to a portable file."""
     from shmcache.errors import ConfigError
 
     from ..folder import existing_folder
@@ -45,7 +45,7 @@ def export(
     from .stream import StreamWriter
 
     if number is not None and data_dir is None:
-        raise ConfigError("--number goes with --data-dir: of a running instance the present state is exported")
+        raise ConfigError("--number requires --data-dir: a running instance exports its current data")
     if data_dir is not None:
         source: FolderSource | LiveSource = FolderSource(existing_folder(data_dir), number, data_cipher(data_dir, data_key_file))
     else:
@@ -78,7 +78,7 @@ def _output(file: str) -> Iterator[BinaryIO]:
         return
     path = Path(file)
     if path.exists():
-        raise ConfigError(f"{path} exists")
+        raise ConfigError(f"{path} already exists")
     beside = path.with_name(f"{path.name}.unfinished")
     try:
         with naming(path), beside.open("wb") as out:
@@ -96,9 +96,9 @@ def import_(
     url: UrlOrName = None,
     keep: Keep = False,
     as_json: Json = False,
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds for one batch.", min=0.001, callback=finite)] = 30.0,
+    timeout: Annotated[float, typer.Option("--timeout", help="Timeout for each batch, in seconds.", min=0.001, callback=finite)] = 30.0,
 ) -> None:
-    """Write an export, or the RDB file or AOF of Redis or Valkey, into an instance. Exit code 1 unless everything arrived."""
+    """Import an export file, or an RDB file or AOF of Redis or Valkey. Exits with 1 if the import is incomplete."""
     from shmcache.errors import DamagedFile, ShmcacheError
 
     from ..connection import open_client
@@ -121,10 +121,10 @@ def import_(
                     raise
                 loader.finish()
         except KeyboardInterrupt:
-            print(f"shmcache: interrupted: {loader.counts.text()}; the rest is missing", file=sys.stderr)
+            print(f"shmcache: interrupted: {loader.counts.text()}; the rest was not imported", file=sys.stderr)
             raise
         except ShmcacheError as error:
-            fail(f"{error} ({loader.counts.text()}; the rest is missing)", exit_code_of(error))
+            fail(f"{error} ({loader.counts.text()}; the rest was not imported)", exit_code_of(error))
     loader.counts.other += source.skipped
     report(loader, as_json)
 

@@ -52,7 +52,7 @@ class Counts:
     def text(self) -> str:
         """One line for people."""
         words = [f"{self.written:,} keys written"]
-        words += [f"{self.kept:,} were there and stay as they are"] if self.kept else []
+        words += [f"{self.kept:,} already existed and were kept"] if self.kept else []
         words += [f"{self.expired:,} had expired"] if self.expired else []
         kinds = ", ".join(f"{count:,} {kind}" for kind, count in sorted(self.other.items()))
         words += [f"NOT copied: {kinds}"] if kinds else []
@@ -218,7 +218,7 @@ class Loader:
         if result.code == "LIMIT":
             return f"{record.type} over the limits"
         if record.type == LIBRARY or "Bad data format" in str(result):
-            return f"{record.type} that is refused ({result})"
+            return f"{record.type} that was rejected ({result})"
         raise ImportFailed(f"{where}: {result}")
 
     def _note(self, place: str, record: Record, result: Any) -> None:

@@ -36,11 +36,11 @@ def entries(reader: _engine.Reader, shard: int, dump: Dump) -> Iterator[Record]:
             cursor, _, records = reader.sync_slice(shard, cursor, SNAPSHOT_SLICE_BYTES)
         except _engine.Busy:
             if time.monotonic() > patience:
-                raise Unavailable(f"shard {shard} has no owner, and a write of its last one is half done") from None
+                raise Unavailable(f"shard {shard} has no worker, and its last worker left a write incomplete") from None
             time.sleep(_BUSY_PAUSE_S)
             continue
         except _engine.Retired:
-            raise Unavailable("the instance was restarted meanwhile: its memory is another now") from None
+            raise Unavailable("the instance was restarted with new shared memory during the export") from None
         patience = time.monotonic() + _BUSY_S_MAX
         now_ms = time.time_ns() // 1_000_000
         for record in _engine.decode_records(records):
@@ -82,7 +82,7 @@ class FolderSource:
     def __init__(self, folder: Path, number: int | None = None, cipher: Cipher | None = None) -> None:
         restore = Restore(folder, read_manifest(folder, number), ()) if number else find_restore(folder, cipher=cipher)
         if restore is None:
-            raise ConfigError(f"there is nothing in {folder}")
+            raise ConfigError(f"no snapshot or AOF in {folder}")
         self._restore, self._cipher = restore, cipher
         snapshot = restore.snapshot
         if snapshot is not None:
@@ -90,7 +90,7 @@ class FolderSource:
         else:
             with open_segment(segment_path(folder, restore.segments[0]), cipher) as (meta, _):
                 self._shards, self.keys = len(meta.starts), 0
-        self.about = f"snapshot {snapshot.number}" if snapshot else "the log"
+        self.about = f"snapshot {snapshot.number}" if snapshot else "the AOF"
         if restore.segments:
             self.about += f" and segments up to {restore.segments[-1]}"
         raw = sum(part.raw_bytes for part in snapshot.shards) if snapshot else 0

@@ -48,7 +48,7 @@ def moved(database: int, key: bytes, kind: str, value: bytes | None, expires_ms:
     """A key of a Redis, or of its file, as records."""
     name = stored_key(database, key)
     if name is None:
-        where = f" of database {database}" if database >= len(DATABASE_PREFIXES) else " with a name that is kept for other things"
+        where = f" of database {database}" if database >= len(DATABASE_PREFIXES) else " with a reserved name"
         yield Record(key, kind + where, None, 0)
     elif kind in COLLECTIONS and value is not None:
         yield from pages(name, kind, value, expires_ms)

@@ -22,21 +22,21 @@ def register(app: typer.Typer) -> None:
 def import_(
     source: Annotated[
         str,
-        typer.Argument(metavar="redis://[USER:PASSWORD@]HOST:PORT/DB", help="Also rediss:// and unix://. A password may stand in REDISCLI_AUTH instead."),
+        typer.Argument(metavar="SOURCE", help="redis://[USER:PASSWORD@]HOST:PORT/DB; rediss:// and unix:// also work. The password can be in REDISCLI_AUTH."),
     ],
     url: UrlOrName = None,
-    match: Annotated[str, typer.Option("--match", "-m", help="Only keys that match this glob pattern.", show_default=False)] = "",
-    rate: Annotated[int, typer.Option("--rate", help="Keys per second at most; 0: as fast as it goes.", min=0)] = 0,
-    page: Annotated[int, typer.Option("--page", help="Keys to ask for at a time.", min=1, max=REDIS_PAGE_KEYS_MAX)] = 1000,
+    match: Annotated[str, typer.Option("--match", "-m", help="Copy only keys that match this glob pattern.", show_default=False)] = "",
+    rate: Annotated[int, typer.Option("--rate", help="Maximum keys per second; 0: no limit.", min=0)] = 0,
+    page: Annotated[int, typer.Option("--page", help="Keys to request per SCAN call.", min=1, max=REDIS_PAGE_KEYS_MAX)] = 1000,
     keep: Keep = False,
-    resume: Annotated[bool, typer.Option("--resume", help="Go on with an import that was interrupted.")] = False,
+    resume: Annotated[bool, typer.Option("--resume", help="Resume an interrupted import.")] = False,
     state: Annotated[
-        Path | None, typer.Option("--state", help="File in which an interrupted import is noted. Default: named by the source, here.", show_default=False)
+        Path | None, typer.Option("--state", help="State file for --resume. Default: a file named after the source, in the current directory.", show_default=False)
     ] = None,
     as_json: Json = False,
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds for one batch.", min=0.001, callback=finite)] = 30.0,
+    timeout: Annotated[float, typer.Option("--timeout", help="Timeout for each batch, in seconds.", min=0.001, callback=finite)] = 30.0,
 ) -> None:
-    """Copy a running Redis, all types and databases, with all that belongs to a value. Exit code 1 if something had no place here; it is counted."""
+    """Copy the data of a running Redis server, with TTLs. Exits with 1 and counts the missing keys if the import is incomplete."""
     from shmcache.errors import ConfigError
     from shmcache.protocol.shown import shown
 
@@ -44,7 +44,7 @@ def import_(
     from ..progress import progress_bar
 
     if not source.startswith(("redis://", "rediss://", "unix://")):
-        raise ConfigError(f"{source!r} is no redis://, rediss:// or unix:// address; files: shmcache snapshot import FILE")
+        raise ConfigError(f"{source!r} is not a redis://, rediss:// or unix:// URL; for a file, use `shmcache snapshot import FILE`")
     from .loading import Loader
     from .redis_copy import RedisSource, State, copy
 
@@ -68,7 +68,7 @@ def import_(
                 copy(origin, loader, progress, path, update, say, page=min(page, rate) if rate else page, rate=rate)
             except BaseException:
                 if path.exists():
-                    say(f"{progress.seen:,} keys are copied; go on with the same words and --resume (state: {path})")
+                    say(f"{progress.seen:,} keys copied; repeat the command with --resume to continue (state file: {path})")
                 raise
             finally:
                 origin.close()

@@ -30,7 +30,7 @@ try:
     from redis.backoff import ExponentialBackoff
     from redis.retry import Retry
 except ImportError:
-    raise ConfigError("to copy a Redis, redis-py is needed: pip install 'shmcache[redis]'") from None
+    raise ConfigError("importing from Redis requires redis-py: pip install 'shmcache[redis]'") from None
 
 _PASSWORD: Final = "REDISCLI_AUTH"
 _VERSION: Final = 1
@@ -72,17 +72,17 @@ class State:
             with path.open() as file:
                 found = json.loads(file.read(_STATE_BYTES_MAX))
             if found.pop("version") != _VERSION:
-                raise ConfigError(f"{path}: this state is of another release; remove it, and begin anew")
+                raise ConfigError(f"{path}: another release wrote this state file; remove it and restart the import")
             noted = State(**found)
             Counts.from_json(noted.counts)
             _ = noted.target_state
         except FileNotFoundError:
-            raise ConfigError(f"there is nothing to go on with: no {path}") from None
+            raise ConfigError(f"nothing to resume: {path} does not exist") from None
         except (ValueError, KeyError, TypeError, AttributeError):
-            raise ConfigError(f"{path} does not hold the state of an import") from None
+            raise ConfigError(f"{path} is not an import state file") from None
         for name in ("source", "target", "match"):
             if getattr(noted, name) != getattr(self, name):
-                raise ConfigError(f"{path} is of an import with {name} {getattr(noted, name)!r}, not {getattr(self, name)!r}")
+                raise ConfigError(f"{path} belongs to an import with {name} {getattr(noted, name)!r}, not {getattr(self, name)!r}")
         self.run_id, self.database, self.cursor, self.seen, self.counts = noted.run_id, noted.database, noted.cursor, noted.seen, noted.counts
 
     @property
@@ -127,11 +127,11 @@ class RedisSource:
             database = urlsplit(url).path.strip("/")
             if not url.startswith("unix:") and database and not database.isdecimal():
                 # redis-py would take it for database 0.
-                raise ValueError(f"{database!r} is not the number of a database")
+                raise ValueError(f"{database!r} is not a database number")
             # Its methods are declared for its asyncio client, too: that they may have to be awaited.
             self._redis: Any = redis.Redis.from_url(url, **options)
         except (ValueError, redis.RedisError) as error:
-            raise ConfigError(f"not redis://[USER:PASSWORD@]HOST:PORT/DATABASE: {error}") from None
+            raise ConfigError(f"expected redis://[USER:PASSWORD@]HOST:PORT/DATABASE: {error}") from None
         where = self._redis.connection_pool.connection_kwargs
         # Without user and password: this is shown, and noted in files.
         host = where["path"] if "path" in where else f"{where.get('host', 'localhost')}:{where.get('port', 6379)}"
@@ -151,7 +151,7 @@ class RedisSource:
         try:
             yield
         except (redis.AuthenticationError, redis.exceptions.NoPermissionError) as error:
-            raise NotAuthorized(f"{self.shown} refuses: {error}") from None
+            raise NotAuthorized(f"{self.shown} denied access: {error}") from None
         except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
             raise Unavailable(f"{self.shown}: {error}") from None
         except redis.RedisError as error:
@@ -221,9 +221,9 @@ class RedisSource:
             (found,) = _answers(self._redis, [("FUNCTION", "LIST", "WITHCODE")])
         if isinstance(found, Exception):
             if _is_denied(found):
-                yield Record(b"", "libraries of functions (FUNCTION LIST is not allowed)", None, 0)
+                yield Record(b"", "function libraries (FUNCTION LIST is not allowed)", None, 0)
             elif not _NO_SUCH_COMMAND.search(str(found)):
-                yield Record(b"", f"libraries of functions (FUNCTION LIST: {found})", None, 0)
+                yield Record(b"", f"function libraries (FUNCTION LIST: {found})", None, 0)
             return
         for library in found:
             about = library if isinstance(library, dict) else dict(zip(library[::2], library[1::2], strict=True))
@@ -316,7 +316,7 @@ def copy(
     is_other_source = not source.run_id or source.run_id != state.run_id
     if state.is_begun and (is_other_source or target.process_id != loader.target.process_id):
         # A restarted instance may have lost what was copied.
-        say(f"{source.shown if is_other_source else state.target} is another process than the one that the copy was begun from: it begins anew")
+        say(f"{source.shown if is_other_source else state.target} may have restarted since the import began: starting over")
         state.database, state.cursor, state.seen, state.counts = 0, 0, 0, {}
     state.run_id = source.run_id
     if state.is_begun:
@@ -325,7 +325,7 @@ def copy(
     try:
         if not state.is_begun and not state.match:
             for record in source.libraries():
-                loader.add("a library of functions", record)
+                loader.add("a function library", record)
         for database in source.databases:
             if database < state.database:
                 continue

@@ -108,7 +108,7 @@ def read_stream(file: io.BufferedReader, name: str) -> Iterator[tuple[int, Recor
                 has_header |= _check_header(item, name, line)
             elif item.get("end") is True:
                 if _whole(item.get("records")) != records:
-                    raise BadStream(name, line, f"{records} records came before it, it says {item.get('records')}")
+                    raise BadStream(name, line, f"found {records} records, but the end record counts {item.get('records')}")
                 has_header = False
                 records = 0
             else:
@@ -117,14 +117,14 @@ def read_stream(file: io.BufferedReader, name: str) -> Iterator[tuple[int, Recor
     except UNREADABLE as error:
         raise BadStream(name, line + 1, f"cannot be decompressed or decoded: {error}") from None
     if not line:
-        raise BadStream(name, 1, "there is nothing in it")
+        raise BadStream(name, 1, "the input is empty")
     if has_header:
-        raise BadStream(name, line + 1, f"the stream breaks off after {records} records: its end record is missing")
+        raise BadStream(name, line + 1, f"the input is truncated after {records} records: the end record is missing")
 
 
 def _check_header(item: dict[str, Any], name: str, line: int) -> bool:
     if _whole(item[_MARK]) not in _VERSIONS:
-        raise BadStream(name, line, f"version {item[_MARK]!r} of the stream, this release reads up to {VERSION}")
+        raise BadStream(name, line, f"unsupported format version {item[_MARK]!r}; this release reads up to {VERSION}")
     return True
 
 
@@ -147,9 +147,9 @@ def _objects(text: bytes, name: str, line: int) -> list[dict[str, Any]]:
     try:
         found = json.loads(text.removesuffix(b",").decode(), parse_float=_Float)
     except UnicodeDecodeError as error:
-        raise BadStream(name, line, f"not JSON: byte {error.object[error.start]:#04x} is no UTF-8: save the file as UTF-8") from None
+        raise BadStream(name, line, f"not JSON: byte {error.object[error.start]:#04x} is not valid UTF-8: save the file as UTF-8") from None
     except (ValueError, RecursionError) as error:
-        hint = "; a record is to be on one line (jq -c writes them so)" if text.startswith(b"{") and not text.endswith(b"}") else ""
+        hint = "; each record must be on one line (use jq -c)" if text.startswith(b"{") and not text.endswith(b"}") else ""
         raise BadStream(name, line, f"not JSON: {error}{hint}") from None
     items = found if isinstance(found, list) else [found]
     if not all(isinstance(item, dict) for item in items):
@@ -182,7 +182,7 @@ def _msgpack_items(file: io.BufferedReader, name: str) -> Iterator[tuple[int, di
         except (ValueError, msgpack.UnpackException, RecursionError) as error:
             raise BadStream(name, line + 1, f"neither JSON lines nor msgpack: {error}") from None
     if ended != fed:
-        raise BadStream(name, line + 1, "the stream breaks off within a record")
+        raise BadStream(name, line + 1, "the input is truncated within a record")
 
 
 class _Float(float):
@@ -202,11 +202,11 @@ class _Float(float):
 def _record(item: dict[str, Any], name: str, line: int) -> Record:
     kind, expires_ms, database = item.get("type") or "string", _whole(item.get("expires_ms") or 0), _whole(item.get("db") or 0)
     if not isinstance(kind, str):
-        raise BadStream(name, line, "the type is not a text")
+        raise BadStream(name, line, "type is not a string")
     if expires_ms is None or not 0 <= expires_ms < 1 << 63:
         raise BadStream(name, line, "expires_ms is not a number of milliseconds since 1970")
     if database is None or database < 0:
-        raise BadStream(name, line, "db is not the number of a database")
+        raise BadStream(name, line, "db is not a database number")
     key = _data(item, "key", name, line)
     # Version 1 has keys of other databases as they are stored.
     stored = stored_key(database, key) if database or not split(key)[0] else key
@@ -222,7 +222,7 @@ def _record(item: dict[str, Any], name: str, line: int) -> Record:
     try:
         return Record(stored, known, make_dump(known, page, about), expires_ms, append)
     except (EngineError, TypeError, ValueError, OverflowError) as error:
-        raise BadStream(name, line, f"not the elements of a {known}: {error}") from None
+        raise BadStream(name, line, f"invalid {known} elements: {error}") from None
 
 
 def _texts(part: Any) -> Any:
@@ -244,7 +244,7 @@ def _about(part: Any, name: str, line: int) -> Any:
     groups = []
     for group in part:
         if not isinstance(group, dict):
-            raise BadStream(name, line, "a consumer group is an object with a name")
+            raise BadStream(name, line, "a consumer group must be an object with a name")
         consumers, pending = group.get("consumers") or [], group.get("pending") or []
         try:
             groups.append(
@@ -256,20 +256,20 @@ def _about(part: Any, name: str, line: int) -> Any:
                 }
             )
         except (TypeError, ValueError):
-            raise BadStream(name, line, "consumers are lists of name and two times, pending entries of id, consumer, time and count") from None
+            raise BadStream(name, line, "a consumer must be [name, time, time], and a pending entry [id, consumer, time, count]") from None
     return groups
 
 
 def _page(kind: str, value: Any, name: str, line: int) -> list[Any]:
     if not isinstance(value, list):
-        raise BadStream(name, line, f"the value of a {kind} is a list")
+        raise BadStream(name, line, f"the value of a {kind} must be a list")
     if kind in ("list", "set"):
         return [_element(part, name, line) for part in value]
     if kind == "stream":
         if not all(isinstance(entry, list) and len(entry) > 2 and len(entry) % 2 for entry in value):
-            raise BadStream(name, line, "the value of a stream is a list of [id, field, value, ...]")
+            raise BadStream(name, line, "the value of a stream must be a list of [id, field, value, ...]")
     elif not all(isinstance(pair, list) and (len(pair) == 2 or (len(pair) == 3 and kind == "hash")) for pair in value):
-        raise BadStream(name, line, f"the value of a {kind} is a list of pairs")
+        raise BadStream(name, line, f"the value of a {kind} must be a list of pairs")
     # Behind a field and its value may stand a deadline.
     return [[*(_element(part, name, line) for part in (item if kind == "stream" else item[:2])), *(item[2:] if kind == "hash" else ())] for item in value]
 
@@ -288,11 +288,11 @@ def _data(item: dict[str, Any], field: str, name: str, line: int) -> bytes:
         try:
             return data.encode()
         except UnicodeEncodeError:
-            raise BadStream(name, line, f"{field} is no text: give its bytes as {field}_b64") from None
+            raise BadStream(name, line, f"{field} is not valid Unicode: give its bytes as {field}_b64") from None
     coded = item.get(f"{field}_b64")
     if not isinstance(coded, str):
         there = f"; {field} is {json.dumps(data, default=str)[:40]}" if field in item else ""
-        raise BadStream(name, line, f"neither {field} (a text or a number) nor {field}_b64 (base64){there}")
+        raise BadStream(name, line, f"expected {field} (a string or a number) or {field}_b64 (base64){there}")
     try:
         return base64.b64decode(coded, validate=True)
     except (binascii.Error, ValueError):

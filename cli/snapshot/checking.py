@@ -114,9 +114,9 @@ def check(folder: Path, number: int | None, progress: Progress, *, in_use: bool,
             found.damage.append(damage)
         except FileNotFoundError as error:
             if not in_use:
-                found.damage.append(DamagedFile(str(error.filename), 0, "it is missing"))
+                found.damage.append(DamagedFile(str(error.filename), 0, "the file is missing"))
             else:
-                found.notes.append(f"snapshot {each} was removed meanwhile")
+                found.notes.append(f"snapshot {each} was removed during the check")
     first = firsts.get(number, 0) if number else 0
     numbers = segment_numbers(folder)
     if number is None or first:
@@ -125,7 +125,7 @@ def check(folder: Path, number: int | None, progress: Progress, *, in_use: bool,
     there = set(snapshot_numbers(folder)) if in_use else set(firsts)
     for each, first in firsts.items():
         if first and first not in numbers and each in there:
-            text = "this segment of the append-only file is missing: a snapshot leads on to it"
+            text = "this segment of the append-only file is missing, and a snapshot needs it"
             found.damage.append(DamagedFile(str(segment_path(folder, first)), 0, text))
     return found
 
@@ -155,12 +155,12 @@ def check_log(
             before = None
             continue
         except FileNotFoundError:
-            found.notes.append(f"segment {number} was removed meanwhile")
+            found.notes.append(f"segment {number} was removed during the check")
             before = None
             continue
         if before is not None:
             if only_following and not part.meta.continues:
-                found.notes.append(f"the log behind segment {before.meta.number} belongs to a later snapshot")
+                found.notes.append(f"the AOF after segment {before.meta.number} belongs to a later snapshot")
                 return
             _check_link(path, before, part, found)
         if not part.is_whole and number == numbers[-1]:
@@ -176,23 +176,23 @@ def _check_link(path: Path, before: Scan, part: Scan, found: Checked) -> None:
         return
     missing = part.meta.number - before.meta.number - 1
     if missing:
-        found.damage.append(DamagedFile(str(path), 0, f"it goes on from segment {part.meta.number - 1}, which is missing"))
+        found.damage.append(DamagedFile(str(path), 0, f"it continues segment {part.meta.number - 1}, which is missing"))
     elif not before.is_whole:
         name = str(path.with_name(segment_path(path.parent, before.meta.number).name))
-        found.damage.append(DamagedFile(name, before.end, "it does not say that it ends here, and another goes on from it"))
+        found.damage.append(DamagedFile(name, before.end, "the segment has no end marker, but another segment continues it"))
     elif before.meta.lineage == part.meta.lineage and before.positions != part.meta.starts:
-        text = f"it begins at {part.meta.starts}, the one before ended at {before.positions}"
+        text = f"it starts at {part.meta.starts}, but the previous segment ended at {before.positions}"
         found.damage.append(DamagedFile(str(path), 0, text))
 
 
 def _note_end(path: Path, part: Scan, found: Checked, in_use: bool) -> None:
     if in_use:
-        found.notes.append(f"segment {part.meta.number} is being written: sound up to offset {part.end}")
+        found.notes.append(f"segment {part.meta.number} is being written: valid up to offset {part.end}")
     elif part.torn is not None:
-        text = f"a crash left a torn end ({part.torn.what}), which the next start cuts off and keeps aside"
+        text = f"a crash left an incomplete tail ({part.torn.what}); the next start truncates it and saves a copy"
         found.notes.append(f"{path}, offset {part.end}: {text}")
     else:
-        found.notes.append(f"{path}, offset {part.end}: the writer was killed here; the next start ends the segment")
+        found.notes.append(f"{path}, offset {part.end}: the writer was killed here; the next start closes the segment")
 
 
 def print_checked(found: Checked, as_json: bool) -> None:
@@ -208,8 +208,8 @@ def print_checked(found: Checked, as_json: bool) -> None:
     for note in found.notes:
         print(shown(note))
     for each in found.damage:
-        print(f"damaged: {shown(str(each))}")
+        print(f"corrupt: {shown(str(each))}")
     print(
-        f"sound: {len(found.snapshots)} snapshot(s), {len(found.segments)} file(s) of the log, {format_size(found.bytes)}; "
-        f"{len(found.damage) or 'no'} damaged place(s)"
+        f"verified: {len(found.snapshots)} snapshot(s), {len(found.segments)} AOF segment(s), {format_size(found.bytes)}; "
+        + (f"{len(found.damage)} error(s)" if found.damage else "no errors")
     )

@@ -13,11 +13,11 @@ from ..moving.command import export, import_
 from ..options import Json, finite
 from ..outcome import REFUSED
 
-Number = Annotated[int, typer.Argument(help="Of the snapshot.", min=1)]
+Number = Annotated[int, typer.Argument(help="Snapshot number.", min=1)]
 
 _POLL_S = 0.1
 
-snapshot = typer.Typer(no_args_is_help=True, help="Make, check, go back to, and move snapshots.")
+snapshot = typer.Typer(no_args_is_help=True, help="Save, verify, restore, export and import snapshots (backups).")
 
 
 def register(app: typer.Typer) -> None:
@@ -30,9 +30,9 @@ def register(app: typer.Typer) -> None:
 def save(
     name: Instance = "default",
     as_json: Json = False,
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for it.", min=0.001, callback=finite)] = 3600.0,
+    timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the snapshot.", min=0.001, callback=finite)] = 3600.0,
 ) -> None:
-    """Make a snapshot now; returns when it is on the disk. It has every write that was answered before."""
+    """Save a snapshot of all acknowledged writes, and wait until it is on disk."""
     from shmcache.config import format_size
     from shmcache.errors import CacheTimeout
 
@@ -51,7 +51,7 @@ def save(
                     return status
                 update(making["bytes"], max(making["bytes"], making["expected_bytes"]))
                 if time.monotonic() > until:
-                    raise CacheTimeout(f"snapshot {number} is not done within {timeout:g} s; it goes on")
+                    raise CacheTimeout(f"snapshot {number} did not finish within {timeout:g} s; it continues in the background")
                 time.sleep(_POLL_S)
 
         making = keeper_call(name, "status", start=True)["making"]
@@ -79,7 +79,7 @@ def _moment(ms: int) -> str:
 def list_(
     name: Instance = "default", data_dir: DataDir = None, as_json: Json = False
 ) -> None:
-    """The snapshots that there are, oldest first."""
+    """List the snapshots, oldest first."""
     from shmcache.config import format_size
     from shmcache.errors import DamagedFile
     from shmcache.persistence.snapshots import read_manifest, snapshot_numbers
@@ -101,15 +101,15 @@ def list_(
         print(f"no snapshot in {folder}")
     for row in rows:
         if "error" in row:
-            print(f"{row['number']:>6}  damaged: {shown(row['error'])}")
+            print(f"{row['number']:>6}  corrupt: {shown(row['error'])}")
             continue
-        log = f"{len(row['segments'])} file(s), {format_size(row['log_bytes'])} of log follow" if row["segments"] else "no log follows"
+        log = f"followed by {len(row['segments'])} AOF segment(s), {format_size(row['log_bytes'])}" if row["segments"] else "no AOF follows"
         print(f"{row['number']:>6}  {_moment(row['ended_ms'])}  {row['keys']:>12,} keys  {format_size(row['bytes']):>9}  {log}")
 
 
 @snapshot.command()
 def info(number: Number, name: Instance = "default", data_dir: DataDir = None, as_json: Json = False) -> None:
-    """Everything that the manifest of one snapshot says."""
+    """Show the details of a snapshot."""
     from dataclasses import asdict
 
     from shmcache.config import format_size
@@ -131,7 +131,7 @@ def info(number: Number, name: Instance = "default", data_dir: DataDir = None, a
         f"  size     {format_size(manifest.bytes)} ({format_size(found['raw_bytes'])} before compression)\n"
         f"  log      {log}\n"
         f"  key      {manifest.key or 'not encrypted'}\n"
-        f"  needed   {'yes: a cold start would begin with older data without it' if found['is_needed'] else 'no'}"
+        f"  needed   {'yes: a cold start would load older data without it' if found['is_needed'] else 'no'}"
     )
     for shard in manifest.shards:
         print(f"  shard {shard.shard}  {shard.keys:,} keys  {format_size(shard.bytes)}  {shard.blocks} blocks  up to log position {shard.end}")
@@ -139,13 +139,13 @@ def info(number: Number, name: Instance = "default", data_dir: DataDir = None, a
 
 @snapshot.command()
 def verify(
-    number: Annotated[int | None, typer.Argument(help="One snapshot and the log that follows it; without: all there is.", min=1)] = None,
+    number: Annotated[int | None, typer.Argument(help="Snapshot to verify, with the AOF after it. Default: all files.", min=1)] = None,
     name: InstanceOption = "default",
     data_dir: DataDir = None,
     data_key_file: DataKeyFile = "",
     as_json: Json = False,
 ) -> None:
-    """Read every block of a snapshot and of the log that follows it. Damage is named by file and offset, and is exit code 1."""
+    """Verify every block of the snapshots and the AOF. Exits with 1 and prints the file and offset if one is corrupt."""
     from shmcache.persistence.locking import holder_of
 
     from ..progress import progress_bar
@@ -164,9 +164,9 @@ def delete(
     number: Number,
     name: Instance = "default",
     data_dir: DataDir = None,
-    force: Annotated[bool, typer.Option("--force", help="Also the one that a cold start needs, or a damaged one.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Delete the snapshot even if a cold start needs it or it is corrupt.")] = False,
 ) -> None:
-    """Delete a snapshot. Refused for one without which a cold start would begin with older data."""
+    """Delete a snapshot, unless a cold start would load older data without it."""
     from shmcache.errors import ConfigError
     from shmcache.persistence.files import OS_FILES
     from shmcache.persistence.snapshots import read_manifest, remove_snapshot, snapshot_numbers
@@ -177,7 +177,7 @@ def delete(
     if number not in snapshot_numbers(folder):
         read_manifest(folder, number)
     if not force and is_needed(folder, number):
-        raise ConfigError(f"snapshot {number} is needed: without it a cold start would begin with older data. --force deletes it all the same")
+        raise ConfigError(f"snapshot {number} is needed: without it a cold start would load older data. Pass --force to delete it anyway")
     remove_snapshot(OS_FILES, folder, number)
     print(f"snapshot {number} deleted")
 
@@ -185,13 +185,13 @@ def delete(
 @snapshot.command()
 def restore(
     data_dir: StoppedDir,
-    number: Annotated[int | None, typer.Argument(help="The snapshot to go back to.", min=1)] = None,
+    number: Annotated[int | None, typer.Argument(help="Number of the snapshot to restore.", min=1)] = None,
     until: Annotated[
-        str | None, typer.Option("--until", help="Instead: say how to go back to a moment (`2026-11-24T18:00:00Z`, or unix seconds).")
+        str | None, typer.Option("--until", help="Change nothing; print the command for point-in-time recovery to this time (2026-11-24T18:00:00Z, or Unix seconds).")
     ] = None,
     data_key_file: DataKeyFile = "",
 ) -> None:
-    """Prepare the folder of a stopped instance, so that its next start begins with a snapshot; newer files are moved aside."""
+    """Make the next start of a stopped instance load an earlier snapshot. Newer files are moved to the subdirectory aside/."""
     from shmcache.errors import ConfigError
     from shmcache.persistence.locking import folder_held
 
@@ -201,7 +201,7 @@ def restore(
 
     folder = existing_folder(data_dir)
     if (number is None) == (until is None):
-        raise ConfigError("say either the number of a snapshot or --until")
+        raise ConfigError("specify either a snapshot number or --until")
     if until is not None:
         return _explain(folder, until)
     assert number is not None
@@ -209,9 +209,9 @@ def restore(
     with folder_held(folder, "snapshot restore"), progress_bar("verify", bytes_to_check(folder, number)) as update:
         done = prepare(folder, number, update, cipher)
     if done.aside is not None:
-        print(f"moved to {done.aside}: {len(done.snapshots)} newer snapshot(s), {len(done.segments)} file(s) of the log")
+        print(f"moved to {done.aside}: {len(done.snapshots)} newer snapshot(s), {len(done.segments)} AOF segment(s)")
     print(
-        f"snapshot {number} ({done.manifest.keys:,} keys, {_moment(done.manifest.ended_ms)}) is sound and what the next start begins with:\n"
+        f"snapshot {number} ({done.manifest.keys:,} keys, {_moment(done.manifest.ended_ms)}) is valid, and the next start loads it:\n"
         f"  shmcache serve --name {done.manifest.instance} --data-dir {folder} ..."
     )
 
@@ -225,11 +225,11 @@ def _explain(folder: Path, until: str) -> None:
     moment = load({"until": until}, environ={}).persistence.until
     found = find_restore(folder, moment)
     if found is None:
-        raise ConfigError(f"there is nothing in {folder}")
-    source = f"snapshot {found.snapshot.number}" if found.snapshot else "the beginning of the log"
-    log = f" and segments {found.segments[0]} to {found.segments[-1]} of the log, up to then" if found.segments else "; no log follows it"
+        raise ConfigError(f"no snapshot or AOF in {folder}")
+    source = f"snapshot {found.snapshot.number}" if found.snapshot else "the beginning of the AOF"
+    log = f" and AOF segments {found.segments[0]} to {found.segments[-1]}, up to that time" if found.segments else "; no AOF follows it"
     print(
-        f"for {_moment(moment)} a start reads {source}{log}. Nothing has to be prepared:\n"
+        f"recovery to {_moment(moment)} reads {source}{log}. No preparation is needed; run:\n"
         f"  shmcache serve --cold --until {until} --data-dir {folder} ...\n"
-        "It makes a new snapshot of that state; what is later stays in the folder until it is retired, and later starts do not read it."
+        "This start saves a new snapshot of that state. Later writes stay in the directory until retention removes them, and are never loaded."
     )

@@ -88,7 +88,7 @@ def _new_aside(folder: Path) -> Path:
             OS_FILES.sync_folder(path)
             OS_FILES.sync_folder(folder / ASIDE)
             return path
-    raise ConfigError(f"{folder / ASIDE} is full of folders of this second")
+    raise ConfigError(f"{folder / ASIDE} has too many directories for the current second; try again")
 
 
 def _move_segment(folder: Path, number: int, aside: Path) -> None:

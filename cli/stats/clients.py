@@ -27,11 +27,11 @@ _NAME_CELLS = 80
 
 def clients(
     name: Instance = "",
-    top: Annotated[int, typer.Option(help="Rows of each table; --json has all.", min=1)] = 50,
+    top: Annotated[int, typer.Option(help="Maximum rows per table; --json prints all.", min=1)] = 50,
     timeout: Timeout = 2.0,
     as_json: Json = False,
 ) -> None:
-    """Show the clients: local processes with their reads, clients by tcp://, and Redis clients."""
+    """List local processes with their read rates, tcp:// connections and Redis clients."""
     from shmcache.protocol.directory import Directory
     from shmcache.server.common.paths import socket_folder
 
@@ -45,7 +45,7 @@ def clients(
     else:
         _print(local, found, top)
     for number in found["silent_gateways"]:
-        print(f"shmcache: gateway {number} is down, busy or of an older release: its clients are missing", file=sys.stderr)
+        print(f"shmcache: gateway {number} is down, busy or from an older release: its clients are not listed", file=sys.stderr)
 
 
 def _readers(snapshot: "DirectorySnapshot") -> dict[tuple[int, int], tuple[int, int]]:
@@ -55,7 +55,7 @@ def _readers(snapshot: "DirectorySnapshot") -> dict[tuple[int, int], tuple[int, 
 
     found: dict[tuple[int, int], tuple[int, int]] = {}
     for record in snapshot.shards:
-        with opened(record.hints_name, f"instance {snapshot.instance!r} has no regions (yet)", writable=True) as fd:
+        with opened(record.hints_name, f"instance {snapshot.instance!r} has no shared memory regions; it may still be starting", writable=True) as fd:
             for pid, namespace, attached_ms, reads in attached_clients(fd):
                 first_ms, others = found.get((pid, namespace), (attached_ms, 0))
                 found[pid, namespace] = min(first_ms, attached_ms), others + reads
@@ -113,7 +113,7 @@ def _tcp_clients(snapshot: "DirectorySnapshot", timeout: float) -> dict[str, Any
         with ControlChannel(timeout) as channel:
             return dict(channel.call(endpoint, "clients")) if endpoint else {"tcp": [], "tcp_count": 0}
     except ShmcacheError:
-        print("shmcache: the router is down, busy or of an older release: its clients are missing", file=sys.stderr)
+        print("shmcache: the router is down, busy or from an older release: its clients are not listed", file=sys.stderr)
         return {"tcp": [], "tcp_count": None}
 
 
@@ -134,7 +134,7 @@ def _print(local: list[dict[str, Any]], found: dict[str, Any], top: int) -> None
     for row in found["tcp"][:top]:
         rows.append([row["addr"], _duration(row["age"]), _duration(row["idle"]), format_size(row["bytes_in"]), format_size(row["bytes_out"])])
     if found["tcp_count"] is not None:
-        _print_table("\nConnections by tcp://", found["tcp_count"], rows, "<>>>>")
+        _print_table("\nConnections over tcp://", found["tcp_count"], rows, "<>>>>")
     rows = [["ID", "ADDRESS", "USER", "DB", "AGE", "IDLE", "FLAGS", "LAST", "NAME"]]
     for row in found["redis"][:top]:
         cells = row["id"], row["addr"], row["user"], row["db"], _duration(row["age"]), _duration(row["idle"])

@@ -42,7 +42,7 @@ class _Stats(TyperGroup):
         if args and args[0] in _SUBCOMMANDS:
             if not self._names_instance(args, parent):
                 return super().make_context(info_name, args, parent, **extra)
-            hint = f"for the subcommand, say `shmcache stats {args[0]} NAME`"
+            hint = f"for the subcommand, use `shmcache stats {args[0]} NAME`"
             print(f"shmcache: showing the instance {args[0]!r}; {hint}", file=sys.stderr)
         return self.commands[_PLAIN].make_context(info_name, args, parent, **extra)
 
@@ -62,10 +62,10 @@ def stats(
     timeout: Timeout = 5.0,
     as_json: Json = False,
     watch: Annotated[
-        float | None, typer.Option("--watch", "-w", help="Show again every so many seconds; into a pipe or file a line each time.", min=0.1, callback=finite)
+        float | None, typer.Option("--watch", "-w", help="Refresh at this interval in seconds. A pipe or file gets one line per interval.", min=0.1, callback=finite)
     ] = None,
 ) -> None:
-    """Show keys, memory, hits, evictions, rates and latencies: per shard and in total."""
+    """Show keys, memory, hits, evictions, rates and latencies, per shard and in total."""
     from ..connection import ControlChannel, hub_address, parse_target, shard_addresses
 
     end_with_reader()

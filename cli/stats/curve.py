@@ -53,4 +53,4 @@ def lines(found: dict[str, Any]) -> Iterator[str]:
             note, has_doubt = f"  between {point['low'] * 100:.1f} and {point['high'] * 100:.1f} %", True
         yield f"{point['percent']:4} %  {format_size(point['memory_bytes']):>10}  {point['hit_ratio'] * 100:5.1f} %{note}"
     if has_doubt:
-        yield "A range means that too few keys were used to fill that size. Keys that return more slowly need a longer run."
+        yield "A range means that too few keys were used to fill that size. Sample for longer to include keys that are reused less often."

@@ -17,12 +17,12 @@ _NAME_CELLS = 120
 
 def hot(
     name: Instance = "",
-    seconds: Annotated[float, typer.Option("--seconds", "-s", help="How long to sample. Ctrl-C ends it early.")] = 3.0,
-    count: Annotated[int, typer.Option("--count", "-n", help="Keys to show.")] = 20,
+    seconds: Annotated[float, typer.Option("--seconds", "-s", help="Sampling time in seconds. Ctrl-C stops early.")] = 3.0,
+    count: Annotated[int, typer.Option("--count", "-n", help="Number of keys to show.")] = 20,
     timeout: Timeout = 5.0,
     as_json: Json = False,
 ) -> None:
-    """Show the keys that are read and written most, from a sample of all accesses."""
+    """Find hot keys by sampling all reads and writes."""
     from shmcache.limits import HOT_KEYS_MAX, HOT_WINDOW_S_MAX, SAMPLES_POLL_S
     from shmcache.observation.hot_keys import HotKeys
     from shmcache.observation.samples import await_sampling
@@ -50,7 +50,7 @@ def hot(
 def _print(rows: list[dict[str, Any]], rate: float) -> None:
     from shmcache.protocol.shown import shown
 
-    print(f"about {rate:,.0f} accesses a second" + ("" if rows else "; no key stands out"))
+    print(f"about {rate:,.0f} accesses per second" + ("" if rows else "; no hot keys"))
     table = [["SHARE", "OPS/S", "WRITES", "SHARD", "DB", "KEY"]]
     for row in rows:
         figures = f"{row['share'] * 100:.1f} %", f"{row['ops_per_s']:,.0f}", f"{row['write_share'] * 100:.0f} %"

@@ -24,18 +24,18 @@ def memory(
         list[str] | None,
         typer.Option("--pattern", metavar="GLOB", help="Count matching keys as one row. Repeatable; the first match wins."),
     ] = None,
-    everything: Annotated[bool, typer.Option("--all", help="Look at every key, not at a sample.")] = False,
-    sample: Annotated[int, typer.Option(help="Look at about so many entries.", min=1000)] = SURVEY_SAMPLE_ENTRIES,
-    top: Annotated[int, typer.Option(help="Patterns to show.", min=1, max=SURVEY_PATTERNS_MAX)] = 20,
-    largest: Annotated[int, typer.Option(help="Largest keys to show.", min=0, max=SURVEY_PATTERNS_MAX)] = 10,
+    everything: Annotated[bool, typer.Option("--all", help="Scan every key instead of a sample.")] = False,
+    sample: Annotated[int, typer.Option(help="Approximate number of entries to sample.", min=1000)] = SURVEY_SAMPLE_ENTRIES,
+    top: Annotated[int, typer.Option(help="Number of patterns to show.", min=1, max=SURVEY_PATTERNS_MAX)] = 20,
+    largest: Annotated[int, typer.Option(help="Number of largest keys to show.", min=0, max=SURVEY_PATTERNS_MAX)] = 10,
     curve: Annotated[
         str | None,
-        typer.Option(metavar="DURATION", help="Instead, sample for so long (10m) and show the hit ratio at other sizes."),
+        typer.Option(metavar="DURATION", help="Sample accesses for this long (such as 10m) and predict the hit ratio at other memory sizes."),
     ] = None,
     timeout: Timeout = 2.0,
     as_json: Json = False,
 ) -> None:
-    """Show what fills the memory: patterns of keys, TTL, idle time, the largest keys."""
+    """Show memory usage by key pattern, TTL and idle time, and the largest keys."""
     from shmcache.observation.survey import survey
 
     if curve is not None:
@@ -52,7 +52,7 @@ def memory(
         _print(found, asked)
     if found["silent_shards"]:
         workers = ", ".join(map(str, found["silent_shards"]))
-        cause = f"worker {workers} is down, busy or of an older release"
+        cause = f"worker {workers} is down, busy or from an older release"
         print(f"shmcache: {cause}: its large collections count as (others)", file=sys.stderr)
 
 
@@ -61,7 +61,7 @@ def _print(found: dict[str, Any], asked: list[bytes]) -> None:
 
     used, limit, total = format_size(found["used_bytes"]), format_size(found["memory_bytes"]), found["total"]
     seen = "all" if found["sampled"] == 1 else f"1 in {1 / found['sampled']:,.0f}"
-    print(f"{found['keys']:,} keys, {used} of {limit} used; looked at {seen} in {found['seconds']:.1f} s")
+    print(f"{found['keys']:,} keys, {used} of {limit} used; scanned {seen} in {found['seconds']:.1f} s")
     if not total["bytes"]:
         return
     groups = [(_label(row, "pattern"), row) for row in found["patterns"]]

@@ -64,7 +64,7 @@ def view(found: dict[str, Any]) -> Group:
         if family == "read":
             total = found["total"]
             times.add_row("read, local", _count(total["local_hits"] + total["local_misses"]), *"----")
-    parts: list[RenderableType] = [figures, "", "time in the owner (of several shards: the slowest)", times]
+    parts: list[RenderableType] = [figures, "", "execution time in the worker (slowest shard)", times]
     return Group(*parts, *(["", *_channels(found["hub"])] if found.get("hub") else []))
 
 

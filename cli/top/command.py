@@ -24,12 +24,12 @@ def register(app: typer.Typer) -> None:
 
 def top(
     url: UrlOrName = None,
-    interval: Annotated[float, typer.Option("--interval", "-i", help="Seconds between two readings, 0.1 to 3600.")] = 1.0,
-    once: Annotated[bool, typer.Option("--once", help="Print one screen and end.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print a line of JSON for each reading.")] = False,
+    interval: Annotated[float, typer.Option("--interval", "-i", help="Refresh interval in seconds, from 0.1 to 3600.")] = 1.0,
+    once: Annotated[bool, typer.Option("--once", help="Print one screen and exit.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one line of JSON per interval.")] = False,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Watch an instance: load of each shard, hot keys, slow commands, replicas, disk, and what is wrong."""
+    """Monitor an instance live: load per shard, hot keys, slow commands, replication, persistence and warnings."""
     from shmcache.server.metrics.readings import LocalSource, Source, views
 
     from ..connection import parse_target

@@ -17,23 +17,23 @@ _CELL_S: Final = 3
 _WARNING_LINES: Final = 3
 _HELP: Final = """\
 q      quit
-o      order the shards by number, busy time, operations, memory or evictions
-space  pause the screen, and go on
-?      show this help, and hide it
+o      sort the shards by number, busy time, operations, memory or evictions
+space  pause or resume
+?      show or hide this help
 
-OPS/S        commands of the worker, and reads out of shared memory
-HITS %       reads that found their key, since the reading before
-MEM %        of the shard's limit; a cache that evicts stays near 100
-EVICT/S      keys removed for room; after a short idle time, add memory
-BUSY %       time in which the worker had work; near 100 it is at its limit
+OPS/S        worker commands plus direct reads from shared memory
+HITS %       hit ratio since the last refresh
+MEM %        share of the shard's limit; a cache that evicts stays near 100
+EVICT/S      evicted keys; if their idle time is short, add memory
+BUSY %       worker utilization; near 100 the worker is saturated
 LAST MINUTE  OPS/S, on one scale for all shards
-SHARE        of all accesses, estimated from samples
+SHARE        share of all accesses, estimated from samples
 TOOK         execution time; the number before the command is its shard
--            not known
+-            unknown
 
-What happened before?   shmcache history
-What fills the memory?  shmcache stats memory
-What is set up wrongly? shmcache doctor"""
+Past events             shmcache history
+Memory by key pattern   shmcache stats memory
+Configuration checks    shmcache doctor"""
 
 
 class Line(NamedTuple):
@@ -81,12 +81,12 @@ class Screen:
         if self._shows_help:
             lines += [Line(""), *map(Line, _HELP.splitlines())]
         else:
-            warnings = [f"the figures are old: {self.trouble}"] if self.trouble else view["warnings"]
+            warnings = [f"the metrics are stale: {self.trouble}"] if self.trouble else view["warnings"]
             lines += [*_summary(view), *_warnings([self._fit(text, width - 2).rstrip() for text in warnings], width)]
             lines += self._tables(view, width, rows - 1 - len(lines))
         lines = lines[: max(1, rows - 1)]
         if has_keys and rows > 1:
-            order, pause = f" ({self._order})" if self._order else "", "go on" if self._is_paused else "pause"
+            order, pause = f" ({self._order})" if self._order else "", "resume" if self._is_paused else "pause"
             lines += [Line("")] * (rows - 1 - len(lines)) + [Line(f"q quit   o order{order}   space {pause}   ? help")]
         return [Line(self._fit(line.text.rstrip(), width).rstrip(), line.style) for line in lines]
 

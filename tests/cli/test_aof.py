@@ -49,7 +49,7 @@ def middle_block(path: Path) -> int:
 def test_info_and_verify(instance: RunningInstance, tmp_path: Path):
     rows = json.loads(shmcache("aof", "info", "--data-dir", tmp_path, "--json").stdout)
     assert [(row["number"], row["continues"], row["is_whole"]) for row in rows] == [(1, False, True), (2, True, True), (3, True, True)]
-    assert b"goes on, whole" in shmcache("aof", "info", "--data-dir", tmp_path).stdout
+    assert b"continues the previous segment, complete" in shmcache("aof", "info", "--data-dir", tmp_path).stdout
     assert shmcache("aof", "verify", "--data-dir", tmp_path).returncode == 0
     path = segments(tmp_path)[1]
     offset = middle_block(path)
@@ -113,17 +113,17 @@ def test_torn_end(instance: RunningInstance, tmp_path: Path):
     path.write_bytes(path.read_bytes()[:-150])
     done = shmcache("aof", "verify", "--data-dir", tmp_path)
     assert done.returncode == 0
-    assert b"torn end" in done.stdout
-    assert b"torn at" in shmcache("aof", "info", "--data-dir", tmp_path).stdout
+    assert b"incomplete tail" in done.stdout
+    assert b"incomplete at" in shmcache("aof", "info", "--data-dir", tmp_path).stdout
     assert b"the next start truncates it" in shmcache("aof", "repair", "--data-dir", tmp_path, "--yes").stdout
     assert begin_cold(instance) in (238, 239)
 
 
 def test_wrong_folders(tmp_path: Path):
     (tmp_path / "file").write_text("x")
-    refused(shmcache("aof", "info", "--data-dir", tmp_path / "none"), "not a folder")
-    refused(shmcache("aof", "verify", "--data-dir", tmp_path / "file"), "not a folder")
-    refused(shmcache("aof", "repair", "--data-dir", tmp_path), "not a data folder")
+    refused(shmcache("aof", "info", "--data-dir", tmp_path / "none"), "not a directory")
+    refused(shmcache("aof", "verify", "--data-dir", tmp_path / "file"), "not a directory")
+    refused(shmcache("aof", "repair", "--data-dir", tmp_path), "not a data directory")
     assert shmcache("aof", "info").returncode == 2
     with instance_folder(data_dir=str(tmp_path / "data")) as instance:
         instance.start()

@@ -173,7 +173,7 @@ def test_an_unknown_rdb_type_says_what_arrived(client, load, tmp_path):
     """Module metadata of a key (243) is skipped."""
     metadata = b"\xf3\x01name\x02\x07\x00"
     (tmp_path / "dump.rdb").write_bytes(b"REDIS0014" + metadata + b"\x00\x01a\x011\x63\x01b")
-    refused(load(tmp_path / "dump.rdb"), "type 99", "1 keys written; the rest is missing")
+    refused(load(tmp_path / "dump.rdb"), "type 99", "1 keys written; the rest was not imported")
     assert client.get("a") == b"1"
 
 

@@ -180,7 +180,7 @@ def test_a_hash_keeps_its_ttl_when_its_first_page_has_expired(client, load):
 def test_a_failed_import_leaves_no_partial_collection(client, load):
     done = load([{"key": "a", "value": "1"}, page(0), page(1), page(2, value=None)])
     assert done.returncode == 1
-    assert b"1 keys written; the rest is missing" in done.stderr
+    assert b"1 keys written; the rest was not imported" in done.stderr
     assert client.keys() == [b"a"]
 
 

@@ -79,7 +79,7 @@ def test_everything_comes(redis: RealRedis, target: RunningInstance, tmp_path: P
         assert client.ttl("key1") == -1
     assert list(tmp_path.iterdir()) == []
     text = shmcache("import", redis.url, target.name, "--keep", "--match", "[hls]*", cwd=tmp_path)
-    assert b"0 keys written; 9 were there and stay as they are" in text.stdout
+    assert b"0 keys written; 9 already existed" in text.stdout
 
 
 def test_match_database_and_rate(redis: RealRedis, target: RunningInstance, tmp_path: Path):
@@ -145,7 +145,7 @@ def test_redis_dies_in_the_middle(redis_server_program: str, target: RunningInst
         fill(redis, KEYS)
         done = shmcache("import", redis.url, target.name, "--resume", "--json", cwd=tmp_path)
         assert done.returncode == 0, done.stderr
-        assert b"begins anew" in done.stderr
+        assert b"starting over" in done.stderr
         assert json.loads(done.stdout)["written"] == KEYS
     assert keys_there(target) == KEYS
     assert list(tmp_path.iterdir()) == []
@@ -163,7 +163,7 @@ def test_target_dies_in_the_middle(redis: RealRedis, target: RunningInstance, tm
 
 
 def test_wrong_addresses(redis_server_program: str, target: RunningInstance, tmp_path: Path):
-    """Nobody there, a wrong or missing password, no address, no such instance, nothing to go on with, a file that is no state."""
+    """Nobody there, a wrong or missing password, no address, no such instance, nothing to resume, a file that is no state."""
     with silent_port() as port:
         refused(shmcache("import", f"redis://127.0.0.1:{port}/0", target.name, cwd=tmp_path), f"127.0.0.1:{port}", code=2)
         for wrong in ("redis://127.0.0.1:port/0", f"redis://127.0.0.1:{port}/x"):
@@ -173,12 +173,12 @@ def test_wrong_addresses(redis_server_program: str, target: RunningInstance, tmp
         redis.client.set("k", "v")
         for url in (redis.url, redis.url.replace("//", "//:wrong@")):
             done = shmcache("import", url, target.name, cwd=tmp_path)
-            refused(done, "refuses", code=2)
+            refused(done, "denied access", code=2)
             assert b"wrong@" not in done.stderr
         refused(shmcache("import", redis.url.replace("//", "//:right@"), "no-such", cwd=tmp_path), "no-such", code=2)
         assert shmcache("import", redis.url.replace("//", "//:right@"), target.name, cwd=tmp_path).stdout == b"1 keys written\n"
         assert shmcache("import", redis.url, target.name, cwd=tmp_path, REDISCLI_AUTH="right").returncode == 0
-        refused(shmcache("import", redis.url, target.name, "--resume", cwd=tmp_path), "nothing to go on with")
+        refused(shmcache("import", redis.url, target.name, "--resume", cwd=tmp_path), "nothing to resume")
         for text in ("", "{}", '{"version": 9}', '{"version": 1, "source": 1}', "[1]"):
             (tmp_path / "state").write_text(text)
             refused(shmcache("import", redis.url, target.name, "--resume", "--state", tmp_path / "state", REDISCLI_AUTH="right"), "state")

@@ -86,13 +86,13 @@ def test_two_instances_are_refused(shmcache):
     """Nobody knows which one was meant."""
     result = shmcache("--url", "shm://one", "stop", "two", "--purge")
     assert result.returncode == 1
-    assert "name one instance, not two and shm://one" in result.stderr
+    assert "specify one instance, not two and shm://one" in result.stderr
 
 
 def test_commands_of_this_host_refuse_an_address(shmcache):
     result = shmcache("stop", url="tcp://127.0.0.1:1")
     assert result.returncode == 1
-    assert "works on an instance of this host" in result.stderr
+    assert "needs an instance on this host" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -117,13 +117,13 @@ def test_data_may_begin_with_a_dash(shmcache, instance: RunningInstance, words: 
 def test_a_mistyped_option_is_no_data(shmcache, instance: RunningInstance):
     result = shmcache("set", "k", "v", "--exx", "5", url=instance.url)
     assert result.returncode == 2
-    assert "no option --exx" in result.stderr
+    assert "unknown option --exx" in result.stderr
 
 
 def test_an_instance_without_replication_says_so_at_once(shmcache, instance: RunningInstance):
     result = shmcache("replicas", instance.name, "--timeout", "50")
     assert result.returncode == 2
-    assert "takes part in no replication" in result.stderr
+    assert "replication is not set up" in result.stderr
 
 
 AS_ANOTHER = """

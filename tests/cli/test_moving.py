@@ -92,7 +92,7 @@ def test_keep_and_replace(target: RunningInstance):
     with package.connect(target.url) as client:
         client.set("a", "old")
         done = shmcache("snapshot", "import", "-", target.name, "--keep", stdin=lines)
-        assert b"1 keys written; 1 were there" in done.stdout
+        assert b"1 keys written; 1 already existed" in done.stdout
         assert client.mget("a", "b") == [b"old", b"new"]
         shmcache("snapshot", "import", "-", target.tcp, stdin=lines)
         assert client.mget("a", "b") == [b"new", b"new"]
@@ -156,26 +156,26 @@ GOOD = b'{"key":"good","value":"1"}\n'
 WRONG = {
     "not JSON": (GOOD + b"{oops\n", "line 2", "not JSON"),
     "not an object": (GOOD + b"[1]\n", "line 2", "not a JSON object"),
-    "no key": (GOOD + b'{"value":"1"}\n', "line 2", "neither key"),
-    "no value": (GOOD + b'{"key":"1"}\n', "line 2", "neither value"),
+    "no key": (GOOD + b'{"value":"1"}\n', "line 2", "expected key"),
+    "no value": (GOOD + b'{"key":"1"}\n', "line 2", "expected value"),
     "base64": (GOOD + b'{"key":"1","value_b64":"!"}\n', "line 2", "not base64"),
-    "surrogate": (GOOD + b'{"key":"\\ud800","value":"1"}\n', "line 2", "no text"),
+    "surrogate": (GOOD + b'{"key":"\\ud800","value":"1"}\n', "line 2", "not valid Unicode"),
     "expiry": (GOOD + b'{"key":"1","value":"1","expires_ms":-1}\n', "line 2", "expires_ms"),
     "type": (GOOD + b'{"key":"1","value":"1","type":1}\n', "line 2", "type"),
     "stream": (GOOD + b'{"key":"1","value":[["1-0","f"]],"type":"stream"}\n', "line 2", "list of"),
     "version": (GOOD + b'{"shmcache_export":9}\n', "line 2", "version"),
-    "broken off": (HEADER + GOOD, "line 3", "breaks off"),
-    "miscounted": (HEADER + GOOD + b'{"end":true,"records":2}\n', "line 3", "it says 2"),
+    "broken off": (HEADER + GOOD, "line 3", "truncated"),
+    "miscounted": (HEADER + GOOD + b'{"end":true,"records":2}\n', "line 3", "counts 2"),
     "not UTF-8": (GOOD + b'{"key":"\xff","value":"1"}\n', "line 2", "not JSON"),
     "code page": (GOOD + '{"key":"ü","value":"1"}'.encode("cp1252"), "line 2", "save the file as UTF-8"),
     "pretty": (GOOD + b'{\n  "key": "1",\n  "value": "1"\n}', "line 2", "on one line"),
     "no value at all": (GOOD + b'{"key":"1","value":null}', "line 2", "value is null"),
     "text": (GOOD + b"hello\n", "line 2", "not JSON"),
     "msgpack": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\xc1", "line 2", "neither JSON lines nor msgpack"),
-    "msgpack cut": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\x83\xa3key", "line 2", "breaks off"),
+    "msgpack cut": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\x83\xa3key", "line 2", "truncated"),
     "msgpack number": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\x05", "line 2", "not a map"),
-    "zstd cut": (zstandard.ZstdCompressor().compress(HEADER + GOOD + b" " * 999)[:-5], "line", "nothing in it"),
-    "empty": (b"", "line 1", "nothing in it"),
+    "zstd cut": (zstandard.ZstdCompressor().compress(HEADER + GOOD + b" " * 999)[:-5], "line", "is empty"),
+    "empty": (b"", "line 1", "is empty"),
 }
 
 
@@ -185,7 +185,7 @@ def test_wrong_streams(target: RunningInstance):
         for name, (data, *words) in WRONG.items():
             client.flushall()
             refused(shmcache("snapshot", "import", "-", target.name, stdin=data), *words)
-            assert client.get("good") == b"1" or "nothing in it" in words, name
+            assert client.get("good") == b"1" or "is empty" in words, name
     for data in (b"\x28\xb5\x2f\xfdxxxxxxxxxx", bytes(100), b"hello\n"):
         refused(shmcache("snapshot", "import", "-", target.name, stdin=data), "line 1")
     refused(shmcache("snapshot", "import", "-", "no-such", stdin=GOOD), "no-such", code=2)
@@ -259,4 +259,4 @@ def test_interrupted_import(target: RunningInstance):
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 130
         assert process.stderr is not None
-        assert f"{IMPORT_BATCH_COMMANDS:,} keys written; the rest is missing" in process.stderr.read().decode()
+        assert f"{IMPORT_BATCH_COMMANDS:,} keys written; the rest was not imported" in process.stderr.read().decode()

@@ -35,7 +35,7 @@ def test_bars(tmp_path: Path):
         for words, result in (
             (["snapshot", "import", str(file), instance.name], b"40,000 keys written"),
             (["snapshot", "save", instance.name], b"snapshot 1: 40,000 keys"),
-            (["snapshot", "verify", "--name", instance.name], b"no damaged place"),
+            (["snapshot", "verify", "--name", instance.name], b"no errors"),
             (["snapshot", "export", str(tmp_path / "out.zst"), instance.name], b"40,000 keys of instance"),
         ):
             code, out, shown = on_a_terminal(*words)

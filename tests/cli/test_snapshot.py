@@ -127,7 +127,7 @@ def test_restore(instance: RunningInstance, tmp_path: Path):
     instance.stop()
     done = shmcache("snapshot", "restore", "1", "--data-dir", folder)
     assert done.returncode == 0, done.stderr
-    assert b"1 newer snapshot(s), 2 file(s) of the log" in done.stdout
+    assert b"1 newer snapshot(s), 2 AOF segment(s)" in done.stdout
     (aside,) = (folder / "aside").iterdir()
     assert sorted(path.name for path in aside.glob("*/*")) == ["0000000001", "0000000002", "0000000002.aof", "0000000003.aof"]
     begin_cold(instance)
@@ -182,7 +182,7 @@ def test_restore_until(instance: RunningInstance, tmp_path: Path):
     moment = f"{time.time():.3f}"
     instance.stop()
     done = shmcache("snapshot", "restore", "--data-dir", folder, "--until", moment)
-    assert b"snapshot 1 and segments 2 to 2" in done.stdout, done
+    assert b"snapshot 1 and AOF segments 2 to 2" in done.stdout, done
     assert f"--cold --until {moment}".encode() in done.stdout
     refused(shmcache("snapshot", "restore", "--data-dir", folder, "--until", "yesterday"), "until")
     for words in ([], ["1", "--until", moment]):
@@ -205,10 +205,10 @@ def test_wrong_names_and_folders(instance: RunningInstance, tmp_path: Path):
     """No instance, one without persistence, a stopped one, no folder, a file, another folder, no such number."""
     folder = tmp_path / "data"
     (tmp_path / "file").write_text("x")
-    refused(shmcache("snapshot", "list", "--data-dir", tmp_path / "none"), "not a folder")
-    refused(shmcache("snapshot", "verify", "--data-dir", tmp_path / "file"), "not a folder")
+    refused(shmcache("snapshot", "list", "--data-dir", tmp_path / "none"), "not a directory")
+    refused(shmcache("snapshot", "verify", "--data-dir", tmp_path / "file"), "not a directory")
     for command in (["info", "1"], ["delete", "1"], ["restore", "1"], ["export", "-"]):
-        refused(shmcache("snapshot", *command, "--data-dir", tmp_path), "not a data folder")
+        refused(shmcache("snapshot", *command, "--data-dir", tmp_path), "not a data directory")
     for command in (["info", "7"], ["delete", "7"], ["verify", "7"], ["export", "-", "--number", "7"]):
         refused(shmcache("snapshot", *command, "--data-dir", folder), "no snapshot 7")
     refused(shmcache("snapshot", "save", "no-such"), "not running", code=2)
@@ -223,7 +223,7 @@ def test_wrong_names_and_folders(instance: RunningInstance, tmp_path: Path):
     manifest.mkdir()
     (manifest / "manifest.json").write_text("{}")
     refused(shmcache("snapshot", "info", "1", "--data-dir", folder), "manifest.json")
-    assert b"damaged" in shmcache("snapshot", "list", "--data-dir", folder).stdout
+    assert b"corrupt" in shmcache("snapshot", "list", "--data-dir", folder).stdout
 
 
 def test_one_instance_in_a_folder(instance: RunningInstance):

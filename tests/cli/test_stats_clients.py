@@ -60,7 +60,7 @@ def test_a_hung_gateway_is_named(instance):
     finally:
         os.kill(pid, signal.SIGCONT)
     assert done.returncode == 0
-    assert "its clients are missing" in done.stderr
+    assert "its clients are not listed" in done.stderr
 
 
 def test_a_tcp_client_comes_and_goes(instance):

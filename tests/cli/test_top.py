@@ -92,7 +92,7 @@ def test_screen_keys_resize_and_ctrl_c(instance: RunningInstance):
         console.expect(r"^\\x1b\[2J\[r\.\.\.0a\\xff +[456]\d\.\d %")
         console.expect(r"SET \\x1b\[2J\[red\]")
         console.press(b"oo ")
-        paused = console.expect(r"PAUSED(.|\n)*order \(ops/s\)   space go on")
+        paused = console.expect(r"PAUSED(.|\n)*order \(ops/s\)   space resume")
         rates = [int(rate.replace(",", "")) for rate in re.findall(r"^[01] +([\d,]+)", paused, re.MULTILINE)]
         assert rates[0] >= rates[1]
         time.sleep(0.4)
@@ -163,7 +163,7 @@ def test_hung_and_killed_worker_show_without_colour(instance: RunningInstance):
         os.kill(instance.worker_pid(1), signal.SIGSTOP)
         try:
             assert "keys 501" in console.expect(r"! worker 1 does not answer(.|\n)*^1 .*! down")
-            assert "shard 1 has hung" in status.as_text(status.describe(instance.name, time.time() + 10))
+            assert "shard 1 has been unresponsive" in status.as_text(status.describe(instance.name, time.time() + 10))
             assert "keys 501" in run(instance.tcp, "--once", "--timeout", "50").stdout
         finally:
             instance.kill_worker(1)
@@ -196,7 +196,7 @@ def test_it_waits_for_an_instance_to_come_back():
     with running_instance(workers=1) as instance, top(instance.name) as console:
         console.expect("keys 0")
         instance.kill()
-        console.expect("! the figures are old: instance .* is not running")
+        console.expect("! the metrics are stale: instance .* is not running")
         assert b"\x1b[1;31m" in console.raw
         assert run(instance.name, "--once").returncode == 2
         for words in (["stats"], ["stats", "hot"], ["stats", "clients"], ["replicas"]):

@@ -61,4 +61,4 @@ def test_missing_although_nobody_removes_it(folder: Path) -> None:
     """The first segment of a snapshot that is there."""
     segment_path(folder, 2).unlink()
     for in_use in (True, False):
-        assert "a snapshot leads on to it" in str(checking.check(folder, None, lambda _: None, in_use=in_use).damage)
+        assert "a snapshot needs it" in str(checking.check(folder, None, lambda _: None, in_use=in_use).damage)

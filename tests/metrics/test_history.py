@@ -169,7 +169,7 @@ def test_a_bad_time_or_no_instance_is_one_line(name, since, capsys):
     with pytest.raises(SystemExit, match="2"):
         run(["history", name, "--since", since])
     (line,) = capsys.readouterr().err.splitlines()
-    assert ("no instance" if since == "1h" else "is no time") in line
+    assert ("no instance" if since == "1h" else "not a valid time") in line
     assert line.isprintable()
 
 

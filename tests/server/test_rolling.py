@@ -101,7 +101,7 @@ def test_counters_of_remote_clients(whole: RunningInstance) -> None:
         thread.join()
     print(done.stdout, counts)
     assert done.returncode == 0, done.stderr
-    assert "[1/8] worker 0: serves again after" in done.stdout
+    assert "[1/8] worker 0: ready after" in done.stdout
     assert "instance" in done.stdout.splitlines()[-1]
     assert not errors
     with shmcache.connect(whole.url) as client:

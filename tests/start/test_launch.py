@@ -101,7 +101,7 @@ except ChildProcessError:
     with shmcache.connect(url) as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
         text = as_text(describe(name, time.time()))
         assert f'-c" (pid {starter})' in text
-        assert "clients 1 process(es); ends 10 min after the last one" in text
+        assert "clients 1 process(es); stops 10 min after the last one" in text
         subscriber.subscribe("news")
         assert client.publish("news", "x") == 1
         assert client.save()
