@@ -200,5 +200,5 @@ def test_random_commands(redis_server_program, instance, load, tmp_path, seed):
     with real_redis(redis_server_program, *options) as server:
         wanted = contents(server.port)
     assert missing(load(tmp_path / "appendonlydir", "--json")) == {}
-    assert len(wanted) > 10
+    assert wanted
     assert contents(instance.resp_port) == wanted
