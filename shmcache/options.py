@@ -41,7 +41,7 @@ class Group(BaseModel):
 class InstanceConfig(Group):
     """What the instance is and how it starts and stops."""
 
-    name: str = Field(default="default", description="Name of the instance; local clients find it by this.")
+    name: str = Field(default="default", description="Name of the instance, as in `shm://NAME`.")
     workers: int = Field(
         default=0,
         ge=0,
@@ -52,7 +52,7 @@ class InstanceConfig(Group):
     worker_timeout: Duration = Field(
         default=WORKER_TIMEOUT_S * 1000,
         ge=0,
-        description="Replace a worker that is stopped or blocked for so long (`10s`, at least `1s`); a long command does not count. 0: never.",
+        description="Replace a worker that is stopped or blocked for this long (`10s`, at least `1s`); a long command does not count. 0: never.",
         json_schema_extra={"unit": "ms"},
     )
     pin: bool = Field(
@@ -233,7 +233,7 @@ class PersistenceConfig(Group):
     )
     archive: str = Field(
         default="",
-        description="Where finished snapshots and log segments are copied to: `s3://BUCKET/PREFIX`, `gs://`, `az://` or `file:///FOLDER`. "
+        description="Continuous backup: URL to which snapshots and AOF segments are copied: `s3://BUCKET/PREFIX`, `gs://`, `az://` or `file:///DIRECTORY`. "
         "Credentials and endpoint come from the usual variables (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL`, ...).",
     )
     archive_every: Duration = Field(

@@ -182,7 +182,7 @@ def test_clients_keys_come_from_arguments_url_and_environment(tmp_path: Path) ->
         ("tcp://127.0.0.1:1?curve=on", "server_key"),
         (f"tcp://h:1?server_key={key}", "client_key"),
         ("tcp://h:1?curve=maybe", "auto, on or off"),
-        ("tcp://h:1?colour=red", "after"),
+        ("tcp://h:1?colour=red", "query parameters"),
         (f"tcp://h:1?server_key={tmp_path}/none&client_key={a}", "neither a public key nor"),
         ("shm://x?curve=on", "instance name|shm://NAME"),
     ):
