@@ -150,7 +150,7 @@ class LimitExceeded(ShmcacheError):
 
 
 class BadChannel(ShmcacheError, ValueError):
-    """A channel name is empty, too long, reserved, or contains a zero byte."""
+    """A channel name is empty, is reserved, or contains a zero byte."""
 
 
 class DataError(ShmcacheError, TypeError):
