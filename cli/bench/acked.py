@@ -46,7 +46,7 @@ class _OurConnection:
         until = time.monotonic() + _TIMEOUT_S
         while (line := opening.line()) is None:
             if time.monotonic() > until:
-                raise TimeoutError(f"no line at {endpoint}")
+                raise TimeoutError(f"cannot open a shared-memory channel at {endpoint}")
         self._line = line
         self._header, self._payload = frames.pack_header(), codec.encode_commands([(b"SET", key, VALUE)])
         # Having looked once, it is rung for.
@@ -86,7 +86,7 @@ class _RedisConnection:
     def is_answered(self) -> bool:
         reply = self._socket.recv(4096)
         if reply != self._REPLY:
-            raise ConnectionError(f"Redis answers {reply!r}")
+            raise ConnectionError(f"unexpected reply from Redis: {reply!r}")
         return True
 
     def close(self) -> None:

@@ -6,7 +6,6 @@ few milliseconds, which cancels the machine's drift. The confidence interval is 
 """
 
 import contextlib
-import dataclasses
 import json
 import math
 import os
@@ -22,7 +21,8 @@ import typer
 
 from ..options import Json
 from .cores import on_cores
-from .suite import Row, show
+from .plot import Plot
+from .suite import Row, emit
 
 TOLERANCE: Final = 1.03
 _TURN_S: Final = 0.01
@@ -33,26 +33,35 @@ _STUDENT_T: Final = {1: 12.71, 2: 4.30, 3: 3.18, 4: 2.78, 5: 2.57, 7: 2.36, 10: 
 
 def against(
     python: Annotated[
-        Path, typer.Argument(help="The Python that has the other release.", exists=True, dir_okay=False)
+        Path, typer.Argument(help="Python interpreter with the other release.", exists=True, dir_okay=False)
     ],
-    pairs: Annotated[int, typer.Option("--pairs", help="Of new servers and clients.", min=2, max=1000)] = 16,
+    pairs: Annotated[
+        int,
+        typer.Option(
+            "--pairs", help="Number of independent comparisons, each with new processes.", min=2, max=1000
+        ),
+    ] = 16,
     seconds: Annotated[
-        float, typer.Option("--seconds", help="For each call, release and pair.", min=0.001, max=60)
+        float, typer.Option("--seconds", help="Seconds per call, release and pair.", min=0.001, max=60)
     ] = 0.25,
     as_json: Json = False,
+    plot: Plot = None,
 ) -> None:
-    """Local GET, local SET and a memoize hit against another release, with 95 % confidence intervals."""
+    """Compare local GET, local SET and a memoize hit with another shmcache release."""
     # Not resolved: a virtual environment's Python is a symbolic link.
     other = str(python.absolute())
     with on_cores(sorted(os.sched_getaffinity(0))[-_CORES:]):
         rows, about = _run(other, pairs, seconds)
-    if as_json:
-        found = [dataclasses.asdict(row) for row in rows]
-        print(json.dumps({"benchmark": "against", "releases": about, "rows": found}, indent=1))
-    else:
+    if not as_json:
         ours, theirs = (f"{one['package']} (Python {one['python']})" for one in about)
         print(f"{ours}\nagainst {theirs}")
-        show(f"{pairs} pairs; a ratio above 1 is faster", rows)
+    emit(
+        {"benchmark": "against", "releases": about},
+        f"{pairs} pairs; a ratio above 1 is faster",
+        rows,
+        as_json,
+        plot,
+    )
 
 
 def interval(ratios: list[float]) -> tuple[float, float, float]:
@@ -82,7 +91,7 @@ class _Probe:
         from shmcache.errors import Unavailable
 
         if not (line := self._output.readline()):
-            raise Unavailable("the benchmark's client has ended")
+            raise Unavailable("the benchmark's client exited unexpectedly")
         return str(line)
 
     def time_ns(self, call: str, seconds: float) -> float:

@@ -38,10 +38,10 @@ def run(keys: int) -> list[Row]:
         assert found == VALUE
         attached.close()
     return [
-        Row("owner attaches after kill -9, first answer", answer * 1000, "ms", "<= 500 at 10 GB", note=size),
-        Row("the walk of the index, in slices, while it serves", rebuilt * 1000, "ms", note=size),
-        Row("owner attaches after a clean stop, first answer", clean * 1000, "ms", "<= 500 at 10 GB", note=size),
-        Row("its first push to a large list, whose parts it has to find", pushed * 1000, "ms", "<= 500 at 10 GB", note=size),
+        Row("worker attaches after kill -9, to first reply", answer * 1000, "ms", "<= 500 at 10 GB", note=size),
+        Row("background index scan after kill -9", rebuilt * 1000, "ms", note=size),
+        Row("worker attaches after a graceful stop, to first reply", clean * 1000, "ms", "<= 500 at 10 GB", note=size),
+        Row("first push to a large list after attaching", pushed * 1000, "ms", "<= 500 at 10 GB", note=size),
         Row("client maps and reads its first key", mapped * 1000, "ms", "<= 500 at 10 GB", note=size),
         Row("one overwriting SET in a batch, log record included", cost, "ns", note="per command, decoding included"),
     ]

@@ -73,7 +73,7 @@ def run(chosen: list[str], seconds: float, processes: int) -> list[Row]:
     with contextlib.ExitStack() as running:
         peers, tcp = _Peers(running), f"tcp://127.0.0.1:{free_port('127.0.0.1')}"
         rows = _start(peers, min(processes, 200)) if "start" in chosen else []
-        name = running.enter_context(temporary.instance(memory=256 << 20, workers=1, listen=tcp))
+        name = running.enter_context(temporary.instance(memory=256 << 20, listen=tcp))
         local = running.enter_context(shmcache.Cache(f"shm://{name}", when_down="raise", timeout=30))
         if "crowd" in chosen:
             rows += _crowd(local, peers, processes)
@@ -118,24 +118,24 @@ def _start(peers: _Peers, processes: int) -> list[Row]:
         cache = shmcache.Cache(url, start=True, timeout=30)
         # Each instance gives the number 1 once.
         instances = at_once(processes, lambda _: cache.incr("n")).count(1)
-    rows = _compared("import and first get where nothing runs", "s", "<= 1", ours, theirs)
-    return [*rows, Row(f"{processes} processes start at once", instances, "instances", "1")]
+    rows = _compared("import, auto-start and first get", "s", "<= 1", ours, theirs)
+    return [*rows, Row(f"{processes} processes auto-start at once", instances, "instances", "1")]
 
 
 def _crowd(cache: shmcache.Cache, peers: _Peers, processes: int) -> list[Row]:
-    work, (loads, last_s) = f"{processes:,} processes miss one key", stampede(cache.get_or_compute, processes)
+    work, (loads, last_s) = f"stampede of {processes:,} processes", stampede(cache.get_or_compute, processes)
     theirs = {peer: stampede(compute, processes) for peer, compute in peers.computes.items()}
     rows = _compared(work, "loads", "1", loads, {peer: found[0] for peer, found in theirs.items()})
     times = {peer: found[1] * 1000 for peer, found in theirs.items()}
-    return rows + _compared("their last answer after the load", "ms", "<= 100", last_s * 1000, times)
+    return rows + _compared("stampede: end of load to last reply", "ms", "<= 100", last_s * 1000, times)
 
 
 def _killed(local: shmcache.Cache, remote: shmcache.Cache, peers: _Peers) -> list[Row]:
     theirs = {DOGPILE: succession(peers.dogpile(DOGPILE_LOCK_S), "killed") * 1000} if DOGPILE in peers.computes else {}
     rows = []
-    for cache, way, target in ((local, "on the host", "<= 50"), (remote, "by tcp", "<= 1000")):
+    for cache, way, target in ((local, "local", "<= 50"), (remote, "over TCP", "<= 1000")):
         ours = succession(cache.get_or_compute, way) * 1000
-        rows += _compared(f"a killed loader is replaced, {way}", "ms", target, ours, theirs, f"lock_timeout {DOGPILE_LOCK_S} s")
+        rows += _compared(f"takeover from a killed loader, {way}", "ms", target, ours, theirs, f"dogpile.cache has lock_timeout {DOGPILE_LOCK_S} s")
     return rows
 
 
@@ -147,9 +147,9 @@ def _hits(cache: shmcache.Cache, peers: _Peers, seconds: float) -> list[Row]:
     sets: Calls = {OURS: partial(cache.set, "set", TEXT, 600), "Client.set": partial(cache.client.set, "set", TEXT, 600)}
     return [
         *in_turns("get_or_compute, hit", "<= 1", {OURS: partial(cache.get_or_compute, "hit", _load, 600), **theirs}, seconds),
-        *in_turns("the same with a tag", "<= 1.3", {OURS: tagged}, seconds),
-        *in_turns("memoize, two arguments", "<= 2", {name: partial(one, "A-7", 3) for name, one in memoized.items()}, seconds),
-        *in_turns("set with a ttl", "", sets, seconds),
+        *in_turns("get_or_compute, hit with a tag", "<= 1.3", {OURS: tagged}, seconds),
+        *in_turns("memoize, hit with two arguments", "<= 2", {name: partial(one, "A-7", 3) for name, one in memoized.items()}, seconds),
+        *in_turns("set with a TTL", "", sets, seconds),
     ]
 
 
@@ -160,4 +160,4 @@ def _view(cache: shmcache.Cache, peers: _Peers, seconds: float) -> list[Row]:
     if peers.redis is not None:
         peers.redis.set("array", array.tobytes())
         calls["redis-py, frombuffer"] = lambda: np.frombuffer(peers.redis.get("array"), array.dtype)
-    return in_turns("view of a 10 MB array", "<= 2", calls, seconds)
+    return in_turns("zero-copy view of a 10 MB array", "<= 2", calls, seconds)

@@ -50,7 +50,7 @@ def _read_rows() -> list[Row]:
     chosen = random.Random(1)
     wanted = {size: chosen.choices(_names(size), k=_LOOKUPS) for size in SIZES}
     ours: dict[tuple[str, int], float] = {}
-    with temporary.instance(memory=64 << 20, workers=1, pin="false") as name, shmcache.connect(f"shm://{name}") as client:
+    with temporary.instance(memory=256 << 20) as name, shmcache.connect(f"shm://{name}") as client:
         for size in SIZES:
             _fill(client, size)
             for command, call in _reads(client, size).items():
@@ -68,7 +68,7 @@ def _read_rows() -> list[Row]:
     rows = []
     for (command, size), value in ours.items():
         peer = theirs.get((command, size))
-        work = f"{command}, any of {size} elements"
+        work = f"{command}, {size} elements"
         rows.append(Row(work, value, "us", ">= 100x", "redis-py", peer, peer / value if peer else None))
     return [*rows, missing("reads", "redis-py", reason)] if reason else rows
 

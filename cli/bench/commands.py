@@ -1,8 +1,6 @@
 """`shmcache bench commands`: single commands, here and at whoever else could carry them out, all on the same cores and in turns."""
 
 import contextlib
-import dataclasses
-import json
 import multiprocessing
 import os
 import statistics
@@ -19,9 +17,10 @@ from ..options import Json
 from .cores import on_cores
 from .network import echo
 from .peers import PeerMissing, free_port, program, redis_server
+from .plot import Plot
 from .region import VALUE
 from .resp import CLIENTS, rate
-from .suite import Row, chosen_rows, missing, show
+from .suite import Row, chosen_rows, emit, missing
 from .turns import ROUNDS, Call, Calls, in_turns, ratio, void
 
 CORES = 2
@@ -36,20 +35,18 @@ ROWS = ("set", "idle", "crowded", "get", "remote", "redis")
 
 
 def commands(
-    rows: Annotated[str, typer.Option("--rows", help=f"Which, with commas between: {', '.join(ROWS)}.")] = ",".join(ROWS),
-    seconds: Annotated[float, typer.Option("--seconds", help="For each row, round and peer.", min=0.001, max=60)] = 0.3,
+    rows: Annotated[str, typer.Option("--rows", help=f"Rows to measure, comma-separated: {', '.join(ROWS)}.")] = ",".join(ROWS),
+    seconds: Annotated[float, typer.Option("--seconds", help="Seconds per row, round and peer.", min=0.001, max=60)] = 0.3,
     as_json: Json = False,
+    plot: Plot = None,
 ) -> None:
-    """Single commands against Redis, Valkey, LMDB and a bare echo: medians of the ratios of five rounds, p50, p99, p99.9."""
+    """Compare single commands with Redis, Valkey, LMDB and a pyzmq echo, in five alternating rounds."""
     found = run(chosen_rows(rows, ROWS), seconds)
-    if as_json:
-        print(json.dumps({"benchmark": "commands", "seconds": seconds, "rows": [dataclasses.asdict(row) for row in found]}, indent=1))
-    else:
-        show(f"commands, {ROUNDS} rounds of {seconds:g} s", found)
+    emit({"benchmark": "commands", "seconds": seconds}, f"commands, {ROUNDS} rounds of {seconds:g} s", found, as_json, plot)
 
 
 def run(chosen: list[str], seconds: float) -> list[Row]:
-    """One worker, one client. Every process that is started has the same cores."""
+    """One client. Every process that is started has the same cores."""
     with on_cores(sorted(os.sched_getaffinity(0))[-CORES:]), contextlib.ExitStack() as running:
         return _run(running, chosen, seconds)
 
@@ -61,7 +58,7 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
 
     ports = {"shmcache": free_port("127.0.0.1")}
     tcp = f"tcp://127.0.0.1:{free_port('127.0.0.1')}"
-    options: dict[str, Any] = {"memory": 256 << 20, "workers": 1, "pin": "false", "listen": tcp, "resp": f"127.0.0.1:{ports['shmcache']}"}
+    options: dict[str, Any] = {"memory": 256 << 20, "listen": tcp, "resp": f"127.0.0.1:{ports['shmcache']}"}
     name = running.enter_context(temporary.instance(**options))
     client = running.enter_context(shmcache.connect(f"shm://{name}"))
     sets: Calls = {"shmcache": partial(client.set, KEY, VALUE)}
@@ -85,17 +82,17 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
     if "set" in chosen:
         rows += in_turns("SET of 64 bytes", "<= 1.5", sets, seconds)
     if "idle" in chosen:
-        rows += in_turns("SET after 1 ms of idleness", "<= 12", sets, seconds, IDLE_S)
+        rows += in_turns("SET after 1 ms idle", "<= 12", sets, seconds, IDLE_S)
     if "crowded" in chosen:
         with _taken_cores():
-            rows += in_turns("SET while all cores are taken", "< redis-py", sets, seconds)
+            rows += in_turns("SET while all cores are busy", "< redis-py", sets, seconds)
     if "get" in chosen:
         rows += in_turns("GET", "<= 0.17", gets, seconds)
     if "remote" in chosen:
         remote = running.enter_context(shmcache.connect(tcp))
         bare = running.enter_context(_echo())
-        rows += in_turns("GET by tcp", "<= 1.5x echo", {"shmcache": partial(remote.get, KEY), "bare pyzmq echo": bare}, seconds)
-        rows += in_turns("SET by tcp", "<= 2x echo", {"shmcache": partial(remote.set, KEY, VALUE), "bare pyzmq echo": bare}, seconds)
+        rows += in_turns("GET over TCP", "<= 1.5x echo", {"shmcache": partial(remote.get, KEY), "bare pyzmq echo": bare}, seconds)
+        rows += in_turns("SET over TCP", "<= 2x echo", {"shmcache": partial(remote.set, KEY, VALUE), "bare pyzmq echo": bare}, seconds)
     if "redis" in chosen:
         rows += _redis_clients(ports, seconds)
     return rows

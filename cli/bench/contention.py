@@ -27,8 +27,8 @@ def run(keys: int) -> list[Row]:
         ]
         busy = _in_child(context, data, hints, keys, (owner, batches))
     rows = []
-    for work, (found, refused, written, seconds) in (("nobody writes", quiet), ("owner writes flat out", busy)):
-        note = f"{written / seconds:,.0f} writes/s, {refused} reads gave up" if written else f"{os.cpu_count()} CPUs"
+    for work, (found, refused, written, seconds) in (("no writer", quiet), ("continuous writer", busy)):
+        note = f"{written / seconds:,.0f} writes/s, {refused} reads exceeded the retry limit" if written else f"{os.cpu_count()} CPUs"
         target = "p99.9 <= 5 us" if written else ""
         rows.append(
             Row(f"GET, {work}: p99.9", found.p999_us, "us", target, p50_us=found.p50_us, p99_us=found.p99_us, p999_us=found.p999_us, note=note)

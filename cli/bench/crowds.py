@@ -26,7 +26,7 @@ def _wait(condition: Callable[[], object], pause_s: float = 0.05) -> None:
     until = time.monotonic() + WAIT_S_MAX
     while not condition():
         if time.monotonic() > until:
-            raise ShmcacheError(f"the benchmark's processes have not answered within {WAIT_S_MAX:g} s")
+            raise ShmcacheError(f"the benchmark's processes did not respond within {WAIT_S_MAX:g} s")
         time.sleep(pause_s)
 
 

@@ -18,7 +18,7 @@ from shmcache.server.supervisor import regions
 
 from ..connection import call_process
 from .generator import OurGenerator, RedisGenerator
-from .peers import PeerMissing, program
+from .peers import PeerMissing, program, redis_client
 from .region import VALUE, key_of
 
 START_S_MAX = 900.0
@@ -32,7 +32,7 @@ def _first_answer(ask: Callable[[], bool], process: "subprocess.Popen[Any]", beg
         if ask():
             return time.perf_counter() - began
         if process.poll() is not None or time.perf_counter() - began > START_S_MAX:
-            raise Unavailable(f"{process.args!r} does not answer")
+            raise Unavailable(f"{process.args!r} does not respond")
         time.sleep(0.002)
 
 
@@ -43,7 +43,7 @@ class OurServer:
         self.name = f"bench-{os.getpid()}{label}"
         memory = max(keys * 192 + (64 << 20), 128 << 20)
         self.options = {
-            "name": self.name, "workers": 1, "memory": memory, "pin": "false", "channels": "false", "listen": "tcp://127.0.0.1:0",
+            "name": self.name, "workers": 1, "memory": memory, "listen": "tcp://127.0.0.1:0",
             "log_size": "64MB", "log_level": "warning", "data_dir": folder, "runtime_dir": folder.parent,
         } | options  # fmt: skip
         self._log = (folder.parent / f"log{label}").open("w+")
@@ -147,7 +147,7 @@ class RedisServer:
         self.path = str(folder / "redis.sock")
         self._command = [program("redis-server"), "--port", "0", "--unixsocket", self.path, "--save", "", "--dir", str(folder), *options]
         self._process: subprocess.Popen[bytes] | None = None
-        self.client: Any = redis.Redis(unix_socket_path=self.path, socket_timeout=60)
+        self.client: Any = redis_client(self.path, socket_timeout=60)
         self._errors = redis.RedisError
 
     def start(self) -> float:

@@ -65,7 +65,7 @@ class OurGenerator(Generator):
         until = time.monotonic() + TIMEOUT_S
         while (line := opening.line()) is None:
             if time.monotonic() > until:
-                raise TimeoutError(f"no line at {endpoint}")
+                raise TimeoutError(f"cannot open a shared-memory channel at {endpoint}")
         self._line = line
         self._flying = 0
         self._head = frames.pack_header()
@@ -88,7 +88,7 @@ class OurGenerator(Generator):
                     raise codec.decode_error(found[1])
                 self._flying -= 1
             elif time.monotonic() > until:
-                raise TimeoutError("a batch was not answered")
+                raise TimeoutError("timeout waiting for the reply to a batch")
 
     def settle(self) -> None:
         self._receive(0)

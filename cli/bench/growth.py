@@ -27,7 +27,7 @@ def run(keys: int) -> list[Row]:
                 ticks.append(clock() - before)
     rows = []
     overhead = clock_overhead_ns()
-    for work, times in (("single SET", samples), ("housekeeping tick", ticks)):
+    for work, times in (("single SET", samples), ("maintenance step", ticks)):
         found = percentiles(times, overhead)
         rows.append(
             Row(f"longest {work}", found.max_us / 1000, "ms", "<= 5", p50_us=found.p50_us, p99_us=found.p99_us, p999_us=found.p999_us)

@@ -22,7 +22,7 @@ def run(keys: int) -> list[Row]:
     few = [key_of(n) for n in range(SMALL)]
     hundred = few[:100]
     rows = []
-    with temporary.instance(memory=256 << 20, workers=1, pin="false") as name, shmcache.connect(f"shm://{name}") as client:
+    with temporary.instance(memory=256 << 20) as name, shmcache.connect(f"shm://{name}") as client:
         client.mset(dict.fromkeys(few, VALUE))
         get, mget = per_call_us(client.get, few), per_call_us(client.mget, [hundred] * 40, 50)
         tail = percentiles(single_calls(client.get, [(few[i % SMALL],) for i in range(CALLS)]), clock_overhead_ns())
@@ -77,4 +77,4 @@ def _many(keys: int) -> Row:
         wanted = [key_of(chosen.randrange(keys)) for _ in range(CALLS)]
         value = per_call_us(reader.get, wanted, CALLS // 20)
         tail = percentiles(single_calls(reader.get, [(key,) for key in wanted]), clock_overhead_ns())
-    return Row(f"GET of {keys:,} random keys", value, "us", "<= 0.6", p50_us=tail.p50_us, p99_us=tail.p99_us, p999_us=tail.p999_us)
+    return Row(f"GET at random among {keys:,} keys", value, "us", "<= 0.6", p50_us=tail.p50_us, p99_us=tail.p99_us, p999_us=tail.p999_us)

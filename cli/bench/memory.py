@@ -15,14 +15,14 @@ def run(keys: int) -> list[Row]:
         stats = owner.stats()
         ours = stats["used_bytes"] / keys - DATA_BYTES
         committed = (allocated_bytes((data, hints)) - empty) / keys - DATA_BYTES
-    rows = [Row("heap as committed, index and hints", committed, "bytes/key", "<= 32")]
+    rows = [Row("overhead by committed pages", committed, "bytes/key", "<= 32")]
     try:
         with redis_server() as (redis, _):
             before = redis.info("memory")["used_memory"]
             for start in range(0, keys, 10_000):
                 redis.mset({key_of(n): VALUE for n in range(start, min(keys, start + 10_000))})
             theirs = (redis.info("memory")["used_memory"] - before) / keys - DATA_BYTES
-        rows.append(Row("as the accounts have it", ours, "bytes/key", "<= 32", "Redis", theirs, theirs / ours))
+        rows.append(Row("overhead by used_memory", ours, "bytes/key", "<= 32", "Redis", theirs, theirs / ours))
     except PeerMissing as reason:
-        rows += [Row("as the accounts have it", ours, "bytes/key", "<= 32"), missing("memory", "Redis", str(reason))]
+        rows += [Row("overhead by used_memory", ours, "bytes/key", "<= 32"), missing("memory", "Redis", str(reason))]
     return rows

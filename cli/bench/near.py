@@ -35,7 +35,7 @@ def _lag(cache: shmcache.Cache, writer: shmcache.Client, key: str) -> Row:
             time.sleep(0.0001)
         samples.append(time.perf_counter_ns() - began)
     found = percentiles(samples)
-    return Row("near cache: another client's write is seen", found.p50_us / 1000, "ms", p50_us=found.p50_us, p99_us=found.p99_us)
+    return Row("near cache: invalidation delay", found.p50_us / 1000, "ms", p50_us=found.p50_us, p99_us=found.p99_us)
 
 
 def run(tcp: str, writer: shmcache.Client, seconds: float) -> list[Row]:

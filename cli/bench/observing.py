@@ -61,22 +61,25 @@ class _Side:
 
 
 def observing(
-    seconds: Annotated[int, typer.Option(help="Time for all turns. Starting takes about 40 s more.", min=1, max=3600)] = 60,
-    curve: Annotated[bool, typer.Option(help="Run `stats memory --curve`, too.")] = True,
+    seconds: Annotated[int, typer.Option(help="Total measuring time in seconds. Startup adds about 40 s.", min=1, max=3600)] = 60,
+    curve: Annotated[bool, typer.Option(help="Also run `stats memory --curve`.")] = True,
     as_json: Json = False,
 ) -> None:
-    """Throughput with `top`, an open page, a curve and a scrape every second, against none of them."""
+    """Measure how much `top`, the web page, a miss-ratio curve and metric scrapes reduce throughput."""
+    from .machine import hardware
+
     with _side("a") as one, _side("b") as other:
         halves = [_half(*sides, seconds / 2, curve) for sides in ((one, other), (other, one))]
     rows = [{"work": work} | summary([pairs[work] for pairs, _ in halves]) for work in one.works]
     cores = {name: sum(used[name] for _, used in halves) / 2 for name in halves[0][1]}
     if as_json:
-        print(json.dumps({"benchmark": "observing", "target": TARGET, "rows": rows, "observer_cores": cores}, indent=1))
+        print(json.dumps({"benchmark": "observing", "target": TARGET, "rows": rows, "observer_cores": cores, "hardware": hardware()}, indent=1))
         return
     print(f"{'work':26} pairs   ns/op  more ns   ratio  95 % interval     ratio of means  at least {TARGET}")
     for row in rows:
         print(_ROW.format_map(row))
-    print("processor time, % of one core: " + ", ".join(f"{name} {used * 100:.2f}" for name, used in cores.items()))
+    print("CPU time, % of one core: " + ", ".join(f"{name} {used * 100:.2f}" for name, used in cores.items()))
+    print(f"Hardware: {hardware()}")
 
 
 def summary(halves: list[Pairs]) -> dict[str, Any]:
@@ -131,7 +134,7 @@ def _half(observed: _Side, plain: _Side, seconds: float, curve: bool) -> tuple[d
         before, began = used_s(), time.monotonic()
         pairs = {work: _pairs(observed.works[work], plain.works[work], seconds / len(plain.works)) for work in plain.works}
         if any(child.poll() is not None for child in children.values()):
-            raise Unavailable("an observer ended during the benchmark")
+            raise Unavailable("a monitoring process exited during the benchmark")
         return pairs, {name: (used - before[name]) / (time.monotonic() - began) for name, used in used_s().items()}
 
 
@@ -204,7 +207,7 @@ def _side(letter: str) -> Iterator[_Side]:
                 each.sendall(packets[0])
                 packets.rotate()
             if any(reply.read(len(expected)) != expected for reply in replies):
-                raise Unavailable("the Redis port did not answer with the values")
+                raise Unavailable("the Redis port returned unexpected replies")
             return _CONNECTIONS * _PIPELINE
 
         children = psutil.Process(snapshot.supervisor_pid).children()

@@ -1,6 +1,7 @@
 """Peers that are measured in the same run: started for it on a unix socket, ended with it."""
 
 import contextlib
+import importlib.util
 import shutil
 import socket as sockets
 import subprocess
@@ -24,12 +25,17 @@ def program(name: str) -> str:
     return path
 
 
+def _accepts(path: Path) -> bool:
+    with sockets.socket(sockets.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
+
+
 @contextlib.contextmanager
 def _running(command: list[str], socket: Path) -> Iterator[None]:
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         until = time.monotonic() + START_S_MAX
-        while not socket.exists():
+        while not _accepts(socket):
             if time.monotonic() > until or process.poll() is not None:
                 raise PeerMissing(f"{command[0]} did not start")
             time.sleep(0.01)
@@ -47,21 +53,28 @@ def free_port(host: str) -> int:
         return int(probe.getsockname()[1])
 
 
+def redis_client(path: str, **options: Any) -> Any:
+    """Without retries: their backoff, seconds long in some releases of redis-py, would count as the time that Redis takes to load."""
+    from redis import Redis
+    from redis.backoff import NoBackoff
+    from redis.retry import Retry
+
+    return Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **options)
+
+
 @contextlib.contextmanager
 def redis_server(host: str = "", prefix: tuple[str, ...] = (), name: str = "redis-server") -> Iterator[tuple[Any, Path]]:
     """redis-py's client of a fresh redis-server (or another one of that `name`) without persistence, and its socket; with `host` it listens at a free
     port there too, started behind the words of `prefix`.
     """
-    try:
-        import redis
-    except ImportError:
-        raise PeerMissing("redis-py is not installed (pip install 'shmcache[bench]')") from None
+    if importlib.util.find_spec("redis") is None:
+        raise PeerMissing("redis-py is not installed (pip install 'shmcache[bench]')")
     with tempfile.TemporaryDirectory() as folder:
         socket = Path(folder) / "redis.sock"
         port = ["--port", str(free_port(host)), "--bind", host, "--protected-mode", "no"] if host else ["--port", "0"]
         command = [*prefix, program(name), *port, "--unixsocket", str(socket), "--save", "", "--appendonly", "no", "--dir", folder, "--repl-diskless-sync-delay", "0"]
         with _running(command, socket):
-            client = redis.Redis(unix_socket_path=str(socket))
+            client = redis_client(str(socket))
             client.ping()
             yield client, socket
             client.close()

@@ -147,16 +147,16 @@ def _snapshot_rows(ours: Measured, redis: Measured | None) -> list[Row]:
     p99 = f"p99 {ours.calm.p99_us:.0f} -> {ours.during.p99_us:.0f} us" + (
         f"; Redis {redis.calm.p99_us:.0f} -> {redis.during.p99_us:.0f} us" if redis else ""
     )
-    size = f"{ours.region_bytes / (1 << 30):.2f} GB of regions"
+    size = f"{ours.region_bytes / (1 << 30):.2f} GB of shared memory"
     loading = "Redis loads its RDB"
     return [
         row("snapshot", "s", "faster than BGSAVE", lambda m: m.save_s),
-        row("p99 of SET during it / without", "ratio", "<= 2", slower, p99),
-        row("extra memory during it, with writes", "MB", "<= 64", lambda m: m.extra_bytes / 1e6, "Redis: copied pages"),
-        row("restore: process start to first answer", "s", "faster than Redis", lambda m: m.restore_s),
-        row("the same with a worker for each core", "s", "faster than Redis", lambda m: m.restore_all_s, "from files of one worker, until all have all"),
-        row("warm restart after a stop, to first GET and SET", "s", "<= 1", lambda m: m.warm_s, f"{size}; {loading}", lambda m: m.restore_s),
-        row("warm restart after kill -9, to first GET and SET", "s", "<= 1", lambda m: m.killed_s, f"{size}; {loading}", lambda m: m.restore_s),
+        row("SET p99 during a snapshot / before", "ratio", "<= 2", slower, p99),
+        row("extra memory during a snapshot", "MB", "<= 64", lambda m: m.extra_bytes / 1e6, "Redis: copied pages"),
+        row("restore, to first reply", "s", "faster than Redis", lambda m: m.restore_s),
+        row("restore with one worker per core", "s", "faster than Redis", lambda m: m.restore_all_s, "from the snapshot of one worker"),
+        row("warm restart after a stop", "s", "<= 1", lambda m: m.warm_s, f"{size}; {loading}", lambda m: m.restore_s),
+        row("warm restart after kill -9", "s", "<= 1", lambda m: m.killed_s, f"{size}; {loading}", lambda m: m.restore_s),
     ]  # fmt: skip
 
 
@@ -179,8 +179,8 @@ def _throughput(keys: int, seconds: float) -> list[Row]:
                         rates[number].append(_rate(generator, seconds))
             overtaken = servers[1].keeper("status")["overtaken"]
     ratio = median(with_log / without for without, with_log in zip(*rates.values(), strict=True))
-    note = f"batches of 100; the log fell behind {overtaken} times"
-    return [Row("SETs/s with aof everysec / off", round(ratio, 3), "ratio", ">= 0.9", "off", median(rates[0]), ratio, note=f"{median(rates[1]):,.0f}/s; {note}")]
+    note = f"batches of 100; {overtaken} log overruns"
+    return [Row("SETs with --aof everysec", median(rates[1]), "per s", ">= 0.9x", "--aof off", median(rates[0]), ratio, note=note)]
 
 
 def _rate(generator: Any, seconds: float) -> float:
@@ -226,7 +226,7 @@ def _acked_row(mine: list[acked.Acked], theirs: list[acked.Acked], note: str) ->
             f"{a.per_s / b.per_s:.2f}" for a, b in zip(mine, theirs, strict=True)
         )
     return Row(
-        f"acknowledged SETs/s, aof always, {CONNECTIONS} clients", round(best.per_s), "per s", ">= Redis", "Redis always", peer, ratio,
+        f"SETs with --aof always, {CONNECTIONS} clients", round(best.per_s), "per s", ">= Redis", "Redis", peer, ratio,
         times.p50_us, times.p99_us, times.p999_us, note,
     )  # fmt: skip
 

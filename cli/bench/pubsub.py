@@ -36,7 +36,7 @@ def run(keys: int) -> list[Row]:
     from . import temporary
 
     port = free_port("127.0.0.1")
-    options: dict[str, Any] = {"memory": 64 << 20, "workers": 1, "pin": "false", "channels": "true", "channel_queue": 1_000_000, "resp": f"127.0.0.1:{port}"}
+    options: dict[str, Any] = {"memory": 256 << 20, "channel_queue": 1_000_000, "resp": f"127.0.0.1:{port}"}
     with temporary.instance(**options) as name, shmcache.connect(f"shm://{name}", timeout=60) as client:
         directory = Directory.open(name)
         hub = stream_path(directory.snapshot().hub_endpoints[1])
@@ -142,15 +142,15 @@ def _latency(who: str, own: Side, peer: Side | None, messages: int) -> list[Row]
         if peer is not None:
             theirs += _block(peer, each)
     mine = percentiles(ours)
-    work = f"PUBLISH -> {who}subscriber"
+    work = f"PUBLISH to a {who}subscriber"
     if not theirs:
         return [Row(f"{work}, p50", mine.p50_us, "us", p50_us=mine.p50_us, p99_us=mine.p99_us)]
     other = percentiles(theirs)
     return [
         Row(f"{work}, p50", mine.p50_us, "us", ">= Redis 7", "redis-py", other.p50_us,
-            round(other.p50_us / mine.p50_us, 3), mine.p50_us, mine.p99_us, mine.p999_us, "ratio: Redis / ours"),
+            round(other.p50_us / mine.p50_us, 3), mine.p50_us, mine.p99_us, mine.p999_us),
         Row(f"{work}, p99", mine.p99_us, "us", "", "redis-py", other.p99_us,
-            round(other.p99_us / mine.p99_us, 3), note="ratio: Redis / ours"),
+            round(other.p99_us / mine.p99_us, 3)),
     ]  # fmt: skip
 
 
@@ -249,5 +249,5 @@ def _fan_out(who: str, own: Side, peer: Side | None, messages: int) -> Row:
     work = f"fan-out to {SUBSCRIBERS} {who}subscribers"
     if not theirs:
         return Row(work, ours, "messages per s")
-    note = "better of 2 runs each, in turns"
+    note = "best of 2 alternating runs"
     return Row(work, ours, "messages per s", ">= Redis 7", "Redis", theirs, round(ours / theirs, 3), note=note)

@@ -12,22 +12,22 @@ from ..options import Json
 
 
 def replay(
-    file: Annotated[Path, typer.Argument(help="Trace: text or .npy, also .gz .xz .bz2 .zst", exists=True, dir_okay=False)],
-    clients: Annotated[int, typer.Option("--clients", "-c", help="Client processes.", min=1, max=256)] = 1,
+    file: Annotated[Path, typer.Argument(help="Trace file: text or .npy, optionally compressed (.gz, .xz, .bz2, .zst).", exists=True, dir_okay=False)],
+    clients: Annotated[int, typer.Option("--clients", "-c", help="Number of client processes.", min=1, max=256)] = 1,
     policy: Annotated[str, typer.Option("--policy", help="Eviction policy of the temporary instance.")] = "allkeys-lru",
     memory: Annotated[str | None, typer.Option("--memory", help="Memory of the temporary instance, e.g. 64MB.")] = None,
-    entries: Annotated[int | None, typer.Option("--entries", help="Memory that holds this many entries instead.", min=1)] = None,
+    entries: Annotated[int | None, typer.Option("--entries", help="Size the temporary instance to hold this many entries.", min=1)] = None,
     capacity_percent: Annotated[
-        float, typer.Option("--capacity-percent", help="Memory that holds this share of the trace's keys instead.", min=0.01)
+        float, typer.Option("--capacity-percent", help="Size the temporary instance to hold this percentage of the trace's keys.", min=0.01)
     ] = 10.0,
-    samples: Annotated[int | None, typer.Option("--samples", help="Entries compared per eviction.", min=1, max=64)] = None,
+    samples: Annotated[int | None, typer.Option("--samples", help="Number of keys sampled per eviction.", min=1, max=64)] = None,
     workers: Annotated[int, typer.Option("--workers", help="Workers of the temporary instance.", min=1)] = 1,
-    value_bytes: Annotated[int, typer.Option("--value-bytes", help="Size of a value, if the trace has no sizes.", min=0)] = 64,
-    limit: Annotated[int | None, typer.Option("--limit", help="Replay only the first so many requests.", min=1)] = None,
+    value_bytes: Annotated[int, typer.Option("--value-bytes", help="Value size in bytes, if the trace has no sizes.", min=0)] = 64,
+    limit: Annotated[int | None, typer.Option("--limit", help="Replay only this many requests.", min=1)] = None,
     url: Url = None,
     as_json: Json = False,
 ) -> None:
-    """Replay a recorded trace: get each key; on a miss, set it. Without --url on a temporary instance."""
+    """Replay a recorded trace: GET each key, and SET it after a miss. Uses a temporary instance unless --url is given."""
     from shmcache.config import parse_size
 
     from ..connection import client_url
@@ -111,7 +111,7 @@ def _print(found: dict[str, Any]) -> None:
         f"hit ratio {found['hit_ratio']:.2%}, {found['evictions']:,} evictions, {found['keys_at_end']:,} keys at the end"
     )
     if found["refused_sets"]:
-        console.print(f"{found['refused_sets']:,} sets were refused: the memory was full")
+        console.print(f"{found['refused_sets']:,} SETs were rejected because memory was full")
     console.print(f"{found['operations_per_s']:,} operations/s in {found['seconds']} s")
     table = Table("", "count", "p50 us", "p99 us", "p99.9 us", "max us", box=None, pad_edge=False)
     for name in ("get", "set"):

@@ -79,7 +79,7 @@ def _our_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
     from ..replication import relay_call
     from . import temporary
 
-    options: dict[str, Any] = {"memory": keys * 192 + (64 << 20), "workers": 1, "pin": "false", "channels": "false", "log_size": "64MB", "curve": "off"}
+    options: dict[str, Any] = {"memory": keys * 192 + (64 << 20), "workers": 1, "log_size": "64MB", "curve": "off"}
 
     def listening(host: Host) -> dict[str, Any]:
         return {"listen": f"tcp://{host.address}:0", "relay_listen": f"tcp://{host.address}:0", "prefix": host.prefix}
@@ -187,7 +187,7 @@ def _use(pair: Pair, *, copying: bool) -> tuple[float, Percentiles, Percentiles]
         if number % 50 == 0:
             elapsed = time.perf_counter() - started
             if elapsed > COPY_S_MAX:
-                raise TimeoutError(f"the replica has not all keys after {COPY_S_MAX} s")
+                raise TimeoutError(f"the full sync did not finish within {COPY_S_MAX} s")
             if _has_all(pair) if copying else elapsed > pair.seconds:
                 return elapsed, percentiles(gets), percentiles(sets)
 
@@ -226,22 +226,22 @@ def _rows(ours: Measured, redis: Measured | None, joined: str, keys: int) -> lis
         mine = value(ours)
         theirs = value(redis) if redis else None
         ratio = None if not theirs or not mine else (mine / theirs if more_is_better else theirs / mine)
-        return Row(work, round(mine, 3), unit, target, "Redis pair", theirs, ratio, note=note)
+        return Row(work, round(mine, 3), unit, target, "Redis", theirs, ratio, note=note)
 
     def during(times: list[Percentiles]) -> float:
         return times[1].p99_us / times[0].p99_us
 
     paced = f"{ours.paced:,.0f} SET/s reached"
-    calm = f"before it {ours.get[0].p99_us:.1f} and {ours.set[0].p99_us:.0f} us"
+    calm = f"p99 before: GET {ours.get[0].p99_us:.1f} us, SET {ours.set[0].p99_us:.0f} us"
     return [
-        row("effects/s that the replica follows", "per s", ">= 300,000, >= Redis", lambda m: m.followed, more_is_better=True, note=joined),
-        row("primary with a replica / without", "ratio", ">= 0.9", lambda m: m.followed / m.alone, more_is_better=True, note="all on the same cores"),
+        row("sustained replicated SETs", "per s", ">= 300,000, >= Redis", lambda m: m.followed, more_is_better=True, note=joined),
+        row("throughput with a replica / without", "ratio", ">= 0.9", lambda m: m.followed / m.alone, more_is_better=True),
         row(f"lag at {PACED_PER_S:,} SET/s, p50", "us", "", lambda m: m.lag.p50_us, more_is_better=False, note=paced),
         row(f"lag at {PACED_PER_S:,} SET/s, p99", "us", "<= 5,000", lambda m: m.lag.p99_us, more_is_better=False, note=paced),
-        row("SET with ack=1, p50", "us", "<= 250, Redis SET + WAIT 1", lambda m: m.ack.p50_us, more_is_better=False),
+        row("SET with ack=1, p50", "us", "<= 250, Redis SET + WAIT 1", lambda m: m.ack.p50_us, more_is_better=False, note="Redis: SET, then WAIT 1"),
         row("SET with ack=1, p99", "us", "", lambda m: m.ack.p99_us, more_is_better=False),
-        row("full copy while the primary serves", "s", "<= Redis", lambda m: m.copy_s, more_is_better=False, note=f"{keys * 80 / 1e6:,.0f} MB of keys and values"),
-        row("GET at the primary during it, p99", "us", "as before it", lambda m: m.get[1].p99_us, more_is_better=False, note=calm),
-        row("the same, against before it", "ratio", "1", lambda m: during(m.get), more_is_better=False),
-        row("SET during it against before, p99", "ratio", "<= 2", lambda m: during(m.set), more_is_better=False),
+        row("full sync under load", "s", "<= Redis", lambda m: m.copy_s, more_is_better=False, note=f"{keys * 80 / 1e6:,.0f} MB of keys and values"),
+        row("GET during full sync, p99", "us", "unchanged", lambda m: m.get[1].p99_us, more_is_better=False, note=calm),
+        row("GET p99 during full sync / before", "ratio", "1", lambda m: during(m.get), more_is_better=False),
+        row("SET p99 during full sync / before", "ratio", "<= 2", lambda m: during(m.set), more_is_better=False),
     ]  # fmt: skip

@@ -16,9 +16,9 @@ def run(keys: int) -> list[Row]:
         server.start()
         with closing(server.generator(keys)) as generator:
             generator.fill()
-        size = f"{server.region_bytes() / 1e9:.1f} GB of regions"
+        size = f"{server.region_bytes() / 1e9:.1f} GB of shared memory"
         rows = []
-        for kill, text in ((False, "after a stop"), (True, "after kill -9 of everything")):
+        for kill, text in ((False, "after a stop"), (True, "after kill -9 of all processes")):
             server.stop(kill=kill)
             rows.append(Row(f"warm restart {text}", round(server.start(), 3), "s", f"<= {TARGET_S:g}", note=size))
         return rows

@@ -1,34 +1,38 @@
 """The benchmarks that have no options but their size: how they are called, and how their results are shown.
 
-A benchmark is a function `run(keys) -> list[Row]`, in a module of its own; its defaults give the figures of docs/reference/benchmarks.md.
+A benchmark is a function `run(keys) -> list[Row]`, in a module of its own; see docs/reference/benchmarks.md.
 """
 
 import dataclasses
 import importlib
 import json
+import sys
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from ..options import Json
+from .plot import Plot, draw
 
 BENCHMARKS: dict[str, tuple[int, str]] = {
-    "local": (10_000_000, "Reads from shared memory against redis-py over a unix socket, LMDB and a dict."),
-    "network": (10_000, "Round trips and pipelines over ZeroMQ against a bare echo, redis-py, redis-benchmark, memcached."),
-    "resp": (50_000, "The RESP port against Redis on the same two cores: redis-benchmark, with and without pipelining."),
-    "pubsub": (10_000, "PUBLISH to a subscriber, and fan-out to 100 of them, against Redis: by the own client, and through the RESP port."),
-    "replication": (1_000_000, "A primary and its replica against a Redis pair: rate, lag, acknowledged writes, full copy."),
-    "persistence": (2_000_000, "Snapshots, restarts and the append-only file on this disk, against Redis on the same."),
-    "restart": (90_000_000, "Warm restarts of a large instance, until the first answer."),
-    "memory": (10_000_000, "Bytes per key above key and value, against Redis."),
-    "collections": (1_000_000, "Reads of small collections against redis-py, memory of many small ones and a large one against Redis."),
-    "large": (10_000_000, "Longest single operation on a hash, a set, a sorted set and a list of ten million elements, and their deletion."),
-    "growth": (10_000_000, "Longest single SET while the cache grows from nothing."),
-    "contention": (1_000, "Reads of keys that the owner overwrites without pause."),
-    "attach": (10_000_000, "Time to map a warm region, and the cost of a log record."),
+    "local": (10_000_000, "Compare reads from shared memory with redis-py over a Unix socket, LMDB and a dict."),
+    "network": (10_000, "Compare round trips and pipelines with a pyzmq echo, redis-py, redis-benchmark and memcached."),
+    "resp": (50_000, "Compare the Redis port with Redis on the same two cores, with and without pipelining."),
+    "pubsub": (10_000, "Compare PUBLISH latency and fan-out with Redis, for the Python client and the Redis port."),
+    "replication": (1_000_000, "Compare replication with Redis: throughput, lag, acknowledged writes and full sync."),
+    "persistence": (2_000_000, "Compare snapshots, restarts and the append-only file (AOF) with Redis on the same disk."),
+    "restart": (90_000_000, "Measure the warm restart of a large instance, up to its first reply."),
+    "memory": (10_000_000, "Compare the memory overhead per key with Redis."),
+    "collections": (1_000_000, "Compare reads of small collections with redis-py, and their memory use with Redis."),
+    "large": (10_000_000, "Measure the slowest command on a very large hash, set, sorted set and list, and their deletion."),
+    "growth": (10_000_000, "Measure the slowest SET while an empty cache grows."),
+    "contention": (1_000, "Measure reads of keys that another process overwrites continuously."),
+    "attach": (10_000_000, "Measure how long a worker and a client take to attach to existing data."),
 }
 """Name -> default number of keys, what it measures."""
+_WITHOUT_PEER = ("restart", "large", "growth", "contention", "attach")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +61,7 @@ def chosen_rows(rows: str, known: tuple[str, ...]) -> list[str]:
     """The names in a `--rows` option."""
     chosen = rows.split(",")
     if unknown := set(chosen) - set(known):
-        raise typer.BadParameter(f"{', '.join(sorted(unknown))}: there are {', '.join(known)}")
+        raise typer.BadParameter(f"unknown name {', '.join(map(repr, sorted(unknown)))}: choose from {', '.join(known)}")
     return chosen
 
 
@@ -66,37 +70,51 @@ def add_suite(group: typer.Typer) -> None:
         group.command(name, help=text)(_command(name, keys))
 
 
+_Keys = Annotated[int, typer.Option("--keys", "-n", help="Number of keys, requests or messages. Fewer run faster.", min=100)]
+
+
 def _command(name: str, default_keys: int):  # type: ignore[no-untyped-def]
-    def command(
-        keys: Annotated[int, typer.Option("--keys", "-n", help="Keys to work on; fewer is faster.", min=100)] = default_keys,
-        as_json: Json = False,
-    ) -> None:
+    def compared(keys: _Keys = default_keys, as_json: Json = False, plot: Plot = None) -> None:
         rows = importlib.import_module(f".{name}", __package__).run(keys)
-        if as_json:
-            print(json.dumps({"benchmark": name, "keys": keys, "rows": [dataclasses.asdict(row) for row in rows]}, indent=1))
-        else:
-            show(f"{name}, {keys:,} keys", rows)
+        emit({"benchmark": name, "keys": keys}, f"{name}, {keys:,} keys", rows, as_json, plot)
 
-    return command
+    def alone(keys: _Keys = default_keys, as_json: Json = False) -> None:
+        compared(keys, as_json)
+
+    return alone if name in _WITHOUT_PEER else compared
 
 
-def _number(value: float | None) -> str:
+def emit(about: dict[str, object], title: str, rows: list[Row], as_json: bool, plot: Path | None = None) -> None:
+    """Print the results with the hardware, as JSON (after the fields of `about`) or as a table, and draw the plot."""
+    from .machine import hardware
+
+    if as_json:
+        print(json.dumps(about | {"hardware": hardware(), "rows": [dataclasses.asdict(row) for row in rows]}, indent=1))
+    else:
+        _show(title, rows)
+        print(f"Hardware: {hardware()}")
+    if plot is not None and not draw(plot, title, rows):
+        print(f"{plot} was not written: no result has a peer to compare with", file=sys.stderr)
+        raise typer.Exit(1)
+
+
+def number(value: float | None) -> str:
     if value is None:
         return "-"
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.3g}"
+    return f"{value:,.0f}" if abs(value) >= 999.5 else f"{value:.3g}"
 
 
-def show(title: str, rows: list[Row]) -> None:
+def _show(title: str, rows: list[Row]) -> None:
     """As a table."""
     from rich.console import Console
     from rich.table import Table
 
     table = Table(title=title, title_justify="left", box=None, pad_edge=False)
-    for name in ("work", "value", "unit", "target", "peer", "peer's", "ratio", "p50 us", "p99 us", "p99.9 us", "note"):
+    for name in ("work", "value", "unit", "target", "peer", "peer value", "ratio", "p50 us", "p99 us", "p99.9 us", "note"):
         table.add_column(name, justify="left" if name in ("work", "unit", "target", "peer", "note") else "right")
     for row in rows:
-        times = [_number(value) for value in (row.p50_us, row.p99_us, row.p999_us)]
-        values = (_number(row.value), row.unit, row.target, row.peer, _number(row.peer_value), _number(row.ratio))
+        times = [number(value) for value in (row.p50_us, row.p99_us, row.p999_us)]
+        values = (number(row.value), row.unit, row.target, row.peer, number(row.peer_value), number(row.ratio))
         table.add_row(row.work, *values, *times, row.note)
     console = Console()
     if not console.is_terminal:

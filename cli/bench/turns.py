@@ -61,4 +61,4 @@ def ratio(better: list[float], worse: list[float]) -> float:
 def void(rounds: Mapping[str, list[float]]) -> str:
     """What to say of a run in which the peers' own rounds differ too much."""
     unsteady = [name for name, values in rounds.items() if max(values) > STEADY * min(values)]
-    return f"void: the rounds of {', '.join(unsteady)} differ by more than a fifth" if unsteady else ""
+    return f"noisy: rounds of {', '.join(unsteady)} differ by over 20 %" if unsteady else ""

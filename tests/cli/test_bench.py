@@ -31,12 +31,12 @@ def test_commands_are_compared_with_every_peer(redis_server_program: str):
     measured = [row for row in found if "peer missing" not in row["note"]]
     assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server", "bare pyzmq echo"}
     assert all(row["ratio"] > 0 for row in measured)
-    assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms of idleness", "SET while all cores are taken", "GET", "GET by tcp", "ZADD, -c 50 -P 16"}
+    assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms idle", "SET while all cores are busy", "GET", "GET over TCP", "ZADD, -c 50 -P 16"}
 
 
 def test_a_run_in_which_a_peer_is_unsteady_is_void():
     assert void({"steady": [10, 11.9], "other": [1, 1]}) == ""
-    assert void({"steady": [10, 11.9], "other": [10, 12.1]}) == "void: the rounds of other differ by more than a fifth"
+    assert void({"steady": [10, 11.9], "other": [10, 12.1]}) == "noisy: rounds of other differ by over 20 %"
 
 
 def test_percentiles_take_the_clock_off():
