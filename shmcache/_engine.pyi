@@ -105,7 +105,7 @@ class CommandSpec(NamedTuple):
     """What it does with its first key and, behind a comma, with the others if that is something else, in Redis' words (COMMAND GETKEYSANDFLAGS). Empty: it
     reads them, or changes them if it writes."""
     syntax: str
-    """Arguments of a subcommand."""
+    """Its arguments, in the notation of docs/reference/commands.md."""
 
 COMMANDS: Final[tuple[CommandSpec, ...]]
 """What the engine carries out."""

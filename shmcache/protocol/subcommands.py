@@ -16,21 +16,16 @@ class Subcommand:
     flags: frozenset[str]
     syntax: str
     """Of its arguments."""
-    text: str
-    """What it does."""
+    summary: str
     access: str = ""
     """What becomes of its first argument, if that is a key."""
-
-    @property
-    def summary(self) -> str:
-        return f"{self.syntax}: {self.text}" if self.syntax else self.text
 
     def takes(self, args: Sequence[Any]) -> bool:
         """Whether the number of arguments is right."""
         return len(args) == self.arity if self.arity >= 0 else len(args) >= -self.arity
 
 
-_ABSENT: Final = "Only in a cluster of Redis."
+ABSENT: Final = "Always fails: Redis Cluster is not supported."
 """HELP does not tell of these."""
 
 
@@ -41,7 +36,7 @@ def _all() -> dict[str, dict[str, Subcommand]]:
         if name:
             found.setdefault(command, {})[name] = Subcommand(name, spec.arity, spec.flags, spec.syntax, spec.summary, spec.access)
     for parts in found.values():
-        parts["HELP"] = Subcommand("HELP", 2, frozenset({"loading", "stale"}), "", "This text.")
+        parts["HELP"] = Subcommand("HELP", 2, frozenset({"loading", "stale"}), "", "Show this help.")
     return found
 
 
@@ -51,8 +46,8 @@ SUBCOMMANDS: Final = _all()
 
 def help_lines(name: str) -> list[str]:
     """The reply to HELP."""
-    whole = [("(no subcommand)", "All commands, as INFO tells of them.")] if name == "COMMAND" else []
-    parts = ((f"{one.name} {one.syntax}".rstrip(), one.text) for one in SUBCOMMANDS[name].values() if one.text != _ABSENT)
+    whole = [("(no subcommand)", "Return COMMAND INFO for all commands.")] if name == "COMMAND" else []
+    parts = ((f"{one.name} {one.syntax}".rstrip(), one.summary) for one in SUBCOMMANDS[name].values() if one.summary != ABSENT)
     return help_text(name, [*whole, *parts])
 
 

@@ -131,7 +131,7 @@ def test_wrong_subcommands_beside_a_real_redis(request_: str, client: redis.Redi
     assert ask(client, *request_.split()) == ask(peer, *request_.split())
 
 
-@pytest.mark.parametrize("name", ["ACL", "CLIENT", "COMMAND", "CONFIG", "FUNCTION", "LATENCY", "MEMORY", "MODULE", "PUBSUB", "SCRIPT", "SLOWLOG"])
+@pytest.mark.parametrize("name", ["ACL", "CLIENT", "COMMAND", "CONFIG", "FUNCTION", "LATENCY", "MEMORY", "MODULE", "PUBSUB", "SCRIPT", "SLOWLOG", "OBJECT", "XGROUP", "XINFO"])
 def test_help(name: str, client: redis.Redis, peer: redis.Redis) -> None:
     """It begins as that of Redis, and tells of each subcommand, with arguments where Redis has some."""
     ours, theirs = (ask(one, name, "HELP") for one in (client, peer))

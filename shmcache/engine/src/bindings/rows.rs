@@ -60,7 +60,7 @@ fn of_engine<'py>(py: Python<'py>, spec: &Spec) -> PyResult<Row<'py>> {
         named: named(py, spec.named)?,
         group: spec.group,
         access: spec.access,
-        syntax: "",
+        syntax: spec.syntax,
     })
 }
 

@@ -11,19 +11,12 @@ use crate::owner::large::Opened;
 use crate::owner::{Entry, Owner, Policy};
 
 const FORMS: &[Form] = &[("encoding", 3..=3), ("refcount", 3..=3), ("idletime", 3..=3), ("freq", 3..=3)];
-const HELP: &[&str] = &[
-    "OBJECT ENCODING key: the form that Redis would keep the value in.",
-    "OBJECT FREQ key: how often it is used, a logarithmic count; with an lfu policy only.",
-    "OBJECT IDLETIME key: seconds since it was used last, as far as that is known; not with an lfu policy.",
-    "OBJECT REFCOUNT key: 1.",
-    "OBJECT HELP: this.",
-];
 
 /// Longest text that Redis keeps in one piece with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
 pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let Some(word) = subcommand("OBJECT", FORMS, HELP, args, out)? else {
+    let Some(word) = subcommand("OBJECT", FORMS, args, out)? else {
         return Ok(());
     };
     let Some(entry) = owner.lookup(args[2]) else {

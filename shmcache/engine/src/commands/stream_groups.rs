@@ -24,14 +24,6 @@ const FORMS: &[Form] = &[
     ("createconsumer", 5..=5),
     ("delconsumer", 5..=5),
 ];
-const HELP: &[&str] = &[
-    "XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD n]: make a group that reads what comes after an id.",
-    "XGROUP CREATECONSUMER key group consumer: make a consumer.",
-    "XGROUP DELCONSUMER key group consumer: delete one, and what is pending for it.",
-    "XGROUP DESTROY key group: delete a group.",
-    "XGROUP SETID key group id|$ [ENTRIESREAD n]: have a group go on after another id.",
-    "XGROUP HELP: this.",
-];
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -90,7 +82,7 @@ pub(super) fn meet(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], n
 // ---------------------------------------------------------------- XGROUP
 
 fn manage(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let Some(word) = subcommand("XGROUP", FORMS, HELP, args, out)? else {
+    let Some(word) = subcommand("XGROUP", FORMS, args, out)? else {
         return Ok(());
     };
     let (key, name) = (args[2], args[3]);

@@ -13,17 +13,11 @@ use crate::owner::Owner;
 use std::collections::HashMap;
 
 const FORMS: &[Form] = &[("consumers", 4..=4), ("groups", 3..=3), ("stream", 3..=usize::MAX)];
-const HELP: &[&str] = &[
-    "XINFO CONSUMERS key group: consumers of a group.",
-    "XINFO GROUPS key: groups of a stream.",
-    "XINFO STREAM key [FULL [COUNT n]]: the stream itself; with FULL also its first entries and all groups.",
-    "XINFO HELP: this.",
-];
 /// Entries, and pending ones of each group and consumer, that FULL shows unless told otherwise.
 const FULL_COUNT: usize = 10;
 
 pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let Some(word) = subcommand("XINFO", FORMS, HELP, args, out)? else {
+    let Some(word) = subcommand("XINFO", FORMS, args, out)? else {
         return Ok(());
     };
     let large = stream(owner, args[2])?.ok_or_else(|| Fail::err("no such key"))?;

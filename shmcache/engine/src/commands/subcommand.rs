@@ -1,6 +1,7 @@
 //! Commands whose second word says what to do, and that answer HELP.
 
 use super::reply::Sink;
+use super::table::OTHERS;
 use super::{Args, Fail};
 use std::ops::RangeInclusive;
 
@@ -8,13 +9,7 @@ use std::ops::RangeInclusive;
 pub type Form = (&'static str, RangeInclusive<usize>);
 
 /// The subcommand of `name` that is asked for. None: it was HELP, which is answered.
-pub fn subcommand(
-    name: &str,
-    forms: &[Form],
-    help: &[&str],
-    args: &Args,
-    out: &mut impl Sink,
-) -> Result<Option<&'static str>, Fail> {
+pub fn subcommand(name: &str, forms: &[Form], args: &Args, out: &mut impl Sink) -> Result<Option<&'static str>, Fail> {
     let asked = |form: &&Form| args[1].eq_ignore_ascii_case(form.0.as_bytes());
     let Some((word, counts)) = [("help", 2..=2)].iter().chain(forms).find(asked) else {
         let shown = String::from_utf8_lossy(&args[1][..args[1].len().min(128)]);
@@ -27,7 +22,21 @@ pub fn subcommand(
     if *word != "help" {
         return Ok(Some(word));
     }
+    let help = help_lines(name);
     out.array(help.len());
     help.iter().for_each(|line| out.bytes(line.as_bytes()));
     Ok(None)
+}
+
+/// The reply to HELP, from the command table: each subcommand with its arguments, then its summary.
+#[cold]
+fn help_lines(name: &str) -> Vec<String> {
+    let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
+    for row in OTHERS {
+        if let Some((_, word)) = row.name.split_once(' ').filter(|(command, _)| *command == name) {
+            lines.extend([format!("{word} {}", row.syntax), format!("    {}", row.summary)]);
+        }
+    }
+    lines.extend(["HELP".into(), "    Show this help.".into()]);
+    lines
 }

@@ -1,0 +1,296 @@
+"""How single commands differ from Redis, for the command reference (`reference.py`).
+
+What concerns many commands, or the Python client alone, is in docs/reference/compatibility.md.
+"""
+
+from typing import Final
+
+_FIELD_TTL: Final = "HEXPIRE, HEXPIREAT, HPEXPIRE, HPEXPIREAT, HGETEX, HSETEX"
+_BLOCKING_POPS: Final = "BLMOVE, BLMPOP, BLPOP, BRPOP, BRPOPLPUSH, BZMPOP, BZPOPMAX, BZPOPMIN"
+_RADIUS: Final = "GEORADIUS, GEORADIUS_RO, GEORADIUSBYMEMBER, GEORADIUSBYMEMBER_RO"
+_LEXICOGRAPHIC: Final = "ZLEXCOUNT, ZRANGE, ZRANGEBYLEX, ZREMRANGEBYLEX, ZREVRANGEBYLEX"
+
+DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
+    # Commands that Redis does not have
+    ("LEASE, FILL, LEAVE, UNLEASE", "Redis has no such command. See [leases](../internals/leases.md)."),
+    (
+        "GETSTAMP, KEYSTAMP, CHECKSTAMP",
+        "Redis has no such command. See [compare-and-set](../guides/client.md#compare-and-set).",
+    ),
+    # Strings
+    (
+        "SET",
+        "IFSTAMP ([compare-and-set](../guides/client.md#compare-and-set)) and WAIT "
+        "([a queue for locks](../internals/leases.md)) are extensions. Combining NX or XX with IFEQ or IFNE "
+        "is a syntax error; Redis 8.8 accepts them after the condition.",
+    ),
+    (
+        "SET, DELEX",
+        "IFEQ and IFNE are those of Redis 8.4, without IFDEQ and IFDNE. For ACLs, they also read the key.",
+    ),
+    (
+        "INCRBYFLOAT",
+        "Up to 10^20, the arithmetic is decimal and rounds to 17 places; Redis uses a long double. "
+        "Larger results are 64-bit floats, in their shortest decimal form. Hexadecimal numbers are rejected.",
+    ),
+    (
+        "LCS",
+        "It fails with LIMIT if (length1 + 1) x (length2 + 1) exceeds 2^27, whatever `proto-max-bulk-len` "
+        "is. It needs one bit for each cell of that table, or two rows with LEN.",
+    ),
+    (
+        "SETBIT, BITFIELD, PFADD",
+        "A change rewrites the whole value, also in the write log; Redis changes it in place. "
+        "A command that changes nothing writes nothing.",
+    ),
+    ("BITOP", "DIFF, DIFF1, ANDOR and ONE of Redis 8 are not supported."),
+    (
+        "BITFIELD",
+        "With OVERFLOW SAT, SET of a number near -2^63 into a shorter signed field stores the field's "
+        "minimum. Redis 7.0 stores its maximum.",
+    ),
+    (
+        "PFCOUNT",
+        "Values have Redis' layout and hash, so they can move between the two. The estimate (Ertl's "
+        "estimator) can differ within the standard error of 0.81 %. PFCOUNT never writes to the key.",
+    ),
+    (
+        "PFCOUNT, PFMERGE",
+        "HyperLogLogs that the first releases created (header `SHLL`) use another hash. PFADD still works "
+        "on them, PFCOUNT adds their estimate to that of other keys, and PFMERGE refuses to mix the formats.",
+    ),
+    ("PFADD", "If the client retries it after a lost reply, it may return 0 although it changed the key."),
+    # Keys
+    ("DEL", "If the client retries it after a lost reply, it may return 0 although it deleted the key."),
+    ("SCAN", "The cursor also encodes the shard."),
+    ("RANDOMKEY", "Over TCP, the Python client picks a shard first, so keys are not equally likely."),
+    (
+        "RENAME",
+        "It needs free memory for a copy if the key is a large collection, or if it is a large value and "
+        "the command is cross-shard or in a transaction.",
+    ),
+    (
+        "SORT, SORT_RO",
+        "ALPHA compares bytes and ignores the locale. With BY and ALPHA, ties are ordered by element. "
+        "If the user lacks `%R~*`, BY and GET fail with the ordinary key permission error.",
+    ),
+    (
+        "RESTORE",
+        "It reads [Redis' format](../operations/import-export.md#dump-and-restore). IDLETIME and FREQ are "
+        "validated and ignored. If a payload repeats an element, the last one wins; Redis rejects it. "
+        "APPEND is an extension: it adds the payload's elements to an existing collection.",
+    ),
+    (
+        "MIGRATE",
+        "It does not block other clients. A key that they change meanwhile is sent again, up to ten times.",
+    ),
+    (
+        "OBJECT ENCODING",
+        "A string's encoding follows from its value, so APPEND, SETRANGE and SETBIT do not make a short "
+        "string `raw`. A compact collection is `listpack`, or `intset` for a set of up to 512 integers, as "
+        "in Redis 7.2. A large one is `hashtable`, `skiplist` or `quicklist`. It stays large when it "
+        "shrinks, except for a list that LTRIM or LPOP rewrites.",
+    ),
+    ("OBJECT REFCOUNT", "Redis returns 2147483647 for small shared integers."),
+    (
+        "OBJECT IDLETIME",
+        "Writes, including TTL changes, are timed exactly. A read counts as of the start of its tick of the "
+        "eviction clock, which advances whenever 1/64 of the keys have been written. Reads are unknown "
+        "without an LRU policy, and from before the worker started.",
+    ),
+    # Hashes and sets
+    (
+        "HSCAN, SSCAN",
+        "COUNT counts elements, not buckets: approximately, and up to 100,000. A compact collection is "
+        "returned in one batch, a large one in hash order.",
+    ),
+    ("HRANDFIELD, SRANDMEMBER", "A count below -1,048,576 fails with LIMIT."),
+    (
+        "HLEN",
+        "It counts an expired field until that is reclaimed, within about a second. Nothing else does.",
+    ),
+    (_FIELD_TTL, "Once a field has had a TTL, its hash stays in the large encoding."),
+    ("HSET", "A field name in a large hash can have at most 65,522 bytes."),
+    ("SADD", "A member of a large set can have at most 65,522 bytes."),
+    # Lists
+    (
+        "LPUSH, RPUSH, LPOP, LREM, LTRIM",
+        "If it changes over 1,000 chunks of a large list (about 20,000 elements of 10 bytes, or 1,000 of "
+        "over 128 bytes), it is atomic for clients, but a worker crash can leave it partly done.",
+    ),
+    (
+        "LPOP, LREM, LTRIM",
+        "That risk does not exist if it empties the list, or if LPOP or LTRIM remove more than they keep.",
+    ),
+    ("LINDEX, LSET", "It takes O(log n) time in a large list."),
+    ("LINSERT", "Once the pivot is found, the insertion takes O(log n) time."),
+    ("LPOS", "RANK -9223372036854775808 is an error, as in Redis 7.2."),
+    ("LMOVE", "Within one list, it emits only the keyspace notification of the push, not that of the pop."),
+    (_BLOCKING_POPS, "A hexadecimal timeout is rejected. One between -0.001 and 0 means no timeout."),
+    # Sorted sets and geospatial indexes
+    ("ZINTER, ZINTERSTORE, ZUNION, ZUNIONSTORE", "AGGREGATE COUNT of Redis 8 is not supported."),
+    (
+        "ZADD",
+        "Only a large sorted set preserves the score -0. Hexadecimal scores of over 53 bits are rounded "
+        "digit by digit; Redis rounds once.",
+    ),
+    (
+        "ZSCAN",
+        "It may miss a member whose score changes during the iteration. A batch has about COUNT members, or "
+        "all of a compact sorted set. A worker remembers its latest 256 cursors; an older cursor, or one "
+        "from before a restart, starts the iteration again.",
+    ),
+    (
+        _LEXICOGRAPHIC,
+        "A lexicographic range over members with different scores is unspecified, as in Redis, and the "
+        "results can differ.",
+    ),
+    (
+        f"{_RADIUS}, GEOSEARCH, GEOSEARCHSTORE",
+        "Near the poles and the date line, it finds every member in the shape, also those outside the nine "
+        "cells that Redis searches. Unsorted results have another order, so ANY may pick other members.",
+    ),
+    # Streams
+    (
+        "XADD, XTRIM",
+        "Trimming with `~` removes whole blocks of `stream-node-max-entries` entries, counted from the first "
+        "entry that the stream ever had.",
+    ),
+    (
+        "XADD",
+        "With `--node`, the sequence number of a generated ID includes the node number, so that "
+        "active-active peers generate different IDs. IDMP and IDMPAUTO are not supported.",
+    ),
+    ("XADD, XTRIM", "KEEPREF, DELREF and ACKED of Redis 8 are not supported."),
+    ("XREADGROUP", "CLAIM of Redis 8 is not supported."),
+    ("XINFO STREAM", "`radix-tree-keys` and `radix-tree-nodes` are made up: there is no radix tree."),
+    # Transactions and databases
+    (
+        "EXEC",
+        "Commands that touch no data (PING, CONFIG, PUBLISH, SUBSCRIBE) run after the others; their replies "
+        "keep their positions. If a worker dies and the result is unknown, the reply is OUTCOMEUNKNOWN: the "
+        "transaction then took effect in all shards or in none.",
+    ),
+    (
+        "WATCH",
+        "The expiry of a hash field does not count as a change, nor does a command that leaves the key as it "
+        "was. Creating or deleting a stream's group or consumer (XGROUP, XREADGROUP) does count.",
+    ),
+    (
+        "DBSIZE",
+        "On the Redis port, it counts key by key once a database other than 0 is in use. In database 0 of "
+        "the Python client, it counts the keys of all databases.",
+    ),
+    ("FLUSHDB", "Once a database other than 0 is in use, it deletes key by key while all clients wait."),
+    ("SWAPDB", "It moves key by key while all clients wait, with a keyspace notification for each key."),
+    (
+        "FLUSHALL, FLUSHDB, SWAPDB",
+        "It is atomic for clients, but [not across a crash or at replicas](guarantees.md#atomicity). "
+        "In a transaction or script, it works key by key as part of it, and locks all shards.",
+    ),
+    # Scripts
+    (
+        "SCRIPT KILL, FUNCTION KILL",
+        "It also aborts a script that has written, and discards the writes. Redis replies UNKILLABLE.",
+    ),
+    (
+        "FUNCTION LOAD",
+        "While a library loads, it sees every Lua module that its functions see, but cannot call commands. "
+        "Libraries are [replicated and saved](../guides/scripting.md#storage) separately from the data.",
+    ),
+    ("FUNCTION STATS", "It shows the name of the running command in lower case."),
+    # Pub/sub
+    (
+        "PUBLISH, SPUBLISH, SUBSCRIBE, SSUBSCRIBE",
+        "A channel name must have 1 to 4,096 bytes and no zero byte.",
+    ),
+    # Connections
+    (
+        "CLIENT KILL, CLIENT LIST, CLIENT PAUSE, CLIENT UNBLOCK, MONITOR, ACL LOG",
+        "With `--resp-processes`, it covers only the clients of this connection's gateway process.",
+    ),
+    ("CLIENT PAUSE", "Expired keys are still deleted during a WRITE pause."),
+    (
+        "CLIENT TRACKING",
+        "REDIRECT needs a client of the same gateway process. A writer that uses another gateway process or "
+        "the Python client may get its reply before the invalidation is sent. A key that a transaction reads "
+        "and changes may be invalidated twice. NOLOOP does not suppress the invalidations of a cross-shard "
+        "command or transaction. In a transaction, the keys of all scripts are tracked, not only of those "
+        "that read.",
+    ),
+    # Server
+    (
+        "INFO",
+        "Counters are summed over the shards; other fields are the first shard's. `keyspace` reports all "
+        "keys under database 0. Connection counters in `stats` cover this connection's gateway process, and "
+        "`cpu` covers that process and the workers. `errorstats` has at most 128 rows, and counts other "
+        "codes under `errorstat_OTHERS`.",
+    ),
+    (
+        "INFO, MEMORY STATS",
+        "Memory statistics describe shared memory: `allocated` is the entries and the index, `active` their "
+        "pages, and `resident` what is taken from /dev/shm. The write logs count as the replication backlog.",
+    ),
+    (
+        "INFO, LATENCY HISTOGRAM",
+        "Command statistics cover the workers and this connection's gateway process. A cross-shard command "
+        "counts once per shard, and OBJECT has one row for all subcommands. Latency buckets double in size. "
+        "`latency-tracking no` hides the latencies, but they are still recorded.",
+    ),
+    ("LATENCY", "The only events are `command` and `fast-command`, as the workers execute them."),
+    (
+        "MEMORY USAGE",
+        "It counts the entry, its index word and all its parts, rounded up to the allocator's size classes. "
+        "For a large collection it samples 5 parts, unless SAMPLES is given.",
+    ),
+    (
+        "SLOWLOG GET",
+        "Command names are in upper case, and IDs are timestamps in microseconds. A cross-shard command has "
+        "an entry for each shard that was slow. The client's address and name are known only for clients of "
+        "this gateway process, and not for cross-shard transactions. Fast commands that were timed together "
+        "share one entry, marked `(one of N)`. Reads from shared memory appear only with a threshold of 0.",
+    ),
+    (
+        "MONITOR",
+        "It shows administrative commands too, except AUTH, HELLO, ACL and CONFIG. A script's calls appear "
+        "as `lua` when it has ended, up to 1 MB of them.",
+    ),
+    ("DEBUG", "It is always enabled. SLEEP blocks only this connection."),
+    ("COMMAND DOCS", "It returns no arguments or history."),
+    ("COMMAND INFO", "It returns no tips. `denyoom` and `no_multi` describe shmcache's behaviour."),
+    ("CONFIG GET", "`requirepass` reads as `(hidden)`, because only its hash is stored."),
+    (
+        "CONFIG SET",
+        "Redis options that have no meaning here are stored and read back, without effect. "
+        "`maxmemory` cannot exceed the size that the shared memory was laid out for. `maxmemory 0` restores "
+        "`--memory`, although this gateway process reads it back as 0. "
+        "`hash-max-listpack-entries` and the related limits are effective up to 65,522, and a restarted "
+        "worker returns to the server's option. "
+        "`notify-keyspace-events` accepts `d` and `m`, but emits no such events. "
+        "TLS paths cannot be set; the server [reloads](../guides/redis-clients.md#tls) changed files.",
+    ),
+    (
+        "SAVE, BGSAVE, BGREWRITEAOF",
+        "It writes a [snapshot](../operations/persistence.md#from-a-running-instance), not an RDB file, to "
+        "`--data-dir`, or else to the directory that `CONFIG GET dir` names. A start loads that directory "
+        "only if `--data-dir` names it. The same holds for CONFIG SET of `save`, `appendonly` and "
+        "`appendfsync`.",
+    ),
+    (
+        "REPLICAOF, SLAVEOF",
+        "The address is the `--listen` address of another shmcache instance, not a Redis port. "
+        "The command is refused inside MULTI.",
+    ),
+    ("WAITAOF", "`numreplicas` must be 0."),
+    (
+        "ACL SETUSER",
+        "Command rules keep their order, without those that later rules undo; Redis rewrites them in the "
+        "shortest form. Rules for commands and categories that only Redis 8.8, Valkey 9.1 or modules have "
+        "(`+xackdel`, `+json.get`) are kept and logged, without effect; other unknown names are rejected. "
+        "Valkey's `db=...` and `resetdbs` are kept and logged, and make that user's rules or that selector "
+        "allow nothing; `alldbs` is accepted. `%R` without a pattern is a syntax error.",
+    ),
+    ("ACL LOAD", "If the file has no user `default`, that user is unchanged. Redis removes its password."),
+    ("ACL LOG", "It omits commands that were denied inside scripts."),
+)
+"""Names of commands or subcommands, and a note that applies to each of them."""
