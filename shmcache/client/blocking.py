@@ -206,8 +206,9 @@ class Client(ClientCore):
         """Return a `Lock` on the key `name`, as in redis-py. It is also a context manager.
 
         * `timeout`: seconds after which the lock expires; None means never.
-        * `blocking`, `blocking_timeout`, `sleep`: whether `acquire` waits, for how many seconds at most, and
-          the seconds between its attempts.
+        * `blocking`, `blocking_timeout`: whether `acquire` waits, and for how many seconds at most. It wakes
+          when the lock is free.
+        * `sleep`: seconds between attempts where `acquire` has to poll (gevent, eventlet).
         * `thread_local`: whether each thread that uses the object holds the lock separately.
         """
         return lock_class(self, name, timeout, sleep, blocking, blocking_timeout, thread_local, raise_on_release_error)

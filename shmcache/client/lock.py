@@ -35,9 +35,7 @@ class LockCore:
         thread_local: bool = True,
         raise_on_release_error: bool = True,
     ) -> None:
-        """`timeout`: seconds after which the lock is free again by itself, None: never. `blocking`: whether `acquire` waits, at most `blocking_timeout` seconds. It wakes when the lock is
-        free; where it has to poll (gevent, eventlet), it tries every `sleep` seconds. `thread_local`: another thread that uses this object does not hold what this one does.
-        """
+        """See `Client.lock` for the arguments."""
         self.client, self.name, self.timeout, self.sleep = client, name, timeout, sleep
         self.blocking, self.blocking_timeout, self.raise_on_release_error = blocking, blocking_timeout, raise_on_release_error
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
@@ -127,9 +125,7 @@ class Lock(LockCore):
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
     ) -> bool:
-        """Try to acquire the lock and return whether it is held. Arguments default to those of
-        `Client.lock`.
-        """
+        """Try to acquire the lock and return whether it is held. Defaults come from `Client.lock`."""
         return bool(self._run(self._acquire(sleep, blocking, blocking_timeout, token)))
 
     def release(self) -> None:
