@@ -123,11 +123,13 @@ class Speller:
 
     def arguments(self, arguments: Arguments, details: Details) -> str:
         try:
+            if len(arguments) == 1:
+                text = self.text(arguments[0], details)
+                return f"({text},)" if type(arguments[0]) in _SPELLED else f"({text})"
             texts = [repr(one) if type(one) in SIMPLE else self.text(one, details) for one in arguments]
         except RecursionError:
             raise DataError("an argument contains itself or is nested too deeply for a key") from None
-        is_single = len(texts) == 1 and type(arguments[0]) in _SPELLED
-        return f"({texts[0]},)" if is_single else f"({', '.join(texts)})"
+        return f"({', '.join(texts)})"
 
     def text(self, value: Any, details: Details) -> str:
         """Also adds empty texts to `details`, so that each detail has a definite place."""
@@ -146,7 +148,8 @@ class Speller:
                     has_only_names = False
             items = sorted(given)
             details.append("" if items == given else tuple(value if has_only_names else given))
-        elif kind is tuple or kind is list:
+            return f"dict({', '.join(items)})"
+        if kind is tuple or kind is list:
             items = [repr(item) if type(item) in SIMPLE else self.text(item, details) for item in value]
         elif kind is set or kind is frozenset:
             items = self._members(value, details)
