@@ -114,7 +114,19 @@ def _probe(python: str | None) -> Iterator[_Probe]:
     with temporary.instance(prefix, python, name=name, workers=1, memory=64 << 20, pin="false"):
         command = [*prefix, python, str(Path(__file__).with_name("against_probe.py")), f"shm://{name}"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-            yield _Probe(process)
+            probe = _Probe(process)
+            _pin(process.pid, name)
+            yield probe
+
+
+def _pin(client_pid: int, instance: str) -> None:
+    """A SET takes several times as long when the scheduler puts client and worker on one core."""
+    from shmcache.protocol.directory import Directory
+
+    cores = sorted(os.sched_getaffinity(0))
+    with contextlib.closing(Directory.open(instance)) as directory:
+        os.sched_setaffinity(directory.snapshot().shards[0].owner_pid, {cores[0]})
+    os.sched_setaffinity(client_pid, {cores[-1]})
 
 
 def _run(other: str, pairs: int, seconds: float) -> tuple[list[Row], list[dict[str, Any]]]:
