@@ -46,4 +46,6 @@ def test_pairs_in_two_processes(instance, first, count):
     loaded, again, other = run(0, "1"), run(0, "2"), run(1, "3")
     assert not with_outcome("wrong", loaded + again + other)
     # An object without attributes counts by its identity, which processes share only for the first closure.
-    assert not [one for one in with_outcome("loaded", again) if not STATELESS.intersection(one[1])]
+    missed = [one for one in with_outcome("loaded", again) if not STATELESS.intersection(one[1])]
+    # A key pattern contains the text of a set, whose order depends on the hash seed.
+    assert not [one for one in missed if not ("pattern field" in one[1] and {"set", "frozenset"} & {*one[1]})]
