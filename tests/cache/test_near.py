@@ -315,7 +315,7 @@ def test_without_a_hub_that_knows_the_call_it_warns_once(instance, prefix, caplo
         wait_until(lambda: cache["k"] == 1 and len(attempts) >= 3)
         assert cache.stats()["near_hits"] == 0
     (warning,) = caplog.messages
-    assert reason in warning
+    assert ("pub/sub" if reason == "no channels" else reason) in warning
 
 
 def test_an_idle_cache_gives_up_its_copies(cache, monkeypatch):

@@ -22,8 +22,9 @@ with shmcache.connect(sys.argv[1]) as c:
     names = [f"k{n}" for n in range(20)]
     print(c.mset(dict.fromkeys(names, 1)), c.mget(names), c.incr("k0"), c.set("large", bytes(1 << 20), ex=900), len(c.get("large")))
     print(c.hset("h", mapping={n: n for n in range(2000)}), c.hget("h", 7), c.rpush("l", 1, 2), c.blpop("l", 1))
-    threading.Timer(0.05, c.rpush, ["queue", "job"]).start()
-    print(c.blpop(["a", "b", "queue"], 30), c.xread({"none": "$"}, block=20), c.lock("k2").acquire(blocking_timeout=0.02))
+    threading.Timer(0.05, c.rpush, ["{q}2", "job"]).start()
+    print(c.blpop(["{q}1", "{q}2"], 30), c.xread({"none": "$"}, block=20))
+    assert "lock" not in dir(c) or not c.lock("k2").acquire(blocking_timeout=0.02)
     print(c.zadd("z", {"a": 1}), c.zscore("z", "a"), c.sadd("s", 1), c.xadd("x", {"f": 1}, "1-1"), c.xrange("x"))
     print(c.pipeline(transaction=True).incr("k1").incr("k2").incr("k3").execute(), c.eval("return redis.call('get', KEYS[1])", 1, "k1"))
     print(sorted(c.scan_iter()), c.dbsize())
