@@ -9,14 +9,13 @@ from typing import Any, Final
 
 from ..errors import ReadOnly, Unblocked
 from ..protocol import stream_reads
-from ..protocol.commands import READ_ONLY, TABLE, Args, keys_in
+from ..protocol.commands import BLOCKING_MOVES, READ_ONLY, TABLE, Args, keys_in
 from .exchange import Steps
 from .readiness import Condition, Readiness
 from .routes import LocalRoute, RouterRoute
 
 WAITING: Final = frozenset(name for name, spec in TABLE.items() if "blocking" in spec.flags)
 """Commands whose nil is no answer yet."""
-_MOVES: Final = ("BLMOVE", "BRPOPLPUSH")
 
 
 def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int) -> Generator[Args | Steps, Any, Any]:
@@ -51,7 +50,7 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int) ->
 
 def _conditions(args: Args) -> list[Condition]:
     if args[0] not in stream_reads.NAMES:
-        keys = [args[1]] if args[0] in _MOVES else keys_in(TABLE[args[0]], args)
+        keys = [args[1]] if args[0] in BLOCKING_MOVES else keys_in(TABLE[args[0]], args)
         return [(key, "EXISTS") for key in keys]
     read = stream_reads.StreamRead.of(args)
     if read.group is not None:

@@ -26,6 +26,8 @@ SCRIPTED: Final = frozenset(spec.name for spec in SCRIPT_COMMANDS)
 """Commands that the worker carries out, not the engine."""
 LOCAL: Final = frozenset(spec.name for spec in _engine.COMMANDS if "local" in spec.flags)
 """Commands that a lock-free reader answers."""
+BLOCKING_MOVES: Final = frozenset(name for name, spec in TABLE.items() if "blocking" in spec.flags and spec.last_key == 2)
+"""They wait for their first key only, and push what they pop to the second."""
 READ_ONLY: Final = frozenset(spec.name for spec in TABLE.values() if "write" not in spec.flags)
 REPEATABLE: Final = READ_ONLY | {spec.name for spec in TABLE.values() if "idempotent" in spec.flags}
 """Commands that may be sent again when their answer was lost."""

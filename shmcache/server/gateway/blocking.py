@@ -15,7 +15,7 @@ from ...client.session import pipeline_steps
 from ...errors import CommandFailed, CrossSlot, ResponseError, ShmcacheError, Unblocked
 from ...limits import RESP_SERVED_MS_MAX, RESP_TIMEOUT_S, RESP_TRIES_MAX
 from ...protocol import numbers, stream_reads
-from ...protocol.commands import slot_of_key
+from ...protocol.commands import BLOCKING_MOVES, slot_of_key
 from ...protocol.databases import bare
 from ...protocol.stream_reads import StreamRead
 from .arguments import real
@@ -24,11 +24,6 @@ from .replies import NIL_ARRAY
 from .rows import Row
 
 _SECONDS_MAX: Final = 2**63 / 1000
-
-
-def _moves(row: Row) -> bool:
-    """Whether it puts what it takes to its second key, and waits for the first only."""
-    return row.last_key == 2
 
 
 class Waiter:
@@ -61,7 +56,7 @@ class Waiter:
         if name in stream_reads.NAMES:
             # The type tells what is gone if something is.
             return [["TYPE", key], [*StreamRead.of(args).alone(key).args]]
-        if _moves(self.row):
+        if self.row.name in BLOCKING_MOVES:
             # Its type says whether it is this key or the other that is of the wrong one.
             return [["TYPE", key], [name, *args[1:]]]
         if self.row.numkeys:
@@ -223,7 +218,7 @@ class Waiters:
         nothing = result is None
         if isinstance(result, ResponseError) and result.code == "WRONGTYPE" and not waiter.is_new:
             # A key that has become something else is as good as none, except where a move goes to.
-            nothing = not _moves(waiter.row) or results[0] != "list"
+            nothing = waiter.row.name not in BLOCKING_MOVES or results[0] != "list"
             if nothing and waiter.verdict is None:
                 return False
         elif isinstance(result, ShmcacheError) and not isinstance(result, ResponseError) and not waiter.is_new:
@@ -315,7 +310,7 @@ async def _try_once(gateway: Any, row: Row, args: list[Any], keys: list[bytes]) 
     """The command as it is; key by key where no worker carries it out for other shards."""
     if row.name in stream_reads.NAMES:
         return await _read(gateway, StreamRead.of(args))
-    if gateway.slots.reaches or _moves(row) or len({slot_of_key(key) for key in keys}) < 2:
+    if gateway.slots.reaches or row.name in BLOCKING_MOVES or len({slot_of_key(key) for key in keys}) < 2:
         return await gateway.ask(*args)
     for key in keys:
         result = await gateway.ask(*Waiter(row, args, gateway.loop.create_future()).attempt(key)[0])
@@ -341,7 +336,7 @@ def keys_of(row: Row, args: list[Any]) -> list[bytes]:
     """The keys that a command waits for, each once. Raises CommandFailed for a wrong number of them."""
     if row.name in stream_reads.NAMES:
         return list(dict.fromkeys(StreamRead.of(args).keys))
-    if _moves(row):
+    if row.name in BLOCKING_MOVES:
         return [args[1]]
     if not row.numkeys:
         return list(dict.fromkeys(args[1:-1]))
