@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shmcache.limits import LINK_SILENCE_MS_MAX, REPLICAS_MAX
-from shmcache.protocol.replication import ReplicationRegion, Word
+from shmcache.protocol.replication import IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
 
 
 @dataclass(slots=True)
@@ -35,6 +35,9 @@ class Acknowledgements:
         self.silence_ms_max = LINK_SILENCE_MS_MAX
         """Of a replica that counts as good."""
         self.followers: dict[str, Follower] = {}
+        self._standbys: list[str] | None = None
+        """None outside of a cluster, and until its orders are read."""
+        self._members = 0
         for row in range(REPLICAS_MAX):
             region.clear_row(row)
         self.review({}, 0.0)
@@ -54,7 +57,25 @@ class Acknowledgements:
         follower.name, follower.router, follower.route = name, router, route
         follower.heard_at = now
         follower.log = log
+        self._publish_standbys()
         return True
+
+    def require(self, standbys: list[str], members: int) -> None:
+        """In a cluster: the replicas that must have a write before it counts as acknowledged, and how many the set has."""
+        self._standbys, self._members = standbys, members
+        self._publish_standbys()
+        self._publish_known()
+
+    def _publish_standbys(self) -> None:
+        if self._standbys is not None:
+            rows = IN_CLUSTER
+            for replica_id in self._standbys:
+                follower = self.followers.get(replica_id)
+                rows |= STANDBY_ABSENT if follower is None else 1 << follower.row
+            self._region.store(Word.STANDBY_ROWS, rows)
+
+    def _publish_known(self) -> None:
+        self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, len(self.followers)))
 
     def anyone(self, now: float) -> bool:
         """Whether anyone follows at this moment."""
@@ -76,6 +97,7 @@ class Acknowledgements:
         follower = self.followers.pop(replica_id, None)
         if follower is not None:
             self._region.clear_row(follower.row)
+            self._publish_standbys()
         return follower is not None
 
     def is_close(self, follower: Follower, heads: dict[int, int]) -> bool:
@@ -85,7 +107,7 @@ class Acknowledgements:
         """Publish how many replicas are there and close enough."""
         good = sum(now - follower.heard_at <= self.silence_ms_max / 1000 and self.is_close(follower, heads) for follower in self.followers.values())
         self._region.store(Word.REPLICAS_GOOD, good)
-        self._region.store(Word.REPLICAS_KNOWN, max(self._expected, len(self.followers)))
+        self._publish_known()
 
     def table(self, heads: dict[int, int], now: float, behind: Callable[[int, int], tuple[int, int]]) -> list[dict[str, Any]]:
         """For people and metrics: one row per follower. `behind(shard, position)`: records and ms."""

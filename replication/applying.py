@@ -204,3 +204,21 @@ class Applier:
         self.bytes_in_flight = sum(part.size for lane in self._lanes for part in (*lane.sent, *lane.waiting))
         for shard in range(len(self._lanes)):
             self._pump(shard)
+
+
+def delete_all(applier: Applier, done: Callable[[], None]) -> None:
+    """Empty a replica, by a full sync that confirms nothing."""
+    unfinished = set(range(applier.shards))
+
+    def step(shard: int, call: str, cursor: int) -> None:
+        applier.call(shard, call, {"cursor": cursor, "slots": None}, lambda result: stepped(shard, call, int(result["cursor"])))
+
+    def stepped(shard: int, call: str, cursor: int) -> None:
+        if cursor or call == "mark":
+            return step(shard, call if cursor else "sweep", cursor)
+        unfinished.remove(shard)
+        if not unfinished:
+            done()
+
+    for shard in range(applier.shards):
+        step(shard, "mark", 0)

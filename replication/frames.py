@@ -1,33 +1,17 @@
-"""What relays send each other beside calls: frames of the log, acknowledgements, and the seal on calls. No I/O.
+"""What relays send each other beside calls: frames of the log, and acknowledgements. No I/O.
 
 The bytes of frames and acknowledgements are the engine's (`engine/src/log/shipped.rs` says how they lie): one of each comes with every write that somebody waits for.
-
-Control calls between relays (greetings, gaps, slices) are **sealed**: a CRC-32C follows as a part of its own. One that does not fit
-is dropped like a message that never came, and asked for again. TCP's checksum lets one damaged segment in some ten thousand pass.
 """
 
-import struct
 from typing import Final, NamedTuple
 
 import zstandard
 
-from shmcache._engine import EngineError, crc32c, pack_frame, unpack_frame
+from shmcache._engine import EngineError, pack_frame, unpack_frame
 from shmcache.errors import ProtocolError
 
-_CHECKSUM: Final = struct.Struct("<I")
 RECORD_BYTES_MAX: Final = 1 << 30
 """A decompressed frame is refused above this."""
-
-
-def seal(message: list[bytes]) -> list[bytes]:
-    """A message of header and payload (after a route or not), and its seal."""
-    return [*message, _CHECKSUM.pack(crc32c(message[-1], crc32c(message[-2])))]
-
-
-def unseal(message: list[bytes]) -> list[bytes] | None:
-    """The message without its seal; None if that is broken."""
-    inner = message[:-1]
-    return inner if len(inner) >= 2 and seal(inner)[-1] == message[-1] else None
 
 
 class Frame(NamedTuple):

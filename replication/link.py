@@ -83,8 +83,13 @@ class Link:
         *,
         lineage: Lineage | None = None,
         merge: bool = False,
+        objection: Callable[[Welcome, bool], str] = lambda _welcome, _is_full_sync: "",
     ) -> None:
-        """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `refused`, `down`, and of `circle` if the upstream follows this instance."""
+        """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `refused`, `down`, and of `circle` if the upstream follows this instance.
+
+        `objection` says why an upstream must not be followed now, with or without a full sync.
+        """
+        self._objection = objection
         self.address, self._wires, self._applier = address, wires, applier
         self._identity, self._on_event, self._hello = identity, on_event, hello
         self._own_heads, self._lineage, self.merge = own_heads, lineage, merge
@@ -291,6 +296,9 @@ class Link:
             check(welcome, identity, merge=self.merge)
         except Refusal as refusal:
             return self._refuse(str(refusal))
+        is_full_sync = len(positions_to_follow(welcome, identity, self._own_heads())) < welcome.shards
+        if reason := self._objection(welcome, is_full_sync):
+            return self._refuse(reason)
         self.welcome = welcome
         if welcome.role != "replica" or self.merge or self._lineage is None:
             return self._follow(welcome)
@@ -463,6 +471,9 @@ class Link:
         asked = self.shards[number]
         asked.fetch_bytes = min(FETCH_BYTES_MAX, 4 * asked.fetch_bytes)
         if isinstance(result, ResponseError) and result.code == "GONE":
+            assert self.welcome is not None
+            if reason := self._objection(self.welcome, True):
+                return self._refuse(reason)
             shard = self.shards[number]
             shard.phase = "copying" if self.merge else "marking"
             shard.window = Window()

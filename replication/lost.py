@@ -1,5 +1,6 @@
 """Writes of a former primary that its successor never got: counted, and saved if there is a folder for them."""
 
+import contextlib
 import json
 import time
 from pathlib import Path
@@ -37,8 +38,11 @@ def save_lost(logs: OwnLogs, lost: dict[int, int], folder: str, instance: str) -
         return count, missed, None
     path = Path(folder, f"{instance}.lost.{time.strftime('%Y%m%dT%H%M%S')}.jsonl")
     try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.touch(mode=0o600)
         path.write_text("".join(line + "\n" for line in lines))
     except OSError:
-        path.unlink(missing_ok=True)
+        with contextlib.suppress(OSError):
+            path.unlink()
         return count, missed, None
     return count, missed, path

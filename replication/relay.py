@@ -26,11 +26,11 @@ from shmcache.protocol.names import check_address
 from shmcache.protocol.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
 
 from .acks import Acknowledgements
-from .applying import Applier
+from .applying import Applier, delete_all
 from .arrivals import Arrivals
 from .barriers import Barriers
 from .fencing import Fencer
-from .greeting import followed_directly, fork_for, lost_writes
+from .greeting import Welcome, followed_directly, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
 from .link import Link, Wires
@@ -100,6 +100,13 @@ class Relay:
         self._say_by = 0.0
         self._timelines = [Timeline() for _ in range(logs.shards)]
         self.paused = False
+        self.objection: Callable[[Welcome, bool], str] = lambda _welcome, _is_full_sync: ""
+        """See `Link`. A cluster node's `Steering` sets it."""
+        self.needs_sync = False
+        """The link waits with a full sync, because this node is the standby."""
+        self._stamp_floor = 0
+        self._leading: object = None
+        """Identifies the `lead` that is under way."""
         region.store(Word.FORWARD_WRITES, int(settings.forward_writes))
         self._note_needed(settings.min_replicas, settings.min_replicas_silence_ms)
 
@@ -122,6 +129,10 @@ class Relay:
 
         configured = self._settings.replica_of
         self._change(relay_endpoint=endpoints[0], log_endpoint=endpoints[1])
+        if self._settings.in_cluster:
+            # The role comes from the agent's orders. Until then the workers keep theirs.
+            self._change(configured="", fence="")
+            return done()
         if configured != self.identity.configured:
             before = self.identity
             self._change(configured=configured, role="replica" if configured else "primary", upstream=configured)
@@ -178,6 +189,7 @@ class Relay:
             "primary": self.identity.upstream,
             "epoch": self.identity.epoch,
             "paused": self.paused or self._is_promoting,
+            "stamp": self._stamp_floor,
         }
         self.applier.everywhere("role", arguments, done)
 
@@ -207,6 +219,7 @@ class Relay:
             self.heads,
             lineage=self.lineage,
             merge=merge,
+            objection=lambda *upstream: self.objection(*upstream),
         )
         self.links[address] = link
         return link
@@ -344,13 +357,16 @@ class Relay:
         if self._barriers.is_full:
             raise LimitExceeded(f"{ROLE_CHANGES_MAX} role changes are already waiting for the workers (ROLE_CHANGES_MAX)")
 
-    def replicate(self, address: str, done: Callable[[], None] = _nothing) -> None:
-        """Become a replica of `address`, which is known to be no replica of this instance. `done` is called when all workers know."""
-        if self.identity.role == "replica" and self.identity.upstream == address and self.links and not self._is_promoting:
+    def replicate(self, address: str, done: Callable[[], None] = _nothing, *, anew: bool = False) -> None:
+        """Become a replica of `address`, which is known to be no replica of this instance. `done` is called when all workers know.
+
+        With `anew`, a link to that address is connected again.
+        """
+        if not anew and self.identity.role == "replica" and self.identity.upstream == address and self.links and not self._is_promoting:
             return self._tell_workers(done)
         self._log.info("becoming a replica", upstream=address)
         self._may_return = self._is_promoting = False
-        self._fencer = None
+        self._fencer = self._leading = None
         # Before the router forwards anything: they are of another upstream, and of other shards.
         self.arrivals.forget()
         self.region.store(Word.UPSTREAM_SHARDS, 0)
@@ -377,6 +393,43 @@ class Relay:
         self._is_promoting = True
         self._tell_workers(self._barriers.add(applied))
 
+    def lead(self, epoch: int, stamp: int, done: Callable[[], None], *, is_paused: bool) -> None:
+        """In a cluster: be the primary of this epoch, with stamps above `stamp`. `done` is called when all workers know."""
+        self.paused, self._stamp_floor, self.needs_sync = is_paused, stamp, False
+        self._leading = token = object()
+
+        def applied() -> None:
+            if self._leading is not token:
+                return
+            if self.identity.syncing:
+                self._log.warning("promoted during a full sync: the incomplete data are deleted")
+                return delete_all(self.applier, emptied)
+            if self.identity.role == "replica":
+                self._become_primary(epoch)
+            self._is_promoting = False
+            self._change(epoch=epoch, followed={})
+            self._tell_workers(done)
+
+        def emptied() -> None:
+            if self._leading is token:
+                self.source = None
+                self.region.store(Word.STALE_MARKS, 0)
+                self._change(syncing=False, followed={}, history=new_identity().history, fork=None)
+                applied()
+
+        if self.identity.role == "primary" and not self.identity.syncing:
+            return applied()
+        for link in self.links.values():
+            link.close()
+        self._is_promoting = True
+        self._tell_workers(applied)
+
+    def stand_aside(self, done: Callable[[], None]) -> None:
+        """In a cluster: follow no instance. The workers keep their role, and have no lease."""
+        self._leading, self._is_promoting = None, False
+        self._drop_links()
+        self._tell_workers(done)
+
     def _become_primary(self, epoch: int) -> None:
         self.save()
         upstream, followed, fork = self.identity.upstream, followed_directly(self.identity), self.identity.fork
@@ -387,10 +440,12 @@ class Relay:
             self.region.store(Word.STALE_MARKS, 1)
         self._drop_links()
         self.source, self._is_promoting = None, False
-        self._change(role="primary", upstream="", epoch=epoch, followed={}, fork=fork, syncing=False, fence=upstream)
+        # In a cluster the lease has fenced the former primary.
+        fence = "" if self._settings.in_cluster else upstream
+        self._change(role="primary", upstream="", epoch=epoch, followed={}, fork=fork, syncing=False, fence=fence)
         self._log.info("promoted", epoch=epoch)
-        if upstream:
-            self._begin_fencing(upstream)
+        if fence:
+            self._begin_fencing(fence)
 
     def _begin_fencing(self, address: str) -> None:
         def arguments() -> dict[str, Any]:

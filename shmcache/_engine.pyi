@@ -302,6 +302,11 @@ def weave_results(order: bytes, parts: list[bytes], resp3: bool) -> tuple[bytes,
 def arm_fail_point(name: str, after: int = 0) -> None:
     """Kill this process by SIGKILL at the `after`+1-th passage of the named point. For tests."""
 
+LEASE_UNTIL_AT: Final[int]
+LEASE_EPOCH_AT: Final[int]
+"""Offsets of the primary lease's words in the cluster region."""
+LEASE_ENDED: Final[str]
+"""The text of OUTCOMEUNKNOWN."""
 LINES_ANSWER: Final[int]
 LINES_HOLD: Final[int]
 LINES_PASS: Final[int]
@@ -638,6 +643,14 @@ class Owner:
         entry (0 to 65536 elements; 0 to 65522 bytes of each field, value or member). A collection changes its form with its next write, and large ones
         stay large. Raises `EngineError`.
         """
+    def set_fence(self, fd: int) -> None:
+        """Obey the primary lease in this cluster region."""
+    def lease_epoch(self) -> int:
+        """The epoch in which the shard may write now; 0 if it is fenced, 1 if it is in no cluster."""
+    @property
+    def is_replica(self) -> bool: ...
+    def raise_stamp(self, stamp: int) -> None:
+        """Give only larger stamps from now on."""
     def set_primary(self, address: str) -> None:
         """Where a refused write is sent: text of up to 256 bytes for the READONLY error. Not kept in the region."""
     def set_slots(self, bitmap: bytes | None) -> None:

@@ -14,6 +14,7 @@ from typing import Any, Final, Literal, get_args, get_origin
 from pydantic import BaseModel, ConfigDict, ValidationError
 from pydantic.fields import FieldInfo
 
+from .cluster_options import ClusterConfig
 from .collection_options import CollectionsConfig
 from .errors import ConfigError
 from .observing_options import LogConfig, MetricsConfig
@@ -44,6 +45,7 @@ class Config(BaseModel):
     collections: CollectionsConfig = CollectionsConfig()
     network: NetworkConfig = NetworkConfig()
     replication: ReplicationConfig = ReplicationConfig()
+    cluster: ClusterConfig = ClusterConfig()
     persistence: PersistenceConfig = PersistenceConfig()
     security: SecurityConfig = SecurityConfig()
     limits: LimitsConfig = LimitsConfig()

@@ -318,6 +318,7 @@ _REFUSALS: dict[str, type[ShmcacheError]] = {
     "DEADLINE": CacheTimeout,
     "NOTDURABLE": NotDurable,
     "UNAVAILABLE": Unavailable,
+    "OUTCOMEUNKNOWN": OutcomeUnknown,
     "NOTREPLICATED": NotReplicated,
     "NOREPLICAS": NotEnoughReplicas,
     "STALE": TooStale,
@@ -330,7 +331,7 @@ def from_reply(code: str, message: str) -> ResponseError:
 
 
 def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) -> ShmcacheError:
-    """The error that a whole message ended with (flag ERROR); nothing of it was executed, `NotReplicated` excepted."""
+    """The error that a whole message ended with (flag ERROR); nothing of it was executed, `NotReplicated` and `OutcomeUnknown` excepted."""
     refusal = _REFUSALS.get(code)
     if refusal is NotReplicated and fields:
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))

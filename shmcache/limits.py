@@ -866,3 +866,48 @@ NEAR_HUB_BYTES_MAX: Final = 256 << 20
 assert NEAR_WAIT_MS_MAX < CLIENT_RESEND_MS
 assert 2 * NEAR_WAIT_MS_MAX / 1000 < NEAR_STALE_S_MAX < NEAR_CALL_S < NEAR_SESSION_S
 assert NEAR_KEY_BYTES_MAX + NEAR_VALUE_BYTES_MAX <= NEAR_BYTES_MAX
+
+# --- clusters (the protocol's own times are in cluster/timing.py) ---------------------------------------
+CLUSTER_NODES_MAX: Final = 128
+CLUSTER_ENDED_IDS_MAX: Final = 4
+"""Former ids that a node's record names as ended."""
+CLUSTER_EVENTS_MAX: Final = 32
+"""The latest role changes that the cluster region keeps."""
+CLUSTER_JOIN_S: Final = 3.0
+"""A new node tries so long to reach etcd. Then its start fails."""
+CLUSTER_PROBE_S: Final = 0.5
+"""A starting node waits so long for an answer of the node that has its name."""
+FAILOVER_AFTER_MS: Final = 1_500
+FAILOVER_AFTER_MS_MIN: Final = 500
+FAILOVER_AFTER_MS_MAX: Final = 60_000
+STANDBY_LAG_BYTES_MAX: Final = 8 << 20
+STANDBY_LAG_MS_MAX: Final = 1_000
+"""A standby that stays further behind is replaced."""
+ETCD_URLS_MAX: Final = 9
+ETCD_POLL_MS: Final = 1_000
+"""How often an agent reads the cluster's keys."""
+ETCD_RETRY_MS: Final = 100
+ETCD_PUT_RETRY_MS: Final = 300
+ETCD_TIMEOUT_S: Final = 0.3
+"""For each address of etcd; ETCD_TIMEOUT_S_MAX after ETCD_QUICK_FAILURES requests have failed."""
+ETCD_TIMEOUT_S_MAX: Final = 2.0
+ETCD_QUICK_FAILURES: Final = 8
+ETCD_LOGIN_S: Final = 2.0
+"""etcd checks a password with bcrypt."""
+ETCD_SILENCE_S: Final = 5.0
+"""After so long without an answer, an agent reports etcd as lost."""
+ETCD_REPLY_BYTES_MAX: Final = 1 << 20
+AGENT_TICK_MS: Final = 50
+AGENT_CALL_BYTES_MAX: Final = 1 << 19
+AGENT_RECONNECT_S: Final = 1.0
+"""An agent that has not answered for so long is resolved and connected again."""
+AGENT_RELAY_POLL_MS: Final = 250
+AGENT_RELAY_BUSY_MS: Final = 5
+"""How often the agent asks its relay for a report: normally, and during a role change."""
+AGENT_RELAY_SILENCE_S: Final = 1.0
+AGENT_RELAY_STUCK_S: Final = 5.0
+"""After so long without an answer, the agent has its relay replaced."""
+AGENT_READY_S_MAX: Final = 5.0
+"""A node that has no role after so long reports ready without one."""
+AGENT_SIGN_OFF_S: Final = 1.0
+AGENT_STOP_S_MAX: Final = SWITCHOVER_S_MAX + AGENT_SIGN_OFF_S + 2

@@ -294,7 +294,7 @@ class ReplicationConfig(Group):
         default=False, description="As a replica, forward writes to the primary instead of refusing them."
     )
     ack: str = Field(
-        default="0", description="Replicas that must apply a write before it is acknowledged: a number, `quorum` or `all`."
+        default="0", description="Replicas that must apply a write before it is acknowledged: a number, `quorum`, `all`, or `standby` (a cluster's standby, if there is one)."
     )
     ack_timeout: int = Field(
         default=1_000, ge=1, description="Maximum time a write waits for replica acknowledgements.", json_schema_extra={"unit": "ms"}
@@ -317,7 +317,7 @@ class ReplicationConfig(Group):
     compress: bool = Field(default=False, description="Compress the replication stream with zstd.")
     lost_writes_folder: str = Field(
         default="",
-        description="Directory where a former primary saves the writes that its successor never received; empty: only count them.",
+        description="Directory where a former primary saves the writes that its successor never received; empty: only count them, or in a cluster `lost-writes` in the state directory.",
     )
 
     @field_validator("relay_listen", "replica_of", "announce")

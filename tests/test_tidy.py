@@ -19,16 +19,16 @@ UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
 LAYERS = (
     {"errors", "limits", "_engine", "text_files"},
     {"protocol"},
-    {"config", "client", "replication", "persistence", "observation"},
+    {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
     {"cache"},
     {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask"},
     {"cli"},
 )
 """A module imports from its own part of the package and from lower layers."""
-CONFIG = {"options", "option_values", "collection_options", "observing_options", "resp_options"}
+CONFIG = {"options", "cluster_options", "option_values", "collection_options", "observing_options", "resp_options"}
 """Modules that belong to `config`."""
-PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway"}
+PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
 FOR_WORKERS = {"scripting"}
 """Folders of the server that belong to a process and are not in its own."""
 ENTRIES = {"__init__", "__main__", "child", "layouts"}

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple, Protocol, Self, final
 
-from ..errors import CacheTimeout, LimitExceeded, ShmcacheError, StalePlan, Unavailable
+from ..errors import CacheTimeout, LimitExceeded, OutcomeUnknown, ShmcacheError, StalePlan, Unavailable
 from ..limits import (
     ARRIVAL_POLL_MS,
     CLIENT_PARKED_POLL_MS,
@@ -362,7 +362,9 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         # Too late by a clock that is not the one there any more: another host answers at that address, or it has started anew.
         route.clock.forget()
         return _postpone(request, idle)
-    if not tries_again(refusal):
+    if isinstance(refusal, OutcomeUnknown) and request.repeatable:
+        request.may_have_happened = True
+    elif not tries_again(refusal):
         request.outcome = refusal_error(refusal, may_have_happened=request.may_have_happened)
         return
     request.refusal = refusal

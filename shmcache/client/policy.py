@@ -45,7 +45,7 @@ def after_silence(silence: Silence) -> Next:
 
 def tries_again(refusal: ShmcacheError) -> bool:
     """Whether a message that was refused, hence not executed, may succeed a little later."""
-    return isinstance(refusal, Unavailable | Moved)
+    return isinstance(refusal, Unavailable | Moved) and not isinstance(refusal, OutcomeUnknown)
 
 
 def refusal_error(refusal: ShmcacheError, *, may_have_happened: bool) -> ShmcacheError:

@@ -18,11 +18,9 @@ Every word is written whole, by one aligned store. Positions and stamps only gro
 """
 
 import dataclasses
-import json
 import mmap
 import secrets
 import struct
-import zlib
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final, Literal, Self, cast
@@ -30,6 +28,7 @@ from typing import Any, Final, Literal, Self, cast
 from .._engine import Pages
 from ..errors import InstanceNotFound
 from ..limits import REPLICAS_MAX
+from .bodies import Bodies
 from .directory import SHARDS_MAX
 from .names import replication_name
 from .regions import mapped, opened, taken
@@ -48,7 +47,6 @@ BODY_BYTES: Final = 1 << 18
 _BYTES: Final = _BODIES_AT + 2 * BODY_BYTES
 # Native: read and written in one move, not byte by byte.
 _U64: Final = struct.Struct("@Q")
-_BODY_HEAD: Final = struct.Struct("<II")
 
 Role = Literal["primary", "replica"]
 
@@ -75,6 +73,13 @@ class Word(IntEnum):
     """After which a replica is not good any more; 0: none are needed."""
     STALE_MARKS = 10
     """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync."""
+    STANDBY_ROWS = 11
+    """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
+
+
+IN_CLUSTER: Final = 1 << 62
+STANDBY_ABSENT: Final = 1 << 61
+"""A standby has no row: nothing counts as acknowledged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +167,7 @@ class ReplicationRegion:
         """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
         whose = f"the replication region of instance {instance!r}"
         self._map = mapped(fd, _MAGIC, REPLICATION_LAYOUT_VERSION, _BYTES, whose, "start with --cold", writable=writable)
+        self._bodies = Bodies(self._map, _WORDS_AT + 8 * Word.BODY, _BODIES_AT, BODY_BYTES)
         self.shards = _HEADER.unpack_from(self._map)[2]
         self._acks = memoryview(self._map)[_ACKS_AT : _ACKS_AT + 8 * REPLICAS_MAX * SHARDS_MAX].cast("Q")
 
@@ -234,6 +240,13 @@ class ReplicationRegion:
         """Of every replica that has acknowledged anything: the position in this shard's log up to which it has applied it."""
         return list(filter(None, self._acks[shard::SHARDS_MAX].tolist()))
 
+    def standby_position(self, shard: int) -> int | None:
+        """Up to where all standbys have this shard's log; None if there is no standby."""
+        rows = self.word(Word.STANDBY_ROWS) & ~IN_CLUSTER
+        if rows & STANDBY_ABSENT:
+            return 0
+        return min((self._acks[SHARDS_MAX * row + shard] for row in range(rows.bit_length()) if rows >> row & 1), default=None)
+
     def store_ack(self, row: int, shard: int, position: int) -> None:
         _U64.pack_into(self._map, _ACKS_AT + 8 * (SHARDS_MAX * row + shard), position)
 
@@ -244,21 +257,11 @@ class ReplicationRegion:
 
     def identity(self) -> Identity | None:
         """As stored last; None if there is none (or the region is damaged)."""
-        start = _BODIES_AT + (self.word(Word.BODY) & 1) * BODY_BYTES
-        length, checksum = _BODY_HEAD.unpack_from(self._map, start)
-        data = self._map[start + 8 : start + 8 + min(length, BODY_BYTES - 8)]
-        if length == 0 or zlib.crc32(data) != checksum:
-            return None
-        return _unpack_identity(json.loads(data))
+        found = self._bodies.read()
+        return None if found is None else _unpack_identity(found)
 
     def store_identity(self, identity: Identity) -> None:
-        """Write the body that is not in force, then name it: a kill in between leaves the old one."""
-        data = json.dumps(dataclasses.asdict(identity)).encode()
-        assert len(data) <= BODY_BYTES - 8, "shards and peers are bounded"
-        body = self.word(Word.BODY) + 1
-        start = _BODIES_AT + (body & 1) * BODY_BYTES
-        self._map[start : start + 8 + len(data)] = _BODY_HEAD.pack(len(data), zlib.crc32(data)) + data
-        self.store(Word.BODY, body)
+        self._bodies.write(dataclasses.asdict(identity))
 
     def close(self) -> None:
         """Unmap."""

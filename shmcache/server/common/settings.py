@@ -63,6 +63,8 @@ class WorkerSettings(Settings):
     shards: int
     endpoint: str
     epoch: int
+    in_cluster: bool = False
+    """Whether writes need the primary lease."""
     create: bool
     """Whether it makes new regions."""
     apply_options: bool
@@ -119,6 +121,27 @@ class RelaySettings(RelayOptions, Settings):
     log_listen: str = ""
     """Empty: beside `relay_listen`."""
     compress: bool
+    security: dict[str, str]
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        return (self.endpoint,)
+
+
+@dataclass(frozen=True, kw_only=True)
+class AgentSettings(Settings):
+    """The node's names are in the cluster region."""
+
+    endpoint: str
+    """Of its control socket."""
+    relay_endpoint: str
+    listen: str
+    advertise: str
+    """The host by which other nodes reach this one."""
+    resp_port: int = 0
+    failover_ms: int
+    etcd: dict[str, Any]
+    """An `EtcdSettings`."""
     security: dict[str, str]
 
     @property

@@ -7,21 +7,28 @@ from typing import Any
 from ...errors import ConfigError, ResponseError
 from ...protocol.directory import Directory
 from ...replication.relay import Relay
+from ...replication.steering import Steering
 from ..common.stats import process_stats
 
 Reply = Callable[[Any], None]
+_ROLE_CHANGES = ("replicate", "demote", "promote", "promoted", "switchover", "fence")
 
 
 class RelayCalls:
     """What admins on this host (trusted) and other instances may ask."""
 
-    def __init__(self, relay: Relay, directory: Directory) -> None:
-        self._relay, self._directory = relay, directory
+    def __init__(self, relay: Relay, directory: Directory, steering: Steering | None = None) -> None:
+        """`steering`: of a cluster node."""
+        self._relay, self._directory, self._steering = relay, directory, steering
 
     def carry_out(self, call: str, arguments: dict[str, Any], route: list[bytes], reply: Reply, *, trusted: bool) -> Any:
         """The result; None if there is no answer or it comes later by `reply`. Raises ShmcacheError, KeyError, TypeError, ValueError."""
         relay = self._relay
+        if self._steering is not None and call in _ROLE_CHANGES:
+            raise ConfigError("this instance is a node of a cluster, which decides its role: use `shmcache cluster failover`")
         match call:
+            case "cluster" if trusted and self._steering is not None:
+                return self._steering.report(wants_stamp=bool(arguments["wants_stamp"])).to_json()
             case "hello":
                 return relay.hello(route, arguments, time.monotonic())
             case "fetch":

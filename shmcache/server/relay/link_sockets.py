@@ -9,7 +9,8 @@ import zmq
 from ...errors import ProtocolError
 from ...limits import MESSAGE_BYTES_MAX, PUBLISH_QUEUE_FRAMES
 from ...protocol import codec, frames
-from ...replication.frames import seal, topic, unseal
+from ...protocol.control import read_reply, seal, unseal
+from ...replication.frames import topic
 from ...replication.link import Link
 from ..common.sockets import send_now
 
@@ -139,14 +140,3 @@ class SocketWires:
         link = self._link()
         if link is not None:
             link.log(message[0])
-
-
-def read_reply(message: list[bytes]) -> Any:
-    """The result of a control call, or the error that it ended with."""
-    try:
-        head = frames.unpack_header(message[-2])
-        if head.flags & frames.ERROR:
-            return codec.decode_error(message[-1])
-        return codec.decode_results(message[-1])[0]
-    except (ProtocolError, IndexError) as error:
-        return ProtocolError(f"not a reply: {error}")

@@ -37,15 +37,17 @@ from ...limits import (
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
-from ...protocol import codec, frames
+from ...protocol import codec, control, frames
+from ...protocol.cluster import ClusterRegion
+from ...protocol.control import read_reply, seal, unseal
 from ...protocol.directory import Directory
 from ...protocol.doorbell import Doorbell, Ringer
 from ...protocol.replication import ReplicationRegion
 from ...protocol.security import Security
 from ...replication.applying import Applier, ApplyFailed
-from ...replication.frames import seal, unseal
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
+from ...replication.steering import Steering
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.logs import configure_logs, logger
@@ -64,7 +66,7 @@ from ..common.sockets import (
 from ..common.unfinished import Unfinished
 from ..common.worker_line import WorkerLine
 from .control_calls import RelayCalls
-from .link_sockets import SocketWires, read_reply
+from .link_sockets import SocketWires
 from .questions import Question
 
 _KEPT_BYTES: Final = 64 << 20
@@ -106,6 +108,7 @@ class RelayProcess:
         self._hub: tuple[str, int] = ("", 0)
         self._hub_socket: zmq.Socket[bytes] | None = None
         self._told_hub: Any = None
+        self.steering: Steering | None = None
 
     def _router(self) -> "zmq.Socket[bytes]":
         socket = self.context.socket(zmq.ROUTER)
@@ -147,7 +150,9 @@ class RelayProcess:
         applier = Applier(snapshot, self._to_worker, own_node=settings.node)
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
         self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, self._log)
-        self._calls = RelayCalls(self.relay, self._directory)
+        if settings.in_cluster:
+            self.steering = Steering(self.relay, ClusterRegion.open(name))
+        self._calls = RelayCalls(self.relay, self._directory, self.steering)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
         self.selector.add_bell(self._bell.fileno(), self._on_bell)
@@ -167,6 +172,8 @@ class RelayProcess:
         look_at = 0.0
         while not stop.set:
             now = time.monotonic()
+            if self.steering is not None:
+                self.steering.follow()
             if now >= publisher.due_at:
                 publisher.step(relay.identity.history, relay.identity.epoch, now)
             if now >= look_at:
@@ -315,7 +322,7 @@ class RelayProcess:
 
     def _on_upstream_request(self, call: str, arguments: dict[str, Any], answer: Any) -> None:
         """An upstream asks something of this replica, over the link's own connection."""
-        if call == "promote":
+        if call == "promote" and self.steering is None:
 
             def promoted(error: Exception | None) -> None:
                 if error is None:
@@ -363,12 +370,7 @@ class RelayProcess:
             return send(frames.pack_header(frames.ERROR), codec.encode_error("PROTOCOL", str(error)))
 
         def reply(result: Any) -> None:
-            if isinstance(result, Exception):
-                code = result.code if isinstance(result, ResponseError) else "ERR"
-                text = result.message if isinstance(result, ResponseError) else str(result)
-                head = frames.pack_header(frames.ERROR, request_id=header.request_id)
-                return send(head, codec.encode_error(code, text))
-            send(frames.pack_header(request_id=header.request_id), codec.encode_results([result]))
+            send(*control.reply(result, header.request_id))
 
         try:
             if not header.flags & frames.CONTROL:

@@ -10,9 +10,8 @@ import zmq
 from ...errors import ConfigError, ResponseError
 from ...limits import LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
 from ...protocol import codec, frames
-from ...replication.frames import seal, unseal
+from ...protocol.control import read_reply, seal, unseal
 from ...replication.greeting import reachable
-from .link_sockets import read_reply
 
 Take = Callable[[Any], None]
 

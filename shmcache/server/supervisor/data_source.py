@@ -46,6 +46,8 @@ class Found:
     restore: Restore | None = None
     followed: Followed | None = None
     """Of data from an archive: the logs that they are a state of, and at which positions."""
+    is_complete: bool = False
+    """Every shard of the earlier run is still in /dev/shm."""
 
     def begins_as_replica(self, config: Config) -> bool:
         """Whether no write must come in between the data and the log that is followed: no full copy would undo it."""
@@ -93,7 +95,8 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
                 "data_dir: an earlier start was interrupted while it loaded from disk, so the data in "
                 "/dev/shm are incomplete: specify the same --data-dir again, or --cold to start empty"
             )
-        return Found(_fitted(config, plan, left, warm, log))
+        is_complete = any(item.info is not None and item.info["shards"] <= len(warm) for item in left)
+        return Found(_fitted(config, plan, left, warm, log), is_complete=is_complete)
     cipher = open_cipher(config.persistence.data_key_file)
     prepare_folder(folder)
     check_keys(folder, cipher)
@@ -104,7 +107,7 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
     if warm and until_ms:
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
-        return Found(_fitted(config, plan, left, warm, log))
+        return Found(_fitted(config, plan, left, warm, log), is_complete=True)
     if _fetch(config, folder, log):
         check_keys(folder, cipher)
     scan = close_open_segments(OS_FILES, folder, cipher, log)

@@ -92,6 +92,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         instance=plan.instance,
         shard=shard,
         shards=plan.workers,
+        in_cluster=bool(config.cluster.cluster),
         create=True,
         apply_options=True,
         memory={
@@ -185,7 +186,7 @@ def keeper_settings(config: Config, plan: Plan) -> KeeperSettings:
 def needs_relay(config: Config) -> bool:
     """Whether anything is configured that is the relay's to do."""
     options = config.replication
-    return bool(options.relay_listen or options.replica_of or options.peers or options.min_replicas_to_write)
+    return bool(options.relay_listen or options.replica_of or options.peers or options.min_replicas_to_write or config.cluster.cluster)
 
 
 def relay_settings(config: Config, plan: Plan) -> RelaySettings:
@@ -203,13 +204,14 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         peers=tuple(options.peers),
         node=options.node,
         announce=options.announce,
-        forward_writes=options.forward_writes,
+        in_cluster=bool(config.cluster.cluster),
+        forward_writes=options.forward_writes or bool(config.cluster.cluster),
         replicas=options.replicas,
         lag_bytes_max=options.min_replicas_lag,
         min_replicas=options.min_replicas_to_write,
         min_replicas_silence_ms=LINK_SILENCE_MS_MAX,
         compress=options.compress,
-        lost_writes_folder=options.lost_writes_folder,
+        lost_writes_folder=options.lost_writes_folder or (str(state_dir(plan.instance) / "lost-writes") if config.cluster.cluster else ""),
         security=security_settings(config),
         slot_ranges=tuple(slot_ranges(even_slots(plan.workers))),
         folder=str(plan.folder),

@@ -4,8 +4,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ...config import Config
-from ...limits import READERS_STOP_S_MAX, ROUTER_STOP_S_MAX, WORKER_STOP_S_MAX
+from ...limits import AGENT_STOP_S_MAX, READERS_STOP_S_MAX, ROUTER_STOP_S_MAX, WORKER_STOP_S_MAX
 from ..common.settings import Settings
+from .joining import agent_settings
 from .plan import (
     Plan,
     gateway_settings,
@@ -34,7 +35,7 @@ class Kind:
     """Whether they are there from the start on; else when somebody asks for them. Raises ConfigError."""
     is_numbered: bool = False
     stop_turn: int
-    """At a stop those of turn 0 end first."""
+    """At a stop those of the lowest turn end first."""
     stop_s_max: float
     """After so long one is killed."""
 
@@ -65,5 +66,8 @@ GATEWAY = Kind(
 )
 METRICS = Kind(role="metrics", module="shmcache.server.metrics", stop_turn=0, stop_s_max=ROUTER_STOP_S_MAX, settings=metrics_settings)
 
-KINDS = (WORKER, ROUTER, RELAY, HUB, KEEPER, GATEWAY, METRICS)
+# The agent ends first: it hands the node's role over while all others still serve.
+AGENT = Kind(role="agent", module="shmcache.server.agent", stop_turn=-1, stop_s_max=AGENT_STOP_S_MAX, settings=agent_settings)
+
+KINDS = (WORKER, ROUTER, RELAY, AGENT, HUB, KEEPER, GATEWAY, METRICS)
 """In the order in which they begin, and are replaced in a rolling restart."""

@@ -39,11 +39,12 @@ from .data_source import (
     take_region,
 )
 from .early_stop import interrupt_at_signals, uninterrupted
+from .joining import check_cluster, ready_text, take_cluster_region
 from .launch import Launch
 from .lifetime import Lifetime
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .privacy import Privacy
-from .processes import GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
+from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
 from .recorder import Recorder
 from .regions import (
     SHM,
@@ -95,18 +96,24 @@ def _run(config: Config, launch: Launch | None) -> int:
     # All that is wrong with the configuration is said before anything is touched.
     settings: dict[Kind, Sequence[Any]] = {kind: kind.settings(config, plan) for kind in KINDS}
     begins = {kind: kind.begins(config) for kind in KINDS}
+    if launch and settings[AGENT]:
+        raise ConfigError("cluster: an auto-started instance cannot be a node: start it with `shmcache serve`")
     prepare_runtime_dir(plan.folder, plan.gid)
     adopt_libraries(plan.folder, plan.instance, plan.gid, former_runtime_dirs())
     log = logger(process="supervisor", instance=plan.instance, pid=os.getpid())
     # Given back in the reverse order, the name of the instance last: the next start finds all the rest free.
     with contextlib.ExitStack() as held:
         directory = _take_name(config, plan, held, Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE))
+        for agent in settings[AGENT]:
+            check_cluster(config, agent, log)
         remove_sockets(plan.folder, plan.instance)
         recorder = held.enter_context(Recorder(plan, log))
         if plan.instance == DEFAULT_INSTANCE:
             _end_own_instance(log)
         if settings[GATEWAY]:
             settings[GATEWAY] = begin_port(config, plan, settings[GATEWAY], held, log)
+            gateway = settings[GATEWAY][0]
+            settings[AGENT] = [replace(agent, resp_port=gateway.port or (gateway.tls.port if gateway.tls else 0)) for agent in settings[AGENT]]
         privacy = held.enter_context(contextlib.closing(Privacy(config)))
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
@@ -118,13 +125,14 @@ def _run(config: Config, launch: Launch | None) -> int:
         settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         # Else what was left out would be the newest on disk.
         settings[KEEPER] = [replace(keeper, saves_first=found.restore is not None and bool(found.restore.until_ms)) for keeper in settings[KEEPER]]
-        begins[RELAY] = begins[RELAY] or had_relay(plan.instance, bool(found.warm))
+        begins[RELAY] |= had_relay(plan.instance, bool(found.warm))
         begins[RELAY] |= restore_epoch(config, plan, found)
         if config.persistence.data_dir and (launch or config.instance.idle_timeout):
             settings[KEEPER] = [replace(keeper, saves_last=True) for keeper in settings[KEEPER]]
         if launch and is_local_only(config) and not begins[RELAY]:
             begins[ROUTER] = begins[HUB] = False
         begin_as_replica(config, plan, found)
+        take_cluster_region(config, plan, is_complete=found.is_complete)
         with uninterrupted():
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}
 
@@ -144,6 +152,7 @@ def _run(config: Config, launch: Launch | None) -> int:
                 f"{', '.join(endpoints) or 'this host only'}, "
                 + "".join(_http_addresses(metrics.settings) for metrics in children[METRICS])
                 + addresses(settings[GATEWAY])
+                + ready_text(config)
                 + f"pid {os.getpid()}, "
                 f"started in {time.monotonic() - started:.2f} s",
                 log,

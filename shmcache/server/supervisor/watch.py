@@ -29,7 +29,7 @@ from .control_socket import RequestServer
 from .lifetime import Lifetime
 from .option_check import ignored_variables
 from .privacy import Privacy
-from .processes import HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
+from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .recorder import Recorder
 from .restarts import has_failed, recent, restart_delay_s
 from .roll import Rolling
@@ -189,6 +189,12 @@ class Supervisor:
                 self._stop_reason = "SHUTDOWN, or `shmcache stop`"
                 self._on_signal()
                 return {}
+            case "replace_relay":
+                for child in self._children:
+                    if child.kind is RELAY and child.ready:
+                        child.error = "killed because it did not answer its agent"
+                        self._end(child, True)
+                return {}
             case "restarting" if self._rolling is not None:
                 return self._rolling.status()
         raise ConfigError(f"unknown supervisor call {call!r}")
@@ -320,6 +326,8 @@ class Supervisor:
             child.change(relay_listen=relay, log_listen=log)
             # The router and local clients look for the replication region when the directory changes.
             self._directory.touch()
+        elif child.kind is AGENT:
+            child.change(listen=report["endpoints"][0])
         elif child.kind is HUB:
             child.change(listen=report["endpoints"])
             self._directory.update(

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from ...limits import DURABLE_WAIT_S_MAX, HELD_QUEUES_MAX, TICK_MS_BUSY
-from ...protocol.needs import Ack, needed
+from ...protocol.needs import Ack
 from .held_replies import reached
 from .listener import Doors, Message
 from .replication import Replicating
@@ -40,11 +40,17 @@ class HeldQueues:
 
     def release(self) -> None:
         """Send what need not wait any longer."""
-        acks, replicas = self._replicating.acks()
+        acks = self._replicating.acks()
         for queue, (ack, _) in enumerate(self._wants):
-            position = reached(ack, acks, replicas) if ack != 0 else self._replicating.settled()
+            position = reached(ack, acks) if ack != 0 else self._replicating.settled()
             if position is not None:
                 self._doors.release(queue, position)
+
+    def take_all(self) -> Iterator[Message]:
+        """Every held reply; the caller answers them."""
+        for queue in range(len(self._wants)):
+            for _, message in self._doors.take_held(queue, 0):
+                yield message
 
     def overdue(self) -> Iterator[tuple[Message, int, int, bool]]:
         """Replies that have waited too long, each with the acknowledgements that it has and needs, and whether it is on the disk."""
@@ -52,9 +58,9 @@ class HeldQueues:
         if now < self._overdue_at:
             return
         self._overdue_at = now + TICK_MS_BUSY / 1000
-        acks, replicas = self._replicating.acks()
+        acks = self._replicating.acks()
         for queue, (ack, patience_s) in enumerate(self._wants):
             if ack == 0:
                 patience_s = 0.0 if self._replicating.disk.trouble() else DURABLE_WAIT_S_MAX
             for position, message in self._doors.take_held(queue, patience_s):
-                yield message, sum(at >= position for at in acks), needed(ack, replicas), ack != 0
+                yield message, sum(at >= position for at in acks.positions), acks.needed(ack), ack != 0

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...limits import HELD_REPLIES_MAX
 from ...protocol.needs import Ack, needed
@@ -11,18 +11,28 @@ from ...protocol.needs import Ack, needed
 _EVERYTHING: Final = (1 << 64) - 1
 
 
-def reached(ack: Ack, acks: Sequence[int], replicas: int) -> int | None:
-    """Position of the log up to which as many replicas as `ack` asks for have everything; None if there are not that many.
+class Acks(NamedTuple):
+    """How far the replicas have come in one log."""
 
-    `acks`: the positions of those that have acknowledged anything; `replicas`: how many count.
-    """
-    wanted = needed(ack, replicas)
+    positions: Sequence[int]
+    """Of those that have acknowledged anything."""
+    replicas: int
+    """How many count."""
+    has_standby: bool = False
+
+    def needed(self, ack: Ack) -> int:
+        return needed(ack, self.replicas, self.has_standby)
+
+
+def reached(ack: Ack, acks: Acks) -> int | None:
+    """Position of the log up to which as many replicas as `ack` asks for have everything; None if there are not that many."""
+    wanted = acks.needed(ack)
     if wanted <= 0:
         return _EVERYTHING
-    if len(acks) >= wanted:
-        return sorted(acks)[-wanted]
+    if len(acks.positions) >= wanted:
+        return sorted(acks.positions)[-wanted]
     # What rests on an empty log every replica has, also one that has never acknowledged anything of it.
-    return 0 if replicas >= wanted else None
+    return 0 if acks.replicas >= wanted else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,15 +64,16 @@ class Holding:
     def add(self, held: Held) -> None:
         self._held.append(held)
 
-    def review(self, acks: Sequence[int], replicas: int, now: float, durable: int = 0, *, is_broken: bool = False) -> None:
-        """Release what is acknowledged and on the disk, or has waited long enough. `acks`: the positions of all replicas; `replicas`: how
-        many count; `durable`: the position on the disk, which `is_broken` if that will not grow.
+    def review(self, acks: Acks, now: float, durable: int = 0, *, is_broken: bool = False) -> None:
+        """Release what is acknowledged and on the disk, or has waited long enough.
+
+        `durable`: the position on the disk, which `is_broken` if that will not grow.
         """
         left: deque[Held] = deque()
         for held in self._held:
             # What rests on an empty log every replica has, also one that has never acknowledged anything of it.
-            have = sum(position >= held.position for position in acks) if held.position else replicas
-            wanted = needed(held.ack, replicas)
+            have = sum(position >= held.position for position in acks.positions) if held.position else acks.replicas
+            wanted = acks.needed(held.ack)
             is_durable = not held.durable_until or durable >= held.position
             if have < wanted:
                 is_over = now >= held.until

@@ -4,6 +4,7 @@ Between two requests stands as little Python as possible: plain bytes, one nativ
 """
 
 import contextlib
+import math
 import struct
 import time
 from functools import partial
@@ -51,6 +52,7 @@ _ENGINE_FLAGS: Final = tuple(
 )
 _PLAIN: Final = frames.TRANSACTION | frames.READ_ONLY | frames.OPTIONS | frames.HOST_CLOCK
 """Flags of batches that the engine can execute by itself."""
+_NO_LEASE: Final = ("UNAVAILABLE", "this node has no primary lease; not executed")
 _PEERS: Final = bytes([_engine.PEERS_VERSION])
 """First byte of what other workers send."""
 LIVE_OPTIONS: Final = (
@@ -147,11 +149,23 @@ class Service:
     def _review(self) -> None:
         """Let the replies go that have waited long enough."""
         self._replicating.is_rung = False
+        if self._is_fenced():
+            for message in self._queues.take_all():
+                self._refuse_late(message, frames.unpack_header(message[-2]))
+            return self._replicating.review(math.inf)
         if self._doors.holds:
             self._queues.release()
             for message, have, wanted, is_durable in self._queues.overdue():
                 self._release(message, frames.unpack_header(message[-2]), have, wanted, is_durable)
-        self._replicating.review()
+        self._replicating.review(time.monotonic())
+
+    def _is_fenced(self) -> bool:
+        """Whether this is a cluster node without the primary lease."""
+        return self._settings.in_cluster and not self._owner.lease_epoch()
+
+    def _refuse_late(self, message: Message, header: frames.Header) -> None:
+        """In place of the reply to a write during which the primary lease has ended."""
+        self._refuse(message[:-2], header, "OUTCOMEUNKNOWN", _engine.LEASE_ENDED)
 
     def _drain(self) -> None:
         """Answer what was sent before the directory said that this worker ends, and let held replies go."""
@@ -216,6 +230,10 @@ class Service:
             watched = True
         if watched and (refusal := replicating.refuse(flags, slot, options)) is not None:
             return self._answer_reads(message, header, payload, refusal)
+        needs_lease = self._settings.in_cluster and not flags & frames.READ_ONLY and not self._owner.is_replica
+        lease = self._owner.lease_epoch() if needs_lease else 0
+        if needs_lease and not lease:
+            return self._refuse(message[:-2], header, *_NO_LEASE)
         try:
             # Before anything is executed: what cannot be carried out is refused whole.
             ack = replicating.ack_of(options) if watched else 0
@@ -238,7 +256,10 @@ class Service:
             return self._refuse(message[:-2], header, error.code, error.message)
         replicating.ring_tailers()
         message[-2] = frames.pack_header(0, slot, self._epoch, request_id, self._owner.last_stamp)
-        if (rests := self._owner.take_rests()) and (ack != 0 or replicating.disk.holds):
+        rests = self._owner.take_rests()
+        if needs_lease and self._owner.lease_epoch() != lease:
+            return self._refuse_late(message, header)
+        if rests and (ack != 0 or replicating.disk.holds):
             return self._hold_across(message, header, ack, options, rests)
         # Also a write that found nothing to do: why there was nothing to do may still be on its way. (A DEL that is sent again finds
         # its key gone; when the first one is lost after this answer, a promise is broken.)
@@ -309,6 +330,8 @@ class Service:
 
     def _release(self, message: Message, header: frames.Header, have: int, wanted: int, is_durable: bool) -> None:
         """Send a reply that was held, or say what it has waited for in vain."""
+        if self._is_fenced():
+            return self._refuse_late(message, header)
         if not is_durable:
             reason = self._replicating.disk.trouble() or "the write did not reach the disk in time"
             return self._refuse(message[:-2], header, "NOTDURABLE", f"{reason}; executed in memory only")
@@ -341,12 +364,19 @@ class Service:
                 return self._administer(message, header, arguments)
             if call in TRANSACTION_CALLS:
                 return self._part(call, message, header, arguments)
-            result = self._replicating.call(call, arguments) if call in RELAY_CALLS else self._call(call, arguments)
+            result = self._relay_call(call, arguments) if call in RELAY_CALLS else self._call(call, arguments)
         except (ProtocolError, _engine.EngineError, AttributeError, TypeError, KeyError, ValueError, OverflowError) as error:
             return self._refuse(message[:-2], header, "PROTOCOL", str(error))
         except LimitExceeded as error:
             return self._refuse(message[:-2], header, "LIMIT", str(error))
         self._reply(message, header, result)
+
+    def _relay_call(self, call: str, arguments: dict[str, Any]) -> Any:
+        if call in ("role", "nothing") and self._holds:
+            # No reply is held from one epoch into the next.
+            self._review()
+        result = self._replicating.call(call, arguments)
+        return result | {"holds": self._holds} if call == "nothing" else result
 
     def _reply(self, message: Message, header: frames.Header, result: Any) -> None:
         self._doors.send(self._answered(message, header, result))
@@ -371,6 +401,8 @@ class Service:
         """A call about this shard's part of a transaction. Raises what `Preparing` does."""
         preparing, replicating = self._preparing, self._replicating
         if call == "prepare":
+            if self._is_fenced() and not self._owner.is_replica and not int(arguments["flags"]) & frames.READ_ONLY:
+                return self._refuse(message[:-2], header, *_NO_LEASE)
             found = preparing.prepare(header.slot, arguments)
             if isinstance(found, tuple):
                 return self._refuse(message[:-2], header, *found)
@@ -383,7 +415,10 @@ class Service:
         waits = ack != 0 or replicating.disk.holds
         if call == "decide":
             # Its reply waits for nobody, because the other shards wait for it. Who must wait asks again, by `commit`.
-            return self._reply(message, header, [preparing.decide(arguments), waits])
+            is_committed = preparing.decide(arguments)
+            if is_committed and self._is_fenced():
+                return self._refuse_late(message, header)
+            return self._reply(message, header, [is_committed, waits])
         is_committed = preparing.commit(arguments)
         if not is_committed or not waits:
             return self._reply(message, header, is_committed)
@@ -413,7 +448,7 @@ class Service:
         """Answer with the number of replicas that have all that is in the log now, when it is reached or too late."""
 
         def release(have: int, _wanted: int, _is_durable: bool) -> None:
-            self._reply(message, header, have)
+            self._reply(message, header, 0 if self._is_fenced() else have)
 
         ack = self._replicating.ack_of({"ack": arguments["replicas"]})
         self._replicating.hold(ack, {"ack_timeout_ms": arguments["timeout_ms"]}, release)

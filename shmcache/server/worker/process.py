@@ -7,6 +7,8 @@ from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.directory import Directory
+from ...protocol.names import cluster_name
+from ...protocol.regions import opened
 from ...protocol.slots import slot_bitmap, slot_ranges
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
@@ -46,6 +48,9 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
         peers = PeerLines(directory)
         owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped)
+    if settings.in_cluster:
+        with opened(cluster_name(settings.instance)) as fd:
+            owner.set_fence(fd)
     service = Service(owner, directory, settings, log)
     service.bind()
     if settings.core is not None:

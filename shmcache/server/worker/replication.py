@@ -10,12 +10,12 @@ from ...limits import DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol import codec, frames
 from ...protocol.directory import SLOTS
 from ...protocol.doorbell import Doorbell, Ringer
-from ...protocol.needs import Ack, parse_ack
+from ...protocol.needs import Ack, needed, parse_ack
 from ...protocol.replication import ReplicationRegion, Word
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 from .durability import Disk
-from .held_replies import Held, Holding
+from .held_replies import Acks, Held, Holding
 
 _NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp"})
 """Options that are whole numbers: checked before anything is executed."""
@@ -54,8 +54,8 @@ class Replicating:
         self._note_needs()
 
     def _note_needs(self) -> None:
-        needed = self._region.replicas_needed() if self._region is not None else None
-        self._min_replicas = self._settings.min_replicas if needed is None else needed[0] if needed[1] else 0
+        found = self._region.replicas_needed() if self._region is not None else None
+        self._min_replicas = self._settings.min_replicas if found is None else found[0] if found[1] else 0
         self.watches_writes = self.ack != 0 or self._min_replicas > 0 or self.disk.holds or self.disk.refuses
 
     def look(self) -> None:
@@ -153,7 +153,7 @@ class Replicating:
         self.hear()
         held = Held(self._owner.log_position, ack, now + self.patience_s(options), release, now + DURABLE_WAIT_S_MAX if durable else 0.0)
         if (self._region is None and not durable) or self.holding.is_full:
-            release(0, 0 if ack == "all" or ack == "quorum" else int(ack), not durable)
+            release(0, needed(ack, 0, self.acks().has_standby), not durable)
             return
         self.holding.add(held)
 
@@ -173,15 +173,21 @@ class Replicating:
         self._bell.silence()
         self.is_rung = True
 
-    def review(self) -> None:
+    def review(self, now: float) -> None:
         """Release the held replies that may go, or have waited too long."""
         if self.holding:
-            self.holding.review(*self.acks(), time.monotonic(), self.settled(), is_broken=bool(self.disk.trouble()))
+            self.holding.review(self.acks(), now, self.settled(), is_broken=bool(self.disk.trouble()))
 
-    def acks(self) -> tuple[list[int], int]:
-        """Positions of the log that replicas have acknowledged, and how many replicas count."""
+    def acks(self) -> Acks:
         region = self._region
-        return (region.acks(self._shard), region.word(Word.REPLICAS_KNOWN)) if region is not None else ([], 0)
+        if region is None:
+            return Acks([], 0)
+        positions, replicas = region.acks(self._shard), region.word(Word.REPLICAS_KNOWN)
+        if not self._settings.in_cluster:
+            return Acks(positions, replicas)
+        # Only the standby can take over, so no write counts as acknowledged before the standby has it.
+        standby = region.standby_position(self._shard)
+        return Acks([min(position, standby) for position in positions] if standby else [], replicas, standby is not None)
 
     # --- the relay's calls --------------------------------------------------------------------------
     def call(self, name: str, arguments: dict[str, Any]) -> Any:
@@ -202,6 +208,7 @@ class Replicating:
                 self._pause(is_paused=bool(arguments["paused"]), is_replica=bool(arguments["replica"]))
                 # Paused means no effects at all, not even expiry: the successor must end at the same place.
                 self._owner.configure(replica=bool(arguments["replica"]) or self.paused, epoch=int(arguments["epoch"]))
+                self._owner.raise_stamp(int(arguments.get("stamp", 0)))
                 self._owner.set_primary(str(arguments["primary"]))
                 self._log.info("role", **arguments)
                 return {"position": self._owner.log_position}

@@ -5,6 +5,7 @@ use super::errors::{EngineError, LineGone};
 use super::owner::PyOwner;
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use crate::lines::{self, has_scripts_alone, reply_header, Bell, Gone, Header, Line, Lines, Link, Mode, Passed as Frames, Rule, Wire};
+use crate::owner::fencing;
 use crate::owner::lease_table::SHARED_LINE;
 use crate::sockets::{Events, ENDED};
 use pyo3::prelude::*;
@@ -198,7 +199,9 @@ impl PyLines {
         let mut others = Vec::new();
         let mut served = 0;
         for frame in passed.drain(..) {
-            if !has_scripts_alone(&frame.header) {
+            let lease = owner.borrow_mut().parts()?.0.lease_epoch();
+            let is_replica = owner.borrow_mut().parts()?.0.is_replica();
+            if !has_scripts_alone(&frame.header) || lease == 0 && !is_replica {
                 others.push(frame);
                 continue;
             }
@@ -212,8 +215,13 @@ impl PyLines {
             let mut owner = owner.borrow_mut();
             let (owner, _) = owner.parts()?;
             owner.take_rests();
-            self.lines
-                .reply(frame.line, &reply_header(&frame.header, owner, rule), reply.as_bytes());
+            let answer = reply_header(&frame.header, owner, rule);
+            if is_replica || owner.lease_epoch() == lease {
+                self.lines.reply(frame.line, &answer, reply.as_bytes());
+            } else {
+                let (answer, reply) = lines::outcome_unknown(answer);
+                self.lines.reply(frame.line, &answer, &reply);
+            }
             served += 1;
         }
         *passed = others;
@@ -368,6 +376,9 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(open_lines, module)?)?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
+    module.add("LEASE_UNTIL_AT", fencing::LEASE_UNTIL_AT)?;
+    module.add("LEASE_EPOCH_AT", fencing::LEASE_EPOCH_AT)?;
+    module.add("LEASE_ENDED", lines::LEASE_ENDED)?;
     module.add("LINES_ANSWER", ANSWERS)?;
     module.add("LINES_HOLD", HOLDS)?;
     module.add("LINES_PASS", PASSES)?;

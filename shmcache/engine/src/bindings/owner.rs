@@ -475,6 +475,26 @@ impl PyOwner {
         Ok(self.get()?.take_rests())
     }
 
+    fn set_fence(&mut self, fd: i32) -> PyResult<()> {
+        let region = crate::memory::Pages::new(borrow_fd(fd)?).map_err(|error| EngineError::new_err(error.to_string()))?;
+        self.get()?.set_fence(region);
+        Ok(())
+    }
+
+    fn lease_epoch(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.lease_epoch())
+    }
+
+    #[getter]
+    fn is_replica(&mut self) -> PyResult<bool> {
+        Ok(self.get()?.is_replica())
+    }
+
+    fn raise_stamp(&mut self, stamp: u64) -> PyResult<()> {
+        self.get()?.note_stamp(stamp);
+        Ok(())
+    }
+
     fn set_primary(&mut self, address: &str) -> PyResult<()> {
         self.get()?.set_primary(address).map_err(EngineError::new_err)
     }

@@ -28,7 +28,7 @@ pub use bell::Bell;
 pub use held::Held;
 pub use link::Link;
 pub use patience::Spin;
-pub use serving::{has_scripts_alone, reply_header, Lines, Mode, Passed, Rule, Turn};
+pub use serving::{has_scripts_alone, outcome_unknown, reply_header, Lines, Mode, Passed, Rule, Turn, LEASE_ENDED};
 pub use wire::Wire;
 
 /// The line has ended: the other side is gone, or does not keep to the protocol.

@@ -9,7 +9,7 @@ use super::{header, relayed, Gone, Header, Line};
 use crate::clock::{is_to_come, monotonic_us};
 use crate::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
-use crate::commands::reply::is_refused;
+use crate::commands::reply::{is_refused, Sink};
 use crate::cross;
 use crate::owner::collections::IdHasher;
 use crate::owner::lease_table::{Caller, TICKET_LATER};
@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 /// How long frames are answered before the caller gets its turn.
 const TURN_TIME: Duration = Duration::from_micros(500);
+
+pub const LEASE_ENDED: &str = "the primary lease ended during the write; it may be lost in a failover";
 
 /// What the engine does with plain batches.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -194,6 +196,7 @@ impl Lines {
         let mut until = None;
         let mut spin = self.patience.begin();
         latencies.begun = None;
+        owner.lease_epoch();
         while !self.awake.is_empty() {
             let before = turn.served;
             self.look(owner, latencies, rule, &mut turn);
@@ -268,6 +271,14 @@ fn answer(
         return Ok(Answered::Passed(*header, payload.to_vec()));
     }
     if let Some((queue, batch)) = plain(header, payload, rule.mode, held) {
+        let lease = if header[1] & header::READ_ONLY == 0 && !owner.is_replica() {
+            match owner.recent_lease_epoch() {
+                0 => return Ok(Answered::Passed(*header, payload.to_vec())),
+                epoch => Some(epoch),
+            }
+        } else {
+            None
+        };
         let flags = if header[1] & header::TRANSACTION != 0 {
             FLAG_TRANSACTION
         } else {
@@ -290,6 +301,11 @@ fn answer(
             let waits = queue != 0 || rule.mode == Mode::Holds && owner.log_position() > rule.durable;
             // Also a write that found nothing to do: why there was nothing to do may still be on its way. A refusal promises nothing.
             let rests = owner.take_rests();
+            if lease.is_some_and(|epoch| owner.lease_epoch() != epoch) {
+                let (answer, reply) = outcome_unknown(answer);
+                line.send(&answer, &reply)?;
+                return Ok(Answered::Done);
+            }
             if waits && !rests.is_empty() {
                 return Ok(Answered::Passed(
                     cross::resting(&answer),
@@ -334,12 +350,22 @@ fn asked(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8], mo
         cross::refuse(line, owner, header)?;
         return Ok(Answered::Done);
     }
+    owner.admit_part();
     Ok(match cross::serve(line, owner, header, payload)? {
         cross::Ended::Done => Answered::Done,
         cross::Ended::Orphaned { token, decider } => {
             Answered::Orphaned(*header, [token.to_le_bytes(), decider.to_le_bytes()].concat())
         }
     })
+}
+
+/// In place of the reply with this header: the primary lease has ended since its write was admitted.
+#[cold]
+pub fn outcome_unknown(mut answer: Header) -> (Header, Vec<u8>) {
+    answer[1] = header::ERROR;
+    let mut reply = Vec::new();
+    reply.error("OUTCOMEUNKNOWN", LEASE_ENDED);
+    (answer, reply)
 }
 
 pub fn reply_header(request: &Header, owner: &Owner, rule: &Rule) -> Header {

@@ -516,7 +516,7 @@ impl Owner {
     /// After parts expired: the key of a collection that has none left goes too.
     pub(super) fn drop_if_emptied(&mut self, id: CollectionId) {
         // During a full sync a root can arrive before its parts. A replica waits for its primary's record.
-        let Some(root) = self.collections.emptied(id).filter(|_| !self.replica) else { return };
+        let Some(root) = self.collections.emptied(id).filter(|_| self.removes_keys()) else { return };
         if self.is_active_active() {
             self.hide_root(Offset(root), crate::log::Effect::Expired);
         } else if let Some(found) = self.found_at(Offset(root)) {

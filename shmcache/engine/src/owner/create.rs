@@ -224,6 +224,7 @@ impl Owner {
             node: map.load(header::NODE).min(MAX_NODE as u64) as u16,
             generation: map.load(header::GENERATION) + 1,
             replica: map.load(header::REPLICA) != 0,
+            fence: Default::default(),
             primary: String::new(),
             stale_to: 0,
             slots: None,

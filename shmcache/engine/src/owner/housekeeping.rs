@@ -23,7 +23,8 @@ impl Owner {
             }
         }
         // A replica keeps its deadlines for the day when it is none.
-        while !self.replica {
+        self.lease_epoch();
+        while self.removes_keys() {
             let Some(buckets) = self.deadlines.take_due(self.now_ms) else {
                 break;
             };
@@ -35,7 +36,7 @@ impl Owner {
                 break;
             }
         }
-        while self.evictor.shrinks {
+        while self.evictor.shrinks && (self.replica || self.removes_keys()) {
             self.evictor.shrinks = self.used_bytes() > self.memory_bytes && self.evict_one();
             self.ceiling_bytes = if self.evictor.shrinks { self.used_bytes() } else { 0 };
             self.limit_pages();

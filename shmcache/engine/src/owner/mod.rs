@@ -23,6 +23,7 @@ mod crash_tests_nodes;
 mod create;
 mod evict;
 pub mod expecting;
+pub mod fencing;
 mod flush;
 mod group;
 #[cfg(test)]
@@ -236,6 +237,7 @@ pub struct Owner {
     generation: u64,
     /// See `replica.rs`.
     replica: bool,
+    fence: fencing::Fence,
     /// Address of the primary, for refusals.
     primary: String,
     /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
@@ -335,7 +337,7 @@ impl Owner {
         }
         if found.meta.has_deadline() && self.is_expired(&entry) {
             // A replica deletes when its primary says so.
-            if !self.replica {
+            if self.removes_keys() {
                 self.erase(&found, Effect::Expired);
             }
             return None;

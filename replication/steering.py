@@ -1,0 +1,133 @@
+"""The relay of a cluster node: it takes its role from the agent's orders (docs/internals/cluster.md)."""
+
+import time
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any
+
+from shmcache.limits import STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
+from shmcache.protocol.cluster import ClusterRegion, Word
+from shmcache.protocol.membership import Orders, RelayReport, name_of, replica_id_of
+
+from .greeting import Welcome
+from .relay import Relay
+
+
+class Steering:
+    """Orders are in the cluster region, so a restarted relay finds them, and repeating them is harmless."""
+
+    def __init__(self, relay: Relay, region: ClusterRegion) -> None:
+        self._relay, self._region = relay, region
+        self._orders = Orders(serial=-1)
+        self._obeyed = -1
+        """The serial of the orders that all workers have."""
+        self._ends: dict[int, int] = {}
+        """Where the logs ended then. Later writes wait for the standbys of these orders."""
+        self._siblings_until = inf
+        self._holds_replies = True
+        self._stamp = -1
+        self._is_asking = False
+        relay.objection = self._objection
+
+    def follow(self) -> None:
+        """Act on new orders."""
+        if self._region.word(Word.ORDERS) == self._orders.serial:
+            return
+        before, orders = self._orders, self._region.memory().orders
+        if orders.serial == before.serial:
+            return
+        relay, self._orders = self._relay, orders
+        self._siblings_until, self._holds_replies = inf, True
+        relay.acks.require([replica_id_of(one) for one in orders.standbys], len(orders.members))
+        done = partial(self._ask_workers, partial(self._note_obeyed, orders.serial))
+        if orders.role == "primary":
+            relay.lead(orders.epoch, orders.stamp, done, is_paused=orders.is_paused)
+        elif not orders.role:
+            relay.stand_aside(done)
+        else:
+            is_other = (before.primary, before.epoch) != (orders.primary, orders.epoch)
+            relay.paused = False
+            relay.replicate(orders.upstream, done, anew=is_other or relay.needs_sync)
+
+    def _ask_workers(self, take: Callable[[list[dict[str, Any]]], None]) -> None:
+        answers: list[dict[str, Any]] = []
+        self._relay.applier.everywhere("nothing", {}, lambda: take(answers), answers.append)
+
+    def _note_obeyed(self, serial: int, answers: list[dict[str, Any]]) -> None:
+        if serial == self._orders.serial:
+            self._obeyed, self._ends = serial, {one["shard"]: one["position"] for one in answers}
+            self._siblings_until = time.monotonic() + SWITCHOVER_SIBLINGS_S
+
+    def _objection(self, welcome: Welcome, is_full_sync: bool) -> str:
+        """Why the link must not follow this upstream now; empty if it may."""
+        orders = self._orders
+        if welcome.replica_id != replica_id_of(orders.primary):
+            return f"node {name_of(orders.primary)} has lost the data that it had as the primary"
+        if (welcome.role, welcome.epoch) != ("primary", orders.epoch):
+            return f"node {name_of(orders.primary)} is not the primary of epoch {orders.epoch} yet"
+        if is_full_sync and orders.is_standby:
+            self._relay.needs_sync = True
+            return "the standby needs a full sync, and waits until it is replaced"
+        self._relay.needs_sync = False
+        return ""
+
+    def report(self, *, wants_stamp: bool) -> RelayReport:
+        self.follow()
+        relay, orders, now = self._relay, self._orders, time.monotonic()
+        members = {replica_id_of(one): one for one in orders.members}
+        rows = [row for row in relay.followers(now) if orders.role == "primary"]
+        for row in rows:
+            # A node that restarts empty has a new id, and the table has few rows.
+            if not row["connected"] and row["replica"] not in members:
+                relay.acks.forget(row["replica"])
+        rows.sort(key=lambda row: row["lag_bytes"])
+        close = [members[row["replica"]] for row in rows if row["replica"] in members and _is_close(row)]
+        is_obeyed = self._obeyed == orders.serial
+        is_caught_up = is_obeyed and orders.is_paused and self._is_caught_up(close, now)
+        is_drained = is_caught_up and not self._holds_replies
+        if not wants_stamp:
+            self._stamp = -1
+        if not self._is_asking and (wants_stamp or (is_caught_up and self._holds_replies)):
+            self._is_asking = True
+            self._ask_workers(partial(self._note_answers, orders.serial, is_caught_up, wants_stamp))
+        return RelayReport(
+            serial=self._obeyed,
+            is_replica=relay.identity.role == "replica",
+            epoch=relay.identity.epoch,
+            is_syncing=relay.identity.syncing,
+            needs_sync=relay.needs_sync,
+            stamp=self._stamp,
+            libraries=relay.libraries.digest() or "",
+            close=tuple(close),
+            reached=tuple(one for one in orders.standbys if is_obeyed and self._has(one, self._ends)),
+            is_drained=is_drained,
+            lost_writes=relay.lost_writes,
+        )
+
+    def _note_answers(
+        self, serial: int, is_caught_up: bool, wants_stamp: bool, answers: list[dict[str, Any]]
+    ) -> None:
+        self._is_asking = False
+        if is_caught_up and serial == self._orders.serial:
+            self._holds_replies = any(one["holds"] for one in answers)
+        if wants_stamp:
+            # An interrupted full sync is worth less than no data: a promotion empties it.
+            self._stamp = 0 if self._relay.identity.syncing else 1 + max(one["stamp"] for one in answers)
+
+    def _is_caught_up(self, close: list[str], now: float) -> bool:
+        """Other close replicas get a moment, too: with every write they need no full sync afterwards."""
+        awaited, heads = (
+            [*self._orders.standbys, *(close if now < self._siblings_until else ())],
+            self._relay.heads(),
+        )
+        return all(self._has(one, heads) for one in awaited)
+
+    def _has(self, node_id: str, ends: dict[int, int]) -> bool:
+        follower = self._relay.acks.followers.get(replica_id_of(node_id))
+        return follower is not None and all(follower.positions.get(n, 0) >= end for n, end in ends.items())
+
+
+def _is_close(row: dict[str, Any]) -> bool:
+    is_near = row["lag_bytes"] <= STANDBY_LAG_BYTES_MAX and row["lag_ms"] <= STANDBY_LAG_MS_MAX
+    return bool(row["connected"] and not row["copying"] and is_near)

@@ -1,0 +1,214 @@
+"""A small client of etcd's JSON gateway (etcd 3.4 or later): linearizable reads and compare-and-swap."""
+
+import base64
+import json
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import urllib3
+
+from ..errors import ConfigError, Unavailable
+from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX
+from ..protocol.secret_files import check_private
+from ..text_files import read_text
+from .settings import EtcdSettings
+
+_OLDEST: Final = (3, 4)
+# gRPC status codes.
+_INVALID_ARGUMENT, _PERMISSION_DENIED, _FAILED_PRECONDITION, _UNAUTHENTICATED = 3, 7, 9, 16
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    succeeded: bool
+    values: dict[str, str]
+    """Everything under the prefix afterwards, by the rest of the key."""
+
+
+class _Refused(Exception):
+    def __init__(self, code: int, text: str) -> None:
+        super().__init__(text)
+        self.code = code
+
+
+def _encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def _decoded(text: str) -> str:
+    return base64.b64decode(text).decode(errors="replace")
+
+
+class Etcd:
+    """The keys under one prefix. For one thread.
+
+    Its methods raise Unavailable if no address answers, and ConfigError if etcd refuses this client.
+    """
+
+    def __init__(self, settings: EtcdSettings, prefix: str) -> None:
+        """Reads the certificates and the password. Raises ConfigError."""
+        self._urls, self._prefix, self._user = list(settings.urls), prefix, settings.user
+        self._password, self._token = _password(settings.password_file), ""
+        context = _tls_context(settings) if any(url.startswith("https:") for url in self._urls) else None
+        self._pool = urllib3.PoolManager(retries=False, ssl_context=context)
+
+    def close(self) -> None:
+        self._pool.clear()
+
+    def read(self, timeout_s: float) -> dict[str, str]:
+        """`timeout_s` is for each address."""
+        return self._values(self._call("/v3/kv/range", self._range(), timeout_s))
+
+    def swap(self, old: Mapping[str, str], new: Mapping[str, str], timeout_s: float) -> Outcome:
+        """Write `new` if the keys of `old` have exactly these values. An empty value is a missing key.
+
+        Values are compared, not revisions: those repeat after etcd is restored from a backup.
+        """
+        compare, success = [], []
+        for name, value in old.items():
+            test = {"target": "VALUE", "value": _encoded(value)}
+            missing = {"target": "CREATE", "create_revision": "0"}
+            compare.append({"key": self._key(name), "result": "EQUAL"} | (test if value else missing))
+        for name, value in new.items():
+            put = {"request_put": {"key": self._key(name), "value": _encoded(value)}}
+            success.append(put if value else {"request_delete_range": {"key": self._key(name)}})
+        read = {"request_range": self._range()}
+        request = {"compare": compare, "success": [*success, read], "failure": [read]}
+        reply = self._call("/v3/kv/txn", request, timeout_s)
+        # The JSON omits what is false or empty.
+        return Outcome(bool(reply.get("succeeded")), self._values(reply["responses"][-1]["response_range"]))
+
+    def check_version(self, timeout_s: float) -> None:
+        version = str(self._call("/version", None, timeout_s).get("etcdserver", ""))
+        numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
+        if numbers < _OLDEST:
+            found = f"has version {version}" if version else "is not an etcd server"
+            raise ConfigError(f"etcd: {self._urls[0]} {found}; shmcache needs etcd 3.4 or later")
+
+    def _key(self, name: str) -> str:
+        return _encoded(self._prefix + name)
+
+    def _range(self) -> dict[str, str]:
+        end = self._prefix[:-1] + chr(ord(self._prefix[-1]) + 1)
+        return {"key": self._key(""), "range_end": _encoded(end)}
+
+    def _values(self, reply: dict[str, Any]) -> dict[str, str]:
+        pairs = ((_decoded(one["key"]), _decoded(one.get("value", ""))) for one in reply.get("kvs", ()))
+        return {key.removeprefix(self._prefix): value for key, value in pairs}
+
+    def _call(self, path: str, request: Any, timeout_s: float) -> dict[str, Any]:
+        """Try each address once. The one that answers is tried first the next time."""
+        failures = []
+        is_tls_fault = True
+        for _ in range(len(self._urls)):
+            url = self._urls[0]
+            try:
+                return self._call_logged_in(url, path, request, timeout_s)
+            except _Refused as refusal:
+                self._raise_if_final(url, refusal)
+                failures.append(f"{url}: {refusal}")
+                is_tls_fault = False
+            except (urllib3.exceptions.HTTPError, OSError) as error:
+                failures.append(f"{url}: {_reason(error, timeout_s)}")
+                is_tls_fault &= _is_tls_refusal(error)
+            self._urls.append(self._urls.pop(0))
+        if is_tls_fault:
+            options = "--etcd-ca, --etcd-cert, --etcd-key and the URL's scheme and host"
+            raise ConfigError(f"etcd: TLS failed ({'; '.join(failures)}); check {options}")
+        raise Unavailable(f"etcd is unreachable ({'; '.join(failures)})")
+
+    def _call_logged_in(self, url: str, path: str, request: Any, timeout_s: float) -> dict[str, Any]:
+        if self._token or not self._user or request is None:
+            try:
+                return self._request(url + path, request, timeout_s)
+            except _Refused as refusal:
+                # Tokens expire, and end when users or roles change.
+                if not self._token or refusal.code not in (_UNAUTHENTICATED, _INVALID_ARGUMENT):
+                    raise
+        self._token = ""
+        login = {"name": self._user, "password": self._password}
+        reply = self._request(f"{url}/v3/auth/authenticate", login, max(timeout_s, ETCD_LOGIN_S))
+        self._token = str(reply["token"])
+        return self._request(url + path, request, timeout_s)
+
+    def _raise_if_final(self, url: str, refusal: _Refused) -> None:
+        text = str(refusal)
+        if refusal.code == _PERMISSION_DENIED:
+            hint = f"user {self._user!r} needs read and write permission on the prefix {self._prefix}"
+        elif "authentication failed" in text:
+            hint = "check --etcd-user and --etcd-password-file"
+        elif "user name is empty" in text:
+            hint = "etcd requires a login: give --etcd-user and --etcd-password-file"
+        elif refusal.code == _FAILED_PRECONDITION and "authentication is not enabled" in text:
+            hint = "leave out --etcd-user"
+        elif "CommonName" in text:
+            hint = "etcd's JSON gateway needs a client certificate without a common name"
+        else:
+            return
+        raise ConfigError(f"etcd: {url} refused this node ({text}); {hint}")
+
+    def _request(self, url: str, request: Any, timeout_s: float) -> dict[str, Any]:
+        response = self._pool.request(
+            "GET" if request is None else "POST",
+            url,
+            body=None if request is None else json.dumps(request).encode(),
+            headers={"Authorization": self._token} if self._token else {},
+            timeout=urllib3.Timeout(total=timeout_s),
+            redirect=False,
+            preload_content=False,
+        )
+        body = response.read(ETCD_REPLY_BYTES_MAX + 1)
+        if len(body) > ETCD_REPLY_BYTES_MAX:
+            response.close()
+            raise _Refused(0, f"the reply has more than {ETCD_REPLY_BYTES_MAX} bytes")
+        response.release_conn()
+        try:
+            reply = dict(json.loads(body))
+        except (ValueError, TypeError):
+            text = body[:200].decode(errors="replace").strip()
+            raise _Refused(0, f"HTTP {response.status}, not etcd's JSON: {text!r}") from None
+        if response.status != 200:
+            raise _Refused(reply.get("code", 0), str(reply.get("message") or reply.get("error")))
+        return reply
+
+
+def _is_tls_refusal(error: BaseException) -> bool:
+    """Not a connection that merely ended during the handshake."""
+    cause = error.args[0] if isinstance(error, urllib3.exceptions.SSLError) else None
+    return isinstance(cause, Exception) and not isinstance(cause, ssl.SSLEOFError | ssl.SSLSyscallError)
+
+
+def _reason(error: BaseException, timeout_s: float) -> str:
+    cause = error.__cause__
+    if isinstance(cause, OSError) and cause.strerror:
+        return cause.strerror
+    if isinstance(error, urllib3.exceptions.TimeoutError):
+        return f"no answer within {timeout_s:g} s"
+    return str(error.args[-1] if error.args else error)
+
+
+def _password(path: str) -> str:
+    if not path:
+        return ""
+    check_private("etcd_password_file:", path)
+    try:
+        return read_text(path).rstrip("\r\n")
+    except OSError as error:
+        raise ConfigError(f"etcd_password_file: {path}: {error.strerror}") from None
+
+
+def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=settings.ca or None)
+    except OSError as error:
+        raise ConfigError(f"etcd_ca: {settings.ca} is not a readable PEM certificate: {error}") from None
+    if settings.cert:
+        try:
+            # An empty password, or OpenSSL would prompt for that of an encrypted key.
+            context.load_cert_chain(settings.cert, settings.key or None, password="")
+        except OSError as error:
+            files = f"{settings.cert} and {settings.key or 'the key in it'}"
+            raise ConfigError(f"etcd_cert: {files} are not a PEM certificate and its key: {error}") from None
+    return context

@@ -1,0 +1,99 @@
+"""A cluster's keys in etcd, and how a node registers there (docs/internals/cluster.md). No I/O."""
+
+import json
+from dataclasses import dataclass
+from typing import Final, Self
+
+from .._engine import SLOT_COUNT
+from ..errors import ConfigError
+from ..limits import CLUSTER_ENDED_IDS_MAX, CLUSTER_NODES_MAX, REPLICAS_MAX
+from ..protocol.cluster import Memory
+from ..protocol.membership import SCHEMA, NodeRecord, SetState, canonical
+
+FORMAT: Final = 2
+"""The write log format of a new cluster."""
+
+
+def prefix_of(cluster: str) -> str:
+    return f"/shmcache/{cluster}/"
+
+
+@dataclass(frozen=True, slots=True)
+class Registry:
+    """All keys of a cluster, from one linearizable read."""
+
+    values: dict[str, str]
+    cluster_id: str
+    format: int
+    nodes: dict[str, NodeRecord]
+    sets: dict[str, SetState]
+    owners: dict[str, str]
+    """Slot ranges by set."""
+
+    @classmethod
+    def parse(cls, values: dict[str, str]) -> Self:
+        """Raises ConfigError if a value is not one of shmcache's."""
+        cluster_id, log_format, nodes, sets, owners = "", FORMAT, {}, {}, {}
+        for key, text in values.items():
+            kind, _, name = key.partition("/")
+            if kind not in ("cluster", "node", "set", "slots"):
+                continue
+            try:
+                value = json.loads(text)
+                if value["schema"] > SCHEMA:
+                    raise ConfigError(f"etcd: the key {key} was written by a later release of shmcache")
+                if kind == "cluster":
+                    cluster_id, log_format = str(value["id"]), int(value["format"])
+                elif kind == "node":
+                    nodes[name] = NodeRecord.from_json(value)
+                elif kind == "set":
+                    sets[name] = SetState.parse(text)
+                else:
+                    owners = dict(value["owners"])
+            except (ValueError, TypeError, KeyError) as error:
+                raise ConfigError(f"etcd: the key {key} has an invalid value: {error!r}") from None
+        return cls(values, cluster_id, log_format, nodes, sets, owners)
+
+    def state_of(self, name: str) -> SetState:
+        return self.sets.get(name) or SetState()
+
+    def check(self, memory: Memory) -> None:
+        """Whether this node can be part of this cluster. Raises ConfigError."""
+        node = memory.node
+        if memory.cluster_id and self.cluster_id and memory.cluster_id != self.cluster_id:
+            raise ConfigError(
+                f"cluster: etcd holds another cluster named {memory.cluster!r} than the one this node was "
+                "in. Check --etcd; if etcd has lost its data, run `shmcache cluster recover`"
+            )
+        if self.owners and memory.set not in self.owners:
+            raise ConfigError(
+                f"replica_set: cluster {memory.cluster!r} has the set {', '.join(self.owners)}, "
+                "and this release supports one replica set per cluster"
+            )
+        if node.formats < self.format:
+            raise ConfigError(f"cluster: {memory.cluster!r} needs a later release (log format {self.format})")
+        members = [other for other in self.nodes.values() if other.set == memory.set]
+        is_full = len(self.nodes) >= CLUSTER_NODES_MAX or len(members) > REPLICAS_MAX
+        if is_full and node.name not in self.nodes:
+            raise ConfigError(
+                f"cluster: a cluster has at most {CLUSTER_NODES_MAX} nodes, and a set {REPLICAS_MAX + 1}; "
+                "`shmcache cluster forget` removes old ones"
+            )
+
+    def supersedes(self, node: NodeRecord) -> bool:
+        """Whether another server has registered under the name of this registered node."""
+        found = self.nodes.get(node.name)
+        return found is not None and found.id != node.id and found.incarnation >= node.incarnation > 0
+
+    def registration(self, memory: Memory, new_id: str) -> dict[str, str]:
+        """The values that this node has to write; none if etcd has them. `new_id`: for a new cluster."""
+        node = memory.node.following(self.nodes.get(memory.node.name), CLUSTER_ENDED_IDS_MAX)
+        key, missing = f"node/{node.name}", {}
+        if node != self.nodes.get(node.name):
+            kept = json.loads(self.values.get(key, "{}"))
+            missing[key] = canonical(kept | node.to_json())
+        if not self.cluster_id:
+            missing["cluster"] = canonical({"id": memory.cluster_id or new_id, "format": FORMAT})
+        if not self.owners:
+            missing["slots"] = canonical({"owners": {memory.set: f"0-{SLOT_COUNT - 1}"}, "version": 1})
+        return missing

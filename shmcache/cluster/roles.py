@@ -1,0 +1,264 @@
+"""The failover protocol: what a node does next (docs/internals/cluster.md). No I/O, clock or randomness.
+
+Invariants, with messages lost, late or doubled and agents killed at any point:
+
+1. Two nodes of a set never write at once, if clocks drift by at most 10 %.
+2. A standby that takes over has every write that it acknowledged.
+3. Epochs and versions only grow.
+4. Without etcd, writes and renewals go on, and nothing else.
+5. After all faults end, a primary writes and has a standby.
+"""
+
+from dataclasses import dataclass, replace
+
+from ..limits import ETCD_PUT_RETRY_MS
+from ..protocol.cluster import FOREVER_US, Pending
+from ..protocol.membership import ALONE, NO_STANDBY, Orders, Report, name_of
+from .standbys import is_fit, wanted_standby
+from .timing import Timing
+from .view import View
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    """A compare-and-swap of `set/NAME`."""
+
+    old: str
+    """Empty: the key must not exist."""
+    new: str
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The agent stores the lease and `view.memory` first. Repeating a decision changes nothing."""
+
+    lease_until_us: int
+    put: Put | None = None
+    renewal: Report | None = None
+    """For every other node of the set."""
+
+
+def decide(view: View, now_us: int) -> Decision:
+    """Called every 50 ms and after each event. It updates `view.memory`, with the orders for the relay."""
+    if now_us - view.ran_us > view.timing.renew:
+        view.woke_us = now_us
+    view.ran_us = now_us
+    if view.memory.is_superseded:
+        _order(view, Orders())
+        return Decision(0)
+    if view.is_primary:
+        sends = _lead(view, now_us)
+    else:
+        sends = _may_take_over(view, now_us)
+        if sends and view.memory.pending is None:
+            _take_over(view, now_us)
+        _order(view, _orders_to_follow(view))
+    lease_until_us = lease_until(view, now_us)
+    put = _put(view, now_us, has_lease=lease_until_us > now_us) if sends else None
+    return Decision(lease_until_us, put, _renewal(view, now_us))
+
+
+def lease_until(view: View, now_us: int) -> int:
+    """Until when the workers may write. While a put's outcome is unknown, both states must allow it."""
+    memory, timing = view.memory, view.timing
+    if not view.is_primary or now_us < view.promise_us or memory.ready_epoch != memory.state.epoch:
+        return 0
+    possible = [Pending(memory.state, memory.heartbeat_us), *([memory.pending] if memory.pending else [])]
+    ends = []
+    for one in possible:
+        if one.state.primary != view.id:
+            return 0
+        if one.state.standby == ALONE:
+            ends.append(FOREVER_US)
+        elif one.state.standby == NO_STANDBY:
+            ends.append(one.sent_us and one.sent_us + Timing.of(one.state.failover_ms).solo_lease)
+        else:
+            renewed_us = view.peer(one.state.standby).renewed_us
+            ends.append(renewed_us and renewed_us + timing.lease)
+    return min(ends)
+
+
+def has_left(view: View) -> bool:
+    """Whether the set no longer depends on this node."""
+    return view.id not in (view.memory.state.primary, view.memory.state.standby) and not view.memory.pending
+
+
+def _can_put(view: View) -> bool:
+    """A put that cannot reach etcd would stay pending, and shorten the lease for nothing."""
+    return view.reaches_etcd and view.memory.record_of(view.id) is not None
+
+
+def _propose(view: View, now_us: int, **changes: object) -> None:
+    state = view.memory.state.successor(f"{view.id}/{now_us}", failover_ms=view.failover_ms, **changes)
+    view.memory.pending, view.put_at_us = Pending(state, now_us), 0
+
+
+def _put(view: View, now_us: int, *, has_lease: bool) -> Put | None:
+    """A pending put is repeated unchanged, never replaced: else three standbys could be possible."""
+    pending = view.memory.pending
+    if pending is None or now_us < view.put_at_us:
+        return None
+    view.put_at_us = now_us + ETCD_PUT_RETRY_MS * 1000
+    # Only a primary with a lease knows that no other node has written since its state.
+    old = view.stored if view.stored and view.is_etcd_behind and has_lease else view.memory.state
+    return Put(old.text, pending.state.text)
+
+
+def _renewal(view: View, now_us: int) -> Report | None:
+    """The primary renews its lease. Other nodes exchange their state while they hear no primary."""
+    is_news = not view.renew_at_us
+    if now_us < view.renew_at_us or not (view.is_primary or is_news or now_us >= view.promise_us):
+        return None
+    view.renew_at_us = now_us + view.timing.renew
+    # A primary that is heard but hears no answers must not keep the others from taking over.
+    binds = view.is_primary and now_us - max(view.heard_us, view.woke_us) < view.timing.deaf
+    return replace(view.report(), number=now_us, promise_ms=view.failover_ms if binds else 0)
+
+
+def _order(view: View, orders: Orders) -> None:
+    old = view.memory.orders
+    if replace(orders, serial=old.serial) != old:
+        view.memory.orders = replace(orders, serial=old.serial + 1)
+
+
+def _members(view: View) -> tuple[str, ...]:
+    return tuple(sorted(node.id for node in view.others()))
+
+
+# --- the primary ---------------------------------------------------------------------------------------
+
+
+def _lead(view: View, now_us: int) -> bool:
+    """Returns True: a primary repeats its pending put in any case."""
+    memory, relay = view.memory, view.relay
+    if view.handover is not None and now_us >= view.handover.until_us:
+        view.handover = None
+    is_obeyed = relay is not None and relay.serial == memory.orders.serial
+    if is_obeyed and (memory.orders.role, memory.orders.epoch) == ("primary", memory.state.epoch):
+        memory.ready_epoch = memory.state.epoch
+    wanted = wanted_standby(view, now_us) if _can_put(view) else memory.state.standby
+    if memory.pending is None:
+        view.candidate = "" if wanted in (memory.state.standby, NO_STANDBY, ALONE) else wanted
+    _order(view, _orders_to_lead(view, now_us))
+    if memory.pending is not None or not _can_put(view):
+        return True
+    obeyed = relay if relay is not None and relay.serial == memory.orders.serial else None
+    if obeyed and memory.orders.is_paused and obeyed.is_drained:
+        _propose(view, now_us, epoch=memory.state.epoch + 1, primary=memory.state.standby, standby=view.id)
+    elif wanted != memory.state.standby and (not view.candidate or (obeyed and wanted in obeyed.reached)):
+        _propose(view, now_us, standby=wanted)
+    elif _is_put_due(view, now_us):
+        _propose(view, now_us)
+    return True
+
+
+def _is_put_due(view: View, now_us: int) -> bool:
+    """Whether the unchanged state is to be put again."""
+    state = view.memory.state
+    if state.standby == NO_STANDBY and now_us - view.memory.heartbeat_us > view.timing.heartbeat:
+        return True
+    if state.standby == NO_STANDBY and not view.memory.heartbeat_us:
+        return True
+    peers = (view.peer(node.id) for node in view.others())
+    has_doubt = any(peer.report.has_doubt and peer.report.state == state.text for peer in peers)
+    return has_doubt or view.is_etcd_behind or state.failover_ms != view.failover_ms
+
+
+def _orders_to_lead(view: View, now_us: int) -> Orders:
+    memory = view.memory
+    state, pending = memory.state, memory.pending
+    possible = {state.standby, view.candidate, pending.state.standby if pending else ALONE}
+    if pending is not None and pending.state.primary != view.id:
+        is_paused = True
+    else:
+        is_paused = pending is None and _can_put(view) and _hands_over(view, now_us)
+    return Orders(
+        role="primary",
+        epoch=state.epoch,
+        primary=view.id,
+        standbys=tuple(sorted(possible - {NO_STANDBY, ALONE, view.id})),
+        members=_members(view),
+        is_paused=is_paused,
+        stamp=memory.orders.stamp if memory.orders.epoch == state.epoch else view.primary_stamp,
+    )
+
+
+def _hands_over(view: View, now_us: int) -> bool:
+    """Whether a planned failover can go to the present standby."""
+    state = view.memory.state
+    if view.handover is None or view.handover.target not in ("", state.standby) or view.candidate:
+        return False
+    return state.has_standby and is_fit(view, state.standby, now_us) and not view.is_etcd_behind
+
+
+# --- the other nodes -----------------------------------------------------------------------------------
+
+
+def _orders_to_follow(view: View) -> Orders:
+    state = view.memory.state
+    primary = view.memory.nodes.get(name_of(state.primary))
+    if primary is None or primary.name == view.memory.node.name:
+        return Orders()
+    return Orders(
+        role="replica",
+        epoch=state.epoch,
+        primary=state.primary,
+        upstream=primary.router,
+        is_standby=state.standby == view.id,
+    )
+
+
+def _take_over(view: View, now_us: int) -> None:
+    assert view.relay is not None
+    state = view.memory.state
+    # The first epoch is above that of a running primary and replica, so they join without a full sync.
+    epoch = (state.epoch or view.relay.epoch) + 1
+    standby = NO_STANDBY if state.version else ALONE
+    _propose(view, now_us, epoch=epoch, primary=view.id, standby=standby)
+
+
+def _may_take_over(view: View, now_us: int) -> bool:
+    state, timing = view.memory.state, view.timing
+    if view.relay is None or not _can_put(view):
+        return False
+    if not state.version:
+        return not view.relay.is_replica
+    # After a pause of its own, renewals may be waiting in the socket.
+    if now_us < max(view.promise_us, view.woke_us + timing.renew * 6 // 5):
+        return False
+    if state.standby == view.id:
+        return not view.relay.is_syncing
+    timeout_us = Timing.of(state.failover_ms).heartbeat_timeout
+    is_overdue = state.standby == NO_STANDBY and now_us - view.changed_us > timeout_us
+    if not is_overdue and not _is_abandoned(view):
+        return False
+    return _has_newest_data(view, now_us, waits=now_us - max(view.changed_us, view.promise_us) < timeout_us)
+
+
+def _is_abandoned(view: View) -> bool:
+    """Whether primary and standby have both lost their memory."""
+    state, nodes = view.memory.state, view.memory.nodes
+    if view.stored is None or view.stored.text != state.text:
+        # The registrations may be older than the state.
+        return False
+
+    def is_gone(node_id: str) -> bool:
+        return name_of(node_id) in nodes and nodes[name_of(node_id)].id != node_id
+
+    if not is_gone(state.primary):
+        return False
+    if state.standby == NO_STANDBY:
+        # A primary that still runs somewhere has a long lease.
+        return state.primary in nodes[name_of(state.primary)].ended
+    return state.standby == ALONE or is_gone(state.standby)
+
+
+def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
+    """`waits`: for nodes that do not answer."""
+    own = view.report().stamp
+    for node in view.others():
+        peer = view.peer(node.id)
+        is_silent = now_us - peer.heard_us > view.timing.silence or peer.report.stamp < 0
+        if waits if is_silent else (peer.report.stamp, view.id) > (own, node.id):
+            return False
+    return own >= 0

@@ -1,0 +1,69 @@
+"""Which node a primary wants as its standby. No I/O, clock or randomness."""
+
+from ..protocol.membership import ALONE, NO_STANDBY
+from .view import View
+
+
+def is_fit(view: View, node_id: str, now_us: int) -> bool:
+    """Whether a node answers, is close and has the function libraries."""
+    peer, relay = view.peer(node_id), view.relay
+    return (
+        relay is not None
+        and node_id in relay.close
+        and now_us - peer.renewed_us < 2 * view.timing.renew
+        and peer.report.can_stand_by
+        and peer.report.libraries == relay.libraries
+    )
+
+
+def wanted_standby(view: View, now_us: int) -> str:
+    """A node's id, NO_STANDBY or ALONE."""
+    state, timing = view.memory.state, view.timing
+    if view.relay is None or is_fit(view, state.standby, now_us):
+        # While its own relay is silent, the primary cannot judge a lag.
+        view.standby_fit_us = now_us
+    candidates = _candidates(view, now_us)
+    if view.handover is not None and view.handover.target in candidates:
+        return view.handover.target
+    if not state.has_standby:
+        return candidates[0] if candidates else _without_standby(view)
+    standby = view.peer(state.standby)
+    since_us = max(view.woke_us, view.changed_us)
+    if now_us - max(standby.renewed_us, since_us) >= timing.silence:
+        return candidates[0] if candidates else NO_STANDBY
+    unfit_us = now_us - max(view.standby_fit_us, view.woke_us)
+    declines = standby.heard_us > view.changed_us and not standby.report.can_stand_by
+    if candidates and (declines or unfit_us >= timing.silence):
+        return candidates[0]
+    if unfit_us >= timing.behind or (
+        declines and unfit_us >= timing.renew and not _is_any_coming(view, now_us)
+    ):
+        return NO_STANDBY
+    return state.standby
+
+
+def _without_standby(view: View) -> str:
+    is_current = view.stored is not None and view.stored.text == view.memory.state.text
+    if view.others():
+        return NO_STANDBY
+    return ALONE if is_current else view.memory.state.standby
+
+
+def _is_any_coming(view: View, now_us: int) -> bool:
+    """Whether another replica may soon be a candidate."""
+    peers = (view.peer(node.id) for node in view.others() if node.id != view.memory.state.standby)
+    return any(peer.report.can_stand_by and now_us - peer.heard_us < view.timing.silence for peer in peers)
+
+
+def _candidates(view: View, now_us: int) -> list[str]:
+    """The best first: the present candidate, then those of another zone, then the closest."""
+    found = [
+        node
+        for node in view.others()
+        if node.id != view.memory.state.standby
+        and is_fit(view, node.id, now_us)
+        and now_us - view.peer(node.id).steady_since_us >= view.timing.steady
+    ]
+    close, zone = view.relay.close if view.relay else (), view.memory.node.zone
+    found.sort(key=lambda node: (node.id != view.candidate, node.zone == zone, close.index(node.id)))
+    return [node.id for node in found]

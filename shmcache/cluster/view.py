@@ -1,0 +1,179 @@
+"""What one node knows of its set, and how each event changes that. No I/O, clock or randomness.
+
+Times are microseconds of the node's own clock. `roles.decide` acts on a view.
+"""
+
+from dataclasses import dataclass, field, replace
+
+from ..protocol.cluster import Memory
+from ..protocol.membership import NodeRecord, RelayReport, Report, SetState
+from .timing import Timing
+
+
+@dataclass(slots=True)
+class Peer:
+    """Another node of the set."""
+
+    report: Report = field(default_factory=Report)
+    heard_us: int = 0
+    renewed_us: int = 0
+    """When the latest renewal of this epoch was sent that it answered with a promise."""
+    steady_since_us: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Handover:
+    """A planned failover."""
+
+    target: str
+    """A node's id; empty: the standby."""
+    until_us: int
+
+
+@dataclass(slots=True)
+class View:
+    memory: Memory
+    """Stored before any action that depends on it, as is `promise_us`."""
+    promise_us: int
+    failover_ms: int
+    ran_us: int
+    """When `decide` last ran; at first when the agent started."""
+    timing: Timing = field(init=False)
+    woke_us: int = field(init=False)
+    """The end of the agent's latest pause. Silence before that is not the other nodes' fault."""
+    changed_us: int = field(init=False)
+    """When it learned the current state."""
+    heard_us: int = 0
+    """When any node last answered."""
+    primary_heard_us: int = 0
+    primary_stamp: int = 0
+    """No stamp that the primary gives under this node's promise is larger."""
+    peers: dict[str, Peer] = field(default_factory=dict)
+    relay: RelayReport | None = None
+    """None while the relay does not answer."""
+    reaches_etcd: bool = False
+    stored: SetState | None = None
+    """What etcd had at the latest read, which `memory.nodes` is from, too."""
+    is_etcd_behind: bool = False
+    """etcd has an older state than this node: it was restored or emptied."""
+    candidate: str = ""
+    """The replica that is becoming the standby."""
+    standby_fit_us: int = 0
+    handover: Handover | None = None
+    is_leaving: bool = False
+    renew_at_us: int = 0
+    put_at_us: int = 0
+
+    def __post_init__(self) -> None:
+        self.timing = Timing.of(self.failover_ms)
+        self.woke_us = self.changed_us = self.ran_us
+
+    @property
+    def id(self) -> str:
+        return self.memory.node.id
+
+    @property
+    def is_primary(self) -> bool:
+        return self.memory.state.primary == self.id and not self.memory.is_superseded
+
+    def others(self) -> list[NodeRecord]:
+        return [node for node in self.memory.members() if node.name != self.memory.node.name]
+
+    def peer(self, node_id: str) -> Peer:
+        return self.peers.get(node_id) or Peer()
+
+    def resume_lease(self, until_us: int) -> None:
+        """A restarted agent continues the lease in the region. All its standbys have renewed that one."""
+        pending = self.memory.pending
+        for state in (self.memory.state, *([pending.state] if pending else [])):
+            if state.has_standby and self.timing.lease < until_us <= self.ran_us + self.timing.lease:
+                self.peers[state.standby] = Peer(renewed_us=until_us - self.timing.lease)
+
+    def see(self, state: SetState, now_us: int) -> None:
+        """Learn a state, from etcd or from another node."""
+        memory, old = self.memory, self.memory.state
+        if state.version <= old.version or state.epoch < old.epoch:
+            return
+        if state.epoch > old.epoch:
+            self._begin_epoch(state, now_us)
+        if state.standby != old.standby:
+            self.standby_fit_us = now_us
+            if state.standby == self.id:
+                # The primary gets time to reach its new standby.
+                self.promise_us = max(self.promise_us, now_us + self.timing.promise)
+        if memory.pending is not None and state.version >= memory.pending.state.version:
+            if state.put_id == memory.pending.state.put_id:
+                memory.heartbeat_us = memory.pending.sent_us
+            memory.pending = None
+        memory.state, self.changed_us, self.is_etcd_behind = state, now_us, False
+        if self.is_primary or old.primary == self.id:
+            # The others learn it at once.
+            self.renew_at_us = 0
+
+    def _begin_epoch(self, state: SetState, now_us: int) -> None:
+        self.memory.failovers += bool(self.memory.state.version)
+        self.memory.heartbeat_us, self.candidate, self.handover = 0, "", None
+        self.heard_us = self.standby_fit_us = now_us
+        for peer in self.peers.values():
+            peer.renewed_us = 0
+        if state.primary != self.id:
+            self.promise_us = max(self.promise_us, now_us + self.timing.promise)
+        elif state.version == 1 or not state.put_id.startswith(f"{self.id}/"):
+            # There was no primary, or it had stopped writing before it handed its role over.
+            self.promise_us = self.primary_stamp = 0
+
+    def see_etcd(self, stored: SetState, asked_us: int, now_us: int) -> None:
+        """The result of a linearizable read that began at `asked_us`."""
+        self.reaches_etcd, self.stored = True, stored
+        self.see(stored, now_us)
+        self.is_etcd_behind = stored.version < self.memory.state.version and asked_us > self.changed_us
+
+    def report(self) -> Report:
+        relay, memory = self.relay, self.memory
+        is_able = relay is not None and not self.is_leaving and not memory.is_superseded
+        if relay is None:
+            relay = RelayReport()
+        return Report(
+            id=self.id,
+            state=memory.state.text,
+            stamp=relay.stamp if is_able and self.reaches_etcd else -1,
+            libraries=relay.libraries,
+            can_stand_by=is_able and not relay.is_syncing and not relay.needs_sync,
+            has_doubt=memory.pending is not None,
+        )
+
+    def answer(self, call: Report, now_us: int) -> Report:
+        """Handle a `renew`. The promise must be stored before the answer is sent. Raises ValueError."""
+        state = self._hear(call, now_us)
+        memory, promise_ms = self.memory, 0
+        is_current = call.id == memory.state.primary != self.id and state.epoch == memory.state.epoch
+        if is_current and call.promise_ms > 0 and not memory.is_superseded and not self._may_lead(now_us):
+            promise_ms = call.promise_ms
+            self.promise_us = max(self.promise_us, now_us + promise_ms * 1000)
+            self.primary_heard_us = now_us
+            self.primary_stamp = max(self.primary_stamp, call.stamp + (promise_ms << 16))
+        return replace(self.report(), number=call.number, promise_ms=promise_ms)
+
+    def _may_lead(self, now_us: int) -> bool:
+        """If its put has succeeded unseen, this node is a primary that sends no heartbeats."""
+        pending = self.memory.pending
+        return pending is not None and now_us - pending.sent_us > self.timing.solo_lease - self.timing.promise
+
+    def note_answer(self, answer: Report, now_us: int) -> None:
+        """Handle the answer to a `renew`. Raises ValueError."""
+        state = self._hear(answer, now_us)
+        self.heard_us = now_us
+        is_current = self.is_primary and state.epoch == self.memory.state.epoch
+        peer = self.peers.get(answer.id)
+        if peer and is_current and answer.promise_ms >= self.failover_ms and answer.number <= now_us:
+            if answer.number - peer.renewed_us > self.timing.silence:
+                peer.steady_since_us = answer.number
+            peer.renewed_us = max(peer.renewed_us, answer.number)
+
+    def _hear(self, report: Report, now_us: int) -> SetState:
+        state = self.memory.state if report.state == self.memory.state.text else SetState.parse(report.state)
+        self.see(state, now_us)
+        if self.memory.record_of(report.id) is not None:
+            peer = self.peers.setdefault(report.id, Peer())
+            peer.report, peer.heard_us = report, now_us
+        return state

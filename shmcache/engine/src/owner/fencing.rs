@@ -1,0 +1,70 @@
+//! The primary lease of a cluster node, as its workers read it from the cluster region (docs/internals/cluster.md).
+//!
+//! The lease is checked before a batch runs and again before its reply, never between its commands: that would split a transaction.
+//! A fenced shard also neither expires nor evicts, so its log gains no records that the next primary lacks.
+
+use super::Owner;
+use crate::clock::boot_us;
+use crate::memory::Pages;
+
+/// Where the cluster region has the end of the lease, in microseconds of CLOCK_BOOTTIME.
+pub const LEASE_UNTIL_AT: u64 = 64;
+/// Where it has the lease's epoch. The agent ends the lease before it changes this word.
+pub const LEASE_EPOCH_AT: u64 = 72;
+/// The epoch of a shard that is in no cluster.
+const UNFENCED: u64 = 1;
+
+#[derive(Default)]
+pub struct Fence {
+    region: Option<Pages>,
+    /// The clock at the latest exact check.
+    checked_us: u64,
+    /// The result of the latest check. It does not change within a batch.
+    pub is_closed: bool,
+}
+
+impl Fence {
+    #[inline]
+    fn epoch_at(&mut self, now_us: impl FnOnce(u64) -> u64) -> u64 {
+        let Some(region) = &self.region else { return UNFENCED };
+        self.checked_us = now_us(self.checked_us);
+        let epoch = region.word(LEASE_EPOCH_AT);
+        self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT);
+        if self.is_closed {
+            0
+        } else {
+            epoch
+        }
+    }
+}
+
+impl Owner {
+    /// Obey the lease in this cluster region from now on.
+    pub fn set_fence(&mut self, region: Pages) {
+        self.fence.region = Some(region);
+        self.lease_epoch();
+    }
+
+    /// The epoch in which the shard may write now; 0 if it is fenced.
+    #[inline]
+    pub fn lease_epoch(&mut self) -> u64 {
+        self.fence.epoch_at(|_| boot_us())
+    }
+
+    /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
+    #[inline]
+    pub fn recent_lease_epoch(&mut self) -> u64 {
+        self.fence.epoch_at(|checked_us| checked_us)
+    }
+
+    /// The shard takes part in a batch that another shard has admitted.
+    pub fn admit_part(&mut self) {
+        self.fence.is_closed = false;
+    }
+
+    /// Whether the shard deletes expired keys and evicts.
+    #[inline]
+    pub(super) fn removes_keys(&self) -> bool {
+        !self.replica && !self.fence.is_closed
+    }
+}

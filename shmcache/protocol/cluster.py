@@ -1,0 +1,183 @@
+"""The cluster region: a node's primary lease, and what its agent must not forget.
+
+Only the agent writes it. It lives as long as the data regions, so a restarted worker obeys the lease.
+
+    offset  size    content
+    0       8       magic "SHMCCLUS"
+    8       4       layout version
+    12      52      zero
+    64      64 x 8  words, uint64: see `Word`
+    576     524288  two bodies (bodies.py) with a `Memory`
+
+Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended.
+"""
+
+import mmap
+import struct
+import time
+from dataclasses import dataclass, field, fields
+from enum import IntEnum
+from typing import Any, Final, Self
+
+from .._engine import LEASE_EPOCH_AT, LEASE_UNTIL_AT
+from .bodies import Bodies
+from .membership import NodeRecord, Orders, SetState
+from .names import cluster_name
+from .regions import mapped, opened, taken
+
+CLUSTER_LAYOUT_VERSION: Final = 1
+FOREVER_US: Final = 1 << 62
+_MAGIC: Final = b"SHMCCLUS"
+_HEADER: Final = struct.Struct("<8sI")
+_WORDS_AT: Final = 64
+_BODIES_AT: Final = _WORDS_AT + 64 * 8
+_BODY_BYTES: Final = 1 << 18
+_BYTES: Final = _BODIES_AT + 2 * _BODY_BYTES
+_U64: Final = struct.Struct("@Q")
+
+
+def boot_us() -> int:
+    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
+
+
+class Word(IntEnum):
+    """Places of the words. The first eight share a cache line."""
+
+    LEASE_UNTIL_US = (LEASE_UNTIL_AT - _WORDS_AT) // 8
+    """Until when the workers may write; 0 on a replica."""
+    LEASE_EPOCH = (LEASE_EPOCH_AT - _WORDS_AT) // 8
+    BODY = 8
+    ORDERS = 9
+    """The serial of `Memory.orders`."""
+    PROMISE_UNTIL_US = 10
+    """Until when this node has promised not to write."""
+    ETCD_CONTACT_US = 11
+    """When etcd last answered."""
+    PRIMARY_CONTACT_US = 12
+    """When the primary last renewed its lease with this node."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pending:
+    """A put whose outcome is not known."""
+
+    state: SetState
+    sent_us: int
+    """When it was first sent."""
+
+
+@dataclass(slots=True)
+class Memory:
+    """What an agent stores before it acts on it, and what observers read."""
+
+    cluster: str = ""
+    cluster_id: str = ""
+    set: str = ""
+    node: NodeRecord = field(default_factory=NodeRecord)
+    """This node. Its incarnation is 0 until it has registered."""
+    nodes: dict[str, NodeRecord] = field(default_factory=dict)
+    """All nodes of the cluster by name, as etcd last had them."""
+    state: SetState = field(default_factory=SetState)
+    """The newest that this node has seen."""
+    pending: Pending | None = None
+    heartbeat_us: int = 0
+    """When the latest successful put of this node was first sent."""
+    ready_epoch: int = 0
+    """The epoch in which all workers are known to be primaries."""
+    orders: Orders = field(default_factory=Orders)
+    is_superseded: bool = False
+    """Another server has registered under this node's name. This one takes no further part."""
+    etcd_error: str = ""
+    """Why etcd cannot be used at present."""
+    failovers: int = 0
+    """Changes of the primary that this node has seen."""
+    events: list[dict[str, Any]] = field(default_factory=list)
+    """The latest changes, each with `number`, `at` (Unix seconds), `kind` and details."""
+
+    @property
+    def role(self) -> str:
+        """primary, standby, replica, or none while the node has no primary to follow."""
+        return "standby" if self.orders.is_standby else self.orders.role or "none"
+
+    def members(self) -> list[NodeRecord]:
+        """The nodes of this node's set, itself included."""
+        return [node for node in self.nodes.values() if node.set == self.set]
+
+    def record_of(self, node_id: str) -> NodeRecord | None:
+        """None if no node has this id now."""
+        return next((node for node in self.nodes.values() if node.id == node_id), None)
+
+    def to_json(self) -> dict[str, Any]:
+        return {one.name: getattr(self, one.name) for one in fields(self)} | {
+            "node": self.node.to_json(),
+            "nodes": [node.to_json() for node in self.nodes.values()],
+            "state": self.state.text,
+            "pending": self.pending and [self.pending.state.text, self.pending.sent_us],
+            "orders": self.orders.to_json(),
+        }
+
+    @classmethod
+    def from_json(cls, found: dict[str, Any]) -> Self:
+        plain = {one.name: found[one.name] for one in fields(cls) if one.name in found}
+        pending = found["pending"]
+        parsed: dict[str, Any] = {
+            "node": NodeRecord.from_json(found["node"]),
+            "nodes": {node.name: node for node in map(NodeRecord.from_json, found["nodes"])},
+            "state": SetState.parse(found["state"]),
+            "pending": pending and Pending(SetState.parse(pending[0]), pending[1]),
+            "orders": Orders.from_json(found["orders"]),
+        }
+        return cls(**plain | parsed)
+
+
+class ClusterRegion:
+    def __init__(self, instance: str, fd: int, *, writable: bool = False) -> None:
+        """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
+        whose, advice = f"the cluster region of instance {instance!r}", "start with --cold"
+        self._map = mapped(fd, _MAGIC, CLUSTER_LAYOUT_VERSION, _BYTES, whose, advice, writable=writable)
+        self._bodies = Bodies(self._map, _WORDS_AT + 8 * Word.BODY, _BODIES_AT, _BODY_BYTES)
+
+    @classmethod
+    def open(cls, instance: str) -> Self:
+        """Read-only. Raises InstanceNotFound if the instance is not in a cluster, LayoutMismatch."""
+        absent = f"instance {instance!r} is not in a cluster: it was started without --cluster"
+        with opened(cluster_name(instance), absent) as fd:
+            return cls(instance, fd)
+
+    @classmethod
+    def take(cls, instance: str, *, gid: int = -1) -> Self:
+        """Writable: as it was left, or new with an expired lease. Raises NoSpace, LayoutMismatch."""
+
+        def form(region: mmap.mmap) -> None:
+            _HEADER.pack_into(region, 0, bytes(8), CLUSTER_LAYOUT_VERSION)
+
+        with taken(cluster_name(instance), _MAGIC, _BYTES, gid, "the cluster region", form) as fd:
+            return cls(instance, fd, writable=True)
+
+    def word(self, word: Word) -> int:
+        return int(_U64.unpack_from(self._map, _WORDS_AT + 8 * word)[0])
+
+    def store(self, word: Word, value: int) -> None:
+        _U64.pack_into(self._map, _WORDS_AT + 8 * word, value)
+
+    def lease_left_us(self) -> int:
+        """Negative if the lease has ended."""
+        return self.word(Word.LEASE_UNTIL_US) - boot_us()
+
+    def store_lease(self, epoch: int, until_us: int) -> None:
+        if epoch != self.word(Word.LEASE_EPOCH):
+            self.store(Word.LEASE_UNTIL_US, 0)
+            self.store(Word.LEASE_EPOCH, epoch)
+        self.store(Word.LEASE_UNTIL_US, until_us)
+
+    def memory(self) -> Memory:
+        """Empty until the first agent has stored it."""
+        found = self._bodies.read()
+        return Memory() if found is None else Memory.from_json(found)
+
+    def store_memory(self, memory: Memory) -> None:
+        self._bodies.write(memory.to_json())
+        self.store(Word.ORDERS, memory.orders.serial)
+
+    def close(self) -> None:
+        self._map.close()

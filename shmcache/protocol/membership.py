@@ -1,0 +1,187 @@
+"""What the nodes of a cluster store and exchange (docs/internals/cluster.md). No I/O.
+
+A node's id is `NAME.REPLICA_ID`. A node that has lost its memory has another one.
+"""
+
+import json
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Any, Final, Literal, Self
+
+SCHEMA: Final = 1
+NO_STANDBY: Final = "*"
+"""The primary has no standby, and sends heartbeats to etcd instead."""
+ALONE: Final = ""
+"""The set has one node, which needs no lease."""
+
+
+def name_of(node_id: str) -> str:
+    return node_id.rpartition(".")[0]
+
+
+def replica_id_of(node_id: str) -> str:
+    return node_id.rpartition(".")[2]
+
+
+def canonical(value: dict[str, Any]) -> str:
+    """The text of a value in etcd."""
+    return json.dumps({"schema": SCHEMA} | value, sort_keys=True, separators=(",", ":"))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Record:
+    """Unknown fields are ignored and missing ones have defaults, so releases can be mixed."""
+
+    @classmethod
+    def from_json(cls, found: dict[str, Any]) -> Self:
+        """Raises TypeError if a field has the wrong type."""
+        values = {}
+        for one in fields(cls):
+            if one.name in found:
+                value = values[one.name] = found[one.name]
+                if isinstance(value, list):
+                    value = values[one.name] = tuple(value)
+                if type(value) is not type(one.default):
+                    raise TypeError(f"{one.name} is not of type {type(one.default).__name__}")
+        return cls(**values)
+
+    def to_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SetState(Record):
+    """The value of `set/NAME`."""
+
+    version: int = 0
+    """Grows with each put. 0: the set does not exist."""
+    epoch: int = 0
+    primary: str = ""
+    standby: str = ALONE
+    put_id: str = ""
+    """The writer's id, a slash and something unique."""
+    failover_ms: int = 0
+    """The primary's `failover_after`, which the heartbeat timeout scales with."""
+    text: str = ""
+    """Exactly as in etcd: puts compare it, and keep the fields that this release does not know."""
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Raises ValueError, TypeError."""
+        return cls.from_json(json.loads(text) | {"text": text}) if text else cls()
+
+    def successor(self, put_id: str, **changes: Any) -> Self:
+        known = {name: value for name, value in self.to_json().items() if name != "text"}
+        changes |= {"version": self.version + 1, "put_id": put_id}
+        return self.parse(canonical(json.loads(self.text or "{}") | known | changes))
+
+    @property
+    def has_standby(self) -> bool:
+        return self.standby not in (NO_STANDBY, ALONE)
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeRecord(Record):
+    """The value of `node/NAME`."""
+
+    id: str = ""
+    incarnation: int = 0
+    """Grows with each new id under this name."""
+    set: str = ""
+    zone: str = ""
+    release: str = ""
+    formats: int = 0
+    """The newest write log format that it reads."""
+    key: str = ""
+    """Its public CURVE key."""
+    agent: str = ""
+    router: str = ""
+    resp: str = ""
+    """HOST:PORT of its Redis port, if it has one."""
+    place: str = ""
+    """Names the kernel, /dev/shm and instance name. Only one server runs in a place at a time."""
+    is_stopped: bool = False
+    """It has shut down gracefully."""
+    ended: tuple[str, ...] = ()
+    """Former ids of this name that are known to run no longer."""
+
+    @property
+    def name(self) -> str:
+        return name_of(self.id)
+
+    def following(self, former: "NodeRecord | None", ids_max: int) -> Self:
+        """This record as it replaces `former` in etcd."""
+        if former is None:
+            return replace(self, incarnation=max(1, self.incarnation))
+        if former.id == self.id:
+            return replace(self, incarnation=former.incarnation, ended=former.ended)
+        has_ended = former.is_stopped or former.place == self.place
+        ended = (*former.ended, former.id) if has_ended else former.ended
+        incarnation = max(former.incarnation + 1, self.incarnation)
+        return replace(self, incarnation=incarnation, ended=ended[-ids_max:])
+
+
+@dataclass(frozen=True, kw_only=True)
+class Orders(Record):
+    """What the agent wants of its relay."""
+
+    serial: int = 0
+    """Grows whenever another field changes."""
+    role: Literal["", "primary", "replica"] = ""
+    """Empty: there is no primary to follow yet."""
+    epoch: int = 0
+    primary: str = ""
+    upstream: str = ""
+    """Of a replica: the primary's router."""
+    is_standby: bool = False
+    """A standby begins no full sync: it must be able to take over at any time."""
+    standbys: tuple[str, ...] = ()
+    """Of a primary: the nodes that must acknowledge a write. During a replacement there are two."""
+    members: tuple[str, ...] = ()
+    """The other nodes of the set."""
+    is_paused: bool = False
+    """The primary refuses writes, to hand its role over."""
+    stamp: int = 0
+    """A new primary's stamps start above this one."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RelayReport(Record):
+    """The relay's answer to its agent."""
+
+    serial: int = 0
+    """Of the orders that all workers obey."""
+    is_replica: bool = False
+    epoch: int = 0
+    is_syncing: bool = False
+    """The data are incomplete: a full sync has begun."""
+    needs_sync: bool = False
+    stamp: int = -1
+    """The newest in the data; -1 unless the agent has asked for it."""
+    libraries: str = ""
+    """The digest of the function libraries."""
+    close: tuple[str, ...] = ()
+    """Members that are connected and within the standby's lag limits, the closest first."""
+    reached: tuple[str, ...] = ()
+    """Standbys that have every write that was acknowledged without them."""
+    is_drained: bool = False
+    """Of a paused primary: the standby has every write, and all of them are answered."""
+    lost_writes: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Report(Record):
+    """A `renew` call, or its answer."""
+
+    id: str = ""
+    state: str = ""
+    """The text of the newest `SetState` that the sender knows."""
+    number: int = 0
+    """The answer repeats it. The caller uses its clock, in microseconds."""
+    promise_ms: int = 0
+    """Requested, or in the answer given. 0: none."""
+    stamp: int = -1
+    """A primary's clock. Of other nodes their newest stamp, or -1 if they cannot take over now."""
+    libraries: str = ""
+    can_stand_by: bool = False
+    has_doubt: bool = False
+    """The sender does not know the outcome of its put. The primary's next put settles it."""

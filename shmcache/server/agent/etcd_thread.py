@@ -1,0 +1,64 @@
+"""The agent's requests to etcd. They run in a thread, so that renewals never wait for them."""
+
+import os
+import queue
+import threading
+from dataclasses import dataclass
+
+from ...cluster.etcd import Etcd
+from ...cluster.registry import Registry
+from ...errors import ProtocolError, ShmcacheError
+from ...limits import ETCD_QUICK_FAILURES, ETCD_TIMEOUT_S, ETCD_TIMEOUT_S_MAX
+from ...protocol.cluster import boot_us
+
+Values = dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    asked_us: int
+    outcome: Registry | ShmcacheError
+
+
+class EtcdThread:
+    """One request at a time. `fileno` becomes readable when it has ended."""
+
+    def __init__(self, etcd: Etcd) -> None:
+        self._etcd = etcd
+        self._requests: queue.SimpleQueue[tuple[Values, Values]] = queue.SimpleQueue()
+        self._results: queue.SimpleQueue[Result] = queue.SimpleQueue()
+        self._done = os.eventfd(0, os.EFD_NONBLOCK)
+        self.busy_since_us = 0
+        threading.Thread(target=self._run, name="etcd", daemon=True).start()
+
+    def fileno(self) -> int:
+        return self._done
+
+    def start(self, old: Values, new: Values) -> None:
+        """A compare-and-swap that also reads all keys; without values, only that read."""
+        self.busy_since_us = boot_us()
+        self._requests.put((old, new))
+
+    def take(self) -> Result:
+        os.eventfd_read(self._done)
+        self.busy_since_us = 0
+        return self._results.get_nowait()
+
+    def _run(self) -> None:
+        failures = 0
+        while True:
+            old, new = self._requests.get()
+            asked_us = boot_us()
+            # Short timeouts find a new leader sooner. Long ones get an answer from an etcd that is slow.
+            timeout_s = ETCD_TIMEOUT_S if failures < ETCD_QUICK_FAILURES else ETCD_TIMEOUT_S_MAX
+            outcome: Registry | ShmcacheError
+            try:
+                values = self._etcd.swap(old, new, timeout_s).values if new else self._etcd.read(timeout_s)
+                outcome = Registry.parse(values)
+                failures *= boot_us() - asked_us > ETCD_TIMEOUT_S * 1e6
+            except ShmcacheError as error:
+                outcome, failures = error, failures + 1
+            except (KeyError, IndexError, TypeError, ValueError) as error:
+                outcome = ProtocolError(f"etcd sent an unexpected reply: {error!r}")
+            self._results.put(Result(asked_us, outcome))
+            os.eventfd_write(self._done, 1)

@@ -1,0 +1,140 @@
+"""A node's view, its region and its registration: the agent's steps between events and decisions."""
+
+import copy
+import secrets
+import time
+from dataclasses import replace
+from typing import Any
+
+from ...cluster.registry import Registry
+from ...cluster.roles import Decision, Put, decide
+from ...cluster.view import View
+from ...errors import ConfigError, ShmcacheError
+from ...limits import CLUSTER_EVENTS_MAX, ETCD_POLL_MS, ETCD_RETRY_MS, ETCD_SILENCE_S
+from ...protocol.cluster import ClusterRegion, Word, boot_us
+from ...protocol.membership import NodeRecord, SetState, name_of
+from .etcd_thread import EtcdThread
+
+
+class Node:
+    def __init__(self, region: ClusterRegion, etcd: EtcdThread, failover_ms: int, log: Any) -> None:
+        self._region, self._etcd, self._log = region, etcd, log
+        self._stored = region.memory()
+        self.view = View(region.memory(), region.word(Word.PROMISE_UNTIL_US), failover_ms, boot_us())
+        self.view.resume_lease(region.word(Word.LEASE_UNTIL_US))
+        self._put: Put | None = None
+        self._registry: Registry | None = None
+        """The latest read, until the node has checked its registration against it."""
+        self._read_at_us = 0
+
+    @property
+    def is_registered(self) -> bool:
+        memory = self.view.memory
+        return memory.nodes.get(memory.node.name) == memory.node
+
+    def change_record(self, **changes: Any) -> None:
+        self.view.memory.node = replace(self.view.memory.node, **changes)
+        self.read_soon()
+
+    def read_soon(self) -> None:
+        self._read_at_us = min(self._read_at_us, boot_us() + ETCD_RETRY_MS * 1000)
+
+    def step(self) -> Decision:
+        """Decide, store the decision, and start what it needs of etcd."""
+        view, now_us = self.view, boot_us()
+        if 0 < self._etcd.busy_since_us < now_us - ETCD_SILENCE_S * 1e6:
+            view.reaches_etcd = False
+        decision = decide(view, now_us)
+        self.store(decision.lease_until_us)
+        self._put = decision.put or (self._put if view.memory.pending else None)
+        if not self._etcd.busy_since_us:
+            self._ask_etcd(now_us)
+        return decision
+
+    def store(self, lease_until_us: int) -> None:
+        """A kill at any point leaves a lease that the stored memory allows."""
+        region, view = self._region, self.view
+        epoch = view.memory.state.epoch
+        region.store(Word.PROMISE_UNTIL_US, view.promise_us)
+        region.store(Word.PRIMARY_CONTACT_US, view.primary_heard_us or region.word(Word.PRIMARY_CONTACT_US))
+        if view.memory != self._stored:
+            before_us = region.word(Word.LEASE_UNTIL_US) if region.word(Word.LEASE_EPOCH) == epoch else 0
+            region.store_lease(epoch, min(lease_until_us, before_us))
+            self._note_changes(self._stored.state)
+            region.store_memory(view.memory)
+            self._stored = copy.copy(view.memory)
+        region.store_lease(epoch, lease_until_us)
+
+    def _note_changes(self, old: SetState) -> None:
+        memory = self.view.memory
+        state = memory.state
+        if state.epoch != old.epoch:
+            is_planned = bool(old.version) and not state.put_id.startswith(f"{state.primary}/")
+            details = {
+                "primary": name_of(state.primary),
+                "former": name_of(old.primary),
+                "epoch": state.epoch,
+            }
+            self._note("failover" if old.version else "joined", **details, planned=is_planned)
+        if state.standby != old.standby and (state.has_standby or old.has_standby):
+            self._note("standby" if state.has_standby else "no_standby", standby=name_of(state.standby))
+        if bool(memory.etcd_error) != bool(self._stored.etcd_error):
+            self._note("etcd_lost" if memory.etcd_error else "etcd_back", reason=memory.etcd_error)
+        if memory.is_superseded and not self._stored.is_superseded:
+            self._note("superseded", node=memory.node.name)
+
+    def _note(self, kind: str, **details: Any) -> None:
+        events = self.view.memory.events
+        event = {"number": events[-1]["number"] + 1 if events else 1, "at": time.time(), "kind": kind}
+        self.view.memory.events = [*events, event | details][-CLUSTER_EVENTS_MAX:]
+        is_trouble = kind in ("failover", "no_standby", "etcd_lost", "superseded")
+        (self._log.warning if is_trouble else self._log.info)(f"cluster: {kind.replace('_', ' ')}", **details)
+
+    def _ask_etcd(self, now_us: int) -> None:
+        memory = self.view.memory
+        registry, self._registry = self._registry, None
+        if registry is not None and (missing := registry.registration(memory, secrets.token_hex(8))):
+            self._etcd.start({key: registry.values.get(key, "") for key in missing}, missing)
+        elif self._put is not None:
+            put, self._put = self._put, None
+            self._etcd.start({f"set/{memory.set}": put.old}, {f"set/{memory.set}": put.new})
+        elif now_us >= self._read_at_us:
+            self._etcd.start({}, {})
+
+    def hear_etcd(self) -> None:
+        result, view, now_us = self._etcd.take(), self.view, boot_us()
+        memory, outcome = view.memory, result.outcome
+        try:
+            if isinstance(outcome, ShmcacheError):
+                raise outcome
+            outcome.check(memory)
+        except ShmcacheError as error:
+            view.reaches_etcd = False
+            is_lasting = isinstance(error, ConfigError)
+            self._read_at_us = now_us + (ETCD_POLL_MS if is_lasting else ETCD_RETRY_MS) * 1000
+            if is_lasting or now_us - self._region.word(Word.ETCD_CONTACT_US) > ETCD_SILENCE_S * 1e6:
+                memory.etcd_error = memory.etcd_error or str(error)[:500]
+            return
+        self._region.store(Word.ETCD_CONTACT_US, now_us)
+        self._read_at_us = now_us + ETCD_POLL_MS * 1000
+        memory.etcd_error, memory.cluster_id = "", outcome.cluster_id or memory.cluster_id
+        view.see_etcd(outcome.state_of(memory.set), result.asked_us, now_us)
+        self._adopt_nodes(outcome)
+        self._registry = None if memory.is_superseded else outcome
+
+    def _adopt_nodes(self, registry: Registry) -> None:
+        view, memory = self.view, self.view.memory
+        is_old = registry.state_of(memory.set).version < memory.state.version
+        # If etcd has lost data, the nodes that the lease depends on must stay reachable.
+        needed = (memory.state.primary, memory.state.standby)
+        known = (node for node in view.others() if is_old or node.id in needed)
+        memory.nodes = registry.nodes | {node.name: node for node in known if _is_newer(node, registry)}
+        memory.is_superseded |= registry.supersedes(memory.node)
+        own = registry.nodes.get(memory.node.name)
+        if own is not None and own.id == memory.node.id:
+            memory.node = replace(memory.node, incarnation=own.incarnation, ended=own.ended)
+        view.peers = {key: peer for key, peer in view.peers.items() if memory.record_of(key) is not None}
+
+
+def _is_newer(node: NodeRecord, registry: Registry) -> bool:
+    return node.name not in registry.nodes or registry.nodes[node.name].incarnation < node.incarnation

@@ -1,0 +1,258 @@
+"""The agent's loop and its control calls (docs/internals/cluster.md)."""
+
+import contextlib
+import os
+import time
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import zmq
+
+from ... import _engine
+from ...cluster.etcd import Etcd
+from ...cluster.registry import prefix_of
+from ...cluster.roles import has_left
+from ...cluster.settings import EtcdSettings
+from ...cluster.view import Handover
+from ...errors import ConfigError, ResponseError, ShmcacheError
+from ...limits import (
+    AGENT_CALL_BYTES_MAX,
+    AGENT_READY_S_MAX,
+    AGENT_RELAY_BUSY_MS,
+    AGENT_SIGN_OFF_S,
+    AGENT_TICK_MS,
+    SWITCHOVER_S_MAX,
+)
+from ...protocol import codec, control, frames
+from ...protocol.cluster import ClusterRegion, boot_us
+from ...protocol.directory import Directory
+from ...protocol.membership import Report, name_of
+from ...protocol.security import Security
+from ..common import exit_codes
+from ..common.logs import configure_logs, logger
+from ..common.poller import Selector
+from ..common.role import StopFlag, report
+from ..common.settings import AgentSettings
+from ..common.sockets import keep_alive, limit_router, listen, send_now
+from ..common.versions import OWN_VERSION
+from .etcd_thread import EtcdThread
+from .node import Node
+from .peers import Peers
+from .relay_link import RelayLink
+
+_MALFORMED = (KeyError, TypeError, ValueError, AttributeError, RecursionError)
+
+
+class Agent:
+    def __init__(self, settings: AgentSettings, log: Any) -> None:
+        """Raises ShmcacheError."""
+        self._settings, self._log = settings, log
+        self._directory = Directory.open(settings.instance)
+        self._region = ClusterRegion.take(settings.instance, gid=settings.gid)
+        prefix = prefix_of(self._region.memory().cluster)
+        etcd = EtcdThread(Etcd(EtcdSettings.from_json(settings.etcd), prefix))
+        self._node = Node(self._region, etcd, settings.failover_ms, log)
+        self._view = self._node.view
+        self._context = zmq.Context(io_threads=1)
+        self._security = Security(**settings.security, log=log)
+        self._selector = Selector()
+        self._selector.add_bell(etcd.fileno(), self._node.hear_etcd)
+        self._peers = Peers(self._context, self._selector, self._security, self._on_answer, log)
+        self._relay = RelayLink(self._context, self._selector, settings, log)
+        self._replies: list[tuple[Any, list[bytes]]] = []
+        """They are sent after the next decision is stored: an answer to `renew` carries a promise."""
+
+    def bind(self) -> str:
+        """Returns the endpoint for other nodes. Raises zmq.ZMQError, ConfigError."""
+        settings = self._settings
+        admin, public = self._context.socket(zmq.ROUTER), self._context.socket(zmq.ROUTER)
+        for socket in (admin, public):
+            limit_router(socket, AGENT_CALL_BYTES_MAX)
+            self._selector.add(socket, partial(self._on_call, socket, socket is admin))
+        keep_alive(public)
+        listen(admin, settings.endpoint, settings.gid)
+        self._security.server(public, settings.listen)
+        host, _, port = settings.listen.rpartition(":")
+        if not int(port) and (former := self._view.memory.node.agent):
+            # Without etcd, the other nodes know only the port of before.
+            with contextlib.suppress(zmq.ZMQError):
+                return listen(public, f"{host}:{former.rpartition(':')[2]}", -1)
+        return listen(public, settings.listen if int(port) else f"{host}:*", -1)
+
+    def announce(self, endpoint: str, stop: StopFlag) -> None:
+        """Complete the node's record, once the router has its port."""
+        while not (routers := self._directory.snapshot().router_endpoints) and not stop.set:
+            time.sleep(0.005)
+
+        def advertised(bound: str) -> str:
+            return f"{self._settings.advertise}:{bound.rpartition(':')[2]}"
+
+        self._node.change_record(
+            agent=f"tcp://{advertised(endpoint)}",
+            router=f"tcp://{advertised(routers[0])}" if routers else "",
+            resp=advertised(str(self._settings.resp_port)) if self._settings.resp_port else "",
+            release=OWN_VERSION,
+            formats=_engine.LOG_VERSION,
+        )
+
+    def run(self, endpoint: str, stop: StopFlag) -> None:
+        ready_by = time.monotonic() + AGENT_READY_S_MAX
+        while not stop.set:
+            self._step()
+            if ready_by and (self._has_role() or time.monotonic() >= ready_by):
+                ready_by = 0
+                report(self._settings, ready=True, endpoints=[endpoint])
+        # In a rolling restart only this process is replaced, and its successor continues the lease.
+        if self._directory.snapshot().state == "stopping":
+            self._sign_off()
+
+    def close(self) -> None:
+        self._selector.close()
+        self._security.close()
+        self._context.destroy(linger=100)
+
+    def _has_role(self) -> bool:
+        view, orders = self._view, self._view.memory.orders
+        if view.is_primary:
+            return self._region.lease_left_us() > 0
+        return bool(orders.role) and view.relay is not None and view.relay.serial == orders.serial
+
+    def _step(self) -> None:
+        view, node = self._view, self._node
+        self._relay.excuse(view.woke_us if boot_us() - view.ran_us <= view.timing.renew else boot_us())
+        view.relay = self._relay.report(boot_us())
+        decision = node.step()
+        now_us, memory = view.ran_us, view.memory
+        replies, self._replies = self._replies, []
+        for socket, message in replies:
+            with contextlib.suppress(zmq.ZMQError):
+                send_now(socket, message)
+                self._selector.used(socket)
+        self._peers.connect(other.agent for other in view.others())
+        if (renewal := decision.renewal) is not None:
+            if view.is_primary:
+                renewal = replace(renewal, stamp=time.time_ns() // 1_000_000 << 16)
+            self._peers.send(control.request("renew", self._addressed(renewal)))
+        is_obeyed = view.relay is not None and view.relay.serial == memory.orders.serial
+        is_urgent = view.relay is not None and bool(
+            not is_obeyed or view.candidate or memory.orders.is_paused
+        )
+        wants_stamp = not view.is_primary and now_us >= view.promise_us
+        self._relay.poll(now_us, memory.orders.serial, is_urgent=is_urgent, wants_stamp=wants_stamp)
+        wait_ms: float = AGENT_RELAY_BUSY_MS if is_urgent else min(AGENT_TICK_MS, view.timing.renew / 5000)
+        if view.promise_us > now_us:
+            wait_ms = min(wait_ms, (view.promise_us - now_us) / 1000)
+        self._selector.run(wait_ms)
+
+    def _addressed(self, report: Report) -> dict[str, Any]:
+        memory = self._view.memory
+        return {"cluster": memory.cluster_id, "set": memory.set, "report": report.to_json()}
+
+    def _report_in(self, message: dict[str, Any]) -> Report:
+        """Raises ConfigError if it is from another set: a port may be reused."""
+        memory = self._view.memory
+        if not memory.cluster_id or (message["cluster"], message["set"]) != (memory.cluster_id, memory.set):
+            raise ConfigError(f"this is node {memory.node.name} of another cluster or set")
+        found = Report.from_json(message["report"])
+        if memory.record_of(found.id) is None:
+            self._node.read_soon()
+        return found
+
+    def _on_answer(self, result: Any) -> None:
+        with contextlib.suppress(ConfigError, *_MALFORMED):
+            self._view.note_answer(self._report_in(result), boot_us())
+
+    def _sign_off(self) -> None:
+        """At a graceful stop: hand over if another node can take the role, then tell etcd."""
+        view, node = self._view, self._node
+        self._leave()
+        until = time.monotonic() + SWITCHOVER_S_MAX
+        while not has_left(view) and self._can_leave() and time.monotonic() < until:
+            self._step()
+        node.change_record(is_stopped=True)
+        until = time.monotonic() + AGENT_SIGN_OFF_S
+        while not node.is_registered and view.reaches_etcd and time.monotonic() < until:
+            self._step()
+
+    def _leave(self) -> None:
+        view = self._view
+        view.is_leaving, view.renew_at_us = True, 0
+        if view.is_primary and view.handover is None:
+            view.handover = Handover("", boot_us() + int(SWITCHOVER_S_MAX * 1e6))
+
+    def _can_leave(self) -> bool:
+        """Whether waiting can get this node out of its role."""
+        view, now_us = self._view, boot_us()
+        peers = [view.peer(other.id) for other in view.others()]
+        willing = (peer for peer in peers if peer.report.can_stand_by)
+        return view.reaches_etcd and any(now_us - peer.heard_us < view.timing.silence for peer in willing)
+
+    def _on_call(self, socket: Any, is_local: bool, message: list[bytes]) -> None:
+        inner = message if is_local else control.unseal(message)
+        if inner is None or len(inner) != 3:
+            return
+        result: Any
+        try:
+            result = self._call(*codec.decode_control(inner[2]), is_local=is_local)
+        except ShmcacheError as error:
+            result = error
+        except _MALFORMED as error:
+            result = ResponseError("PROTOCOL", f"the arguments of the call are invalid: {error!r}")
+        reply = [inner[0], *control.reply(result, frames.request_id_of(inner[1]))]
+        self._replies.append((socket, reply if is_local else control.seal(reply)))
+
+    def _call(self, name: str, arguments: dict[str, Any], *, is_local: bool) -> dict[str, Any]:
+        view = self._view
+        if name == "renew":
+            return self._addressed(view.answer(self._report_in(arguments), boot_us()))
+        if name == "hand_over":
+            self._hand_over(str(arguments.get("to", "")))
+        elif name == "leave" and is_local:
+            self._leave()
+        elif name == "settings" and is_local:
+            return {"etcd": self._settings.etcd, "security": self._settings.security}
+        elif name != "state":
+            raise ResponseError("PROTOCOL", f"unknown control call {name!r}")
+        return self._addressed(view.report()) | {
+            "memory": view.memory.to_json(),
+            "lease_left_ms": max(0, self._region.lease_left_us() // 1000),
+            "relay": view.relay and view.relay.to_json(),
+            "reaches_etcd": view.reaches_etcd,
+            "is_handing_over": view.handover is not None,
+            "is_leaving": view.is_leaving,
+            "has_left": has_left(view),
+            "can_leave": self._can_leave(),
+        }
+
+    def _hand_over(self, name: str) -> None:
+        """Start a planned failover; `state` shows how it ends. Raises ConfigError."""
+        view, memory = self._view, self._view.memory
+        if not view.is_primary:
+            raise ConfigError(
+                f"node {memory.node.name} is not the primary; {name_of(memory.state.primary)} is"
+            )
+        if not view.reaches_etcd:
+            raise ConfigError(f"a failover needs etcd: {memory.etcd_error or 'it does not answer'}")
+        others = {other.name: other.id for other in view.others()}
+        if not others or (name and name not in others):
+            known = ", ".join(sorted(others)) or "none"
+            raise ConfigError(f"set {memory.set} has no replica {name}".rstrip() + f"; its replicas: {known}")
+        view.handover = Handover(others.get(name, ""), boot_us() + int(SWITCHOVER_S_MAX * 1e6))
+
+
+def main(found: dict[str, Any], stop: StopFlag) -> int:
+    """Run until SIGTERM; returns the exit code."""
+    settings = AgentSettings.from_json(found)
+    configure_logs(settings.log_level, settings.log_format)
+    log = logger(process="agent", instance=settings.instance, pid=os.getpid())
+    try:
+        agent = Agent(settings, log)
+        endpoint = agent.bind()
+    except (zmq.ZMQError, ShmcacheError, OSError) as error:
+        report(settings, error=f"agent: {error}", kind=type(error).__name__)
+        return exit_codes.START_FAILED
+    agent.announce(endpoint, stop)
+    agent.run(endpoint, stop)
+    agent.close()
+    return exit_codes.STOPPED

@@ -1,0 +1,67 @@
+"""The agent's calls to its relay, which reads its orders from the cluster region."""
+
+import contextlib
+import threading
+from pathlib import Path
+from typing import Any
+
+import zmq
+
+from ...errors import ShmcacheError
+from ...limits import AGENT_RELAY_BUSY_MS, AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
+from ...protocol import control
+from ...protocol.membership import RelayReport
+from ..common.poller import Selector
+from ..common.settings import AgentSettings
+from ..common.sockets import send_now
+from ..common.supervisor_requests import ask_supervisor
+
+
+class RelayLink:
+    def __init__(self, context: Any, selector: Selector, settings: AgentSettings, log: Any) -> None:
+        self._selector, self._settings, self._log = selector, settings, log
+        self._socket = context.socket(zmq.DEALER)
+        self._socket.linger, self._socket.immediate, self._socket.reconnect_ivl = 0, 1, 20
+        self._socket.connect(settings.relay_endpoint)
+        selector.add(self._socket, self._on_reply)
+        self._report: RelayReport | None = None
+        self._asked_us = self._unanswered_since_us = 0
+        self._serial = -1
+
+    def report(self, now_us: int) -> RelayReport | None:
+        """None while the relay is silent."""
+        return None if self._silent_s(now_us) > AGENT_RELAY_SILENCE_S else self._report
+
+    def _silent_s(self, now_us: int) -> float:
+        return (now_us - self._unanswered_since_us) / 1e6 if self._unanswered_since_us else 0
+
+    def excuse(self, woke_us: int) -> None:
+        """The agent itself was paused until then."""
+        if self._unanswered_since_us:
+            self._unanswered_since_us = max(self._unanswered_since_us, woke_us)
+
+    def poll(self, now_us: int, serial: int, *, is_urgent: bool, wants_stamp: bool) -> None:
+        """Ask for a report if it is time to, and at once for new orders."""
+        is_quick = is_urgent and not self._unanswered_since_us
+        pause_ms = AGENT_RELAY_BUSY_MS if is_quick else AGENT_RELAY_POLL_MS
+        if serial == self._serial and now_us - self._asked_us < pause_ms * 1000:
+            return
+        with contextlib.suppress(zmq.Again):
+            send_now(self._socket, control.request("cluster", {"wants_stamp": wants_stamp}))
+            self._selector.used(self._socket)
+            self._serial, self._asked_us = serial, now_us
+            self._unanswered_since_us = self._unanswered_since_us or now_us
+        if self._report is not None:
+            self._unanswered_since_us = self._unanswered_since_us or now_us
+        if self._silent_s(now_us) > AGENT_RELAY_STUCK_S:
+            self._report, self._unanswered_since_us = None, 0
+            threading.Thread(target=self._replace, name="replace relay", daemon=True).start()
+
+    def _replace(self) -> None:
+        self._log.error("the relay does not answer, replacing it", silent_s=AGENT_RELAY_STUCK_S)
+        with contextlib.suppress(ShmcacheError):
+            ask_supervisor(Path(self._settings.folder), self._settings.instance, "replace_relay")
+
+    def _on_reply(self, message: list[bytes]) -> None:
+        if isinstance(result := control.read_reply(message), dict):
+            self._report, self._unanswered_since_us = RelayReport.from_json(result), 0

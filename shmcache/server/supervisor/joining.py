@@ -1,0 +1,245 @@
+"""How an instance starts as a node of a cluster: its options, the checks before data are touched, its id."""
+
+import contextlib
+import hashlib
+import os
+import socket
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from ... import _engine
+from ...cluster.settings import EtcdSettings
+from ...cluster_options import check_name
+from ...config import Config
+from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
+from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
+from ...protocol import control, curve
+from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
+from ...protocol.membership import NodeRecord, replica_id_of
+from ...protocol.names import cluster_name
+from ...protocol.regions import unlink_region
+from ...protocol.replication import ReplicationRegion, new_identity
+from ...protocol.security import Security, security_settings
+from ..common.paths import ipc_endpoint
+from ..common.settings import AgentSettings
+from ..common.versions import OWN_VERSION
+from .plan import Plan
+
+_WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
+
+
+def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
+    """None without `--cluster`. Raises ConfigError if the options contradict each other."""
+    options = config.cluster
+    if not options.cluster:
+        if given := sorted(name for name in options.model_fields_set if getattr(options, name)):
+            raise ConfigError(f"{given[0]}: this option needs --cluster NAME")
+        return []
+    _check_options(config)
+    etcd = EtcdSettings(
+        urls=options.etcd,
+        ca=_absolute(options.etcd_ca),
+        cert=_absolute(options.etcd_cert),
+        key=_absolute(options.etcd_key),
+        user=options.etcd_user,
+        password_file=_absolute(options.etcd_password_file),
+    )
+    settings = AgentSettings(
+        instance=plan.instance,
+        endpoint=ipc_endpoint(plan.folder, plan.instance, "agent"),
+        relay_endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
+        listen=options.agent_listen or _agent_address(config),
+        advertise=_advertised(config),
+        failover_ms=options.failover_after,
+        etcd=etcd.to_json(),
+        security=security_settings(config),
+        folder=str(plan.folder),
+        gid=plan.gid,
+        log_level=config.log.log_level,
+        log_format=config.log.log_format,
+    )
+    Security(**settings.security).check([settings.listen])
+    _node_name(config)
+    return [settings]
+
+
+def _absolute(path: str) -> str:
+    return path and os.path.abspath(path)
+
+
+def _check_options(config: Config) -> None:
+    options, replication = config.cluster, config.replication
+    needed = {"etcd": options.etcd, "replica-set": options.replica_set, "listen": config.network.listen}
+    if missing := [f"--{name}" for name, value in needed.items() if not value]:
+        raise ConfigError(f"cluster: a node also needs {' and '.join(missing)}")
+    excluded = {
+        "replica-of": (replication.replica_of, "the cluster decides which node it follows"),
+        "peers": (replication.peers, "active-active replication has no primary"),
+        "node": (replication.node, "that numbers active-active peers; a node's name is --node-name"),
+        "announce": (replication.announce, "use --advertise"),
+        "idle-timeout": (config.instance.idle_timeout, "a node must not stop by itself"),
+    }
+    for name, (value, reason) in excluded.items():
+        if value:
+            raise ConfigError(f"cluster: it cannot be combined with --{name}: {reason}")
+    if bool(options.etcd_user) != bool(options.etcd_password_file):
+        raise ConfigError("etcd_user: give both --etcd-user and --etcd-password-file, or neither")
+    if options.etcd_key and not options.etcd_cert:
+        raise ConfigError("etcd_key: it needs --etcd-cert")
+    plain = [url for url in options.etcd if url.startswith("http:")]
+    if (options.etcd_ca or options.etcd_cert) and len(plain) == len(options.etcd):
+        raise ConfigError("etcd: --etcd-ca and --etcd-cert need https URLs")
+    for url in plain:
+        if not options.etcd_plaintext and not curve.is_loopback(url.replace("http:", "tcp:")):
+            raise ConfigError(
+                f"etcd: {url} is not encrypted, and write access to etcd controls the cluster: "
+                "use https, or --etcd-plaintext on a network that you trust"
+            )
+
+
+def _host(endpoint: str) -> str:
+    return endpoint.removeprefix("tcp://").rpartition(":")[0]
+
+
+def _advertised(config: Config) -> str:
+    host = config.cluster.advertise or _host(config.network.listen[0])
+    if host in _WILDCARDS:
+        raise ConfigError(
+            f"advertise: other nodes cannot connect to {host}: give --advertise NAME_OR_ADDRESS"
+        )
+    return host
+
+
+def _agent_address(config: Config) -> str:
+    host, _, port = config.replication.relay_listen.rpartition(":")
+    if port and int(port) > 65533:
+        raise ConfigError("relay_listen: a node needs the two ports above it, too")
+    if port and int(port):
+        return f"{host}:{int(port) + 2}"
+    return f"{host or config.network.listen[0].rpartition(':')[0]}:0"
+
+
+def _node_name(config: Config) -> str:
+    name = config.cluster.node_name or socket.gethostname()
+    try:
+        return check_name(name)
+    except ValueError as error:
+        raise ConfigError(f"node_name: the host name {name!r} cannot name a node: {error}") from None
+
+
+def _place(instance: str) -> str:
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text()
+    # Device numbers of unmounted file systems are reused, but not while a server still maps one.
+    return hashlib.sha256(f"{boot_id} {os.stat('/dev/shm').st_dev} {instance}".encode()).hexdigest()[:16]
+
+
+def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
+    """What the agent starts with: `former`, unless that is of other data or another node."""
+    options, security = config.cluster, config.security
+    node_id = f"{_node_name(config)}.{replica_id}"
+    memory = Memory(cluster=options.cluster, set=options.replica_set)
+    if former and (former.cluster, former.set, former.node.id) == (memory.cluster, memory.set, node_id):
+        memory = former
+    memory.node = replace(
+        memory.node,
+        id=node_id,
+        set=options.replica_set,
+        zone=options.zone,
+        release=OWN_VERSION,
+        formats=_engine.LOG_VERSION,
+        key=curve.load_keypair(security.server_key).public.decode() if security.server_key else "",
+        place=_place(config.instance.name),
+        is_stopped=False,
+    )
+    return memory
+
+
+def _former_memory(config: Config) -> Memory | None:
+    if not config.instance.cold:
+        with (
+            contextlib.suppress(InstanceNotFound, LayoutMismatch),
+            contextlib.closing(ClusterRegion.open(config.instance.name)) as region,
+        ):
+            return region.memory()
+    return None
+
+
+def check_cluster(config: Config, settings: AgentSettings, log: Any) -> None:
+    """Whether this node may join. It changes nothing, here or in etcd. Raises ConfigError, Unavailable."""
+    # Most instances need neither these nor the HTTP library.
+    from ...cluster.etcd import Etcd
+    from ...cluster.registry import Registry, prefix_of
+
+    former = _former_memory(config)
+    memory = _memory(config, former, replica_id_of(former.node.id) if former else "")
+    until = time.monotonic() + CLUSTER_JOIN_S
+    etcd = Etcd(EtcdSettings.from_json(settings.etcd), prefix_of(memory.cluster))
+    with contextlib.closing(etcd):
+        while True:
+            try:
+                etcd.check_version(ETCD_TIMEOUT_S_MAX / 2)
+                registry = Registry.parse(etcd.read(ETCD_TIMEOUT_S_MAX / 2))
+                break
+            except Unavailable as error:
+                if memory.state.version:
+                    log.warning("starting without etcd, in the previous role", reason=str(error))
+                    return
+                if time.monotonic() >= until:
+                    raise
+                time.sleep(0.2)
+    registry.check(memory)
+    if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
+        _check_unused(found, memory, settings)
+
+
+def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
+    secure = Security(**settings.security).client
+    try:
+        answer = control.call(found.agent, "state", {}, CLUSTER_PROBE_S, prepare=secure, is_sealed=True)
+    except CacheTimeout:
+        return
+    if answer["report"]["id"] == found.id:
+        raise ConfigError(
+            f"node_name: a node named {found.name!r} is running in cluster {memory.cluster!r} at "
+            f"{found.router}: give this one another --node-name"
+        )
+
+
+def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool) -> None:
+    """Before any process starts, so that the workers are fenced from their first request.
+
+    `is_complete`: every shard has kept its memory. Otherwise the node gets a new id, and so does not count as
+    the primary or standby that it was: an empty primary never empties its replicas.
+    """
+    if not config.cluster.cluster:
+        with contextlib.suppress(FileNotFoundError):
+            unlink_region(cluster_name(plan.instance))
+        return
+    with (
+        contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as replication,
+        contextlib.closing(ClusterRegion.take(plan.instance, gid=plan.gid)) as region,
+    ):
+        identity, former = replication.identity(), region.memory()
+        assert identity is not None
+        was_other = former.cluster not in ("", config.cluster.cluster)
+        if not is_complete or former.is_superseded or was_other:
+            identity = replace(new_identity(), epoch=identity.epoch, syncing=identity.syncing)
+            replication.store_identity(identity)
+        memory = _memory(config, former, identity.replica_id)
+        region.store_lease(0, 0)
+        if memory is not former:
+            # The promises of a former server in this place are not known.
+            region.store(Word.PROMISE_UNTIL_US, boot_us() + config.cluster.failover_after * 1000)
+        region.store_memory(memory)
+
+
+def ready_text(config: Config) -> str:
+    """For the line that says that the instance is ready."""
+    if not config.cluster.cluster:
+        return ""
+    with contextlib.closing(ClusterRegion.open(config.instance.name)) as region:
+        memory = region.memory()
+    role = "waiting for a primary" if memory.role == "none" else memory.role
+    return f"node {memory.node.name} of {memory.cluster}/{memory.set} ({role}), "

@@ -1,0 +1,12 @@
+"""The etcd that tests share if they do not harm it. Each test has a cluster name of its own."""
+
+import pytest
+
+from tests.support.etcd import etcd_cluster
+
+
+@pytest.fixture(scope="session")
+def etcd():
+    with etcd_cluster() as cluster:
+        cluster.wait_ready()
+        yield cluster

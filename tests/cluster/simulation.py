@@ -1,0 +1,361 @@
+"""The real `View` and `decide` in a simulated world: drifting clocks, lost and late messages, kills, pauses.
+
+Each step checks that at most one node writes, and that a new primary has every acknowledged write.
+Times are milliseconds.
+"""
+
+import copy
+import heapq
+import itertools
+import random
+
+from shmcache.cluster import roles
+from shmcache.cluster.view import Handover, View
+from shmcache.protocol.cluster import Memory
+from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetState, name_of
+
+STEP = 20
+FAILOVER_MS = 1_500
+FAULTS = ("host", "agent", "pause", "stall", "slow", "forget", "busy", "planned", "isolate", "cut", "etcd")
+
+
+class Violation(AssertionError):
+    pass
+
+
+class Node:
+    """One incarnation. `memory`, `promise_us` and `lease` are its region; `view` is its agent."""
+
+    def __init__(self, world, name, life, up_at):
+        self.world, self.name, self.life, self.up_at = world, name, life, up_at
+        self.id, self.rate = f"{name}.{life}", world.random.choice((0.9, 1.0, 1.1))
+        record = NodeRecord(id=self.id, set="s0", router=name, place=name, incarnation=life)
+        self.memory = Memory(set="s0", node=record)
+        self.promise_us = self.clock(up_at) + FAILOVER_MS * 1000
+        self.lease, self.view = (0, 0), None
+        self.paused_until = self.busy_until = self.read_at = self.synced_at = 0
+        self.obeyed, self.end = Orders(serial=-1), 0
+        self.log, self.acks, self.is_syncing, self.needs_sync = [], {}, False, False
+
+    def clock(self, at=None):
+        return int((10_000 + (self.world.t if at is None else at)) * 1000 * self.rate)
+
+    @property
+    def runs(self):
+        return self.world.t >= max(self.up_at, self.paused_until)
+
+    @property
+    def has_lease(self):
+        return self.runs and self.clock() < self.lease[1]
+
+    def start_agent(self):
+        self.view = View(copy.copy(self.memory), self.promise_us, FAILOVER_MS, self.clock())
+        self.view.resume_lease(self.lease[1])
+
+    def store(self):
+        if self.view.memory.state.version < self.memory.state.version:
+            raise Violation(f"{self.id} goes back to an older state")
+        self.memory, self.promise_us = copy.copy(self.view.memory), self.view.promise_us
+
+    def run_agent(self):
+        world = self.world
+        self.view.relay = self.relay_report() if world.t >= self.busy_until else None
+        decision = roles.decide(self.view, self.clock())
+        self.store()
+        self.lease = self.memory.state.epoch, decision.lease_until_us
+        if decision.renewal is not None:
+            for other in self.view.others():
+                world.send(self, other.name, Node.on_renew, self.name, decision.renewal)
+        if decision.put is not None or world.t >= self.read_at:
+            self.read_at = world.t + 1_000
+            world.ask_etcd(self, decision.put)
+
+    def on_renew(self, sender, call):
+        answer = self.view.answer(call, self.clock())
+        self.run_agent()
+        self.world.send(self, sender, Node.on_answer, answer)
+
+    def on_answer(self, answer):
+        self.view.note_answer(answer, self.clock())
+
+    def on_etcd(self, asked_us, state, nodes):
+        if state is None:
+            self.view.reaches_etcd, self.read_at = False, self.world.t + 100
+        else:
+            self.view.see_etcd(state, asked_us, self.clock())
+            self.view.memory.nodes = nodes
+
+    def relay_report(self):
+        orders, length = self.obeyed, len(self.log)
+        acks = {node: have for node, (have, at) in self.acks.items() if self.world.t - at < 1_000}
+        reached = tuple(node for node in orders.standbys if acks.get(node, -1) >= self.end)
+        return RelayReport(
+            serial=orders.serial,
+            is_replica=orders.role == "replica",
+            epoch=orders.epoch or 1,
+            is_syncing=self.is_syncing,
+            needs_sync=self.needs_sync,
+            stamp=0 if self.is_syncing else 1 + max(self.log[-1:], default=0),
+            close=tuple(node for node, have in acks.items() if length - have <= 1_000 // STEP),
+            reached=reached,
+            is_drained=orders.is_paused and all(acks.get(node) == length for node in orders.standbys),
+        )
+
+    def run_relay(self):
+        world, orders = self.world, self.memory.orders
+        if orders.serial != self.obeyed.serial and world.random.random() < 0.5:
+            if orders.role == "primary" and self.is_syncing:
+                self.log, self.is_syncing = [], False
+            if orders.epoch != self.obeyed.epoch:
+                self.acks, self.needs_sync = {}, False
+            self.obeyed, self.end = orders, len(self.log)
+        primary = world.nodes.get(name_of(self.obeyed.primary))
+        if self.obeyed.role != "replica" or primary.id != self.obeyed.primary or not primary.runs:
+            return
+        if (primary.obeyed.role, primary.obeyed.epoch) != ("primary", self.obeyed.epoch):
+            return
+        if world.reaches(primary.name, self.name) and world.reaches(self.name, primary.name):
+            self.follow(primary)
+
+    def follow(self, primary):
+        world, length = self.world, len(self.log)
+        if not self.is_syncing and self.log[-1:] != primary.log[max(0, length - 1) : length]:
+            self.needs_sync = self.obeyed.is_standby
+            if self.needs_sync:
+                return
+            self.is_syncing, self.synced_at, self.log = True, world.t + 500, []
+        if world.t >= self.synced_at and world.random.random() < 0.4:
+            self.log, self.is_syncing = self.log + primary.log[len(self.log) :], False
+            world.send(self, primary.name, Node.on_ack, self.id, self.obeyed.epoch, len(self.log))
+
+    def on_ack(self, sender, epoch, length):
+        orders = self.obeyed
+        if (orders.role, orders.epoch) != ("primary", epoch):
+            return
+        self.acks[sender] = max(length, self.acks.get(sender, (0, 0))[0]), self.world.t
+        have = min((self.acks.get(node, (0, 0))[0] for node in orders.standbys), default=0)
+        if self.has_lease and have > self.world.acked[0]:
+            self.world.acked = have, self.log[have - 1]
+
+
+class World:
+    def __init__(self, nodes, seed, faults=FAULTS):
+        self.random, self.faults, self.t = random.Random(seed), faults, 0
+        self.nodes = {name: Node(self, name, 1, 0) for name in "abcde"[:nodes]}
+        self.state, self.registered = SetState(), {}
+        self.cuts, self.events, self.numbers = set(), [], itertools.count(1)
+        self.etcd_down_until = self.etcd_slow_until = self.quiet_until = self.heal_at = 0
+        self.acked, self.wrote_at, self.wrote_epoch = (0, 0), 0, 0
+
+    def reaches(self, one, other):
+        return (one, other) not in self.cuts
+
+    def later(self, delay, action, *arguments):
+        heapq.heappush(self.events, (self.t + delay, next(self.numbers), action, arguments))
+
+    def send(self, sender, to, handler, *arguments):
+        for _ in range(1 + (self.random.random() < 0.01)):
+            delay = 1_000 if self.random.random() < 0.03 else STEP
+            self.later(delay, self.deliver, sender.name, self.nodes[to], handler, arguments)
+
+    def deliver(self, sender, node, handler, arguments):
+        if not self.reaches(sender, node.name) or self.nodes[node.name] is not node or node.view is None:
+            return
+        if node.runs:
+            handler(node, *arguments)
+        else:
+            self.later(node.paused_until - self.t, self.deliver, node.name, node, handler, arguments)
+
+    def ask_etcd(self, node, put):
+        is_late = put is not None and (self.t < self.etcd_slow_until or self.random.random() < 0.05)
+        asked = node, node.view, node.clock(), put, self.reaches(node.name, "etcd")
+        self.later(1_500 if is_late else STEP, self.run_etcd, *asked)
+
+    def run_etcd(self, node, view, asked_us, put, arrives):
+        works = arrives and self.t >= self.etcd_down_until
+        if works and self.nodes[node.name] is node:
+            self.registered[node.name] = node.memory.node.following(self.registered.get(node.name), 4)
+        if works and put is not None and put.old == self.state.text:
+            self.change_state(SetState.parse(put.new))
+        state = self.state if works and self.reaches("etcd", node.name) else None
+        if view is node.view:
+            self.deliver(node.name, node, Node.on_etcd, (asked_us, state, dict(self.registered)))
+
+    def change_state(self, state):
+        if state.version != self.state.version + 1 or state.epoch < self.state.epoch:
+            raise Violation(f"{state} follows {self.state}")
+        if state.epoch > self.state.epoch and state.primary != self.state.standby:
+            # The primary was lost without a standby, or with it: acknowledged writes may be lost.
+            self.acked = 0, 0
+        self.state = state
+
+    def step(self):
+        self.t += STEP
+        if self.t >= self.heal_at:
+            self.cuts = set()
+        if self.faults and self.t >= self.quiet_until and self.random.random() < STEP / 1_500:
+            getattr(self, f"fault_{self.random.choice(self.faults)}")()
+        while self.events and self.events[0][0] <= self.t:
+            _, _, action, arguments = heapq.heappop(self.events)
+            action(*arguments)
+        for node in self.nodes.values():
+            if node.runs:
+                if node.view is None:
+                    node.start_agent()
+                node.run_agent()
+                if self.t >= node.busy_until:
+                    node.run_relay()
+        self.write()
+
+    def run(self, ms):
+        for _ in range(ms // STEP):
+            self.step()
+
+    def writers(self):
+        nodes = (node for node in self.nodes.values() if node.has_lease)
+        return [node for node in nodes if node.obeyed.role == "primary" and not node.obeyed.is_paused]
+
+    def write(self):
+        if len(holders := [node.id for node in self.nodes.values() if node.has_lease]) > 1:
+            raise Violation(f"{self.t} ms: {holders} have a lease")
+        for node in self.writers():
+            length, last = self.acked
+            if length and node.log[length - 1 : length] != [last]:
+                raise Violation(f"{self.t} ms: {node.id} lacks acknowledged writes")
+            if node.lease[0] < self.wrote_epoch:
+                raise Violation(f"{self.t} ms: {node.id} writes in a past epoch")
+            node.log.append(next(self.numbers))
+            self.wrote_at, self.wrote_epoch = self.t, node.lease[0]
+
+    @property
+    def is_healthy(self):
+        has_standby = self.state.has_standby or len(self.nodes) == 1
+        return has_standby and bool(self.writers())
+
+    def run_until_healthy(self, most_ms):
+        """Returns how long it took."""
+        began = self.t
+        while not self.is_healthy:
+            self.step()
+            if self.t - began > most_ms:
+                raise Violation(f"no writer or no standby after {most_ms} ms: {self.state}")
+        return self.t - began
+
+    def pause_ms(self, most_ms):
+        """How long no node writes from now on."""
+        began = self.t
+        while not self.writers() and self.t - began < most_ms:
+            self.step()
+        return self.t - began
+
+    # --- faults ----------------------------------------------------------------------------------------
+    def any_node(self):
+        return self.random.choice(list(self.nodes.values()))
+
+    @property
+    def primary(self):
+        return self.nodes.get(name_of(self.state.primary)) or self.any_node()
+
+    @property
+    def standby(self):
+        return self.nodes.get(name_of(self.state.standby)) or self.any_node()
+
+    def kill(self, node, away_ms):
+        self.nodes[node.name] = Node(self, node.name, node.life + 1, self.t + away_ms)
+
+    def cut(self, side, other, ms, *, both_ways=True):
+        self.cuts = {(x, y) for x in side for y in other if x != y}
+        self.cuts |= {(y, x) for x, y in self.cuts if both_ways}
+        self.heal_at = self.t + ms
+
+    def pause(self, node, ms):
+        node.paused_until = self.t + ms
+
+    def fault_host(self):
+        self.kill(self.any_node(), self.random.choice((100, 5_000)))
+
+    def fault_agent(self):
+        self.any_node().view = None
+
+    def fault_pause(self):
+        self.pause(self.any_node(), self.random.choice((300, 1_000, 5_000)))
+
+    def fault_stall(self):
+        """The primary stops just after a renewal, and is then cut off from its standby and etcd."""
+        primary = self.primary
+
+        def stall():
+            self.pause(primary, 950)
+            self.cut([primary.name], ["etcd", self.standby.name], 3_000)
+
+        if primary.view is not None:
+            primary.view.renew_at_us = 0
+            self.later(2 * STEP, stall)
+
+    def fault_slow(self):
+        """The primary stops for more than a promise while etcd is slow, and may hear nothing of it."""
+        self.pause(self.primary, 1_800)
+        self.etcd_slow_until = self.t + 3_000
+        self.cut([self.primary.name], ["etcd"], 5_000)
+        if self.random.random() < 0.3:
+            self.heal_at = self.quiet_until = self.t + 70_000
+            self.later(1_700, self.cuts.add, ("etcd", self.standby.name))
+
+    def fault_forget(self):
+        """A put that replaces the standby is late; the primary's agent dies, and the pair is cut off."""
+        primary, pair = self.primary, {self.primary.name, self.standby.name}
+
+        def forget():
+            primary.view = None
+            self.cut(pair, {*self.nodes, "etcd"} - pair, 5_000)
+
+        self.pause(self.standby, 900)
+        self.etcd_slow_until = self.t + 1_300
+        self.later(1_200, forget)
+
+    def fault_busy(self):
+        node, primary = self.any_node(), self.primary
+        node.busy_until = self.t + self.random.choice((900, 5_000))
+        if node is not self.standby and self.random.random() < 0.5:
+            self.pause(self.standby, 5_000)
+            self.later(self.random.choice((900, 1_500)), self.pause, primary, 5_000)
+
+    def fault_planned(self):
+        if (view := self.primary.view) is not None:
+            target = self.random.choice(["", self.any_node().id])
+            view.handover = Handover(target, self.primary.clock() + 10_000_000)
+
+    def fault_isolate(self):
+        others = [node for node in self.nodes.values() if node is not self.primary]
+        away = [node.name for node in others] + ["etcd"] * (self.random.random() < 0.8)
+        self.cut([self.primary.name], away, 3_000, both_ways=self.random.random() < 0.5)
+        self.cuts.add(("etcd", self.primary.name))
+        for node in others if self.random.random() < 0.5 else ():
+            node.view = None
+
+    def fault_cut(self):
+        names = [*self.nodes, "etcd"]
+        side = [name for name in names if self.random.random() < 0.5]
+        ms = self.random.choice((500, 3_000, 8_000))
+        self.cut(side, [name for name in names if name not in side], ms, both_ways=self.random.random() < 0.5)
+
+    def fault_etcd(self):
+        self.etcd_down_until = self.t + self.random.choice((1_000, 10_000))
+
+
+def history(nodes, seed, ms=20_000, faults=FAULTS):
+    """Random faults, then none. Raises Violation."""
+    world = World(nodes, seed, faults)
+    world.run(ms)
+    world.faults = ()
+    world.run(max(world.heal_at, world.etcd_down_until, world.t) - world.t + 6_000)
+    # Without a standby, a takeover waits 60 s on a clock that may be slow.
+    world.run_until_healthy(80_000)
+    return world
+
+
+def settled(nodes, seed=0):
+    world = World(nodes, seed, ())
+    world.run(3_000 + STEP * (seed % 20))
+    world.run_until_healthy(10_000)
+    return world

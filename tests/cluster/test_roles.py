@@ -1,0 +1,145 @@
+"""The failover protocol keeps its invariants in simulated histories, and needs each of its rules."""
+
+import inspect
+import os
+import statistics
+import textwrap
+
+import pytest
+
+from shmcache.cluster import roles
+from shmcache.cluster.timing import Timing
+from shmcache.cluster.view import Handover, View
+from tests.cluster.simulation import Violation, history, settled
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3, 5])
+def test_invariants_hold_under_random_faults(nodes):
+    for seed in range(6):
+        history(nodes, seed)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(36_000)
+def test_invariants_hold_in_many_histories():
+    first = int(os.environ.get("HISTORY_SEED", 100))
+    for seed in range(first, first + int(os.environ.get("HISTORIES", 2_000))):
+        try:
+            history(1 + seed % 5, seed)
+        except Violation as error:
+            pytest.fail(f"seed {seed}: {error}")
+
+
+def rewrite(monkeypatch, owner, name, old, new):
+    """Run a function of the product with a part of its source replaced."""
+    function = getattr(owner, name)
+    source = textwrap.dedent(inspect.getsource(function)).removeprefix("@classmethod\n")
+    assert source.count(old) == 1
+    found = {}
+    exec(source.replace(old, new), function.__globals__, found)
+    monkeypatch.setattr(owner, name, classmethod(found[name]) if inspect.ismethod(function) else found[name])
+
+
+# A rule, how it is left out, and the faults and seed that show the consequence.
+OMISSIONS = {
+    "the lease is shorter than the promise": (Timing, "of", "1_500, 1_200", "1_500, 1_900", "isolate"),
+    "the lease counts from the call": (View, "note_answer", "us, answer.number)", "us, now_us)", "stall"),
+    "a promise is stored": (
+        View,
+        "__post_init__",
+        "self.timing =",
+        "self.promise_us = 0; self.timing =",
+        "isolate",
+    ),
+    "a pending put is stored": (
+        View,
+        "__post_init__",
+        "self.timing =",
+        "self.memory.pending = None; self.timing =",
+        "forget",
+    ),
+    "a new primary waits for its promise": (roles, "lease_until", " or now_us < view.promise_us", "", "slow"),
+    "both standbys renew": (
+        roles,
+        "lease_until",
+        "[memory.pending] if memory.pending else []",
+        "[]",
+        "forget",
+    ),
+    "a candidate catches up": (roles, "_lead", "(obeyed and wanted in obeyed.reached)", "True", "busy"),
+    "both standbys acknowledge": (
+        roles,
+        "_orders_to_lead",
+        "view.candidate, pending.state.standby if pending else ALONE",
+        "view.candidate",
+        "forget",
+    ),
+    "a standby in doubt stops renewing": (View, "answer", " and not self._may_lead(now_us)", "", "slow"),
+    "a lone primary needs heartbeats": (Timing, "of", "30_000", "900_000", "slow"),
+    "a primary stops before it hands over": (roles, "_lead", " and obeyed.is_drained", "", "planned"),
+}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("rule", OMISSIONS)
+def test_each_rule_is_needed(rule, monkeypatch):
+    *omission, fault = OMISSIONS[rule]
+    rewrite(monkeypatch, *omission)
+    with pytest.raises(Violation):
+        for seed in range(300):
+            history(3, seed, faults=(fault, fault, "isolate"))
+
+
+def test_the_standby_writes_within_the_target():
+    pauses = []
+    for seed in range(20):
+        world = settled(3, seed)
+        world.kill(world.primary, 60_000)
+        pauses.append(world.pause_ms(10_000))
+    assert statistics.median(pauses) <= 1_700
+    assert max(pauses) <= 3_500
+
+
+@pytest.mark.parametrize("lost", ["etcd", "standby"])
+def test_a_primary_writes_on_while_it_reaches_its_standby_or_etcd(lost):
+    world = settled(2)
+    primary, epoch = world.primary, world.state.epoch
+    world.cut([*world.nodes, "etcd"], ["etcd" if lost == "etcd" else world.standby.name], 200_000)
+    paused = 0
+    for _ in range(5_000):
+        world.step()
+        paused += world.writers() != [primary]
+    # Three in a hundred simulated messages are a second late.
+    assert paused < 100
+    assert world.state.epoch == epoch
+
+
+def test_a_primary_that_hears_nothing_yields():
+    world = settled(3)
+    primary = world.primary
+    world.cut([*world.nodes, "etcd"], [primary.name], 100_000, both_ways=False)
+    world.run(7_000)
+    assert world.writers()
+    assert world.primary is not primary
+
+
+def test_a_planned_failover_waits_for_no_promise():
+    world = settled(3)
+    target = next(node for node in world.nodes.values() if node not in (world.primary, world.standby))
+    world.primary.view.handover = Handover(target.id, world.primary.clock() + 10_000_000)
+    paused = 0
+    for _ in range(300):
+        world.step()
+        paused += not world.writers()
+    assert world.writers() == [target]
+    assert paused < 25
+
+
+def test_the_survivor_takes_over_when_primary_and_standby_restart_empty():
+    world = settled(3)
+    survivor = next(node for node in world.nodes.values() if node not in (world.primary, world.standby))
+    for node in (world.primary, world.standby):
+        world.kill(node, 100)
+    assert world.pause_ms(10_000) < 5_000
+    assert world.writers() == [survivor]
