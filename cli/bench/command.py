@@ -7,6 +7,7 @@ def register(app: typer.Typer) -> None:
     from .against import against
     from .cache import cache
     from .commands import commands
+    from .failover import failover
     from .observing import observing
     from .replay_command import replay
     from .report import report
@@ -17,6 +18,7 @@ def register(app: typer.Typer) -> None:
     group.command("against")(against)
     group.command("cache")(cache)
     group.command("commands")(commands)
+    group.command("failover")(failover)
     group.command("observing")(observing)
     group.command("replay")(replay)
     group.command("report")(report)

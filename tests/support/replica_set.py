@@ -73,10 +73,13 @@ class ReplicaSet:
 
     def kill_host(self, node: RunningInstance) -> None:
         """All its processes die, and its memory is lost."""
+        self.kill_processes(node)
+        remove_objects(node.name)
+
+    def kill_processes(self, node: RunningInstance) -> None:
         children = psutil.Process(node.pid).children()
         node.kill()
         wait_until(lambda: not any(map(_is_alive, children)), SETTLE_S, "the end of its processes")
-        remove_objects(node.name)
 
 
 def _is_alive(process: psutil.Process) -> bool:

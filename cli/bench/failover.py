@@ -1,0 +1,263 @@
+"""`shmcache bench failover`: the pause when a primary dies or hands over, and the cost of a cluster."""
+
+import contextlib
+import random
+import signal
+import statistics
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import count, repeat
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from ..options import Json
+from .suite import Row, chosen_rows, emit, missing
+
+if TYPE_CHECKING:
+    from .failover_servers import Node
+
+ROWS: Final = ("death", "planned", "rolling", "cost")
+_VALUE: Final = bytes(64)
+_KEYS: Final = [f"key:{number:012}" for number in range(500)]
+_BATCH: Final = 20
+_PROBE_PAUSE_S: Final = 0.005
+_SENTINEL_TIMEOUT_S: Final = 0.2
+_SENTINEL_ROUNDS_MAX: Final = 10
+
+
+def failover(
+    rows: Annotated[str, typer.Option("--rows", help=f"Which of {', '.join(ROWS)} to run.")] = ",".join(ROWS),
+    rounds: Annotated[int, typer.Option("--rounds", help="Failovers of each kind.", min=1, max=10_000)] = 10,
+    as_json: Json = False,
+) -> None:
+    """Compare the pause after a primary's death with Redis Sentinel; measure planned failovers. Needs etcd."""
+    from .peers import PeerMissing
+
+    runs = {"death": _deaths, "planned": _planned, "rolling": _rolling, "cost": _cost}
+    found: list[Row] = []
+    for name in chosen_rows(rows, ROWS):
+        try:
+            found += runs[name](rounds)
+        except PeerMissing as error:
+            found.append(missing(name, "etcd", str(error)))
+    emit({"benchmark": "failover", "rounds": rounds}, f"failover, {rounds} rounds", found, as_json)
+
+
+class _Writer:
+    """Writes in a thread, and keeps when each successful call began and ended."""
+
+    def __init__(self, write: Callable[[], object], errors: type[Exception]) -> None:
+        self._write, self._errors = write, errors
+        self.calls: list[tuple[float, float]] = []
+        self.failures: list[Exception] = []
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        done = threading.Event()
+
+        def work() -> None:
+            while not done.wait(_PROBE_PAUSE_S):
+                began = time.monotonic()
+                try:
+                    self._write()
+                    self.calls.append((began, time.monotonic()))
+                except self._errors as error:
+                    self.failures.append(error)
+
+        thread = threading.Thread(target=work)
+        thread.start()
+        try:
+            self.await_write(time.monotonic())
+            yield
+        finally:
+            done.set()
+            thread.join()
+
+    def await_write(self, after: float) -> float:
+        """Seconds from `after` to the end of the first call that began later."""
+        from .failover_servers import wait_for
+
+        wait_for("a write", lambda: self.calls and self.calls[-1][0] > after)
+        return next(ended for began, ended in self.calls if began > after) - after
+
+    def longest_pause(self, after: float) -> float:
+        ends = [ended for _, ended in self.calls if ended > after]
+        return max(later - earlier for earlier, later in zip([after, *ends], ends, strict=False))
+
+
+def _pipeline_of(client: Any, *, increments: bool = False) -> Callable[[], object]:
+    numbers = count()
+
+    def write() -> object:
+        pipeline = client.pipeline(transaction=False)
+        for _ in range(_BATCH):
+            pipeline.set(_KEYS[next(numbers) % len(_KEYS)], _VALUE)
+        # It cannot be repeated, so it shows every lost reply as a failure.
+        return (pipeline.incr("count") if increments else pipeline).execute()
+
+    return write
+
+
+@contextlib.contextmanager
+def _writing(nodes: "list[Node]", *, increments: bool) -> Iterator[_Writer]:
+    import shmcache
+
+    with shmcache.connect("tcp://" + ",".join(node.address for node in nodes)) as client:
+        writer = _Writer(_pipeline_of(client, increments=increments), shmcache.ShmcacheError)
+        with writer.running():
+            yield writer
+
+
+def _deaths(rounds: int) -> list[Row]:
+    from .failover_servers import settled, shmcache_set
+    from .peers import PeerMissing
+
+    pauses = []
+    with shmcache_set() as nodes:
+        settled(nodes)
+        with _writing(nodes, increments=False) as writer:
+            for _ in range(rounds):
+                primary = settled(nodes)
+                # At any point between two renewals.
+                time.sleep(random.uniform(0.25, 0.5))
+                primary.freeze()
+                pauses.append(writer.await_write(time.monotonic()))
+                primary.remove()
+                primary.start()
+    rows, note = [], f"{len(writer.failures)} failed calls"
+    for name in ("redis-server", "valkey-server"):
+        try:
+            theirs = [_sentinel_death(name) for _ in range(min(rounds, _SENTINEL_ROUNDS_MAX))]
+        except PeerMissing as error:
+            theirs = []
+            rows.append(missing("first write after the primary's death", name, str(error)))
+        for what, summary in (("median", statistics.median), ("slowest", max)):
+            ours, peer = summary(pauses), summary(theirs) if theirs else None
+            work, ratio = f"first write after the primary's death, {what}", peer and round(peer / ours, 2)
+            if theirs or name == "redis-server":
+                rows.append(Row(work, ours, "s", "", f"{name} with Sentinel", peer, ratio, note=note))
+    return rows
+
+
+def _sentinel_death(name: str) -> float:
+    from redis import RedisError, Sentinel
+    from redis.backoff import NoBackoff
+    from redis.retry import Retry
+
+    from .failover_servers import sentinel_set
+
+    options: dict[str, Any] = {"socket_timeout": _SENTINEL_TIMEOUT_S, "retry": Retry(NoBackoff(), 0)}
+    with sentinel_set(name) as (primary, addresses):
+        sentinel: Any = Sentinel
+        with sentinel(addresses, **options).master_for("s0") as client:
+            writer = _Writer(_pipeline_of(client), RedisError)
+            with writer.running():
+                time.sleep(random.uniform(0.5, 1.5))
+                primary.freeze()
+                return writer.await_write(time.monotonic())
+
+
+def _under_load(work: str, rounds: int, change: "Callable[[list[Node]], None]") -> list[Row]:
+    from .failover_servers import settled, shmcache_set
+
+    def full_syncs() -> int:
+        return sum(node.log.read_text().count("full sync started") for node in nodes)
+
+    pauses = []
+    with shmcache_set() as nodes:
+        settled(nodes)
+        before = full_syncs()
+        with _writing(nodes, increments=True) as writer:
+            for _ in range(rounds):
+                began = time.monotonic()
+                change(nodes)
+                settled(nodes)
+                writer.await_write(time.monotonic())
+                pauses.append(writer.longest_pause(began))
+        note = f"{len(writer.failures)} failed calls, {full_syncs() - before} full syncs"
+    note += "".join(f"; first: {error!r}" for error in writer.failures[:1])
+    return [
+        Row(f"{work}: longest pause, median", statistics.median(pauses), "s"),
+        Row(f"{work}: longest pause, slowest", max(pauses), "s", note=note),
+    ]
+
+
+def _planned(rounds: int) -> list[Row]:
+    from .failover_servers import settled, wait_for
+
+    def hand_over(nodes: "list[Node]") -> None:
+        primary = settled(nodes)
+        primary.call("hand_over")
+        wait_for("the failover", lambda: primary.memory().role != "primary")
+
+    return _under_load("planned failover", rounds, hand_over)
+
+
+def _rolling(rounds: int) -> list[Row]:
+    from .failover_servers import settled, wait_for
+
+    def restart_each(nodes: "list[Node]") -> None:
+        for node in nodes:
+            starts = node.log.read_text().count("started in")
+            node.end(signal.SIGTERM)
+            node.start()
+            wait_for("a restart", lambda: node.log.read_text().count("started in") > starts)  # noqa: B023
+            settled(nodes)
+
+    return _under_load("restart of each node in turn", max(1, rounds // 3), restart_each)
+
+
+def _cost(rounds: int) -> list[Row]:
+    """Against a primary and replica without a cluster. Each round has new servers, whose speeds differ."""
+    from .against import interval
+
+    found = [_cost_once() for _ in range(max(2, rounds))]
+    rows = []
+    for call in ("GET", "SET"):
+        ours, theirs = ([one[call][side] for one in found] for side in (0, 1))
+        low, mean, high = interval([one / other for one, other in zip(ours, theirs, strict=True)])
+        note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
+        value, peer = statistics.median(ours), statistics.median(theirs)
+        rows.append(Row(f"local {call}", value, "us", "", "no cluster", peer, round(1 / mean, 3), note=note))
+    share, megabytes = (statistics.median(one["agent"][side] for one in found) for side in (0, 1))
+    return [*rows, Row("the primary's agent", share, "% of a core", note=f"{megabytes:.0f} MB resident")]
+
+
+def _cost_once() -> dict[str, tuple[float, float]]:
+    import shmcache
+
+    from .failover_servers import Node, settled, shmcache_set, wait_for
+
+    with shmcache_set(2) as nodes, contextlib.ExitStack() as stack:
+        folder = nodes[0].log.parent
+        plain = Node(folder, "p", "--relay-listen=tcp://127.0.0.1:0")
+        for node in (plain, Node(folder, "q", f"--replica-of=tcp://{plain.address}")):
+            stack.callback(node.remove)
+            node.start()
+            wait_for("a start", lambda: "is ready" in node.log.read_text())  # noqa: B023
+        primary = settled(nodes)
+        agent = next(one for one in primary.processes() if "agent" in " ".join(one.cmdline()))
+        began, used = time.monotonic(), sum(agent.cpu_times()[:2])
+        clients = [stack.enter_context(shmcache.connect(f"shm://{one.name}")) for one in (primary, plain)]
+        found = {
+            "SET": _in_turns([(client.set, _KEYS, repeat(_VALUE)) for client in clients]),
+            "GET": _in_turns([(client.get, _KEYS) for client in clients]),
+        }
+        share = 100 * (sum(agent.cpu_times()[:2]) - used) / (time.monotonic() - began)
+        return found | {"agent": (share, agent.memory_info().rss / (1 << 20))}
+
+
+def _in_turns(calls: list[tuple[Any, ...]], seconds: float = 2.0) -> tuple[float, float]:
+    """Median microseconds per call of each side."""
+    times: tuple[list[float], list[float]] = [], []
+    until = time.monotonic() + seconds
+    while time.monotonic() < until:
+        for call, found in zip(calls, times, strict=True):
+            for _ in range(5):
+                began = time.perf_counter()
+                deque(map(*call), 0)
+                found.append((time.perf_counter() - began) * 1e6 / len(_KEYS))
+    return statistics.median(times[0]), statistics.median(times[1])
