@@ -53,7 +53,8 @@ class Server:
     def processes(self) -> list[psutil.Process]:
         if self.process is None:
             return []
-        return [root := psutil.Process(self.process.pid), *root.children(recursive=True)]
+        root = psutil.Process(self.process.pid)
+        return [root, *root.children(recursive=True)]
 
     def freeze(self) -> None:
         """Like a dead host, it closes no connection."""
