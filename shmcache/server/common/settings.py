@@ -107,6 +107,7 @@ class RouterSettings(Settings):
     outstanding_per_shard: int
     unavailable_wait_ms: int
     security: dict[str, str]
+    in_cluster: bool = False
 
     @property
     def endpoints(self) -> tuple[str, ...]:

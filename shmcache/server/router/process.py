@@ -30,6 +30,7 @@ from ..common.settings import RouterSettings
 from ..common.sockets import keep_alive, limit_router, send_now
 from ..common.supervisor_requests import ask_supervisor
 from .client_sockets import Fronts
+from .cluster_view import ClusterView
 from .memory_reads import MemoryReads
 from .observers import Observers
 from .routing import Routing
@@ -57,10 +58,11 @@ class Router:
         self._look_at_replication = 0.0
         self._relay_starter: threading.Thread | None = None
         self._observers = Observers(self._directory.snapshot(), self._fronts.tcp_since)
+        self._cluster = ClusterView(settings.instance) if settings.in_cluster else None
         self._routing = Routing(
             self._directory.snapshot(), settings, self._reply, self._forward, self._reads.answer, self._fronts.figures,
             forward_shards=lambda: self._region.word(Word.UPSTREAM_SHARDS) if self._region is not None else 0,
-            start_relay=self._start_relay, observe=self._observers.ask,
+            start_relay=self._start_relay, observe=self._observers.ask, cluster=self._cluster,
         )  # fmt: skip
         self._workers = WorkerLines(self._selector, self._routing.flush, self._answered, self._routing.lost, log)
         self._has_answered = False
@@ -115,6 +117,8 @@ class Router:
         self._selector.close()
         self._context.term()
         self._observers.close()
+        if self._cluster is not None:
+            self._cluster.close()
 
     def _tidy(self) -> None:
         """What is to be looked at now and then."""

@@ -17,6 +17,7 @@ from ...protocol.topology import relay_addresses, topology
 from ...protocol.waits import is_waiting
 from ..common.settings import RouterSettings
 from ..common.stats import router_stats
+from .cluster_view import ClusterView, describe
 from .upstream_clock import UpstreamClock
 
 Message = list[bytes]
@@ -62,6 +63,7 @@ class Routing:
         forward_shards: Callable[[], int] = int,
         start_relay: Callable[[], None] = lambda: None,
         observe: Callable[[str, Callable[[Any], None]], bool] = lambda _call, _reply: False,
+        cluster: ClusterView | None = None,
     ) -> None:
         """`forward` gets [header, payload] for a shard, with a number of the router's own, and returns the position behind it in the line; for the primary it
         gets all that the client sent. 0: it is not sent. `read`: the reply to a request that only reads, if it takes no worker. `forward_shards`: how many shards
@@ -78,7 +80,7 @@ class Routing:
         self._per_shard_max: int = settings.outstanding_per_shard
         self._wait_s: float = settings.unavailable_wait_ms / 1000
         self._send_reply, self._forward, self._read, self._clock = send_reply, forward, read, clock
-        self._connections, self._observe = connections, observe
+        self._connections, self._observe, self._cluster = connections, observe, cluster
         self._forward_shards, self._start_relay = forward_shards, start_relay
         self._per_client: Counter[bytes] = Counter()
         self._waiters: Counter[Key] = Counter()
@@ -327,6 +329,8 @@ class Routing:
         result: Any
         if call == "topology":
             result = topology(self._snapshot, self._forward_shards() if self._forwards else 0)
+            if self._cluster is not None:
+                result["cluster"] = describe(self._cluster.memory())
         elif call == "clock":
             result = {"us": now_us()}
         elif call == "channels":

@@ -134,6 +134,7 @@ def router_settings(config: Config, plan: Plan) -> RouterSettings:
         outstanding_per_shard=config.limits.outstanding_per_shard,
         unavailable_wait_ms=config.limits.unavailable_wait,
         security=security_settings(config),
+        in_cluster=bool(config.cluster.cluster),
         gid=plan.gid,
         log_level=config.log.log_level,
         log_format=config.log.log_format,
