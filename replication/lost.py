@@ -4,10 +4,20 @@ import contextlib
 import json
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from shmcache._engine import Overtaken, decode_records
 
 from .shipping import OwnLogs
+
+
+class Loss(NamedTuple):
+    """The writes that one failover has lost."""
+
+    at_ms: int = 0
+    writes: int = 0
+    is_partial: bool = False
+    file: str = ""
 
 
 def save_lost(logs: OwnLogs, lost: dict[int, int], folder: str, instance: str) -> tuple[int, int, Path | None]:

@@ -34,7 +34,7 @@ from .greeting import Welcome, followed_directly, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
 from .link import Link, Wires
-from .lost import save_lost
+from .lost import Loss, save_lost
 from .settings import RelayOptions
 from .shipping import Copy, OwnLogs, Publisher
 from .switchover import Switchover
@@ -95,6 +95,7 @@ class Relay:
         self._barriers = Barriers()
         self._is_promoting = False
         self.lost_writes = 0
+        self.loss = Loss()
         self._ready: Callable[[str], None] | None = None
         """To be called until there are data."""
         self._say_by = 0.0
@@ -331,6 +332,7 @@ class Relay:
             return
         count, missed_bytes, path = save_lost(self.logs, lost, self._settings.lost_writes_folder, self.snapshot.instance)
         self.lost_writes += count
+        self.loss = Loss(time.time_ns() // 1_000_000, count, missed_bytes > 0, str(path or ""))
         self._log.warning(
             "writes that were never replicated are dropped",
             upstream=link.address, records=count, beyond_ring_bytes=missed_bytes, saved_to=str(path) if path else "",

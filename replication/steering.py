@@ -9,6 +9,7 @@ from typing import Any
 from shmcache.limits import STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
 from shmcache.protocol.cluster import ClusterRegion, Word
 from shmcache.protocol.membership import Orders, RelayReport, name_of, replica_id_of
+from shmcache.protocol.shown import shown
 
 from .greeting import Welcome
 from .relay import Relay
@@ -103,6 +104,10 @@ class Steering:
             reached=tuple(one for one in orders.standbys if is_obeyed and self._has(one, self._ends)),
             is_drained=is_drained,
             lost_writes=relay.lost_writes,
+            loss_ms=relay.loss.at_ms,
+            loss_writes=relay.loss.writes,
+            loss_is_partial=relay.loss.is_partial,
+            loss_file=shown(relay.loss.file),
         )
 
     def _note_answers(

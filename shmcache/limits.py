@@ -873,6 +873,13 @@ CLUSTER_ENDED_IDS_MAX: Final = 4
 """Former ids that a node's record names as ended."""
 CLUSTER_EVENTS_MAX: Final = 32
 """The latest role changes that the cluster region keeps."""
+CLUSTER_FAILOVER_SHOWN_S: Final = 60.0
+"""An unplanned failover is a warning for so long."""
+CLUSTER_TROUBLE_SHOWN_S: Final = 3_600.0
+"""The same for lost writes, and for CLUSTER_FAILOVERS_FREQUENT unplanned failovers within this time."""
+CLUSTER_FAILOVERS_FREQUENT: Final = 3
+CLUSTER_DOCTOR_S: Final = 3.0
+"""`doctor` waits so long for each name, port and call."""
 CLUSTER_JOIN_S: Final = 3.0
 """A new node tries so long to reach etcd. Then its start fails."""
 CLUSTER_PROBE_S: Final = 0.5
@@ -898,6 +905,8 @@ ETCD_SILENCE_S: Final = 5.0
 """After so long without an answer, an agent reports etcd as lost."""
 ETCD_REPLY_BYTES_MAX: Final = 1 << 20
 AGENT_TICK_MS: Final = 50
+AGENT_STALL_S: Final = 2.0
+"""Observers distrust the roles in the cluster region if the agent has not run for so long."""
 AGENT_CALL_BYTES_MAX: Final = 1 << 19
 AGENT_RECONNECT_S: Final = 1.0
 """An agent that has not answered for so long is resolved and connected again."""

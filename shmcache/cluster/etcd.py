@@ -80,12 +80,14 @@ class Etcd:
         # The JSON omits what is false or empty.
         return Outcome(bool(reply.get("succeeded")), self._values(reply["responses"][-1]["response_range"]))
 
-    def check_version(self, timeout_s: float) -> None:
+    def check_version(self, timeout_s: float) -> str:
+        """Returns the version."""
         version = str(self._call("/version", None, timeout_s).get("etcdserver", ""))
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
         if numbers < _OLDEST:
             found = f"has version {version}" if version else "is not an etcd server"
             raise ConfigError(f"etcd: {self._urls[0]} {found}; shmcache needs etcd 3.4 or later")
+        return version
 
     def _key(self, name: str) -> str:
         return _encoded(self._prefix + name)

@@ -144,7 +144,8 @@ def _lead(view: View, now_us: int) -> bool:
         return True
     obeyed = relay if relay is not None and relay.serial == memory.orders.serial else None
     if obeyed and memory.orders.is_paused and obeyed.is_drained:
-        _propose(view, now_us, epoch=memory.state.epoch + 1, primary=memory.state.standby, standby=view.id)
+        state, cause = memory.state, "leave" if view.is_leaving else "request"
+        _propose(view, now_us, epoch=state.epoch + 1, primary=state.standby, standby=view.id, cause=cause)
     elif wanted != memory.state.standby and (not view.candidate or (obeyed and wanted in obeyed.reached)):
         _propose(view, now_us, standby=wanted)
     elif _is_put_due(view, now_us):
@@ -214,7 +215,17 @@ def _take_over(view: View, now_us: int) -> None:
     # The first epoch is above that of a running primary and replica, so they join without a full sync.
     epoch = (state.epoch or view.relay.epoch) + 1
     standby = NO_STANDBY if state.version else ALONE
-    _propose(view, now_us, epoch=epoch, primary=view.id, standby=standby)
+    _propose(view, now_us, epoch=epoch, primary=view.id, standby=standby, cause=_cause(view))
+
+
+def _cause(view: View) -> str:
+    """Why this node takes over."""
+    state = view.memory.state
+    if not state.version:
+        return ""
+    if state.standby == view.id:
+        return "silence" if view.memory.record_of(state.primary) else "restart"
+    return "abandoned" if _is_abandoned(view) else "timeout"
 
 
 def _may_take_over(view: View, now_us: int) -> bool:

@@ -111,7 +111,9 @@ class View:
             self.renew_at_us = 0
 
     def _begin_epoch(self, state: SetState, now_us: int) -> None:
-        self.memory.failovers += bool(self.memory.state.version)
+        if self.memory.state.version:
+            self.memory.failovers += 1
+            self.memory.planned_failovers += state.is_planned
         self.memory.heartbeat_us, self.candidate, self.handover = 0, "", None
         self.heard_us = self.standby_fit_us = now_us
         for peer in self.peers.values():

@@ -55,6 +55,8 @@ class Word(IntEnum):
     """When etcd last answered."""
     PRIMARY_CONTACT_US = 12
     """When the primary last renewed its lease with this node."""
+    AGENT_RAN_US = 13
+    """When the agent last made a decision."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +93,13 @@ class Memory:
     """Why etcd cannot be used at present."""
     failovers: int = 0
     """Changes of the primary that this node has seen."""
+    planned_failovers: int = 0
+    lost_writes: int = 0
+    """Writes that this node took as a primary and that its successors never received."""
+    failover_ms: int = 0
+    """This node's `failover_after`."""
+    latest: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """The latest event of each kind, however old."""
     events: list[dict[str, Any]] = field(default_factory=list)
     """The latest changes, each with `number`, `at` (Unix seconds), `kind` and details."""
 

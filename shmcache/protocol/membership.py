@@ -61,6 +61,8 @@ class SetState(Record):
     """The writer's id, a slash and something unique."""
     failover_ms: int = 0
     """The primary's `failover_after`, which the heartbeat timeout scales with."""
+    cause: str = ""
+    """Why the epoch began: see `roles.py`. Empty for the first epoch, and if a command has forced it."""
     text: str = ""
     """Exactly as in etcd: puts compare it, and keep the fields that this release does not know."""
 
@@ -71,12 +73,19 @@ class SetState(Record):
 
     def successor(self, put_id: str, **changes: Any) -> Self:
         known = {name: value for name, value in self.to_json().items() if name != "text"}
+        if changes.get("epoch", self.epoch) != self.epoch:
+            known["cause"] = ""
         changes |= {"version": self.version + 1, "put_id": put_id}
         return self.parse(canonical(json.loads(self.text or "{}") | known | changes))
 
     @property
     def has_standby(self) -> bool:
         return self.standby not in (NO_STANDBY, ALONE)
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the former primary handed its role over."""
+        return self.cause in ("request", "leave")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -166,6 +175,13 @@ class RelayReport(Record):
     is_drained: bool = False
     """Of a paused primary: the standby has every write, and all of them are answered."""
     lost_writes: int = 0
+    """Since the relay started. The next fields describe its latest loss."""
+    loss_ms: int = 0
+    """When, in Unix milliseconds."""
+    loss_writes: int = 0
+    loss_is_partial: bool = False
+    """The write log had overwritten some of the lost writes, so they are neither counted nor saved."""
+    loss_file: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -21,6 +21,7 @@ class Node:
         self._region, self._etcd, self._log = region, etcd, log
         self._stored = region.memory()
         self.view = View(region.memory(), region.word(Word.PROMISE_UNTIL_US), failover_ms, boot_us())
+        self.view.memory.failover_ms = failover_ms
         self.view.resume_lease(region.word(Word.LEASE_UNTIL_US))
         self._put: Put | None = None
         self._registry: Registry | None = None
@@ -45,7 +46,9 @@ class Node:
         if 0 < self._etcd.busy_since_us < now_us - ETCD_SILENCE_S * 1e6:
             view.reaches_etcd = False
         decision = decide(view, now_us)
+        self._note_loss()
         self.store(decision.lease_until_us)
+        self._region.store(Word.AGENT_RAN_US, now_us)
         self._put = decision.put or (self._put if view.memory.pending else None)
         if not self._etcd.busy_since_us:
             self._ask_etcd(now_us)
@@ -69,13 +72,13 @@ class Node:
         memory = self.view.memory
         state = memory.state
         if state.epoch != old.epoch:
-            is_planned = bool(old.version) and not state.put_id.startswith(f"{state.primary}/")
             details = {
                 "primary": name_of(state.primary),
                 "former": name_of(old.primary),
                 "epoch": state.epoch,
             }
-            self._note("failover" if old.version else "joined", **details, planned=is_planned)
+            reason = {"planned": state.is_planned, "cause": state.cause} if old.version else {}
+            self._note("failover" if old.version else "joined", **details, **reason)
         if state.standby != old.standby and (state.has_standby or old.has_standby):
             self._note("standby" if state.has_standby else "no_standby", standby=name_of(state.standby))
         if bool(memory.etcd_error) != bool(self._stored.etcd_error):
@@ -83,10 +86,20 @@ class Node:
         if memory.is_superseded and not self._stored.is_superseded:
             self._note("superseded", node=memory.node.name)
 
+    def _note_loss(self) -> None:
+        """The relay's own count ends with its process."""
+        memory, relay = self.view.memory, self.view.relay
+        if relay is None or relay.loss_ms in (0, memory.latest.get("writes_lost", {}).get("loss_ms")):
+            return
+        memory.lost_writes += relay.loss_writes
+        details = {"writes": relay.loss_writes, "is_partial": relay.loss_is_partial, "file": relay.loss_file}
+        self._note("writes_lost", **details, loss_ms=relay.loss_ms)
+
     def _note(self, kind: str, **details: Any) -> None:
         events = self.view.memory.events
         event = {"number": events[-1]["number"] + 1 if events else 1, "at": time.time(), "kind": kind}
         self.view.memory.events = [*events, event | details][-CLUSTER_EVENTS_MAX:]
+        self.view.memory.latest = self.view.memory.latest | {kind: event | details}
         is_trouble = kind in ("failover", "no_standby", "etcd_lost", "superseded")
         (self._log.warning if is_trouble else self._log.info)(f"cluster: {kind.replace('_', ' ')}", **details)
 

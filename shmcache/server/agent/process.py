@@ -35,6 +35,7 @@ from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import AgentSettings
 from ..common.sockets import keep_alive, limit_router, listen, send_now
+from ..common.stats import process_stats
 from ..common.versions import OWN_VERSION
 from .etcd_thread import EtcdThread
 from .node import Node
@@ -206,6 +207,8 @@ class Agent:
         view = self._view
         if name == "renew":
             return self._addressed(view.answer(self._report_in(arguments), boot_us()))
+        if name == "stats" and is_local:
+            return process_stats()
         if name == "hand_over":
             self._hand_over(str(arguments.get("to", "")))
         elif name == "leave" and is_local:

@@ -87,6 +87,7 @@ class Service:
         self._peers = PeerCalls(directory, self._doors.watch, self._doors.unwatch)
         self.messages = 0
         self.refused = 0
+        self._fenced_writes = 0
         self._told = 0, 0
         """Messages and refusals that the owner knows of: it hands them down to the next worker."""
 
@@ -163,6 +164,10 @@ class Service:
         """Whether this is a cluster node without the primary lease."""
         return self._settings.in_cluster and not self._owner.lease_epoch()
 
+    def _refuse_fenced(self, message: Message, header: frames.Header) -> None:
+        self._fenced_writes += 1
+        self._refuse(message[:-2], header, *_NO_LEASE)
+
     def _refuse_late(self, message: Message, header: frames.Header) -> None:
         """In place of the reply to a write during which the primary lease has ended."""
         self._refuse(message[:-2], header, "OUTCOMEUNKNOWN", _engine.LEASE_ENDED)
@@ -233,7 +238,7 @@ class Service:
         needs_lease = self._settings.in_cluster and not flags & frames.READ_ONLY and not self._owner.is_replica
         lease = self._owner.lease_epoch() if needs_lease else 0
         if needs_lease and not lease:
-            return self._refuse(message[:-2], header, *_NO_LEASE)
+            return self._refuse_fenced(message, header)
         try:
             # Before anything is executed: what cannot be carried out is refused whole.
             ack = replicating.ack_of(options) if watched else 0
@@ -402,7 +407,7 @@ class Service:
         preparing, replicating = self._preparing, self._replicating
         if call == "prepare":
             if self._is_fenced() and not self._owner.is_replica and not int(arguments["flags"]) & frames.READ_ONLY:
-                return self._refuse(message[:-2], header, *_NO_LEASE)
+                return self._refuse_fenced(message, header)
             found = preparing.prepare(header.slot, arguments)
             if isinstance(found, tuple):
                 return self._refuse(message[:-2], header, *found)
@@ -459,7 +464,9 @@ class Service:
         if call == "stats":
             self._tell()
             histograms = latency_histograms(self._scripts.calls.told(self._owner.command_calls()))
-            more = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
+            more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
+            if self._settings.in_cluster:
+                more["fenced_writes"] = self._fenced_writes
             return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more
         if call == "leases":
             return {"leases": self._owner.leases, "waiters": len(self._waiters.parked)}
