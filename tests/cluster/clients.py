@@ -20,7 +20,7 @@ class Workload:
     """One thread per node, through `shm://`. A call that fails counts as one of unknown outcome."""
 
     def __init__(self, nodes, folder, number):
-        self._nodes, self._folder, self._prefix = nodes, folder, f"r{number}:"
+        self._nodes, self._folder, self._prefix = nodes, folder, f"r{number}."
         self._accounts = [f"{self._prefix}account:{n}" for n in range(ACCOUNTS)]
         self._done, self._threads = threading.Event(), []
         self.counts, self._faults, self._unreplicated, self._transfers = Counter(), [], [], []

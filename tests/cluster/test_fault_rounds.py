@@ -39,7 +39,7 @@ class Rounds:
         self.roles = nodes.settle()
 
     def run(self, number, faults):
-        self.story, self.has_lost_memory = [f"round {number}:"], False
+        self.story, self.has_lost_memory = [f"round {number} at {time.time():.3f}:"], False
         epoch = memory_of(self.roles[0]).state.epoch
         with Workload(self.nodes.nodes, self.folder, number) as workload:
             time.sleep(0.1)
@@ -205,7 +205,9 @@ def rounds(seed, folder, keys):
             with one_lease_at_a_time(list(nodes.nodes.values()), lease_of):
                 yield found
         except Exception as error:
-            error.add_note(f"seed {seed}, {' '.join(found.story)}")
+            for name, node in nodes.nodes.items():
+                (folder / f"{name}.log").write_text(node.log())
+            error.add_note(f"seed {seed}, {' '.join(found.story)}; the whole logs are in {folder}")
             raise
         finally:
             print(f"seed {seed}: {dict(found.counts)}")

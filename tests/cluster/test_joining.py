@@ -60,7 +60,8 @@ def test_wrong_options_are_named(changes, cause, tmp_path):
 
 def refusal(node, **changes):
     """The last line of a start that fails."""
-    with node.launch(**node.options | changes) as process:
+    options = {name: value for name, value in (node.options | changes).items() if value is not None}
+    with node.launch(**options) as process:
         assert process.wait(SETTLE_S) != 0
     return node.log().splitlines()[-1]
 
@@ -129,7 +130,7 @@ def test_tls_passwords_and_curve(tmp_path):
             other_ca, _ = write_certificate(tmp_path / "other")
             assert "certificate verify failed" in refusal(node, etcd_ca=other_ca)
             assert "check --etcd-user" in refusal(node, etcd_password_file=tmp_path / "wrong")
-            assert "requires a login" in refusal(node, etcd_user="", etcd_password_file="")
+            assert "requires a login" in refusal(node, etcd_user=None, etcd_password_file=None)
             assert "permission on the prefix /shmcache/other/" in refusal(node, cluster="other")
             nodes.start()
             primary, standby = nodes.settle()
