@@ -24,6 +24,7 @@ _GROUPS: dict[str, tuple[str, ...]] = {
     "page": ("page",),
     "log": ("log",),
     "replication": ("replicas", "replicate", "promote", "demote", "switchover", "verify"),
+    "cluster.command": ("cluster",),
     "doctor.command": ("doctor",),
     "bench.command": ("bench",),
     "curve_keys": ("keys",),

@@ -48,7 +48,7 @@ write them unchanged. Errors go to stderr. [Metrics](metrics.md) lists the field
 | 0 | success |
 | 1 | request refused, key not found, invalid value, failed check, or incomplete result |
 | 2 | no instance, no connection, timeout, or wrong usage |
-| 3 | `serve`: the instance is already running |
+| 3 | `serve`: the instance is already running. `cluster status`: a set has no standby |
 | 4 | `serve`: a second signal forced the stop |
 | 5 | `serve`: the stop left [writes off the disk](../operations/persistence.md#graceful-stop) |
 | 130 | interrupted by Ctrl-C |
@@ -75,6 +75,7 @@ _TOPICS: Final = {
     "[Monitoring](../operations/monitoring.md)": "status stats top page history log",
     "[Troubleshooting](../operations/troubleshooting.md#doctor)": "doctor",
     "[Replication](../operations/replication.md)": "replicas replicate promote demote switchover verify",
+    "[Clusters](../operations/cluster.md)": "cluster",
     "[Backups](../operations/persistence.md), [import and export](../operations/import-export.md)": (
         "snapshot aof import"
     ),

@@ -84,6 +84,7 @@ class Steering:
                 relay.acks.forget(row["replica"])
         rows.sort(key=lambda row: row["lag_bytes"])
         close = [members[row["replica"]] for row in rows if row["replica"] in members and _is_close(row)]
+        connected = [row for row in rows if row["replica"] in members and row["connected"]]
         is_obeyed = self._obeyed == orders.serial
         is_caught_up = is_obeyed and orders.is_paused and self._is_caught_up(close, now)
         is_drained = is_caught_up and not self._holds_replies
@@ -101,6 +102,7 @@ class Steering:
             stamp=self._stamp,
             libraries=relay.libraries.digest() or "",
             close=tuple(close),
+            lags=tuple((members[row["replica"]], row["lag_ms"], row["lag_bytes"]) for row in connected),
             reached=tuple(one for one in orders.standbys if is_obeyed and self._has(one, self._ends)),
             is_drained=is_drained,
             lost_writes=relay.lost_writes,

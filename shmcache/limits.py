@@ -884,6 +884,13 @@ CLUSTER_JOIN_S: Final = 3.0
 """A new node tries so long to reach etcd. Then its start fails."""
 CLUSTER_PROBE_S: Final = 0.5
 """A starting node waits so long for an answer of the node that has its name."""
+CLUSTER_COMMAND_POLL_S: Final = 0.05
+"""How often `shmcache cluster` asks an agent while it waits for a role change."""
+CLUSTER_LEASE_WAIT_S: Final = 30.0
+"""It waits so long, plus `failover_after`, until a new primary takes writes."""
+RECOVERY_EPOCHS: Final = 1_000
+RECOVERY_VERSIONS: Final = 1_000_000_000
+"""`cluster recover` skips so many, so that its state is newer than one that only stopped nodes know."""
 FAILOVER_AFTER_MS: Final = 1_500
 FAILOVER_AFTER_MS_MIN: Final = 500
 FAILOVER_AFTER_MS_MAX: Final = 60_000

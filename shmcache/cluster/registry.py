@@ -63,7 +63,8 @@ class Registry:
         if memory.cluster_id and self.cluster_id and memory.cluster_id != self.cluster_id:
             raise ConfigError(
                 f"cluster: etcd holds another cluster named {memory.cluster!r} than the one this node was "
-                "in. Check --etcd; if etcd has lost its data, run `shmcache cluster recover`"
+                "in. Check --etcd. If etcd has lost its data, `shmcache cluster recover` on this node "
+                "restores its cluster; --cold joins the other one and discards this node's data"
             )
         if self.owners and memory.set not in self.owners:
             raise ConfigError(

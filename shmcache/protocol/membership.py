@@ -170,6 +170,8 @@ class RelayReport(Record):
     """The digest of the function libraries."""
     close: tuple[str, ...] = ()
     """Members that are connected and within the standby's lag limits, the closest first."""
+    lags: tuple[tuple[str, int, int], ...] = ()
+    """Of each connected member: its id, and how many milliseconds and bytes it is behind."""
     reached: tuple[str, ...] = ()
     """Standbys that have every write that was acknowledged without them."""
     is_drained: bool = False

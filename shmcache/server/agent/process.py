@@ -213,6 +213,8 @@ class Agent:
             self._hand_over(str(arguments.get("to", "")))
         elif name == "leave" and is_local:
             self._leave()
+        elif name == "stay" and is_local:
+            view.is_leaving, view.handover = False, None
         elif name == "settings" and is_local:
             return {"etcd": self._settings.etcd, "security": self._settings.security}
         elif name != "state":
@@ -222,6 +224,7 @@ class Agent:
             "lease_left_ms": max(0, self._region.lease_left_us() // 1000),
             "relay": view.relay and view.relay.to_json(),
             "reaches_etcd": view.reaches_etcd,
+            "hears_primary": 0 < view.primary_heard_us > boot_us() - view.timing.promise,
             "is_handing_over": view.handover is not None,
             "is_leaving": view.is_leaving,
             "has_left": has_left(view),

@@ -11,7 +11,15 @@ from ...replication.steering import Steering
 from ..common.stats import process_stats
 
 Reply = Callable[[Any], None]
-_ROLE_CHANGES = ("replicate", "demote", "promote", "promoted", "switchover", "fence")
+_ROLE_CHANGES = {
+    "replicate": "`shmcache cluster status` shows its primary; to follow another instance, restart it without --cluster",
+    "demote": "use `shmcache cluster failover`, or `shmcache cluster leave` before maintenance",
+    "promote": "use `shmcache cluster failover --to NODE`, with --accept-loss if primary and standby are both off",
+    "switchover": "use `shmcache cluster failover --to NODE`",
+    "promoted": "use `shmcache cluster failover`",
+    "fence": "use `shmcache cluster failover`",
+}
+"""Calls that a cluster node refuses, and what to do instead."""
 
 
 class RelayCalls:
@@ -25,7 +33,7 @@ class RelayCalls:
         """The result; None if there is no answer or it comes later by `reply`. Raises ShmcacheError, KeyError, TypeError, ValueError."""
         relay = self._relay
         if self._steering is not None and call in _ROLE_CHANGES:
-            raise ConfigError("this instance is a node of a cluster, which decides its role: use `shmcache cluster failover`")
+            raise ConfigError(f"this instance is a node of a cluster, which decides its role: {_ROLE_CHANGES[call]}")
         match call:
             case "cluster" if trusted and self._steering is not None:
                 return self._steering.report(wants_stamp=bool(arguments["wants_stamp"])).to_json()

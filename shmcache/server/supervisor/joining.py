@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...cluster.settings import EtcdSettings
-from ...cluster_options import check_name
+from ...cluster_options import ClusterConfig, check_name
 from ...config import Config
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
 from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
@@ -38,14 +38,6 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
             raise ConfigError(f"{given[0]}: this option needs --cluster NAME")
         return []
     _check_options(config)
-    etcd = EtcdSettings(
-        urls=options.etcd,
-        ca=_absolute(options.etcd_ca),
-        cert=_absolute(options.etcd_cert),
-        key=_absolute(options.etcd_key),
-        user=options.etcd_user,
-        password_file=_absolute(options.etcd_password_file),
-    )
     settings = AgentSettings(
         instance=plan.instance,
         endpoint=ipc_endpoint(plan.folder, plan.instance, "agent"),
@@ -53,7 +45,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         listen=options.agent_listen or _agent_address(config),
         advertise=_advertised(config),
         failover_ms=options.failover_after,
-        etcd=etcd.to_json(),
+        etcd=etcd_settings(options).to_json(),
         security=security_settings(config),
         folder=str(plan.folder),
         gid=plan.gid,
@@ -84,6 +76,10 @@ def _check_options(config: Config) -> None:
     for name, (value, reason) in excluded.items():
         if value:
             raise ConfigError(f"cluster: it cannot be combined with --{name}: {reason}")
+
+
+def etcd_settings(options: ClusterConfig) -> EtcdSettings:
+    """Raises ConfigError if the options contradict each other."""
     if bool(options.etcd_user) != bool(options.etcd_password_file):
         raise ConfigError("etcd_user: give both --etcd-user and --etcd-password-file, or neither")
     if options.etcd_key and not options.etcd_cert:
@@ -97,6 +93,14 @@ def _check_options(config: Config) -> None:
                 f"etcd: {url} is not encrypted, and write access to etcd controls the cluster: "
                 "use https, or --etcd-plaintext on a network that you trust"
             )
+    return EtcdSettings(
+        urls=options.etcd,
+        ca=_absolute(options.etcd_ca),
+        cert=_absolute(options.etcd_cert),
+        key=_absolute(options.etcd_key),
+        user=options.etcd_user,
+        password_file=_absolute(options.etcd_password_file),
+    )
 
 
 def _host(endpoint: str) -> str:

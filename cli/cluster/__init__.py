@@ -1,0 +1,10 @@
+"""`shmcache cluster`: what operators do with a cluster (docs/operations/cluster.md).
+
+command.py     the commands and their options
+access.py      how a command reaches etcd and the agents
+local.py       the nodes of this host
+survey.py      what they answered
+status.py      that as a report
+handover.py    planned failovers, which the primary's agent performs
+repairs.py     the changes that a command makes in etcd itself (no I/O)
+"""

@@ -1,0 +1,136 @@
+"""How a command reaches etcd and the agents: as a node of this host does, or as its options say."""
+
+import contextlib
+import os
+import socket
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import zmq
+
+from shmcache.cluster.etcd import Etcd
+from shmcache.cluster.registry import Registry, prefix_of
+from shmcache.cluster.settings import EtcdSettings
+from shmcache.errors import CacheTimeout, ConfigError, InstanceNotFound, Unavailable
+from shmcache.protocol import control, curve
+from shmcache.protocol.cluster import ClusterRegion, Memory
+from shmcache.protocol.membership import NodeRecord
+from shmcache.protocol.security import Security
+
+from .local import call_agent, local_node
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A compare-and-swap in etcd. An empty value is a missing key."""
+
+    old: dict[str, str]
+    new: dict[str, str]
+
+
+class Access:
+    def __init__(self, instance: str | None, given: Mapping[str, Any], timeout_s: float) -> None:
+        """`given`: the options of the command line, by their names in `serve`. Raises ShmcacheError."""
+        self.timeout_s = timeout_s
+        self._server_key = given.get("server_key") or os.environ.get("SHMCACHE_SERVER_KEY", "")
+        self._client_key = given.get("client_key") or os.environ.get("SHMCACHE_CLIENT_KEY", "")
+        options = {name: value for name, value in given.items() if value and name.startswith("etcd")}
+        cluster = given.get("cluster") or ""
+        if options and not (options.get("etcd") and (cluster or instance)):
+            raise ConfigError("give both --cluster and --etcd, or run the command on a node without them")
+        self.instance = instance or ("" if options else local_node(cluster, is_any=True))
+        """The node of this host that the command starts from; empty if there is none."""
+        memory = self.local_memory()
+        if memory is not None and cluster not in ("", memory.cluster):
+            raise ConfigError(f"instance {self.instance!r} is in cluster {memory.cluster!r}, not {cluster!r}")
+        self.cluster = memory.cluster if memory else cluster
+        self._local_id = memory.node.id if memory else ""
+        settings = self._local_settings(is_needed=not options)
+        self._security: dict[str, str] = settings.get("security", {})
+        etcd = _etcd_settings(self.cluster, options) if options else EtcdSettings.from_json(settings["etcd"])
+        self._etcd = Etcd(etcd, prefix_of(self.cluster))
+
+    def close(self) -> None:
+        self._etcd.close()
+
+    def _local_settings(self, *, is_needed: bool) -> dict[str, Any]:
+        try:
+            return call_agent(self.instance, "settings", self.timeout_s) if self.instance else {}
+        except (InstanceNotFound, Unavailable, CacheTimeout) as error:
+            if is_needed:
+                raise Unavailable(f"{error}. Without its agent, give --name and --etcd") from None
+            return {}
+
+    def local_memory(self) -> Memory | None:
+        """Also of a node that is stopped."""
+        if not self.instance:
+            return None
+        with contextlib.closing(ClusterRegion.open(self.instance)) as region:
+            return region.memory()
+
+    def read(self) -> Registry:
+        """Raises Unavailable, ConfigError."""
+        return Registry.parse(self._etcd.read(self.timeout_s))
+
+    def apply(self, change: Change) -> None:
+        """Raises ConfigError if a compared key has changed, Unavailable if the outcome is unknown."""
+        try:
+            outcome = self._etcd.swap(change.old, change.new, self.timeout_s)
+        except Unavailable as error:
+            advice = "The change may have been made: see `shmcache cluster status`"
+            raise Unavailable(f"{error}. {advice}") from None
+        # The request may have succeeded at an address whose answer was lost.
+        is_made = all(outcome.values.get(key, "") == value for key, value in change.new.items())
+        if not outcome.succeeded and not is_made:
+            raise ConfigError("the cluster has changed meanwhile: see `shmcache cluster status`, and retry")
+
+    def call(self, node: NodeRecord, name: str, **arguments: Any) -> dict[str, Any]:
+        """A call to a node's agent, from any thread. Raises ShmcacheError."""
+        if node.id == self._local_id:
+            return call_agent(self.instance, name, self.timeout_s, **arguments)
+        security = self._security_for(node)
+
+        def prepare(dealer: "zmq.Socket[bytes]", endpoint: str) -> None:
+            dealer.sndtimeo = int(self.timeout_s * 1000) + 1
+            security.client(dealer, endpoint)
+
+        _check_port(node.agent, self.timeout_s)
+        try:
+            answer = control.call(
+                node.agent, name, arguments, self.timeout_s, prepare=prepare, is_sealed=True
+            )
+        except (CacheTimeout, zmq.ZMQError):
+            causes = "it is paused or overloaded" + (", or refuses the CURVE keys" if node.key else "")
+            raise CacheTimeout(f"{node.agent} accepts connections but does not answer: {causes}") from None
+        return dict(answer)
+
+    def _security_for(self, node: NodeRecord) -> Security:
+        if self._security:
+            return Security(**self._security)
+        mode = os.environ.get("SHMCACHE_CURVE") or ("on" if self._client_key and node.key else "auto")
+        if mode not in ("auto", "on", "off"):
+            raise ConfigError(f"SHMCACHE_CURVE must be auto, on or off, not {mode!r}")
+        if curve.needs_curve(mode, node.agent) and not (self._client_key and (self._server_key or node.key)):
+            advice = "give --client-key" if node.key else "the node has none: set SHMCACHE_CURVE=off"
+            raise ConfigError(f"{node.agent} needs CURVE keys: {advice}")
+        return Security(mode, self._client_key, peer_keys=self._server_key or node.key)
+
+
+def _etcd_settings(cluster: str, options: Mapping[str, Any]) -> EtcdSettings:
+    # On a node, the commands need neither of these.
+    from shmcache.config import load
+    from shmcache.server.supervisor.joining import etcd_settings
+
+    return etcd_settings(load({"cluster": cluster, **options}, environ={}).cluster)
+
+
+def _check_port(endpoint: str, timeout_s: float) -> None:
+    """ZeroMQ would retry in silence. This names the cause, and a dead process is noticed at once."""
+    port = endpoint.rpartition(":")[2]
+    if not endpoint.startswith("tcp://") or not port.isdecimal() or int(port) > 65535:
+        raise ConfigError(f"its address {endpoint!r} is not tcp://HOST:PORT")
+    try:
+        socket.create_connection((curve.host_of(endpoint), int(port)), timeout_s).close()
+    except (OSError, ValueError) as error:
+        raise Unavailable(f"{endpoint}: {getattr(error, 'strerror', None) or error}") from None

@@ -1,0 +1,227 @@
+"""`shmcache cluster status | failover | leave | forget | recover | upgrade`."""
+
+import contextlib
+import functools
+import inspect
+import json
+import secrets
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from shmcache.errors import ConfigError
+from shmcache.protocol.shown import shown
+
+from ..instance import Choice
+from ..options import ClientKey, Json, ServerKey, finite
+
+if TYPE_CHECKING:
+    from .access import Access
+    from .repairs import Takeover
+
+_Node = Annotated[str | None, Choice(is_local=True, has_argument=False, or_all=True)]
+"""An instance of this host; None if the command line names none."""
+_Timeout = Annotated[
+    float, typer.Option("--timeout", help="Seconds to wait for each answer.", min=0.001, callback=finite)
+]
+_TIMEOUT_S: Final = 2.0
+
+
+def _text(flag: str, meaning: str) -> Any:
+    return Annotated[str | None, typer.Option(flag, help=meaning, show_default=False)]
+
+
+_ACCESS: Final[dict[str, tuple[Any, Any]]] = {
+    "instance": (_Node, None),
+    "cluster": (_text("--cluster", "Name of the cluster. Default: that of this host's node."), None),
+    "etcd": (_text("--etcd", "URLs of etcd, separated by commas. Default: those of this host's node."), None),
+    **{
+        f"etcd_{name}": (_text(f"--etcd-{name.replace('_', '-')}", "As for `serve`."), None)
+        for name in ("ca", "cert", "key", "user", "password_file")
+    },
+    "etcd_plaintext": (Annotated[bool, typer.Option("--etcd-plaintext", help="As for `serve`.")], False),
+    "server_key": (ServerKey, None),
+    "client_key": (ClientKey, None),
+    "timeout": (_Timeout, _TIMEOUT_S),
+}
+"""The options that say how to reach a cluster, with their defaults."""
+
+
+def register(app: typer.Typer) -> None:
+    group = typer.Typer(no_args_is_help=True, help="Inspect and operate a cluster with automatic failover.")
+    for command in (status, failover, leave, forget, recover, upgrade):
+        group.command(command.__name__)(command)
+    app.add_typer(group, name="cluster")
+
+
+def _with_access(function: Callable[..., None]) -> Callable[..., None]:
+    """Replaces the first parameter, an `Access`, by the options that describe it."""
+
+    @functools.wraps(function)
+    def command(**given: Any) -> None:
+        from .access import Access
+
+        options = {name: given.pop(name) for name in _ACCESS}
+        with contextlib.closing(Access(options["instance"], options, options["timeout"])) as access:
+            function(access, **given)
+
+    _, *parameters = inspect.signature(function).parameters.values()
+    parameters += [
+        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind)
+        for name, (kind, default) in _ACCESS.items()
+    ]
+    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    return command
+
+
+@_with_access
+def status(access: "Access", as_json: Json = False) -> None:
+    """Show roles, leases, lags and problems. Exits with 1 if a set has no primary, 3 if it has no standby."""
+    from .status import as_text, describe, exit_code
+    from .survey import take_survey
+
+    found = describe(take_survey(access))
+    print(json.dumps(found, indent=1) if as_json else as_text(found))
+    raise typer.Exit(exit_code(found))
+
+
+@_with_access
+def failover(
+    access: "Access",
+    replica_set: Annotated[
+        str | None, typer.Argument(metavar="SET", help="The replica set. Default: the only one.")
+    ] = None,
+    to: Annotated[
+        str | None,
+        typer.Option(
+            "--to",
+            metavar="NODE",
+            help="The new primary. Default: the standby; with --accept-loss, the node with the newest data.",
+        ),
+    ] = None,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss",
+            help="Primary and standby are both off: promote another node. Reads a confirmation from stdin.",
+        ),
+    ] = False,
+) -> None:
+    """Hand the primary's role to a replica. Writes pause briefly, and none is lost."""
+    from .handover import fail_over
+    from .repairs import forced_failover
+    from .survey import take_survey
+
+    survey = take_survey(access)
+    name = survey.choose_set(replica_set)
+    if not accept_loss:
+        print(shown(fail_over(access, survey, name, to)))
+        return
+    token = secrets.token_hex(8)
+    plan = forced_failover(survey, name, to, token)
+    _confirm(plan, "set", name)
+    _take_over(access, plan, forced_failover(take_survey(access), name, to, token))
+
+
+@_with_access
+def recover(access: "Access") -> None:
+    """Write the cluster's state to etcd again after etcd lost it. Reads a confirmation from stdin."""
+    from .repairs import recovery
+    from .survey import take_survey
+
+    survey, token = take_survey(access), secrets.token_hex(8)
+    name = survey.choose_set(None)
+    if (plan := recovery(survey, name, token)) is None:
+        reason = "the primary writes it again" if survey.has_etcd_lost(name) else "etcd has it"
+        print(f"the cluster's state needs no recovery: {reason}")
+        return
+    _confirm(plan, "cluster", access.cluster, "Any node that is not listed and did not answer must be off.")
+    _take_over(access, plan, recovery(take_survey(access), name, token))
+
+
+def _confirm(plan: "Takeover", kind: str, name: str, *more: str) -> None:
+    from shmcache.protocol.membership import name_of
+
+    lines = (
+        [f"Node {plan.primary.name} will be the primary of set {plan.primary.set}."] if plan.primary else []
+    )
+    lines.append(plan.consequence)
+    if plan.silent:
+        lines.append("These nodes must be off, and stay off until they can reach etcd.")
+        lines.append("If they are merely cut off, two primaries will take writes.")
+        lines += [f"  {name_of(node_id)}: {reason}" for node_id, reason in plan.silent.items()]
+    lines += [*more, f"To confirm, type the name of the {kind} ({name}): "]
+    print("\n".join(map(shown, lines)), end="", file=sys.stderr, flush=True)
+    typed = sys.stdin.buffer.readline(len(name) + 80) if sys.stdin else b""
+    if not (sys.stdin and sys.stdin.isatty()):
+        print(file=sys.stderr)
+    if typed.strip() != name.encode():
+        raise ConfigError("not confirmed; nothing was changed")
+
+
+def _take_over(access: "Access", confirmed: "Takeover", plan: "Takeover | None") -> None:
+    """`plan` is from after the confirmation, which may have taken long."""
+    from .handover import await_lease
+
+    def terms(one: "Takeover") -> object:
+        return one.primary and one.primary.id, one.state, one.silent.keys(), one.consequence
+
+    if plan is None or terms(plan) != terms(confirmed):
+        raise ConfigError("the cluster has changed since the question; nothing was changed. Run it again")
+    access.apply(plan.change)
+    if plan.primary is None:
+        print("etcd holds this cluster again. Start its nodes, then see `shmcache cluster status`")
+    else:
+        print(shown(await_lease(access, plan.primary, plan.state.epoch, plan.state.failover_ms)))
+
+
+def leave(
+    instance: _Node = None,
+    wait: Annotated[
+        float, typer.Option("--wait", help="Seconds to wait for the hand-over.", min=0, callback=finite)
+    ] = 30.0,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Let the node take roles again.")] = False,
+    timeout: _Timeout = 5.0,
+) -> None:
+    """Hand this host's role as primary or standby to another node. It stays a replica until it is stopped."""
+    from . import handover
+    from .local import call_agent, local_node
+
+    instance = instance or local_node()
+    if cancel:
+        call_agent(instance, "stay", timeout)
+        print(f"instance {instance} can become standby or primary again")
+    else:
+        print(shown(handover.leave(instance, wait, timeout)))
+
+
+@_with_access
+def forget(
+    access: "Access", node: Annotated[str, typer.Argument(help="Name of a node that is stopped.")]
+) -> None:
+    """Remove a stopped node from the cluster. If it starts again, it joins again."""
+    from .repairs import removal
+    from .survey import take_survey
+
+    access.apply(removal(take_survey(access), node))
+    print(f"node {shown(node)} is removed from cluster {access.cluster}")
+
+
+@_with_access
+def upgrade(access: "Access") -> None:
+    """Raise the cluster's log format to this release's. Older nodes cannot join afterwards."""
+    from shmcache._engine import LOG_VERSION
+
+    from .repairs import format_change
+    from .survey import take_survey
+
+    survey = take_survey(access)
+    before = survey.current_registry().format
+    if (change := format_change(survey, LOG_VERSION)) is None:
+        print(f"cluster {access.cluster} has format {before}; this release has no later one")
+    else:
+        access.apply(change)
+        print(f"cluster {access.cluster} now has format {LOG_VERSION}, raised from {before}")

@@ -1,0 +1,183 @@
+"""The changes that operators make in etcd, and when they are refused (docs/internals/cluster.md). No I/O.
+
+Each function raises ConfigError or Unavailable instead of returning a change that is not safe.
+"""
+
+import json
+from dataclasses import dataclass
+
+from shmcache.cluster.registry import Registry
+from shmcache.errors import ConfigError
+from shmcache.limits import RECOVERY_EPOCHS, RECOVERY_VERSIONS
+from shmcache.protocol.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
+
+from .access import Change
+from .survey import Answer, Survey
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """A change that is safe only if the operator's confirmation is true."""
+
+    change: Change
+    primary: NodeRecord | None
+    state: SetState
+    silent: dict[str, str]
+    """Nodes that must be off, by id, and why each gave no answer."""
+    consequence: str
+
+
+def _change(registry: Registry, new: dict[str, str], *compared: str) -> Change:
+    return Change({key: registry.values.get(key, "") for key in (*new, "cluster", *compared)}, new)
+
+
+def _silent(survey: Survey, ids: set[str]) -> dict[str, str]:
+    return {one: survey.errors.get(one, "another server has its name") for one in sorted(ids)}
+
+
+def _appoint(state: SetState, node: NodeRecord, token: str, epoch: int) -> SetState:
+    """With its own id in `put_id`, the node treats this as its take-over, and waits for its promise."""
+    return state.successor(f"{node.id}/{token}", epoch=epoch, primary=node.id, standby=NO_STANDBY)
+
+
+def _check_unheard(survey: Survey, set_name: str, state: SetState) -> None:
+    for answer in survey.running(set_name):
+        if answer.hears_primary:
+            raise ConfigError(
+                f"node {answer.node.name} has just heard from the primary, {name_of(state.primary)}: "
+                "stop that node first, or retry if it has only now stopped"
+            )
+
+
+def _newest(answers: list[Answer]) -> Answer:
+    """A node reports its stamp once its promise is over, if it reaches etcd and has not left."""
+    for answer in answers:
+        if answer.report.stamp < 0 and not answer.is_leaving:
+            reason = answer.memory.etcd_error or "it is starting, or waits for the primary; retry"
+            raise ConfigError(f"node {answer.node.name} cannot take over now: {reason}")
+    if not (willing := [answer for answer in answers if not answer.is_leaving]):
+        raise ConfigError("no node that could take over is running, and has not left: start one")
+    return min(willing, key=lambda answer: (-answer.report.stamp, answer.node.name))
+
+
+def _loss(target: Answer, running: list[Answer]) -> str:
+    name = target.node.name
+    text = f"Every write that {name} has not received is lost, acknowledged ones too."
+    if target.report.stamp <= 1:
+        text = f"ALL DATA ARE LOST: {name} is empty, or its full sync is incomplete."
+    newer = [one.node.name for one in running if one.report.stamp > target.report.stamp]
+    return f"{text} Newer data are on {', '.join(newer)}." if newer else text
+
+
+def forced_failover(survey: Survey, set_name: str, to: str | None, token: str) -> Takeover:
+    """`token` makes the put unique."""
+    registry = survey.current_registry()
+    state, running = survey.state(set_name), survey.running(set_name)
+    if not state.version:
+        raise ConfigError(f"set {set_name} has never had a primary: start a node that is not a replica")
+    if state.primary in survey.answers:
+        raise ConfigError(f"the primary, {name_of(state.primary)}, is running: leave out --accept-loss")
+    if state.standby in survey.answers:
+        raise ConfigError(
+            f"the standby, {name_of(state.standby)}, is running, and takes over by itself without loss "
+            "if it reaches etcd: see `shmcache cluster status`"
+        )
+    _check_unheard(survey, set_name, state)
+    chosen = survey.choose_node(to, set_name).id if to else None
+    if chosen is not None and chosen not in survey.answers:
+        raise ConfigError(f"node {to} does not answer ({survey.errors.get(chosen)})")
+    target = _newest([one for one in running if chosen in (None, one.node.id)])
+    new = _appoint(state, target.node, token, state.epoch + 1)
+    silent = _silent(survey, {state.primary, state.standby} if state.has_standby else {state.primary})
+    change = _change(registry, {f"set/{set_name}": new.text}, f"node/{target.node.name}")
+    return Takeover(change, target.node, new, silent, _loss(target, running))
+
+
+def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
+    """None if the cluster needs no help."""
+    registry = survey.reached_registry()
+    for answer in survey.answers.values():
+        if not survey.is_member(answer):
+            raise ConfigError(
+                f"node {answer.node.name} at {answer.node.router} runs in another cluster of this name. "
+                "Check --etcd. Stop the nodes of the cluster to discard, and recover on a node of the other"
+            )
+    if not survey.has_etcd_lost(set_name):
+        return None
+    state, running = survey.state(set_name), survey.running(set_name)
+    leaders = [one for one in running if one.memory.state.primary == one.node.id]
+    if len(leaders) > 1:
+        names = " and ".join(one.node.name for one in leaders)
+        raise ConfigError(f"{names} each act as the primary: stop the one whose data you discard")
+    if leaders and leaders[0].node.id != state.primary:
+        raise ConfigError(f"node {leaders[0].node.name} acts as the primary of an older state: stop it")
+    if leaders and leaders[0].lease_left_ms and not survey.is_foreign:
+        own = leaders[0].memory.state
+        if all(one.text == own.text or _is_before(one, own) for one in survey.states(set_name)):
+            return None
+    if not leaders:
+        _check_unheard(survey, set_name, state)
+    new = {}
+    if survey.is_foreign:
+        new = {key: "" for key in registry.values if key.startswith(("node/", "set/")) or key == "slots"}
+        new["cluster"] = canonical({"id": survey.cluster_id, "format": registry.format})
+    silent = _silent(survey, survey.records.keys() - survey.answers.keys())
+    # Without the cluster's id in etcd no node reports its stamp, and stopped nodes cannot start.
+    holders = [one for role in (state.primary, state.standby) for one in running if one.node.id == role]
+    if survey.is_foreign and not holders:
+        consequence = "The other cluster's keys are deleted. No primary is chosen yet."
+        return Takeover(_change(registry, new), None, state, silent, consequence)
+    target = holders[0] if holders else _newest(running)
+    appointed = _recovered_state(survey, set_name, target.node, token)
+    new[f"set/{set_name}"] = appointed.text
+    return Takeover(_change(registry, new), target.node, appointed, silent, _recovery_loss(target, running))
+
+
+def _is_before(state: SetState, other: SetState) -> bool:
+    return state.version < other.version and state.epoch <= other.epoch
+
+
+def _recovered_state(survey: Survey, set_name: str, node: NodeRecord, token: str) -> SetState:
+    """Nodes accept it whatever they know, also those that return later."""
+    newest = survey.state(set_name)
+    version = max(state.version for state in survey.states(set_name)) + RECOVERY_VERSIONS
+    skipped = SetState.parse(canonical(json.loads(newest.text) | {"version": version}))
+    return _appoint(skipped, node, token, newest.epoch + RECOVERY_EPOCHS)
+
+
+def _recovery_loss(target: Answer, running: list[Answer]) -> str:
+    name, state = target.node.name, target.memory.state
+    if target.node.id == state.primary:
+        return f"{name} is the last known primary. Only the writes of a later one would be lost."
+    if target.node.id == state.standby:
+        return f"{name} is the last known standby. Writes that it has not acknowledged may be lost."
+    return _loss(target, running)
+
+
+def removal(survey: Survey, name: str) -> Change:
+    """The state is compared, too: the node must not become primary or standby meanwhile."""
+    registry, node = survey.current_registry(), survey.choose_node(name)
+    state = survey.state(node.set)
+    if node.id in survey.answers:
+        raise ConfigError(f"node {name} is running: run `shmcache cluster leave` there, and stop it")
+    if not [other for other in registry.nodes.values() if other.set == node.set and other.name != name]:
+        raise ConfigError(f"node {name} is the last one of set {node.set}")
+    for role, node_id in (("primary", state.primary), ("standby", state.standby)):
+        if name_of(node_id) == name:
+            raise ConfigError(
+                f"node {name} is the {role} of set {node.set}: wait until it is replaced, "
+                "or see `shmcache cluster failover --accept-loss`"
+            )
+    return _change(registry, {f"node/{name}": ""}, f"set/{node.set}")
+
+
+def format_change(survey: Survey, log_format: int) -> Change | None:
+    """None if the cluster has this format, or a later one."""
+    registry = survey.current_registry()
+    if registry.format >= log_format:
+        return None
+    if old := [node for node in registry.nodes.values() if node.formats < log_format]:
+        names = ", ".join(f"{node.name} (release {node.release})" for node in old)
+        raise ConfigError(f"format {log_format} is too new for {names}: upgrade or forget these nodes first")
+    value = canonical(json.loads(registry.values["cluster"]) | {"format": log_format})
+    return _change(registry, {"cluster": value}, *(f"node/{name}" for name in registry.nodes))

@@ -1,0 +1,153 @@
+"""`shmcache cluster status`: a survey as JSON, as text and as an exit code. No I/O."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from shmcache.option_values import format_size
+from shmcache.protocol.cluster import FOREVER_US
+from shmcache.protocol.membership import NodeRecord, SetState, name_of
+from shmcache.protocol.shown import shown
+
+from .survey import Answer, Survey
+
+EXIT_CODES: Final = {"no_primary": 1, "unknown": 2, "no_standby": 3, "ok": 0}
+"""By the health of a set, the worst first."""
+_HEALTH: Final = {
+    "no_primary": "NO PRIMARY: it takes no writes",
+    "unknown": "its replicas hear a primary that does not answer this command",
+    "no_standby": "takes writes, NO STANDBY",
+    "ok": "ok",
+}
+_COLUMNS: Final = ("node", "role", "lease", "lag", "lost writes", "release", "zone", "address")
+
+
+def describe(survey: Survey) -> dict[str, Any]:
+    registry = survey.registry
+    return {
+        "cluster": survey.cluster,
+        "id": survey.cluster_id,
+        "format": registry.format if registry and not survey.is_foreign else None,
+        "etcd": {"reachable": registry is not None, "error": survey.etcd_error},
+        "sets": [_describe_set(survey, name) for name in survey.sets()],
+        "warnings": list(_warnings(survey)),
+    }
+
+
+def exit_code(found: dict[str, Any]) -> int:
+    healths = {one["health"] for one in found["sets"]} or {"no_primary"}
+    return next(code for health, code in EXIT_CODES.items() if health in healths)
+
+
+def _health(survey: Survey, set_name: str) -> str:
+    state = survey.state(set_name)
+    primary, standby = survey.answers.get(state.primary), survey.answers.get(state.standby)
+    if primary is None and any(one.hears_primary for one in survey.running(set_name)):
+        return "unknown"
+    if primary is None or not primary.lease_left_ms:
+        return "no_primary"
+    is_close = primary.relay is not None and state.standby in primary.relay.close
+    return "ok" if state.has_standby and (standby is not None or is_close) else "no_standby"
+
+
+def _describe_set(survey: Survey, name: str) -> dict[str, Any]:
+    state = survey.state(name)
+    return {
+        "name": name,
+        "health": _health(survey, name),
+        "epoch": state.epoch,
+        "primary": name_of(state.primary) or None,
+        "standby": name_of(state.standby) or None,
+        "nodes": [
+            _describe_node(survey, node, state) for node in survey.nodes().values() if node.set == name
+        ],
+    }
+
+
+def _describe_node(survey: Survey, node: NodeRecord, state: SetState) -> dict[str, Any]:
+    answer, primary = survey.answers.get(node.id), survey.answers.get(state.primary)
+    lags = primary.relay.lags if primary and primary.relay else ()
+    _, lag_ms, lag_bytes = next((lag for lag in lags if lag[0] == node.id), ("", None, None))
+    is_endless = answer is not None and answer.lease_left_ms > FOREVER_US // 2000
+    return {
+        "name": node.name,
+        "id": node.id,
+        "answers": answer is not None,
+        "role": answer.memory.role if answer else "stopped" if node.is_stopped else "silent",
+        "has_lease": answer and answer.lease_left_ms > 0,
+        "lease_left_ms": answer.lease_left_ms if answer and not is_endless else None,
+        "lag_ms": lag_ms,
+        "lag_bytes": lag_bytes,
+        "lost_writes": answer.relay.lost_writes if answer and answer.relay else None,
+        "release": node.release,
+        "zone": node.zone,
+        "router": node.router,
+        "resp": node.resp,
+        "problems": list(_problems(answer, primary) if answer else _silence(survey, node)),
+    }
+
+
+def _silence(survey: Survey, node: NodeRecord) -> list[str]:
+    return [] if node.is_stopped else [survey.errors.get(node.id, "it has only just registered")]
+
+
+def _problems(answer: Answer, primary: Answer | None) -> Iterator[str]:
+    if answer.is_leaving:
+        yield "it takes no role until it restarts, or `shmcache cluster leave --cancel` runs there"
+    if not answer.reaches_etcd:
+        yield answer.memory.etcd_error or "etcd does not answer it"
+    if answer.relay is None:
+        yield "its relay does not answer"
+    elif answer.relay.is_syncing or answer.relay.needs_sync:
+        yield "a full sync is in progress" if answer.relay.is_syncing else "it needs a full sync"
+    elif primary and primary.relay and primary.relay.libraries != answer.relay.libraries:
+        yield "its function libraries differ from the primary's"
+    if primary is not None and primary is not answer and not answer.hears_primary:
+        yield "the primary's agent does not reach it"
+
+
+def _warnings(survey: Survey) -> Iterator[str]:
+    if survey.registry is None:
+        yield f"{survey.etcd_error}. Without etcd there is no failover"
+    for name in survey.sets():
+        state = survey.state(name)
+        has_writer = any(one.lease_left_ms for one in survey.running(name))
+        is_any_running = bool(survey.answers.keys() & {state.primary, state.standby})
+        if survey.is_foreign:
+            yield "etcd holds another cluster of this name: check --etcd, or run `shmcache cluster recover`"
+        elif survey.has_etcd_lost(name):
+            remedy = "its primary will write it again" if has_writer else "run `shmcache cluster recover`"
+            yield f"etcd has lost the latest state of set {name}: {remedy}"
+        elif state.version and _health(survey, name) == "no_primary" and not is_any_running:
+            names = " or ".join(filter(None, map(name_of, (state.primary, state.standby))))
+            yield f"if {names} cannot return soon: `shmcache cluster failover {name} --accept-loss`"
+    for answer in survey.answers.values():
+        where = f"the server at {answer.node.router} (node {answer.node.name})"
+        if not survey.is_member(answer):
+            yield f"{where} is in another cluster of this name"
+        elif answer.memory.is_superseded:
+            yield f"{where} was replaced by another of its name: stop it"
+
+
+def _cells(node: dict[str, Any]) -> list[str]:
+    lease = "none" if node["role"] == "primary" else "-"
+    if node["has_lease"]:
+        lease = "unlimited" if node["lease_left_ms"] is None else f"{node['lease_left_ms'] / 1000:.1f} s"
+    lag = "-" if node["lag_ms"] is None else f"{node['lag_ms']} ms, {format_size(node['lag_bytes'])}"
+    lost = "-" if node["lost_writes"] is None else str(node["lost_writes"])
+    cells = node["name"], node["role"], lease, lag, lost, node["release"], node["zone"] or "-", node["router"]
+    return [shown(cell) for cell in cells]
+
+
+def as_text(found: dict[str, Any]) -> str:
+    etcd = "reachable" if found["etcd"]["reachable"] else "UNREACHABLE"
+    log_format = f", format {found['format']}" if found["format"] else ""
+    lines = [f"cluster {found['cluster']}: etcd {etcd}{log_format}"]
+    for one in found["sets"]:
+        roles = f"epoch {one['epoch']}, primary {one['primary'] or '-'}, standby {one['standby'] or '-'}"
+        lines.append(f"set {one['name']}: {_HEALTH[one['health']]} ({roles})")
+        rows = [list(_COLUMNS), *map(_cells, one["nodes"])]
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        lines += ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+        lines += [f"  {node['name']}: {problem}" for node in one["nodes"] for problem in node["problems"]]
+    lines += [f"warning: {warning}" for warning in found["warnings"]]
+    return "\n".join(map(shown, lines))

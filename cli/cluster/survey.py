@@ -1,0 +1,197 @@
+"""What etcd and the agents say about a cluster."""
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import Any, Self
+
+from shmcache.cluster.registry import Registry
+from shmcache.errors import ConfigError, ProtocolError, ShmcacheError, Unavailable
+from shmcache.limits import CLUSTER_NODES_MAX
+from shmcache.protocol.cluster import Memory
+from shmcache.protocol.membership import NodeRecord, RelayReport, Report, SetState
+
+from .access import Access
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """An agent's answer to `state`."""
+
+    memory: Memory
+    report: Report = field(default_factory=Report)
+    relay: RelayReport | None = None
+    lease_left_ms: int = 0
+    reaches_etcd: bool = False
+    hears_primary: bool = False
+    is_handing_over: bool = False
+    is_leaving: bool = False
+    has_left: bool = False
+
+    @classmethod
+    def from_json(cls, found: dict[str, Any]) -> Self:
+        """Raises ProtocolError."""
+        flags = ("reaches_etcd", "hears_primary", "is_handing_over", "is_leaving", "has_left")
+        try:
+            return cls(
+                Memory.from_json(found["memory"]),
+                Report.from_json(found["report"]),
+                found["relay"] and RelayReport.from_json(found["relay"]),
+                int(found["lease_left_ms"]),
+                **{name: bool(found.get(name)) for name in flags},
+            )
+        except (KeyError, TypeError, ValueError, AttributeError) as error:
+            raise ProtocolError(f"the answer is not an agent's: {error!r}") from None
+
+    @property
+    def node(self) -> NodeRecord:
+        return self.memory.node
+
+
+@dataclass(slots=True)
+class Survey:
+    cluster: str
+    cluster_id: str = ""
+    """As the node of this host knows it; without one, as etcd has it."""
+    registry: Registry | None = None
+    """Read after the agents have answered. So no state is newer than etcd's, unless etcd has lost it."""
+    etcd_error: str = ""
+    local: Memory | None = None
+    records: dict[str, NodeRecord] = field(default_factory=dict)
+    """By id: every node that etcd or an agent names."""
+    answers: dict[str, Answer] = field(default_factory=dict)
+    """By id."""
+    errors: dict[str, str] = field(default_factory=dict)
+    """By id: why a node gave no answer."""
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether etcd holds another cluster of this name."""
+        return self.registry is not None and self.registry.cluster_id not in ("", self.cluster_id)
+
+    def is_member(self, answer: Answer) -> bool:
+        return answer.memory.cluster_id in ("", self.cluster_id)
+
+    def running(self, set_name: str) -> list[Answer]:
+        """Without superseded nodes, which take no part."""
+        answers = (one for one in self.answers.values() if self.is_member(one))
+        return [one for one in answers if one.memory.set == set_name and not one.memory.is_superseded]
+
+    def memories(self) -> list[Memory]:
+        """A stopped node of this host counts, too."""
+        found = [one.memory for one in self.answers.values() if self.is_member(one)]
+        return found + ([self.local] if self.local and self.local.node.id not in self.answers else [])
+
+    def stored(self, set_name: str) -> SetState:
+        return SetState() if self.registry is None or self.is_foreign else self.registry.state_of(set_name)
+
+    def states(self, set_name: str) -> list[SetState]:
+        return [self.stored(set_name), *(one.state for one in self.memories() if one.set == set_name)]
+
+    def state(self, set_name: str) -> SetState:
+        """The newest."""
+        return max(self.states(set_name), key=lambda state: (state.epoch, state.version))
+
+    def has_etcd_lost(self, set_name: str) -> bool:
+        """Whether a node knows a state that etcd's does not succeed."""
+        stored = self.stored(set_name)
+        others = (state for state in self.states(set_name) if state.text != stored.text)
+        is_lost = any(state.version >= stored.version or state.epoch > stored.epoch for state in others)
+        return self.registry is not None and (self.is_foreign or is_lost)
+
+    def nodes(self) -> dict[str, NodeRecord]:
+        """By name, each with its latest id."""
+        registry = None if self.is_foreign else self.registry
+        known = list(registry.nodes.values()) if registry else []
+        if registry is None or any(self.has_etcd_lost(memory.set) for memory in self.memories()):
+            known += [node for memory in self.memories() for node in memory.nodes.values()]
+        known.sort(key=lambda node: node.incarnation)
+        known += [one.node for memory in self.memories() for one in self.running(memory.set)]
+        return dict(sorted({node.name: node for node in known}.items()))
+
+    def sets(self) -> list[str]:
+        return sorted({node.set for node in self.nodes().values()})
+
+    def choose_set(self, name: str | None) -> str:
+        """Raises ConfigError."""
+        sets = self.sets()
+        if name in sets or (name is None and len(sets) == 1):
+            return name or sets[0]
+        problem = f"has no set {name!r}" if name else "needs the name of a set"
+        raise ConfigError(f"cluster {self.cluster} {problem}; its sets: {', '.join(sets)}")
+
+    def choose_node(self, name: str, set_name: str = "") -> NodeRecord:
+        """Raises ConfigError."""
+        nodes = {key: node for key, node in self.nodes().items() if set_name in ("", node.set)}
+        if name not in nodes:
+            whose = f"set {set_name}" if set_name else f"cluster {self.cluster}"
+            raise ConfigError(f"{whose} has no node {name!r}; its nodes: {', '.join(nodes)}")
+        return nodes[name]
+
+    def reached_registry(self) -> Registry:
+        if self.registry is None:
+            raise Unavailable(self.etcd_error)
+        return self.registry
+
+    def current_registry(self) -> Registry:
+        """Raises Unavailable, or ConfigError if etcd has lost data."""
+        registry = self.reached_registry()
+        if any(map(self.has_etcd_lost, self.sets())):
+            raise ConfigError("etcd has lost this cluster's latest state: run `shmcache cluster recover`")
+        return registry
+
+
+def ask(access: Access, node: NodeRecord) -> Answer:
+    """Raises ShmcacheError, also if another node has taken over the address."""
+    answer = Answer.from_json(access.call(node, "state"))
+    if (answer.memory.cluster, answer.node.name) != (access.cluster, node.name):
+        other = f"node {answer.node.name} of cluster {answer.memory.cluster}"
+        raise Unavailable(f"{node.agent} now belongs to {other}")
+    return answer
+
+
+def take_survey(access: Access) -> Survey:
+    """Raises ShmcacheError if neither etcd nor a node of this host knows the cluster."""
+    survey = Survey(access.cluster, local=access.local_memory())
+    _read_etcd(access, survey)
+    known = [survey.local.node, *survey.local.nodes.values()] if survey.local else []
+    known += survey.registry.nodes.values() if survey.registry else ()
+    if not known:
+        hint = "check --cluster and --etcd, or run the command on a node"
+        raise Unavailable(survey.etcd_error or f"etcd has no cluster {access.cluster!r}: {hint}")
+    while new := {node.id: node for node in known if node.id not in survey.records}:
+        if len(survey.records) + len(new) > 2 * CLUSTER_NODES_MAX:
+            raise ConfigError(f"etcd and the agents name more than {2 * CLUSTER_NODES_MAX} nodes")
+        _ask_all(access, survey, new)
+        known = [node for answer in survey.answers.values() for node in answer.memory.nodes.values()]
+    if survey.registry is not None:
+        _read_etcd(access, survey)
+    own_id = survey.local.cluster_id if survey.local else ""
+    ids = [survey.registry.cluster_id] if survey.registry else []
+    ids += [answer.memory.cluster_id for answer in survey.answers.values()]
+    survey.cluster_id = next(filter(None, [own_id, *ids]), "")
+    return survey
+
+
+def _read_etcd(access: Access, survey: Survey) -> None:
+    try:
+        survey.registry = access.read()
+    except ShmcacheError as error:
+        if survey.local is None and not survey.answers:
+            raise
+        survey.registry, survey.etcd_error = None, str(error)
+
+
+def _ask_all(access: Access, survey: Survey, nodes: dict[str, NodeRecord]) -> None:
+    survey.records |= nodes
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        futures = {node_id: pool.submit(ask, access, node) for node_id, node in nodes.items()}
+    for node_id, future in futures.items():
+        try:
+            answer = future.result()
+        except ShmcacheError as error:
+            survey.errors[node_id] = str(error)
+            continue
+        survey.answers[answer.node.id] = answer
+        survey.records[answer.node.id] = answer.node
+        if answer.node.id != node_id:
+            survey.errors[node_id] = "it has restarted without its memory"
