@@ -3,10 +3,12 @@
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from shmcache.errors import ConfigError
+from shmcache.limits import CLIENT_TIMEOUT_S
 
 DEFAULT_INSTANCE = "default"
 
@@ -18,14 +20,25 @@ _WITHOUT = {
 """What it means that an instance runs without one of its processes."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Target:
     """Exactly one of an instance on this host and a router's endpoint."""
 
     instance: str | None
-    endpoint: str | None
+    addresses: str | None
+    """One endpoint, or those of a cluster's nodes with commas between them."""
     url: str | None = None
     """As given, with the keys that it may name."""
+
+    @cached_property
+    def endpoint(self) -> str | None:
+        """Of several, the primary's if it is among them, else one that answers. Raises Unavailable, NotAuthorized."""
+        if self.addresses is None or "," not in self.addresses:
+            return self.addresses
+        with open_client(self.url, CLIENT_TIMEOUT_S) as client:
+            nodes = client._route.nodes
+            answering = [node for node in (nodes.current[0], *nodes.seeds) if node.is_seed and node.answer]
+            return str(answering[0].address)
 
 
 def parse_target(url: str | None) -> Target:
@@ -37,6 +50,10 @@ def parse_target(url: str | None) -> Target:
     scheme, separator, rest = url.partition("://")
     if not separator:
         return Target(url, None)
+    if "," in rest:
+        from shmcache.client.url import parse
+
+        return Target(None, ",".join(parse(url).routers), url)
     if scheme == "shm":
         return Target(rest or DEFAULT_INSTANCE, None)
     address = rest.partition("?")[0]
@@ -138,6 +155,15 @@ def call_process(name: str, part: str, call: str, arguments: dict[str, Any] | No
         return channel.call(endpoint, call, arguments)
 
 
+def _options_for(endpoint: str, url: str | None) -> dict[str, str]:
+    """The URL's options for a router, or for another port of its host."""
+    from shmcache.client.url import parse
+
+    address = parse(url)
+    same_host = [own for router, own in address.routers.items() if router.rpartition(":")[0] == endpoint.rpartition(":")[0]]
+    return address.routers.get(endpoint) or next(iter(same_host), address.options)
+
+
 class ControlChannel:
     """Control calls over one DEALER per endpoint, one call at a time."""
 
@@ -187,12 +213,11 @@ class ControlChannel:
         socket.linger = 0
         if endpoint.startswith("tcp://"):
             from shmcache.client.access import find_access
-            from shmcache.client.url import parse
             from shmcache.protocol.families import choose_family
             from shmcache.protocol.handshake import HandshakeWatch
 
             choose_family(socket, endpoint)
-            access = find_access(endpoint, parse(self._url).options, {})
+            access = find_access(endpoint, _options_for(endpoint, self._url), {})
             if access is not None:
                 access.secure(socket)
             self._watches[endpoint] = HandshakeWatch(socket, endpoint, access is not None)

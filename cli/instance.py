@@ -48,7 +48,7 @@ _URL_OPTION: Final = Annotated[
     typer.Option(
         "--url",
         "-u",
-        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT. Default: {VARIABLE}, then shm://default, then your auto-started instance.",
+        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT[,HOST:PORT...]. Default: {VARIABLE}, then shm://default, then your auto-started instance.",
         show_default=False,
     ),
 ]
@@ -56,7 +56,7 @@ _URL_OPTION: Final = Annotated[
 
 def chosen(given: list[str], environ: str | None) -> str | None:
     """What was said on the command line, else by the variable. Raises ConfigError if it names different instances."""
-    targets = {(target.instance, target.endpoint): each for each in given for target in [parse_target(each)]}
+    targets = {(target.instance, target.addresses): each for each in given for target in [parse_target(each)]}
     if len(targets) > 1:
         raise ConfigError(f"specify one instance, not {' and '.join(targets.values())}")
     return given[0] if given else environ or None

@@ -21,11 +21,21 @@ class Access:
     keys: "KeyPair"
     server_key: bytes
 
-    def secure(self, socket: "zmq.Socket[bytes]") -> None:
-        """To be done before `connect`."""
+    def secure(self, socket: "zmq.Socket[bytes]", server_key: bytes | None = None) -> None:
+        """To be done before `connect`. `server_key`: that of another node of the cluster."""
         from ..protocol.curve import secure_client
 
-        secure_client(socket, self.keys, self.server_key)
+        secure_client(socket, self.keys, server_key or self.server_key)
+
+
+def settings_of(
+    url_options: Mapping[str, str], given: Mapping[str, str | None], environ: Mapping[str, str] = os.environ
+) -> dict[str, str]:
+    """The value of each of OPTIONS; empty if it has none."""
+    return {
+        name: given.get(name) or url_options.get(name) or environ.get(f"SHMCACHE_{name.upper()}") or ""
+        for name in OPTIONS
+    }
 
 
 def find_access(
@@ -41,10 +51,7 @@ def find_access(
     # Here, because clients on the host need nothing of it.
     from ..protocol.curve import is_loopback, load_keypair, public_key
 
-    found = {
-        name: given.get(name) or url_options.get(name) or environ.get(f"SHMCACHE_{name.upper()}") or ""
-        for name in OPTIONS
-    }
+    found = settings_of(url_options, given, environ)
     curve = found["curve"] or "auto"
     if curve not in ("auto", "on", "off"):
         raise ConfigError(f"curve must be auto, on or off, not {curve!r}")

@@ -19,6 +19,7 @@ from .options import NO_OPTIONS, RequestOptions
 from .pipeline import PipelineCore
 from .pubsub_aio import PubSub
 from .script_methods import AsyncScript
+from .url import Url
 from .waiting import waiting_steps
 
 
@@ -31,7 +32,7 @@ class Client(ClientCore):
 
     def __init__(
         self,
-        url: str | None = None,
+        url: Url | None = None,
         *,
         decode_responses: bool = False,
         timeout: float = CLIENT_TIMEOUT_S,
@@ -247,7 +248,7 @@ class Pipeline(PipelineCore):
 
 
 def connect(
-    url: str | None = None,
+    url: Url | None = None,
     *,
     decode_responses: bool = False,
     timeout: float = CLIENT_TIMEOUT_S,

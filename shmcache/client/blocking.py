@@ -24,6 +24,7 @@ from .pubsub import PubSub
 from .routes import Attachment, LocalRoute
 from .script_methods import Script
 from .session import batch_results, has_moved, moved_steps, sole_batch, sole_request, sole_result
+from .url import Url
 from .waiting import waiting_steps
 
 _Result = TypeVar("_Result")
@@ -37,7 +38,7 @@ class Client(ClientCore):
 
     def __init__(
         self,
-        url: str | None = None,
+        url: Url | None = None,
         *,
         decode_responses: bool = False,
         timeout: float = CLIENT_TIMEOUT_S,
@@ -357,7 +358,7 @@ class Pipeline(PipelineCore):
 
 
 def connect(
-    url: str | None = None,
+    url: Url | None = None,
     *,
     decode_responses: bool = False,
     timeout: float = CLIENT_TIMEOUT_S,
@@ -373,7 +374,8 @@ def connect(
     """Connect to an instance and return a `Client`.
 
     * `url`: `shm://NAME` or `tcp://HOST:PORT`. The default is `SHMCACHE_URL`, else the instance `default`,
-      else the auto-started instance.
+      else the auto-started instance. For a cluster, give `tcp://HOST:PORT,HOST:PORT` or a list of URLs
+      (docs/guides/failover.md).
     * `decode_responses`: return `str` (UTF-8) instead of `bytes`.
     * `timeout`: seconds for one call, including retries.
     * `db`: the database, 0 to 15.
@@ -388,4 +390,9 @@ def connect(
     """
     options = RequestOptions(ack, ack_timeout, max_staleness)
     keys = {"server_key": server_key, "client_key": client_key, "curve": curve}
-    return Client(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys).open()
+    client = Client(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)
+    try:
+        return client.open()
+    except BaseException:
+        client.close()
+        raise

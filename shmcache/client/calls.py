@@ -6,6 +6,7 @@ from typing import Any, NoReturn
 from .._engine import Detour, Dispatcher, LinePool
 from ..protocol.commands import Args, slot_of_key
 from ..protocol.lines import SCHEME
+from ..protocol.plans import with_epoch
 from .channels import Channels
 from .exchange import Deadline, Reply, Request, Target
 from .lines import LineChannel
@@ -36,13 +37,15 @@ def dispatcher(route: LocalRoute | RouterRoute, channels: Channels, decode: bool
 
 def _of_router(route: RouterRoute, channels: Channels, decode: bool) -> Dispatcher | None:
     target = route.target(0)
-    if not route.ready or route.forwards or not channels.has_lines(target.endpoint):
+    if target is None or not route.ready or route.forwards or not channels.has_lines(target.endpoint):
         return None
-    slots, ahead_us = route.slots, route.clock.ahead_us
-    assert ahead_us is not None
+    slots, ahead_us = route.slots, (target.node or route).clock.ahead_us
+    if ahead_us is None:
+        return None
+    epoch = route.epoch if target.epoch is None else with_epoch(0, target.epoch)
     # With a single way the dispatcher would send slot 0 for every key. The router needs the real slot if its map has changed.
     ways: list[tuple[LinePool, Any] | None] = [(channels.lines(target.endpoint), target)] * max(2, slots.shards)
-    return Dispatcher(None, array("H", slots.shard_of).tobytes(), ways, route.epoch, route.message_bytes, [], decode, ahead_us)
+    return Dispatcher(None, array("H", slots.shard_of).tobytes(), ways, epoch, route.message_bytes, [], decode, ahead_us)
 
 
 def go_on(route: LocalRoute | RouterRoute, channels: Channels, args: Args, timeout: float, sent: Sent) -> Request:

@@ -19,29 +19,47 @@ from ..protocol.lines import same_path
 from ..protocol.zmtp import SCHEMES as ZMTP
 from .access import Access
 from .budget import BUDGET
-from .exchange import Deadline, Reply, Request, Route, Send, Step, Target, answers, exchange, refuse_too_large
+from .endpoints import DATA, PROBE, REFUSED, unmarked
+from .exchange import (
+    Deadline,
+    Reply,
+    Request,
+    Route,
+    Send,
+    Step,
+    Target,
+    answers,
+    exchange,
+    met_a_replica,
+    refusal_of,
+    refuse_too_large,
+)
 from .lines import LineChannel
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
 from .streams import SCHEME, StreamChannel
 
 _Result = TypeVar("_Result")
 _POLL_S = CLIENT_POLL_MS / 1000
+_PLAIN_PROBE = f"?{PROBE}"
 _READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
 
 
 class _Channel:
     """One socket to one endpoint, in use by at most one call."""
 
-    __slots__ = ("_access", "endpoint", "owed", "socket", "watch")
+    __slots__ = ("_access", "endpoint", "owed", "socket", "use", "watch")
 
     def __init__(self, endpoint: str, access: Access | None) -> None:
-        self.endpoint, self._access = endpoint, access
+        self.endpoint, self._access, self.use = endpoint, access, unmarked(endpoint)[1]
         self.socket, self.watch = open_dealer(endpoint, access)
         """The watch is there until the first reply."""
         self.owed: list[int] = []
         """Numbers of the requests that are not answered, one for each time that they were sent."""
 
     def send(self, number: int, header: bytes, payload: bytes) -> bool:
+        if self.use == DATA and self.watch is not None:
+            # The socket accepts nothing before its handshake is complete.
+            self.socket.poll(CLIENT_POLL_MS, _WRITABLE)
         # First, so that a send that an interrupt breaks off leaves a socket that is not used again.
         self.owed.append(number)
         try:
@@ -50,7 +68,7 @@ class _Channel:
         except zmq.Again:
             self.owed.remove(number)
             self._check()
-            if not self.owed:
+            if not self.owed and not (self.use == DATA and self.watch is not None):
                 # Its connection was refused when it came back: ZeroMQ gives such a socket up for good.
                 self.close()
                 self.socket, self.watch = open_dealer(self.endpoint, self._access)
@@ -59,11 +77,16 @@ class _Channel:
 
     def _check(self) -> None:
         """Raise NotAuthorized if the server refuses the connection, unless a request may have got through."""
-        if self.watch is None:
+        if self.watch is None or self.use == PROBE:
             return
         refusal = self.watch.refusal()
         if refusal is not None and not (self.owed and self.watch.connected_once):
             raise refusal
+
+    def refused_probe(self) -> Reply | None:
+        """The reply to a probe whose node refuses the keys."""
+        refusal = self.watch.refusal() if self.use == PROBE and self.watch is not None else None
+        return None if refusal is None else refusal_of(self.owed.pop(), REFUSED, str(refusal))
 
     def receive(self, flags: int = 0) -> Reply | None:
         """The next message, empty if it is no reply. Waits up to CLIENT_POLL_MS; with DONTWAIT not at all."""
@@ -107,7 +130,7 @@ class Channels:
 
     def has_lines(self, endpoint: str) -> bool:
         """Whether requests go there without a socket of ZeroMQ: to workers, and to routers without CURVE."""
-        return endpoint.startswith(LINE) or (self._access is None and endpoint.startswith(ZMTP))
+        return endpoint.startswith(LINE) or (self._access is None and endpoint.startswith(ZMTP) and not endpoint.endswith(_PLAIN_PROBE))
 
     def lines(self, endpoint: str) -> LinePool:
         """The lines to one worker, or router; those to its predecessors will not be used again."""
@@ -133,10 +156,10 @@ class Channels:
         try:
             if target is not None and timeout >= _POLL_S:
                 channel = used[target.endpoint] = self._take_idle(target.endpoint) or self._only_channel(target.endpoint)
-                header = request.header(route, now + timeout, target.endpoint)
+                header = request.header_for(route, now + timeout, target)
                 if channel.send(request.number, header, request.payload):
                     reply = channel.receive()
-                    if reply is not None and answers(reply, header):
+                    if reply is not None and answers(reply, header) and not met_a_replica(route, request, reply):
                         request.outcome = reply.payload
                         return
                     request.is_sent(target, now)
@@ -219,8 +242,9 @@ class Channels:
             return None
 
     def _new(self, endpoint: str) -> AnyChannel:
-        if self.has_lines(endpoint):
+        if self.has_lines(endpoint) or unmarked(endpoint)[1]:
             self._close_predecessors(endpoint)
+        if self.has_lines(endpoint):
             return LineChannel(endpoint)
         return StreamChannel(endpoint) if endpoint.startswith(SCHEME) else _Channel(endpoint, self._access)
 
@@ -285,6 +309,8 @@ def _receive(used: dict[str, AnyChannel], until: float) -> Reply | None:
     for channel in owed:
         # A line rings only for those who have looked before.
         if type(channel) is LineChannel and (reply := channel.receive(zmq.DONTWAIT)) is not None:
+            return reply
+        if type(channel) is _Channel and (reply := channel.refused_probe()) is not None:
             return reply
     poller = zmq.Poller()
     for channel in owed:

@@ -17,7 +17,7 @@ from ..protocol.commands import LOCAL
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.needs import Ack
-from .access import Access, find_access
+from .access import Access, find_access, settings_of
 from .databases import DatabaseReader, all_keys_steps, entered
 from .exchange import Deadline, Step
 from .hub import ChannelMethods, HubRoute, publisher
@@ -29,7 +29,7 @@ from .routes import Attachment, LocalRoute, RouterRoute
 from .server_methods import ServerMethods
 from .session import command_steps
 from .unsupported import explain_missing
-from .url import OPTIONS, given_url, parse
+from .url import OPTIONS, Url, given_url, parse
 
 if DEBUG_BUILD:
     warnings.warn("shmcache's engine is a debug build, which is many times slower", RuntimeWarning, stacklevel=2)
@@ -46,6 +46,13 @@ def _after_fork() -> None:
 
 
 os.register_at_fork(after_in_child=_after_fork)
+
+
+def _after_move(route: RouterRoute) -> None:
+    """The native dispatchers of a client and its views still lead to the former node."""
+    for reference in list(_clients):
+        if (client := reference()) is not None and client._route is route:
+            client._leave_reader()
 
 
 def _not_attached(_key: Any) -> Any:
@@ -72,7 +79,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
 
     def __init__(
         self,
-        url: str | None = None,
+        url: Url | None = None,
         *,
         decode_responses: bool = False,
         timeout: float = CLIENT_TIMEOUT_S,
@@ -99,8 +106,16 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             self._route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
         else:
             assert address.endpoint is not None
-            self._access = find_access(address.endpoint, address.options, keys)
-            self._route = RouterRoute(address.endpoint, secured=self._access is not None)
+            accesses = {endpoint: find_access(endpoint, own, keys) for endpoint, own in address.routers.items()}
+            self._access = accesses[address.endpoint]
+            self._route = RouterRoute(
+                address.endpoint,
+                secured=self._access is not None,
+                seeds={endpoint: access and access.server_key for endpoint, access in accesses.items()},
+                is_direct=address.is_direct,
+                only_loopback=self._access is None and settings_of(address.options, keys)["curve"] != "off",
+                changed=_after_move,
+            )
         self._hub = HubRoute(self._route)
         self._number = next(_numbers)
         self._name: str | None = None
@@ -109,7 +124,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         _clients.add(weakref.ref(self, _clients.discard))
 
     @classmethod
-    def from_url(cls, url: str, **options: Any) -> Self:
+    def from_url(cls, url: Url, **options: Any) -> Self:
         """Create a client that connects at its first call. It takes the arguments of `Client`."""
         return cls(url, **options)
 

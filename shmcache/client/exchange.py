@@ -11,11 +11,20 @@ import time
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, NamedTuple, Protocol, Self, final
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final
 
-from ..errors import CacheTimeout, LimitExceeded, OutcomeUnknown, ShmcacheError, StalePlan, Unavailable
+from ..errors import (
+    CacheTimeout,
+    LimitExceeded,
+    OutcomeUnknown,
+    ReadOnly,
+    ShmcacheError,
+    StalePlan,
+    Unavailable,
+)
 from ..limits import (
     ARRIVAL_POLL_MS,
+    CLIENT_OVERDUE_MS,
     CLIENT_PARKED_POLL_MS,
     CLIENT_POLL_MS,
     CLIENT_RESEND_BYTES_PER_S,
@@ -25,14 +34,20 @@ from ..limits import (
 )
 from ..protocol import frames
 from ..protocol.clocks import RemoteClock
-from ..protocol.codec import decode_error, encode_commands, encode_options
-from ..protocol.commands import Args, is_repeatable
+from ..protocol.codec import decode_error, decode_results, encode_commands, encode_error, encode_options
+from ..protocol.commands import READ_ONLY, Args, is_repeatable
+from ..protocol.plans import with_epoch
 from ..protocol.waits import wait_ms, with_wait
 from .explanation import explanation
 from .policy import Next, Silence, after_silence, refusal_error, retry_delay, silence_error, tries_again
 
+if TYPE_CHECKING:
+    from .nodes import Node
+    from .search import Search
+
 POLL_S = CLIENT_POLL_MS / 1000
-_request_ids = count(1)
+_OVERDUE_S = CLIENT_OVERDUE_MS / 1000
+next_request_id = count(1).__next__
 _clock = time.monotonic
 
 
@@ -73,6 +88,10 @@ class Target(NamedTuple):
     endpoint: str
     worker: tuple[int, int]
     """Its pid and generation; zeros behind a router."""
+    epoch: int | None = None
+    """Of the replica set, for a router in a cluster. Requests are executed only in this epoch."""
+    node: "Node | None" = None
+    """The cluster node that a tcp client has chosen."""
 
 
 class Route(Protocol):
@@ -88,6 +107,13 @@ class Route(Protocol):
 
     message_bytes: int
     """The largest request that is taken there."""
+
+    @property
+    def set_epoch(self) -> int | None:
+        """The epoch of the replica set; None outside a cluster."""
+
+    def search(self) -> "Search | None":
+        """How a call that waits learns of a failover; None if it needs no probes for that."""
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
         """Where a request with these flags for the slot goes now; None while nobody is there."""
@@ -151,9 +177,17 @@ class Request:
 
     def header(self, route: "Route", at: float, endpoint: str) -> bytes:
         """Of the message, which keeps its number when it is sent once more. `at`: its deadline, monotonic clock."""
-        number = self.number = self.number or next(_request_ids)
+        number = self.number = self.number or next_request_id()
         flag, deadline_us = frames.deadline_at(at, endpoint, route.clock)
         return frames.pack_header(self.flags | flag, self.slot, self.plan or route.epoch, number, deadline_us)
+
+    def header_for(self, route: "Route", at: float, target: Target) -> bytes:
+        """As `header`; in a cluster with the target's epoch and clock."""
+        if target.epoch is None:
+            return self.header(route, at, target.endpoint)
+        number = self.number = self.number or next_request_id()
+        flag, deadline_us = frames.deadline_at(at, target.endpoint, target.node and target.node.clock)
+        return frames.pack_header(self.flags | flag, self.slot, with_epoch(self.plan, target.epoch), number, deadline_us)
 
     def shorten_wait(self, now: float) -> None:
         """Before it is sent again: a command with WAIT asks only for the rest of its time."""
@@ -173,10 +207,12 @@ class Request:
 class Deadline:
     """`at` on the monotonic clock, `timeout` in seconds for messages."""
 
-    __slots__ = ("at", "timeout")
+    __slots__ = ("at", "has_doubt", "timeout")
 
     def __init__(self, at: float, timeout: float) -> None:
         self.at, self.timeout = at, timeout
+        self.has_doubt = False
+        """An unanswered write of this call is being repeated. The flag outlasts requests that are planned again."""
 
     @classmethod
     def after(cls, timeout: float) -> Self:
@@ -227,6 +263,20 @@ def answers(reply: Reply, header: bytes) -> bool:
     return reply.header[8:16] == header[8:16] and not reply.header[1] & (frames.ERROR | frames.FORWARDED)
 
 
+def refusal_of(number: int, code: str, text: str) -> Reply:
+    """An error reply that a channel makes itself."""
+    return Reply(frames.pack_header(frames.ERROR, request_id=number), encode_error(code, text))
+
+
+def met_a_replica(route: Route, request: Request, reply: Reply) -> bool:
+    """Whether a cluster node refused all writes of the request because its role was changing."""
+    if request.flags & (frames.READ_ONLY | frames.CONTROL) or b"READONLY" not in reply.payload or route.set_epoch is None:
+        return False
+    results = zip(request.commands, decode_results(reply.payload), strict=False)
+    writes = [result for command, result in results if command[0] not in READ_ONLY]
+    return bool(writes) and all(isinstance(result, ReadOnly) and "replica" in result.message for result in writes)
+
+
 def exchange(
     route: Route, requests: Sequence[Request], deadline: Deadline, reply: Reply | None = None, *, until_first: bool = False
 ) -> Generator[Step, Any, None]:
@@ -237,25 +287,50 @@ def exchange(
     waiting = {request.number: request for request in requests if request.sent_to is not None}
     idle = [request for request in requests if request.sent_to is None]
     pause = POLL_S
-    while idle or waiting:
-        if idle:
-            idle = yield from _send_all(route, idle, waiting, deadline)
-        if not idle and not waiting:
-            break
-        if reply is None:
-            until = min([deadline.at, _clock() + pause if waiting else math.inf, *(request.not_before for request in idle)])
-            reply = yield Receive(until)
-        if reply is not None:
-            request = waiting.pop(frames.request_id_of(reply.header), None)
-            if request is not None:
+    search = route.search()
+    try:
+        while idle or waiting:
+            if idle:
+                idle = yield from _send_all(route, idle, waiting, deadline)
+            if not idle and not waiting:
+                break
+            if reply is None:
+                until = min([deadline.at, _clock() + pause if waiting else math.inf, *(request.not_before for request in idle)])
+                if search is not None:
+                    until = min(until, (yield from _watch_nodes(route, search, idle, waiting)))
+                reply = yield Receive(until)
+            if reply is None or (search is not None and search.take(reply)):
+                reply = None
+                _review(route, waiting, idle, deadline)
+            elif (request := waiting.pop(frames.request_id_of(reply.header), None)) is not None:
                 _take(route, request, reply, idle, deadline)
-        else:
-            _review(route, waiting, idle, deadline)
-        if until_first and any(request.outcome is not None for request in requests):
-            break
-        pause = POLL_S if reply is not None or idle else _pause(route, waiting)
-        reply = None
+            if until_first and any(request.outcome is not None for request in requests):
+                break
+            if search is not None and idle and search.has_moved():
+                for request in idle:
+                    request.not_before = 0.0
+            pause = POLL_S if reply is not None or idle else _pause(route, waiting)
+            reply = None
+    finally:
+        if search is not None:
+            search.close()
     yield from _see_own_writes(route, requests, deadline)
+
+
+def _watch_nodes(route: Route, search: "Search", idle: list[Request], waiting: dict[int, Request]) -> Generator[Step, Any, float]:
+    """Probe the nodes if a request was not accepted or its reply is overdue. Returns when to look again."""
+    now, due_at, former = _clock(), math.inf, None
+    for request in waiting.values():
+        assert request.sent_to is not None
+        overdue_at = request.sent_at + _OVERDUE_S
+        if overdue_at <= now and not request.waits_until and wait_ms(request.commands):
+            overdue_at = request.sent_at + CLIENT_RESEND_MS / 1000
+        due_at = min(due_at, overdue_at)
+        if request.sent_to.epoch != route.set_epoch:
+            former = request.sent_to.node
+    if not idle and now < due_at:
+        return due_at
+    return (yield from search.ask(is_urgent=bool(idle), also=former))
 
 
 def _pause(route: Route, waiting: dict[int, Request]) -> float:
@@ -305,21 +380,22 @@ def _send_all(
         if now >= deadline.at:
             waiting.pop(request.number, None)
             refusal = request.refusal or Unavailable(_unreachable(route, request, deadline))
-            request.outcome = refusal_error(refusal, may_have_happened=request.may_have_happened)
+            request.outcome = _final(route, request, refusal, deadline)
             continue
         if now < request.not_before:
             left.append(request)
             continue
         target = route.target(request.slot, request.flags)
+        if target is not None and target.node is not None and request.number in waiting:
+            target = _target_of_copy(request, target, waiting)
         if target is not None and request.plan and not route.fits(request.plan, request.flags):
             waiting.pop(request.number, None)
-            stale = StalePlan(StalePlan.default_code, "the slot map has changed; not executed")
-            request.outcome = refusal_error(stale, may_have_happened=request.may_have_happened)
+            request.outcome = _final(route, request, StalePlan(StalePlan.default_code, "the slot map has changed; not executed"), deadline)
             continue
         if target is not None:
             if request.sent_to is not None:
                 request.shorten_wait(now)
-            header = request.header(route, deadline.of_message(target), target.endpoint)
+            header = request.header_for(route, deadline.of_message(target), target)
             sent = yield Send(target.endpoint, request.number, header, request.payload, deadline.at)
             if sent:
                 request.is_sent(target, now)
@@ -333,9 +409,35 @@ def _send_all(
     return left
 
 
+def _target_of_copy(request: Request, target: Target, waiting: dict[int, Request]) -> Target:
+    """Where an unanswered request is repeated, now that the client uses `target`."""
+    former = request.sent_to
+    assert former is not None
+    if former == target:
+        return target
+    if former.epoch == target.epoch and not request.flags & (frames.READ_ONLY | frames.CONTROL):
+        # The first copy can still be executed. On another connection it might arrive after later writes.
+        return former
+    del waiting[request.number]
+    request.number = 0
+    return target
+
+
+def _final(route: Route, request: Request, refusal: ShmcacheError, deadline: Deadline) -> ShmcacheError:
+    """The outcome of a refused request. In a cluster, a repeated write is planned again like any other."""
+    if route.set_epoch is None:
+        return refusal_error(refusal, may_have_happened=request.may_have_happened)
+    if type(refusal) is StalePlan:
+        return refusal
+    may_have_happened = request.may_have_happened or (deadline.has_doubt and isinstance(refusal, Unavailable))
+    return refusal_error(refusal, may_have_happened=may_have_happened)
+
+
 def _unreachable(route: Route, request: Request, deadline: Deadline) -> str:
     text = f"shard {request.shard} of {route.where} could not be reached within {deadline.timeout:g} s"
     target = route.target(request.slot, request.flags)
+    if target is None and not route.sees_workers and route.set_epoch is not None:
+        return f"{text}: its node is silent, and no other node has taken over"
     why = "its worker is not running" if target is None else explanation(target.endpoint)
     return f"{text}: {why}" if why else text
 
@@ -350,6 +452,11 @@ def _postpone(request: Request, idle: list[Request], *, keeps_number: bool = Fal
 
 
 def _take(route: Route, request: Request, reply: Reply, idle: list[Request], deadline: Deadline) -> None:
+    node = request.sent_to and request.sent_to.node
+    if node:
+        node.heard()
+    if not reply.header[1] & frames.ERROR and met_a_replica(route, request, reply):
+        reply = refusal_of(request.number, "UNAVAILABLE", "the node is changing its role; not executed")
     if not reply.header[1] & frames.ERROR:
         request.stamp = frames.stamp_of(reply.header)
         request.forwarded = bool(reply.header[1] & frames.FORWARDED)
@@ -358,14 +465,15 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         request.outcome = reply.payload
         return
     refusal = decode_error(reply.payload)
-    if isinstance(refusal, CacheTimeout) and route.clock.ahead_us is not None and _clock() < deadline.at:
+    clock = node.clock if node else route.clock
+    if isinstance(refusal, CacheTimeout) and clock.ahead_us is not None and _clock() < deadline.at:
         # Too late by a clock that is not the one there any more: another host answers at that address, or it has started anew.
-        route.clock.forget()
+        clock.forget()
         return _postpone(request, idle)
     if isinstance(refusal, OutcomeUnknown) and request.repeatable:
-        request.may_have_happened = True
+        request.may_have_happened = deadline.has_doubt = True
     elif not tries_again(refusal):
-        request.outcome = refusal_error(refusal, may_have_happened=request.may_have_happened)
+        request.outcome = _final(route, request, refusal, deadline)
         return
     request.refusal = refusal
     route.forget()
@@ -378,7 +486,9 @@ def _review(route: Route, waiting: dict[int, Request], idle: list[Request], dead
     for number, request in list(waiting.items()):
         sent_to = request.sent_to
         assert sent_to is not None
-        is_replaced = route.sees_workers and route.replaced(sent_to, request.slot, request.flags)
+        is_replaced = (route.sees_workers or sent_to.epoch is not None) and route.replaced(sent_to, request.slot, request.flags)
+        # After a failover the former primary may still reply, but it can no longer execute the request.
+        is_void = sent_to.epoch not in (None, route.set_epoch) and now - request.sent_at >= _OVERDUE_S and request.repeatable
         if not is_replaced and deadline.is_renewed(sent_to):
             continue
         resend = _resend_at(route, request)
@@ -387,21 +497,22 @@ def _review(route: Route, waiting: dict[int, Request], idle: list[Request], dead
                 now,
                 deadline.at,
                 request.repeatable,
-                worker_replaced=is_replaced,
+                worker_replaced=is_replaced or is_void,
                 resend_at=resend,
             )
         )
         if step is Next.WAIT:
             continue
         if step is Next.SEND_AGAIN and not request.flags & (frames.READ_ONLY | frames.CONTROL):
-            request.may_have_happened = True
-        if step is Next.SEND_AGAIN and resend is not None:
+            request.may_have_happened = deadline.has_doubt = True
+        if step is Next.SEND_AGAIN and resend is not None and not is_void:
             if request not in idle:
                 idle.append(request)
             continue
         del waiting[number]
         if step is Next.SEND_AGAIN:
-            request.number = 0
-            idle.append(request)
+            request.number, request.not_before = 0, 0.0
+            if request not in idle:
+                idle.append(request)
         else:
             request.outcome = silence_error(step, request.shard, route.where, deadline.timeout)

@@ -4,6 +4,8 @@ import contextlib
 import socket
 from typing import Final
 
+from .endpoints import unmarked
+
 _WAIT_S: Final = 0.1
 _ZMTP: Final = b"\xff"
 """With it a ZeroMQ socket greets whoever connects."""
@@ -11,7 +13,7 @@ _ZMTP: Final = b"\xff"
 
 def explanation(endpoint: str) -> str:
     """What is wrong there; empty if it cannot be told."""
-    scheme, _, place = endpoint.partition("://")
+    scheme, _, place = unmarked(endpoint)[0].partition("://")
     return _of_port(place) if scheme == "tcp" else _of_file(place.partition("#")[0])
 
 

@@ -2,7 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..errors import (
     CacheTimeout,
@@ -22,9 +22,13 @@ from ..protocol.commands import Args
 from ..protocol.directory import DirectorySnapshot, Trait
 from ..protocol.streams import stream_path
 from .arguments import Key, Value, plain
+from .endpoints import DATA, marked
 from .exchange import Deadline, Request, Step, Target, exchange
 from .routes import LocalRoute, RouterRoute
 from .streams import SCHEME
+
+if TYPE_CHECKING:
+    from .search import Search
 
 BATCH_BYTES_MAX = 256 * 1024
 BATCH_MESSAGES_MAX = 1_000
@@ -60,6 +64,24 @@ class HubRoute:
         assert self._remote is not None
         return self._remote[1]
 
+    @property
+    def set_epoch(self) -> int | None:
+        return None if self.sees_workers else self._route.set_epoch
+
+    def search(self) -> "Search | None":
+        return self._route.search()
+
+    def _follow(self, route: RouterRoute) -> Target | None:
+        """In a cluster: the hub of the node that the route uses now."""
+        router = route.target(0)
+        node = router and router.node
+        answer = node and node.answer
+        if not router or not node or not answer or len(answer.hub) != 2:
+            return None
+        control, messages = (marked(seen_from(one, node.address), DATA, node.server_key, router.epoch) for one in answer.hub)
+        self._remote = control, messages
+        return router._replace(endpoint=control)
+
     def arrived(self, slot: int, stamp: int) -> bool:
         """Messages have no stamps."""
         return True
@@ -75,6 +97,8 @@ class HubRoute:
                 target = self._target_in(snapshot)
                 self._latest = snapshot, target
             return target
+        if self._route.nodes is not None:
+            return self._follow(self._route)
         return None if self._remote is None else Target(self._remote[0], (0, 0))
 
     def _target_in(self, snapshot: DirectorySnapshot) -> Target | None:
@@ -89,11 +113,12 @@ class HubRoute:
         """Hubs have ways of their own to each other."""
 
     def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        return self.target(slot, flags) != target
+        return self.target(slot, flags) != target if self.sees_workers else self._route.replaced(target, slot, flags)
 
     def forget(self) -> None:
         """It did not answer: ask the router again where it is."""
-        self._remote = None
+        if self.set_epoch is None:
+            self._remote = None
 
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         yield from self._route.revive(deadline)
@@ -115,11 +140,22 @@ class HubRoute:
             if not route.attach().snapshot.hub_endpoints:
                 raise Unavailable(f"pub/sub is turned off at {route.where} (--no-channels)")
             return
+        if route.nodes is not None:
+            yield from route.prepare(deadline)
+            if route.nodes is not None:
+                if self._follow(route) is None:
+                    raise Unavailable(f"no node at {route.where} offers pub/sub to other hosts at present")
+                return
+            self._remote = None
         if self._remote is not None:
             return
         request = Request(0, 0, frames.CONTROL, encode_control("channels", {}))
         yield from exchange(route, [request], deadline)
         answer = sole(request)
+        if isinstance(answer, dict) and answer.get("in_cluster"):
+            route.forget()
+            yield from route.prepare(deadline)
+            return (yield from self.prepare(deadline))
         endpoints = answer.get("endpoints") if isinstance(answer, dict) else None
         if endpoints == []:
             raise Unavailable(f"the instance at {route.where} does not offer pub/sub to other hosts")
@@ -129,7 +165,7 @@ class HubRoute:
             or not all(isinstance(e, str) for e in endpoints)
         ):
             raise ProtocolError("malformed reply to the request for the hub's address")
-        control, messages = (seen_from(endpoint, route.where) for endpoint in endpoints)
+        control, messages = (seen_from(endpoint, route.endpoint) for endpoint in endpoints)
         self._remote = control, messages
 
 

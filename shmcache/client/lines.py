@@ -11,6 +11,7 @@ from ..protocol import codec, frames
 from ..protocol.lines import SCHEME, Opening
 from ..protocol.zmtp import Dialing
 from .budget import BUDGET
+from .endpoints import unmarked
 from .exchange import Reply
 
 _GONE_PAUSE_S: Final = 0.002
@@ -75,7 +76,7 @@ class LineChannel:
     def _open(self) -> bool:
         try:
             if self._opening is None:
-                self._opening = Opening(self.endpoint, waits=True) if self._is_of_worker else Dialing(self.endpoint)
+                self._opening = Opening(self.endpoint, waits=True) if self._is_of_worker else Dialing(unmarked(self.endpoint)[0])
                 BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
         except BaseException as error:

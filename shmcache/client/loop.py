@@ -18,7 +18,8 @@ from ..protocol.lines import SCHEME as LINE
 from ..protocol.lines import Opening, same_path
 from .access import Access
 from .budget import BUDGET
-from .exchange import POLL_S, Reply, Send, Step
+from .endpoints import DATA, PROBE, REFUSED, unmarked
+from .exchange import POLL_S, Reply, Send, Step, refusal_of
 from .lines import refusals
 from .loop_stream import LoopStream
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
@@ -59,6 +60,7 @@ class _Channel:
 
     def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, access: Access | None) -> None:
         self.socket, self.watch = open_dealer(endpoint, access)
+        self.use = unmarked(endpoint)[1]
         self.waiting: dict[int, _Inbox] = {}
         self.refused = False
         """Dead for good: whoever begins a call needs a new one."""
@@ -97,7 +99,10 @@ class _Channel:
         refusal = self.watch.refusal()
         if refusal is not None and not self.refused:
             self.refused = True
-            if not self.watch.connected_once:
+            if self.use == PROBE:
+                for number, inbox in self.waiting.items():
+                    inbox.put(refusal_of(number, REFUSED, str(refusal)))
+            elif not self.watch.connected_once:
                 for inbox in self.waiting.values():
                     inbox.refuse(refusal)
 
@@ -233,7 +238,7 @@ class LoopChannels:
                 step = steps.send(answer)
                 if type(step) is Send:
                     channel = used.get(step.endpoint)
-                    if channel is None:
+                    if channel is None or (type(channel) is _Channel and channel.socket.closed):
                         channel = used[step.endpoint] = self.channel(step.endpoint)
                     may_send = True
                     if type(channel) is _LineChannel and not channel.has_descriptor:
@@ -257,8 +262,15 @@ class LoopChannels:
             return stop.value  # type: ignore[no-any-return]
         finally:
             steps.close()
-            for channel, request_id in sent:
-                channel.waiting.pop(request_id, None)
+            unanswered = [channel for channel, request_id in sent if channel.waiting.pop(request_id, None)]
+            if unanswered:
+                self._close_probes(unanswered)
+
+    def _close_probes(self, unanswered: list[Channel]) -> None:
+        """The next probe to a silent node connects again, and so resolves its name again."""
+        for endpoint, channel in list(self._channels.items()):
+            if type(channel) is _Channel and channel.use == PROBE and channel in unanswered and not channel.waiting:
+                self._channels.pop(endpoint).close()
 
     async def _make_room(self, used: dict[str, Channel], inbox: _Inbox) -> bool:
         """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
@@ -302,6 +314,10 @@ class LoopChannels:
                 # It may have answered, or refused, what this loop had no time to take.
                 gone.drain()
                 gone.close()
+            if unmarked(endpoint)[1] == DATA:
+                # Those of earlier epochs, unless a reply may still come.
+                for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
+                    self._channels.pop(other).close()
             if is_line:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many)
             elif endpoint.startswith(STREAM):

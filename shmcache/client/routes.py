@@ -7,13 +7,13 @@ handler or a finalizer that calls the same client, and would wait for itself. Tw
 import array
 import contextlib
 import time
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._engine import Pages, Reader
 from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable
-from ..limits import MESSAGE_BYTES_MAX, START_WAIT_S_MAX
+from ..limits import CLIENT_LOST_MS, CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
 from ..protocol import frames
 from ..protocol.attach import open_reader
 from ..protocol.clocks import RemoteClock
@@ -21,18 +21,24 @@ from ..protocol.codec import decode_results, encode_control
 from ..protocol.commands import SlotMap
 from ..protocol.directory import SLOTS, Directory, DirectorySnapshot, ShardRecord, Trait, even_slots
 from ..protocol.lines import endpoint_of
-from ..protocol.names import directory_name
+from ..protocol.names import cluster_name, directory_name
 from ..protocol.presence import is_running
 from ..protocol.private_mark import CLEARED, SET, map_mark
-from ..protocol.regions import check_owner
+from ..protocol.regions import check_owner, owner_of
 from ..protocol.replication import ReplicationRegion, Word
 from ..protocol.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
 from ..protocol.topology import read_slots, read_topology
+from .endpoints import DATA, marked
 from .exchange import Deadline, Receive, Request, Step, Target, exchange
 from .explanation import explanation
 from .ignored_options import warn_of_ignored_options
 from .launcher import Launcher
-from .policy import retry_delay
+from .policy import refusal_error, retry_delay
+
+if TYPE_CHECKING:
+    from .local_node import LocalNode
+    from .nodes import Choice, Nodes
+    from .search import Search
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +83,15 @@ def _same_regions(old: DirectorySnapshot, new: DirectorySnapshot) -> bool:
     return names[0] == names[1] and old.slots == new.slots
 
 
+def _local_node(instance: str) -> "LocalNode | None":
+    if owner_of(cluster_name(instance)) is None:
+        return None
+    # Imported here, so that clients outside a cluster do not pay for it.
+    from .local_node import LocalNode
+
+    return LocalNode(instance)
+
+
 class LocalRoute:
     """An instance on this host, found by name."""
 
@@ -93,6 +108,8 @@ class LocalRoute:
         self.attachment: Attachment | None = None
         self._replication: tuple[ReplicationRegion | None, int] = (None, -1)
         """The region, and the directory's version at which it was looked for."""
+        self._node: LocalNode | None = None
+        """Opened with the replication region, for a client of a cluster node."""
         self.known: SlotMap | None = None
         """The slots of the attachment, which may be out of date: enough where `target` is asked next."""
         self._forward_slots: SlotMap | None = None
@@ -266,10 +283,19 @@ class LocalRoute:
         if known is None and version != attachment.version:
             try:
                 known = ReplicationRegion.open(self._instance)
+                self._node = _local_node(self._instance) if self._as_client else None
             except (InstanceNotFound, LayoutMismatch):
                 pass
             self._replication = (known, attachment.version)
         return known
+
+    @property
+    def set_epoch(self) -> int | None:
+        node = self._replication_region() and self._node
+        return node.epoch() if node else None
+
+    def search(self) -> None:
+        """The router of this host follows a failover."""
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
         attachment = self.attachment
@@ -280,13 +306,15 @@ class LocalRoute:
                 return None
         if not flags & (frames.READ_ONLY | frames.CONTROL) and self._forwards(attachment):
             # The router passes it on to the primary.
-            return Target(attachment.snapshot.router_endpoints[-1], (0, 0))
+            return Target(attachment.snapshot.router_endpoints[-1], (0, 0), self.set_epoch)
         return attachment.targets[attachment.slots.shard_of[slot]]
 
     def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
         """A change of roles sends later writes elsewhere; a worker that lives still answers what it has, one that ends in order as well."""
         if self._needs_server():
             return True
+        if target.epoch is not None and self._node is not None:
+            return self._node.has_lost(target.epoch)
         # To a router: it forgets what it has forwarded when the role changes.
         now = self.target(slot, flags if target.worker == (0, 0) else flags | frames.READ_ONLY)
         if now is not None:
@@ -331,20 +359,89 @@ class LocalRoute:
 
 
 class RouterRoute:
-    """An instance behind a router, which forwards by slot: all shards have its one endpoint."""
+    """An instance behind a router, which forwards by slot: all shards have its one endpoint.
+
+    In a cluster, `nodes` chooses the router.
+    """
 
     sees_workers = False
     message_bytes = MESSAGE_BYTES_MAX
 
-    def __init__(self, endpoint: str, secured: bool = False) -> None:
-        self.where = f"{endpoint} (with CURVE)" if secured else endpoint
+    def __init__(
+        self,
+        endpoint: str,
+        secured: bool = False,
+        *,
+        seeds: dict[str, bytes | None] | None = None,
+        is_direct: bool = False,
+        only_loopback: bool = False,
+        changed: Callable[["RouterRoute"], None] = lambda _route: None,
+    ) -> None:
+        """`seeds`, `is_direct`, `only_loopback`: as for `Nodes`. `changed` is called when a cluster's `target` has changed."""
+        self._seeds = seeds or {endpoint: None}
+        self.endpoint = endpoint
+        self.where = ",".join(self._seeds) + (" (with CURVE)" if secured else "")
         self.epoch = 0
         self.clock = RemoteClock()
-        self._target = Target(endpoint, (0, 0))
+        self._target: Target | None = Target(endpoint, (0, 0))
         self.known: SlotMap | None = None
         self._write_slots: SlotMap | None = None
         self._stale = False
         """What is known may not be true any more."""
+        self._is_direct, self._only_loopback, self._changed = is_direct, only_loopback, changed
+        self._recheck_at = 0.0
+        self.set_epoch: int | None = None
+        self.nodes = self._new_nodes() if len(self._seeds) > 1 else None
+        """With a single address, None until that turns out to be a cluster node."""
+
+    def _new_nodes(self) -> "Nodes":
+        # Imported here, so that clients outside a cluster do not pay for it.
+        from .nodes import Nodes
+        from .search import Search
+
+        self._search = Search
+        return Nodes(self._seeds, self._use, is_direct=self._is_direct, only_loopback=self._only_loopback)
+
+    def search(self) -> "Search | None":
+        nodes = self.nodes
+        return None if nodes is None else self._search(nodes)
+
+    def _use(self, choice: "Choice | None") -> None:
+        former = self._target
+        if choice is None:
+            self._target, self._stale = None, True
+        else:
+            node, answer = choice
+            target = Target(marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node)
+            if target != former or not self.ready or self.forwards != ("write_slots" in answer.topology):
+                self.clock = node.clock
+                self._adopt(answer.topology)
+                self._target, self.set_epoch, self._stale = target, answer.epoch, False
+            self._recheck_at = time.monotonic() + CLIENT_RECHECK_S
+        if self._target != former:
+            self._changed(self)
+
+    def _adopt(self, answer: Any) -> int:
+        """Take the slot maps of a `topology` reply. Returns the clock there."""
+        known, self.epoch, clock_us = read_topology(answer)
+        self._write_slots = replace(read_slots(answer["write_slots"]), forwarded=True) if "write_slots" in answer else None
+        self.message_bytes = most_of(answer.get("message_bytes", 0))
+        self.known = known
+        return clock_us
+
+    def find(self, deadline: Deadline) -> Generator[Step, Any, None]:
+        """In a cluster: confirm the current node, or move to a better one."""
+        from .search import find_steps
+
+        nodes = self.nodes
+        error = nodes and (yield from find_steps(nodes, deadline))
+        if nodes and nodes.is_dissolved:
+            self.nodes, self.set_epoch, self._stale = None, None, True
+            self._target = Target(self.endpoint, (0, 0))
+            self._changed(self)
+            yield from self.prepare(deadline)
+        elif error:
+            raise refusal_error(error, may_have_happened=deadline.has_doubt)
 
     @property
     def ready(self) -> bool:
@@ -374,26 +471,31 @@ class RouterRoute:
         """Ask the router for the topology and its clock, once, and again when an answer shows that one of them has changed."""
         if self.ready:
             return
+        if self.nodes is not None:
+            return (yield from self.find(deadline))
         request = Request(0, 0, frames.CONTROL, encode_control("topology", {}))
         yield from exchange(self, [request], deadline)
         if not isinstance(request.outcome, bytes):
             assert request.outcome is not None
-            why = explanation(self._target.endpoint) or request.outcome
+            why = explanation(self.endpoint) or request.outcome
             raise Unavailable(f"no router answers at {self.where}: {why}") from request.outcome
         results = decode_results(request.outcome)
         answer: Any = results[0] if results else None
-        self.known, self.epoch, clock_us = read_topology(answer)
-        self.clock.learn(clock_us)
-        self._write_slots = replace(read_slots(answer["write_slots"]), forwarded=True) if "write_slots" in answer else None
-        self.message_bytes = most_of(answer.get("message_bytes", 0))
+        if isinstance(answer, dict) and "cluster" in answer:
+            nodes = self.nodes or self._new_nodes()
+            self.nodes = nodes
+            nodes.note(nodes.seeds[0], answer, time.monotonic())
+            return (yield from self.prepare(deadline))
+        self.clock.learn(self._adopt(answer))
         self._stale = False
 
-    def target(self, slot: int, flags: int = 0) -> Target:
+    def target(self, slot: int, flags: int = 0) -> Target | None:
         return self._target
 
     def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        """Not seen from here."""
-        return False
+        """Seen only in a cluster: there was a failover, and the former node does not answer."""
+        node = target.node
+        return node is not None and target.epoch != self.set_epoch and node.is_silent(time.monotonic(), CLIENT_LOST_MS)
 
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         """Nothing is started on other hosts."""
@@ -415,6 +517,8 @@ class RouterRoute:
         if forwarded != (self._write_slots is not None):
             # The role of the instance is another one than when it was asked.
             self._stale = True
+        elif forwarded and self.nodes is not None and not self._is_direct and time.monotonic() >= self._recheck_at:
+            self._stale = True
 
 
 def pause(
@@ -423,5 +527,5 @@ def pause(
     """Wait before the next attempt; raises `error` when there is no time for one."""
     until = time.monotonic() + retry_delay(attempt)
     if now_or_never or until >= deadline.at:
-        raise error
+        raise refusal_error(error, may_have_happened=deadline.has_doubt)
     yield Receive(until)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import zmq
 
 from ..limits import CHANNEL_RECEIVE_MESSAGES, CLIENT_OUTSTANDING_MAX, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
+from .endpoints import DATA, unmarked
 
 if TYPE_CHECKING:
     from ..protocol.handshake import HandshakeWatch
@@ -50,7 +51,9 @@ def open_dealer(
     """A DEALER that connects in the background and drops what is unsent at close; `recv` waits
     CLIENT_POLL_MS. By tcp with what tells why it does not connect; `close_dealer` closes both.
     """
+    endpoint, use, server_key = unmarked(endpoint)
     socket = _own_context().socket(zmq.DEALER)
+    socket.set(zmq.IMMEDIATE, int(use == DATA))
     socket.set(zmq.RCVTIMEO, CLIENT_POLL_MS)
     _prepare(socket, endpoint, CLIENT_OUTSTANDING_MAX)
     watch = None
@@ -58,7 +61,7 @@ def open_dealer(
         from ..protocol.handshake import HandshakeWatch
 
         if access is not None:
-            access.secure(socket)
+            access.secure(socket, server_key)
         watch = HandshakeWatch(socket, endpoint, access is not None)
     socket.connect(endpoint)
     return socket, watch
@@ -66,10 +69,11 @@ def open_dealer(
 
 def open_sub(endpoint: str, access: "Access | None" = None) -> "zmq.Socket[bytes]":
     """A SUB that connects in the background."""
+    endpoint, _, server_key = unmarked(endpoint)
     socket = _own_context().socket(zmq.SUB)
     _prepare(socket, endpoint, CHANNEL_RECEIVE_MESSAGES)
     if access is not None and endpoint.startswith("tcp://"):
-        access.secure(socket)
+        access.secure(socket, server_key)
     socket.connect(endpoint)
     return socket
 

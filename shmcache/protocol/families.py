@@ -19,7 +19,7 @@ def needs_ipv6(host: str) -> bool:
         return False
     try:
         found = {family for family, *_ in names.getaddrinfo(host, None, type=names.SOCK_STREAM)}
-    except OSError:
+    except (OSError, UnicodeError):
         # Not known (yet), or the name of an interface.
         return False
     return names.AF_INET not in found and names.AF_INET6 in found

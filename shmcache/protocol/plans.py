@@ -6,13 +6,19 @@ router compares the tag with the map that is valid now, and refuses a stale requ
 The tag takes the place of the epoch in the request's header, which no release checks:
 
     31       24 23     17 16          15        0
-    |   0xff   |    0    | forwarded |  shards  |
+    |   0xff   |  epoch  | forwarded |  shards  |
+
+`epoch` is 0 outside a cluster. Otherwise it is 1 + the replica set's epoch modulo 127, and routers refuse the
+request in any other epoch. With an epoch, 0 shards mean that the request fits every slot map.
 """
 
 from typing import Final
 
 _MARK: Final = 0xFF << 24
 _FORWARDED: Final = 1 << 16
+_EPOCH_AT: Final = 17
+_EPOCHS: Final = 127
+_EPOCH: Final = _EPOCHS << _EPOCH_AT
 _SHARDS: Final = _FORWARDED - 1
 MARK_AT: Final = slice(7, 8)
 MARK_BYTE: Final = b"\xff"
@@ -24,12 +30,22 @@ def plan_tag(shards: int, *, forwarded: bool) -> int:
     return _MARK | (_FORWARDED if forwarded else 0) | shards
 
 
+def with_epoch(tag: int, epoch: int) -> int:
+    """`tag` may be 0."""
+    return _MARK | tag | (1 + epoch % _EPOCHS) << _EPOCH_AT
+
+
+def is_of_epoch(tag: int, epoch: int) -> bool:
+    """True also for a tag without an epoch."""
+    return tag & _EPOCH in (0, with_epoch(0, epoch) & _EPOCH)
+
+
 def is_current(tag: int, shards: int, *, forwarded: bool, is_direct: bool) -> bool:
     """Whether a request may be executed by `shards` shards, here or, if `forwarded`, at the primary.
 
     With 0 shards the primary is not known yet, and its own router decides. A request that is not direct
     was forwarded by a replica, which has checked the role.
     """
-    if not shards:
+    if not shards or (tag & _EPOCH and not tag & _SHARDS):
         return True
-    return tag == plan_tag(shards, forwarded=forwarded) if is_direct else tag & _SHARDS == shards
+    return tag & ~_EPOCH == plan_tag(shards, forwarded=forwarded) if is_direct else tag & _SHARDS == shards

@@ -1,6 +1,7 @@
 """Slots as ranges and as bitmaps, from the slot table: the forms in which they are told to others and to the engine."""
 
 import struct
+from functools import lru_cache
 
 from .directory import SLOTS
 
@@ -10,6 +11,12 @@ Ranges = list[list[int]]
 
 def slot_ranges(slots: bytes) -> Ranges:
     """Of a slot table, in order and without gaps."""
+    return [list(found) for found in _ranges(bytes(slots))]
+
+
+@lru_cache(maxsize=4)
+def _ranges(slots: bytes) -> Ranges:
+    """Cached, because all clients poll the topology during a failover."""
     ranges: Ranges = []
     for slot, shard in enumerate(struct.unpack(f"<{SLOTS}H", slots)):
         if ranges and ranges[-1][2] == shard:

@@ -30,6 +30,10 @@ class Replaced:
     clock = RemoteClock()
     slots = write_slots = known = SlotMap.of([0] * 16384, 1)
     sends = 0
+    set_epoch = None
+
+    def search(self) -> None:
+        return None
 
     def prepare(self, deadline: Deadline) -> Steps:
         yield from ()

@@ -19,4 +19,5 @@ def test_the_topology_names_the_roles_and_addresses(nodes):
     assert found["version"] == standby.state.version
     roles = {"epoch": primary.state.epoch, "primary": primary.node.name, "standby": standby.node.name}
     assert found["sets"] == {"s0": roles}
-    assert found["nodes"][primary.node.name] == {"set": "s0", "router": primary.node.router, "resp": ""}
+    address = {"set": "s0", "router": primary.node.router, "resp": "", "key": ""}
+    assert found["nodes"][primary.node.name] == address

@@ -23,12 +23,16 @@ class _ProcessRoute:
 
     epoch = 0
     sees_workers = True
+    set_epoch = None
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(self, endpoint: str, where: str) -> None:
         self.where = where
         self.clock = RemoteClock()
         self._target = Target(endpoint, (0, 0))
+
+    def search(self) -> None:
+        return None
 
     def target(self, slot: int, flags: int = 0) -> Target:
         return self._target

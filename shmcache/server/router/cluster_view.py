@@ -11,11 +11,13 @@ def describe(memory: Memory) -> dict[str, Any]:
     state = memory.state
     standby = name_of(state.standby) if state.has_standby else ""
     return {
+        "id": memory.cluster_id,
         "version": state.version,
         "sets": {memory.set: {"epoch": state.epoch, "primary": name_of(state.primary), "standby": standby}},
         "node": memory.node.name,
+        "role": memory.role,
         "nodes": {
-            name: {"set": node.set, "router": node.router, "resp": node.resp}
+            name: {"set": node.set, "router": node.router, "resp": node.resp, "key": node.key}
             for name, node in memory.nodes.items()
         },
     }
@@ -32,6 +34,9 @@ class ClusterView:
         if (body := self._region.word(Word.BODY)) != self._body:
             self._body, self._memory = body, self._region.memory()
         return self._memory
+
+    def has_lease(self) -> bool:
+        return self._region.lease_left_us() > 0
 
     def close(self) -> None:
         self._region.close()

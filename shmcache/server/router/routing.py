@@ -210,6 +210,9 @@ class Routing:
             header = frames.unpack_header(message[-2])
         except ProtocolError:
             return False
+        if self._cluster is not None and not plans.is_of_epoch(header.epoch, self._cluster.memory().state.epoch):
+            self._refuse(message[:-2], header, "UNAVAILABLE", "the primary has changed; not executed")
+            return True
         forwarded = self._forwards and not header.flags & (frames.READ_ONLY | frames.CONTROL)
         shards = self._forward_shards() if forwarded else len(self._snapshot.shards)
         if plans.is_current(header.epoch, shards, forwarded=forwarded, is_direct=len(message) == 3):
@@ -330,11 +333,16 @@ class Routing:
         if call == "topology":
             result = topology(self._snapshot, self._forward_shards() if self._forwards else 0)
             if self._cluster is not None:
-                result["cluster"] = describe(self._cluster.memory())
+                result["cluster"] = describe(self._cluster.memory()) | {
+                    "has_lease": self._cluster.has_lease(),
+                    "hub": list(self._snapshot.hub_endpoints[2:4]),
+                }
         elif call == "clock":
             result = {"us": now_us()}
         elif call == "channels":
             result = {"endpoints": list(self._snapshot.hub_endpoints[2:4])}
+            if self._cluster is not None:
+                result["in_cluster"] = True
         elif call == "stats" and arguments.get("router"):
             result = router_stats(self._figures())
         elif call in ("overview", "clients"):

@@ -1,0 +1,30 @@
+"""Endpoints of cluster nodes, which also tell the channels what a connection is for.
+
+    tcp://HOST:PORT?USE[=SERVER_KEY][#EPOCH]
+
+Channels are pooled by endpoint. So a probe never queues behind a large request, and a connection from before
+a failover, whose host may have vanished, is not used after it.
+"""
+
+from typing import Final
+
+DATA: Final = "data"
+"""A message is accepted only while the connection exists, so an unsent write can go to another node."""
+PROBE: Final = "probe"
+"""A message waits for the connection. Sending never blocks, and refused keys arrive as an error reply."""
+REFUSED: Final = "NOAUTH"
+"""The code of that reply."""
+
+
+def marked(address: str, use: str, server_key: bytes | None, epoch: int | None = None) -> str:
+    key = "" if server_key is None else f"={server_key.hex()}"
+    return f"{address}?{use}{key}" + ("" if epoch is None else f"#{epoch}")
+
+
+def unmarked(endpoint: str) -> tuple[str, str, bytes | None]:
+    """The address, use and server key. The use is empty for an endpoint without a mark."""
+    if not endpoint.startswith("tcp://"):
+        return endpoint, "", None
+    address, _, mark = endpoint.partition("?")
+    use, _, key = mark.partition("#")[0].partition("=")
+    return address, use, bytes.fromhex(key) or None
