@@ -32,6 +32,8 @@ class Welcome:
     """Where it left the history of the one who asks, or the history that both followed."""
     router: str
     node: int
+    has_backlog: bool = False
+    """It answers `backlog`, and copies single slots (siblings.py)."""
 
     @classmethod
     def read(cls, data: dict[str, Any]) -> Self:
@@ -53,6 +55,7 @@ class Welcome:
             else Fork(int(fork["history"]), int(fork["epoch"]), _numbers(fork["positions"]), _numbers(fork["heads"]), fork.get("exact") is True),
             router=str(data["router"]),
             node=int(data["node"]),
+            has_backlog=data.get("backlog") is True,
         )
 
 

@@ -22,6 +22,7 @@ from shmcache.limits import (
     ACK_PAUSE_MS,
     ACK_PAUSE_MS_MAX,
     AWAY_MS,
+    BACKLOG_ATTEMPTS_MAX,
     COPY_SILENCE_MS_MAX,
     FETCH_BYTES_MAX,
     FETCH_BYTES_MIN,
@@ -36,12 +37,14 @@ from shmcache.protocol.replication import Followed, Identity
 from shmcache.protocol.slots import slot_bitmap
 
 from .applying import Applier
+from .backlog import Backlog
 from .following import ShardFollower
 from .frames import Frame, decode
 from .greeting import Refusal, Welcome, check, followed_directly, on_wire, positions_to_follow, reachable
 from .lineage import Lineage
 from .patience import Questions
 from .shard_link import Applying, ShardLink
+from .siblings import CatchUp, PartialSync, partial_syncs
 from .together import Together
 from .window import Window
 
@@ -84,12 +87,17 @@ class Link:
         lineage: Lineage | None = None,
         merge: bool = False,
         objection: Callable[[Welcome, bool], str] = lambda _welcome, _is_full_sync: "",
+        backlog: Backlog | None = None,
+        retry_ms: int = LINK_RETRY_MS,
     ) -> None:
         """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `refused`, `down`, and of `circle` if the upstream follows this instance.
 
         `objection` says why an upstream must not be followed now, with or without a full sync.
+        With a `backlog`, `on_event` also hears of `missed`: records of the former primary, to be applied before the link goes on.
         """
-        self._objection = objection
+        self._objection, self._backlog, self._retry_ms = objection, backlog, retry_ms
+        self._catch_up: CatchUp | None = None
+        self._catch_up_attempts = 0
         self.address, self._wires, self._applier = address, wires, applier
         self._identity, self._on_event, self._hello = identity, on_event, hello
         self._own_heads, self._lineage, self.merge = own_heads, lineage, merge
@@ -202,6 +210,8 @@ class Link:
                     self._resolved(result)
                 case "hello":
                     self._greeted(result)
+                case "backlog":
+                    self._take_backlog(result)
                 case "lineage":
                     self._traced(result)
                 case "fetch":
@@ -266,8 +276,9 @@ class Link:
         self.state, self.last_error = state, reason
         self._generation += 1
         self._failures += 1
-        self._retry_at = time.monotonic() + min(LINK_RETRY_MS << min(self._failures - 1, 8), LINK_RETRY_MS_MAX) / 1000
+        self._retry_at = time.monotonic() + min(self._retry_ms << min(self._failures - 1, 8), LINK_RETRY_MS_MAX) / 1000
         self._questions.forget()
+        self._catch_up = None
         self._wires.close()
 
     def _resolved(self, result: Any) -> None:
@@ -276,6 +287,9 @@ class Link:
         self._relay = reachable(result["relay"], self.address)
         self._wires.open(self._relay, reachable(result["log"], self.address))
         self.state = "greeting"
+        self._greet()
+
+    def _greet(self) -> None:
         self._step_asked_at = time.monotonic()
         self._on_event("greeting", {})
         identity = self._identity()
@@ -297,12 +311,40 @@ class Link:
         except Refusal as refusal:
             return self._refuse(str(refusal))
         is_full_sync = len(positions_to_follow(welcome, identity, self._own_heads())) < welcome.shards
-        if reason := self._objection(welcome, is_full_sync):
+        may_catch_up = is_full_sync and self._backlog is not None and self._catch_up_attempts < BACKLOG_ATTEMPTS_MAX
+        self._catch_up = CatchUp.plan(welcome, identity) if may_catch_up else None
+        if reason := self._objection(welcome, is_full_sync and self._catch_up is None):
             return self._refuse(reason)
+        if self._catch_up is not None:
+            self._catch_up_attempts += 1
+            return self._ask_backlog(self._catch_up)
         self.welcome = welcome
         if welcome.role != "replica" or self.merge or self._lineage is None:
             return self._follow(welcome)
         self._trace()
+
+    def _ask_backlog(self, catch_up: CatchUp) -> None:
+        """The handshake is repeated when this instance has all that its promoted sibling had."""
+        if (arguments := catch_up.question()) is not None:
+            self._step_asked_at = time.monotonic()
+            return self._questions.asked(self._wires.ask("backlog", arguments), "backlog", self._step_asked_at)
+        generation = self._generation
+
+        def applied() -> None:
+            self.is_held = False
+            if generation == self._generation:
+                self._greet()
+
+        self._catch_up, self.shards, self.is_held = None, [], True
+        self._on_event("missed", {"catch_up": catch_up, "done": applied})
+
+    def _take_backlog(self, result: Any) -> None:
+        assert self._catch_up is not None
+        if isinstance(result, Exception):
+            self._catch_up_attempts = BACKLOG_ATTEMPTS_MAX
+            return self._greet()
+        self._catch_up.take(result)
+        self._ask_backlog(self._catch_up)
 
     def _trace(self, refusal: str = "") -> None:
         """Ask the upstream whom it follows. `refusal`: why it cannot be followed in any case."""
@@ -329,6 +371,11 @@ class Link:
         self._failures, self._log_renewed = 0, True
         self._wires.subscribe(welcome.shards)
         known = positions_to_follow(welcome, identity, self._own_heads())
+        partly: dict[int, PartialSync] = {}
+        if self._backlog is not None and len(known) < welcome.shards:
+            syncs = partial_syncs(welcome, identity, self._backlog)
+            known |= {number: sync.position for number, sync in syncs.items() if not sync.count}
+            partly = {number: sync for number, sync in syncs.items() if number not in known}
         self.last_error = ""
         self.shards = []
         self._history, self._shards_generation, self.indirect = welcome.history, self._generation, None
@@ -339,6 +386,7 @@ class Link:
             position = known.get(number)
             shard = ShardLink(ShardFollower(position or 0), applied=position or 0, slots=slot_bitmap(welcome.slots, number))
             shard.exact_from = welcome.heads.get(number, inf)
+            shard.partial = partly.get(number)
             self.shards.append(shard)
             if position is None:
                 shard.phase = "copying" if self.merge else "marking"
@@ -348,7 +396,7 @@ class Link:
         copying = [number for number in range(welcome.shards) if number not in known]
         self._on_event("welcome", {"welcome": welcome, "copying": copying})
         if copying:
-            self._on_event("copy", {"shards": copying})
+            self._on_event("copy", {"shards": copying, "slots": sum(sync.count for sync in partly.values())})
         for number in copying:
             self._begin_copy(number)
         for number, head in welcome.heads.items():
@@ -367,6 +415,8 @@ class Link:
                 arguments = {"shard": number, "replica": self._identity().replica_id, "copy": shard.window.token, "number": wanted}
                 # Only an instance with a node number remembers flushes; to others each would be a walk over the index for nothing.
                 arguments |= {"flushes": bool(self._hello["node"]), "from": shard.window.start(wanted), "next": shard.window.next}
+                if shard.partial is not None:
+                    arguments |= {"slots": shard.partial.slots, "position": shard.partial.position}
                 self._questions.asked(self._wires.ask("slice", arguments), "slice", now, number, wanted)
         elif shard.phase in ("following", "sweeping") and not self._applier.is_full:
             position = shard.follower.wants(now, self._questions.patience_s)
@@ -393,6 +443,8 @@ class Link:
                         together.noted(number, ready.last_stamp)
                 else:
                     together.hold(number, ready)
+                if self._backlog is not None:
+                    self._backlog.add(ready)
             except EngineError as error:
                 # Damaged on the way: as if it had not come.
                 self.last_error = f"shard {number}: fetching a corrupt frame again: {error}"
@@ -476,7 +528,7 @@ class Link:
                 return self._refuse(reason)
             shard = self.shards[number]
             shard.phase = "copying" if self.merge else "marking"
-            shard.window = Window()
+            shard.window, shard.partial = Window(), None
             self._on_event("copy", {"shards": [number]})
             return self._begin_copy(number)
         if isinstance(result, Exception):
@@ -504,9 +556,10 @@ class Link:
         shard = self.shards[number]
         is_current = self._begin_step(shard)
         unfinished = set(range(self._applier.shards))
+        slots = shard.slots if shard.partial is None else shard.partial.slots
 
         def step(worker: int, cursor: int) -> None:
-            self._applier.call(worker, call, {"cursor": cursor, "slots": shard.slots}, partial(stepped, worker))
+            self._applier.call(worker, call, {"cursor": cursor, "slots": slots}, partial(stepped, worker))
 
         def stepped(worker: int, result: Any) -> None:
             if not is_current():

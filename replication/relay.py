@@ -11,10 +11,12 @@ from dataclasses import replace
 from math import inf
 from typing import Any, Protocol
 
-from shmcache._engine import LOG_VERSION, unpack_acks
+from shmcache._engine import LOG_VERSION, EngineError, unpack_acks
 from shmcache.errors import ConfigError, LimitExceeded, ResponseError
 from shmcache.limits import (
+    CLUSTER_LINK_RETRY_MS,
     IDENTITY_SAVE_MS,
+    LINK_RETRY_MS,
     PEERS_MAX,
     READY_PATIENCE_S,
     REVIEW_MS,
@@ -26,8 +28,9 @@ from shmcache.protocol.names import check_address
 from shmcache.protocol.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
 
 from .acks import Acknowledgements
-from .applying import Applier, delete_all
+from .applying import Applier, Batch, delete_all
 from .arrivals import Arrivals
+from .backlog import Backlog
 from .barriers import Barriers
 from .fencing import Fencer
 from .greeting import Welcome, followed_directly, fork_for, lost_writes
@@ -37,6 +40,7 @@ from .link import Link, Wires
 from .lost import Loss, save_lost
 from .settings import RelayOptions
 from .shipping import Copy, OwnLogs, Publisher
+from .siblings import CatchUp, PartialSync
 from .switchover import Switchover
 from .timeline import Timeline
 
@@ -84,6 +88,7 @@ class Relay:
         self.libraries = Libraries(libraries, log)
         self.lineage = Lineage(identity.replica_id, lambda: self.identity.upstream if self.identity.role == "replica" else "", host.ask)
         self.arrivals = Arrivals(region, self.heads)
+        self.backlog = Backlog() if settings.in_cluster else None
         self._copies: dict[tuple[str, int], Copy] = {}
         self._fencer: Fencer | None = None
         self._may_return = False
@@ -221,6 +226,8 @@ class Relay:
             lineage=self.lineage,
             merge=merge,
             objection=lambda *upstream: self.objection(*upstream),
+            backlog=self.backlog,
+            retry_ms=CLUSTER_LINK_RETRY_MS if self._settings.in_cluster else LINK_RETRY_MS,
         )
         self.links[address] = link
         return link
@@ -293,8 +300,13 @@ class Relay:
                     if welcome.epoch != self.identity.epoch:
                         self._change(epoch=welcome.epoch)
                         self._tell_workers()
+            case "missed":
+                self._apply_missed(fields["catch_up"], fields["done"])
             case "copy" if not link.merge:
-                self._log.info("full sync started", upstream=link.address, shards=fields["shards"])
+                if fields.get("slots"):
+                    self._log.info("partial sync started", upstream=link.address, **fields)
+                else:
+                    self._log.info("full sync started", upstream=link.address, shards=fields["shards"])
                 # Whoever follows this instance must not take this in-between for a state of anything.
                 self._change(syncing=True, followed={}, history=new_identity().history, fork=None)
             case "copied":
@@ -310,6 +322,27 @@ class Relay:
                 self._log.warning(f"link {name}", upstream=link.address, **fields)
             case _:
                 pass
+
+    def _apply_missed(self, catch_up: CatchUp, done: Callable[[], None]) -> None:
+        """Apply a sibling's backlog. Meanwhile the stored positions are only a lower bound, in case this process is killed."""
+        address = next(address for address in self.identity.followed if address != INDIRECT)
+        meanwhile = {address: replace(self.identity.followed[address], exact=False)}
+        self.source = None
+        self._change(followed=meanwhile)
+        applied: list[Batch] = []
+
+        def finished() -> None:
+            if len(applied) == len(catch_up.records) and self.identity.followed is meanwhile:
+                self._change(followed={address: catch_up.after})
+                self._log.info("caught up from the new primary's backlog", bytes=catch_up.size)
+            done()
+
+        try:
+            for records in catch_up.records:
+                self.applier.records(records, Batch(applied.append))
+        except EngineError as error:
+            self._log.error("the new primary's backlog is corrupt", reason=str(error))
+        self.applier.everywhere("nothing", {}, finished)
 
     def _copied(self, link: Link) -> None:
         followed = link.followed()
@@ -552,6 +585,7 @@ class Relay:
             "fork": fork_for(fork, arguments),
             "router": self._settings.announce,
             "node": self._settings.node,
+            "backlog": self.backlog is not None,
         }
 
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> list[int]:
@@ -571,7 +605,7 @@ class Relay:
         return self.publisher.fetches.fetch(shard, position, most, start, self.identity.history, self.identity.epoch)
 
     def slice(
-        self, replica: str, shard: int, token: int, number: int, flushes: bool, start: int | None = None, first: int = 0
+        self, replica: str, shard: int, token: int, number: int, flushes: bool, start: int | None = None, first: int = 0, partial: PartialSync | None = None
     ) -> dict[str, Any]:
         """A slice of a full copy, which begins with number 0 and a new token; `Copy.slice` says the rest. Raises ResponseError."""
         key = (replica, shard)
@@ -580,7 +614,7 @@ class Relay:
             if number != 0:
                 raise ResponseError("GONE", "no such full sync is in progress")
             self.end_copy(key)
-            copy = self._copies[key] = Copy(self.logs, shard, token, flushes=flushes)
+            copy = self._copies[key] = Copy(self.logs, shard, token, flushes=flushes, partial=partial)
         try:
             return copy.slice(number, start, first)
         except ResponseError as error:

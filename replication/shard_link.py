@@ -10,6 +10,7 @@ from shmcache.limits import FETCH_BYTES_MAX
 from .applying import Batch
 from .following import ShardFollower
 from .pieces import Pieces
+from .siblings import PartialSync
 from .window import Window
 
 Phase = Literal["following", "marking", "copying", "sweeping"]
@@ -42,6 +43,8 @@ class ShardLink:
     """The largest that a copy has brought: it says nothing about the slots that are still to come until the copy is complete."""
     current_as_of_ms: int = 0
     slots: bytes = b""
+    partial: PartialSync | None = None
+    """If the sync in progress covers only some of the slots."""
     applying: deque[Applying] = field(default_factory=deque)
     window: Window = field(default_factory=Window)
     """Of the latest copy."""

@@ -32,6 +32,7 @@ from shmcache.protocol.rounds import EVERYTHING, Rounds
 
 from .frames import Encoder, Fields
 from .pieces import piece
+from .siblings import PartialSync, SlotFilter
 
 TAILER_NAME = "relay"
 """By which workers know whom to wake (protocol/doorbell)."""
@@ -253,9 +254,12 @@ class Copy:
     back. Records that the part has already are older or equal by stamp, and change nothing.
     """
 
-    def __init__(self, logs: OwnLogs, shard: int, token: int, *, flushes: bool) -> None:
+    def __init__(self, logs: OwnLogs, shard: int, token: int, *, flushes: bool, partial: PartialSync | None = None) -> None:
         """`flushes`: also what the shard remembers of flushes, for those that remember it too (two-way peers). Others mark and sweep."""
         self._logs, self.shard, self.token, self._flushes = logs, shard, token, flushes
+        self._filter = SlotFilter(partial.slots) if partial else None
+        self._start = partial.position if partial else None
+        """A partial sync has the entries of some slots, and the log of all from an earlier position."""
         self._next = 0
         self._kept: dict[int, dict[str, Any]] = {}
         """The latest slices by number: an answer may get lost."""
@@ -291,10 +295,13 @@ class Copy:
         """Several parts: each message costs both relays as much as reading a part does."""
         if self._tailer is None:
             # From the log's end before the first slice is read.
-            self._tailer = self._logs.tailer(self.shard, "copy", None)
+            try:
+                self._tailer = self._logs.tailer(self.shard, "copy", self._start)
+            except Overtaken:
+                raise ResponseError("GONE", f"the log of shard {self.shard} no longer has position {self._start}") from None
         records: list[bytes] = []
-        last_stamp = 0
-        while not self.done and sum(map(len, records)) < SLICE_BYTES_MAX:
+        last_stamp = read_bytes = 0
+        while not self.done and read_bytes < SLICE_BYTES_MAX:
             # A worker on the same core has requests meanwhile.
             os.sched_yield()
             try:
@@ -303,7 +310,8 @@ class Copy:
                 if error.code != "BUSY" or not records:
                     raise
                 break
-            records += [entries, *(frame.records for frame in log)]
+            read_bytes += len(entries) + sum(len(frame.records) for frame in log)
+            records += [self._filter.keep(entries) if self._filter else entries, *(frame.records for frame in log)]
             last_stamp = max([last_stamp, *(frame.last_stamp for frame in log)])
         position = self._tailer.position
         # The entries may include writes up to the end of the log.

@@ -296,6 +296,14 @@ FETCH_KEPT_S: Final = 10.0
 """Without a question for it, such a part is dropped after this time."""
 SLICES_IN_FLIGHT: Final = 4
 """Slices that a replica asks for ahead."""
+BACKLOG_BYTES_MAX: Final = 32 << 20
+"""The latest frames of its primary that a cluster node keeps, for its siblings after a failover."""
+BACKLOG_FRAME_BYTES: Final = 200
+"""What a kept frame costs beside its records."""
+BACKLOG_ATTEMPTS_MAX: Final = 3
+"""Connections over which a node tries to fetch its sibling's backlog before it takes a full sync."""
+RELAY_DRAIN_S_MAX: Final = 1.0
+"""How long a cluster node's relay waits for its workers at a stop, so that its positions are exact."""
 TOGETHER_BEATS: Final = 20
 """Heartbeats of a log in which a part of a transaction over several shards does not come before a replica applies the others without it: two seconds."""
 TOGETHER_BYTES_MAX: Final = 64 << 20
@@ -343,6 +351,8 @@ COPY_SILENCE_MS_MAX: Final = 12_000
 LINK_RETRY_MS: Final = 250
 """Pause before a link that failed is tried again; doubles up to LINK_RETRY_MS_MAX."""
 LINK_RETRY_MS_MAX: Final = 2_000
+CLUSTER_LINK_RETRY_MS: Final = 20
+"""The first such pause in a cluster, where writes wait for the standby."""
 FETCH_RETRY_MS: Final = 1_000
 """An answer of the upstream that has not come by then is asked for again."""
 ANSWER_S_MIN: Final = 1.0

@@ -8,6 +8,7 @@ import numpy as np
 
 import shmcache
 from cli.replication import relay_call
+from shmcache._engine import Busy
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.directory import SLOTS
 from tests.support.instance import RunningInstance, running_instance, wait_until
@@ -27,7 +28,13 @@ def digests(instance: RunningInstance, now_ms: int = 0) -> bytes:
 
 def wait_equal(*instances: RunningInstance, seconds: float = 20.0) -> None:
     """Wait until all hold the same."""
-    wait_until(lambda: len({digests(instance) for instance in instances}) == 1, seconds, "digests are equal")
+
+    def are_equal() -> bool:
+        with contextlib.suppress(Busy):
+            return len({digests(instance) for instance in instances}) == 1
+        return False
+
+    wait_until(are_equal, seconds, "digests are equal")
 
 
 def status(instance: RunningInstance) -> dict[str, Any]:

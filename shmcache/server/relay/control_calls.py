@@ -7,6 +7,7 @@ from typing import Any
 from ...errors import ConfigError, ResponseError
 from ...protocol.directory import Directory
 from ...replication.relay import Relay
+from ...replication.siblings import PartialSync
 from ...replication.steering import Steering
 from ..common.stats import process_stats
 
@@ -44,7 +45,10 @@ class RelayCalls:
             case "slice":
                 replica, shard, flushes = str(arguments["replica"]), self._shard(arguments), bool(arguments.get("flushes"))
                 first = int(arguments.get("next", 0))
-                return relay.slice(replica, shard, int(arguments["copy"]), int(arguments["number"]), flushes, _start(arguments), first)
+                partial = PartialSync(arguments["slots"], int(arguments["position"])) if "slots" in arguments else None
+                return relay.slice(replica, shard, int(arguments["copy"]), int(arguments["number"]), flushes, _start(arguments), first, partial)
+            case "backlog" if relay.backlog is not None:
+                return relay.backlog.answer(*(int(arguments[name]) for name in ("history", "shard", "start", "end")))
             case "fence":
                 return {"understood": relay.fenced(int(arguments["epoch"]), str(arguments["router"]))}
             case "promoted":

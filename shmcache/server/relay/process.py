@@ -34,6 +34,7 @@ from ...limits import (
     PUBLISH_QUEUE_FRAMES,
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
+    RELAY_DRAIN_S_MAX,
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
@@ -187,6 +188,20 @@ class RelayProcess:
                 if link.acks_due:
                     link.flush()
         relay.stop()
+        if self.steering is not None:
+            self._drain()
+
+    def _drain(self) -> None:
+        """With exact positions, a node needs no full sync if the primary changes while it is away."""
+        until = time.monotonic() + RELAY_DRAIN_S_MAX
+        for follower in self.relay.acks.followers.values():
+            # Otherwise it notices the next relay only when that refuses an acknowledgement.
+            self.request(follower.route, "stopping", {})
+        for socket in (self._admin, self._peers):
+            self.selector.remove(socket)
+        while not self.relay.applier.idle and time.monotonic() < until:
+            self.selector.run(RELAY_POLL_MS)
+        self.relay.stop()
 
     def _look_around(self) -> None:
         """At what changes now and then in this instance."""
@@ -322,7 +337,10 @@ class RelayProcess:
 
     def _on_upstream_request(self, call: str, arguments: dict[str, Any], answer: Any) -> None:
         """An upstream asks something of this replica, over the link's own connection."""
-        if call == "promote" and self.steering is None:
+        if call == "stopping" and self.steering is not None:
+            for link in self.relay.links.values():
+                link.fail(f"the relay of {link.address} is stopping")
+        elif call == "promote" and self.steering is None:
 
             def promoted(error: Exception | None) -> None:
                 if error is None:
