@@ -16,7 +16,7 @@ from ...protocol.descriptors import close_inherited
 from .role import SIGNALS, fill_role
 from .settings import Settings
 
-_OWN_INTERPRETER: Final = ("-P", "-m", "shmcache.server.child")
+_OWN_INTERPRETER: Final = ("-P", "-m")
 """-P: a file of ours shall not be shadowed by one in the working directory."""
 
 
@@ -45,9 +45,14 @@ def fork(module: str, title: str, settings: Settings) -> int:
 
 def spawn(module: str, title: str, settings: Settings) -> int:
     """The same in a new interpreter, with the package as it is installed now."""
-    for fd in kept(settings):
+    return spawn_module(["shmcache.server.child", module, title, json.dumps(settings.to_json())], kept(settings))
+
+
+def spawn_module(words: list[str], fds: list[int]) -> int:
+    """Run a module with its arguments in a new interpreter, which inherits these descriptors; returns its pid."""
+    for fd in fds:
         os.set_inheritable(fd, True)
-    arguments = [sys.executable, *_OWN_INTERPRETER, module, title, json.dumps(settings.to_json())]
+    arguments = [sys.executable, *_OWN_INTERPRETER, *words]
     actions = [(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
     return os.posix_spawn(sys.executable, arguments, os.environ, file_actions=actions, setsigmask=SIGNALS)
 

@@ -14,6 +14,7 @@ from ..common.settings import Settings
 from ..common.spawn import fork, may_fork, spawn
 from .ports import KeptPorts
 from .processes import Kind
+from .successors import Successor
 
 _REPORT_BYTES_MAX: Final = 65_536
 
@@ -29,6 +30,8 @@ class Child:
         importlib.import_module(kind.module)
         self.is_replaced = False
         """Whether its next process takes the package as it is installed then, because a rolling restart asked for that."""
+        self.successor: Successor | None = None
+        """Its next process, if that was started in advance."""
         self.deaths: list[float] = []
         self.failed_starts = 0
         """In a row, since it served last."""
@@ -49,15 +52,23 @@ class Child:
         """Start a process; `report_fd` is to be watched for reading."""
         assert not self.pid
         self.restart_at, self.ready, self._heard, self.error = None, False, b"", ""
+        successor, self.successor = self.successor, None
+        if successor is not None and (begun := successor.begin(self.settings)) is not None:
+            self.pid, self.report_fd = begun
+            return
         self.report_fd, theirs = (end.detach() for end in socket.socketpair())
         for fd in (self.report_fd, theirs):
             os.set_blocking(fd, False)
         settings = replace(self.settings, supervisor_pid=os.getpid(), report_fd=theirs)
         begin = fork if may_fork() and not self.is_replaced else spawn
         try:
-            self.pid = begin(self.kind.module, f"shmcache {settings.instance}: {self.role}", settings)
+            self.pid = begin(self.kind.module, self.title, settings)
         finally:
             os.close(theirs)
+
+    @property
+    def title(self) -> str:
+        return f"shmcache {self.settings.instance}: {self.role}"
 
     @property
     def sockets(self) -> list[Path]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from ...limits import RESTART_STEP_S_MAX
 from .children import Child
+from .successors import Successor
 
 
 class Stage(StrEnum):
@@ -45,8 +46,13 @@ class Rolling:
         others: Callable[[], Sequence[Child]],
         end: Callable[[Child, bool], None],
         clock: Callable[[], float] = time.monotonic,
+        preload: Callable[[Child], Successor] | None = None,
     ) -> None:
-        """`turns`: children in their order, and how long each may take to end. `others`: all that have to serve. `end(child, by_force)` ends one."""
+        """`turns`: children in their order, and how long each may take to end. `others`: all that have to serve. `end(child, by_force)` ends one.
+
+        With `preload(child)`, a process ends only when its successor has imported the package.
+        """
+        self._preload = preload
         self.steps = [Step(child, seconds) for child, seconds in turns]
         self._others, self._end, self._clock = others, end, clock
         self._began = clock()
@@ -76,6 +82,8 @@ class Rolling:
                 if now - self._waits_since > RESTART_STEP_S_MAX:
                     self._give_up(f"{', '.join(absent)} was not ready for {RESTART_STEP_S_MAX:g} s")
                 return False
+            if not self._has_successor(step.child, now):
+                return False
             step.stage, step.pid, step.since = Stage.STOPPING, step.child.pid, now
             self._end(step.child, False)
             return True
@@ -93,6 +101,14 @@ class Rolling:
         if step.seconds > RESTART_STEP_S_MAX:
             self._give_up(f"{step.child.role} did not come back within {RESTART_STEP_S_MAX:g} s; the supervisor keeps trying to start it")
         return False
+
+    def _has_successor(self, child: Child, now: float) -> bool:
+        if self._preload is None:
+            return True
+        successor = child.successor or self._preload(child)
+        if successor.has_failed or (not successor.is_loaded and now - self._waits_since > RESTART_STEP_S_MAX):
+            self._give_up(f"the successor of {child.role} cannot start (see the server's log); the present process keeps running")
+        return successor.is_loaded
 
     def _give_up(self, reason: str) -> None:
         self.error, self.is_over = reason, True

@@ -34,6 +34,7 @@ from .recorder import Recorder
 from .restarts import has_failed, recent, restart_delay_s
 from .roll import Rolling
 from .runtime_files import RuntimeFiles
+from .successors import Successor
 from .watchdog import Watchdog
 
 _LOOP_S_MAX: Final = 1.0
@@ -237,9 +238,28 @@ class Supervisor:
         self._recorder.report("restart_begin")
         for child in self._children:
             child.is_replaced = True
-        self._rolling = Rolling(turns, lambda: self._children, self._end)
+        # An interpreter's start would outlast a node's primary lease on a busy host.
+        preload = self._preload if self._config.cluster.cluster else None
+        self._rolling = Rolling(turns, lambda: self._children, self._end, preload=preload)
         self._rolling.step()
         return self._rolling.status()
+
+    def _preload(self, child: Child) -> Successor:
+        successor = child.successor = Successor(child.kind.module, child.title, child.settings)
+
+        def hear() -> None:
+            self._selector.unregister(successor)
+            successor.hear()
+
+        self._selector.register(successor, selectors.EVENT_READ, hear)
+        return successor
+
+    def _discard_successor(self, child: Child) -> None:
+        if (successor := child.successor) is not None:
+            if not (successor.is_loaded or successor.has_failed):
+                self._selector.unregister(successor)
+            child.successor = None
+            successor.discard()
 
     def _end(self, child: Child, by_force: bool) -> None:
         """End one process, in order if it is not overdue."""
@@ -256,6 +276,8 @@ class Supervisor:
             return
         rolling.step()
         if rolling.error:
+            for child in self._children:
+                self._discard_successor(child)
             self._log.error("rolling restart aborted", reason=rolling.error)
             self._recorder.report("restart_failed", reason=rolling.error)
         elif rolling.is_over:
@@ -293,6 +315,8 @@ class Supervisor:
         self._roll()
 
     def _start(self, child: Child) -> None:
+        if child.successor is not None and not child.successor.is_loaded:
+            self._discard_successor(child)
         child.start()
         self._selector.register(child.report_fd, selectors.EVENT_READ, lambda: self._on_report(child))
         if child in self._workers:
@@ -418,6 +442,7 @@ class Supervisor:
         self._signals = max(self._signals, 1)
         for child in self._children:
             child.restart_at = None
+            self._discard_successor(child)
             if child.pid:
                 child.signal(signal.SIGKILL)
                 child.reap()
