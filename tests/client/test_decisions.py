@@ -75,7 +75,7 @@ def test_addresses() -> None:
     """What connect() takes."""
     assert parse(None) == Address(instance="default")
     assert parse("shm://a-b") == Address(instance="a-b")
-    assert parse("tcp://h:1") == Address(endpoint="tcp://h:1")
+    assert parse("tcp://h:1") == Address(endpoint="tcp://h:1", routers={"tcp://h:1": {}})
     for wrong in ("", "a", "shm://a/b", "tcp://h", "tcp://h:0", "redis://h:1"):
         with pytest.raises(ConfigError):
             parse(wrong)

@@ -61,9 +61,9 @@ def test_others_get_no_message(carrying: RunningInstance, keys: Keys, as_who: st
             access = find_access(carrying.tcp, {}, keys.of_client("stranger"), {})
             assert access is not None
             access.secure(socket)
+        before = hub_stats(carrying)["handshakes_failed"]
         socket.connect(carrying.snapshot().hub_endpoints[3])
         socket.subscribe(b"")
-        before = hub_stats(carrying)["handshakes_failed"]
         wait_until(lambda: hub_stats(carrying)["handshakes_failed"] > before, what="the handshake fails")
         with shmcache.connect(carrying.url) as local:
             assert local.publish("overheard", "x") == 0
