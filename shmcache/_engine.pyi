@@ -252,9 +252,13 @@ class FastPath:
         max_commands: int,
         max_bytes: int,
         number: int,
+        lease: Pages | None,
+        is_read_only: bool,
     ) -> None:
         """`lines`: memory and bell of a new line to each shard; the descriptors are copied. `guards` as in `Dispatcher`: if one of these words changes all
         connections leave. `max_commands`, `max_bytes`: what is taken of a packet at once. `number`: below 128, another one for each path of a process.
+        `lease`: the cluster region of a primary; a connection leaves with a packet that arrives after the lease has ended. `is_read_only`: it leaves with a
+        transaction that writes.
         Raises `EngineError`."""
     def fileno(self) -> int:
         """Readable when there are news."""

@@ -591,6 +591,16 @@ RESP_STEP_COMMANDS: Final = 128
 """The same of commands that do not go the short way."""
 RESP_TIMEOUT_S: Final = 5.0
 """For one message to a worker, retries included."""
+RESP_FAILOVER_HOLD_MS: Final = 3_000
+"""A cluster node holds commands for this long during a failover, or for twice `failover_after` if that is longer."""
+RESP_ROLE_POLL_MS: Final = 50
+"""A gateway in a cluster reads its node's role and lease this often, and after each packet."""
+RESP_HELD_POLL_MS: Final = 5
+"""The same while commands are held."""
+RESP_REPLICAS_ASK_S: Final = 0.1
+"""SENTINEL REPLICAS waits this long for the primary's list of healthy replicas. Clients give Sentinels short timeouts."""
+RESP_REPLICAS_KNOWN_S: Final = 1.0
+"""That list is reused for this long."""
 RESP_REVIEW_MS: Final = 50
 """How often the gateway looks whether a worker that it waits for was replaced."""
 RESP_BIND_S_MAX: Final = 3.0

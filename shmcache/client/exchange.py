@@ -11,7 +11,7 @@ import time
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
 from ..errors import (
     CacheTimeout,
@@ -135,6 +135,14 @@ class Route(Protocol):
 
     def wrote(self, *, forwarded: bool) -> None:
         """A write was answered: by the instance itself, or by the primary that it forwards to."""
+
+
+@runtime_checkable
+class Arbiter(Protocol):
+    """A route that ends some requests which would otherwise be sent again."""
+
+    def final_error(self, request: "Request", refusal: ShmcacheError) -> ShmcacheError | None:
+        """The error that a refused request ends with; None: the usual rules apply."""
 
 
 @dataclass(slots=True, eq=False)
@@ -465,6 +473,9 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         request.outcome = reply.payload
         return
     refusal = decode_error(reply.payload)
+    if isinstance(route, Arbiter) and (error := route.final_error(request, refusal)) is not None:
+        request.outcome = _final(route, request, error, deadline)
+        return
     clock = node.clock if node else route.clock
     if isinstance(refusal, CacheTimeout) and clock.ahead_us is not None and _clock() < deadline.at:
         # Too late by a clock that is not the one there any more: another host answers at that address, or it has started anew.

@@ -17,9 +17,9 @@ import struct
 import time
 from dataclasses import dataclass, field, fields
 from enum import IntEnum
-from typing import Any, Final, Self
+from typing import Any, Final, Self, cast
 
-from .._engine import LEASE_EPOCH_AT, LEASE_UNTIL_AT
+from .._engine import LEASE_EPOCH_AT, LEASE_UNTIL_AT, Pages
 from .bodies import Bodies
 from .membership import NodeRecord, Orders, SetState
 from .names import cluster_name
@@ -165,6 +165,10 @@ class ClusterRegion:
 
     def word(self, word: Word) -> int:
         return int(_U64.unpack_from(self._map, _WORDS_AT + 8 * word)[0])
+
+    def guard(self, word: Word, value: int) -> tuple[Pages, int, int]:
+        """For the engine, which compares the word with this value. Only of a read-only region."""
+        return cast(Pages, self._map), _WORDS_AT + 8 * word, value
 
     def store(self, word: Word, value: int) -> None:
         _U64.pack_into(self._map, _WORDS_AT + 8 * word, value)

@@ -69,7 +69,7 @@ def test_database_limits_never_allow_more():
 def test_the_server_starts_logs_and_saves_the_rules(tmp_path):
     path = Path(shutil.copy(FIXTURES / "valkey-9.1" / "users.acl", tmp_path))
     with running_instance(workers=1, resp="127.0.0.1:0", resp_acl_file=str(path)) as instance:
-        assert all(text in instance.log() for text in ("+psync +replconf", "-failover", "db=1,2"))
+        assert all(text in instance.log() for text in ("+psync +replconf", "db=1,2"))
         with redis.Redis(port=instance.resp_port, username="tenant", password="any") as tenant:
             for _ in range(20):
                 # Often enough for the native path to take the connection, if it were allowed to.

@@ -158,8 +158,9 @@ def test_rows_are_answered_and_tested() -> None:
     assert ROWS.keys() - re.findall(r"[A-Z][A-Z_-]+", texts.upper()) == set()
 
 
-@pytest.mark.parametrize("name", sorted(SUBCOMMANDS))
+@pytest.mark.parametrize("name", sorted(SUBCOMMANDS.keys() - {"SENTINEL"}))
 def test_subcommands_are_answered(name: str, client: redis.Redis) -> None:
+    """SENTINEL needs a cluster: see tests/cluster/test_sentinel.py."""
     for part in SUBCOMMANDS[name].values():
         found = ask(client, name, part.name, *("0" for _ in range(2, abs(part.arity))))
         assert not re.search("unknown (sub)?command|internal:", str(found)), part

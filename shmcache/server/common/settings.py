@@ -243,6 +243,9 @@ class GatewaySettings(Settings):
     memory_bytes: int
     policy: str
     data_dir: str
+    in_cluster: bool = False
+    forward_writes: bool = False
+    """As the operator gave it. In a cluster the replication region always says yes, for native clients."""
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ...client.exchange import Patience
 from ...client.session import pipeline_steps
-from ...errors import CommandFailed, CrossSlot, ResponseError, ShmcacheError, Unblocked
+from ...errors import CommandFailed, CrossSlot, OutcomeUnknown, ResponseError, ShmcacheError, Unblocked
 from ...limits import RESP_SERVED_MS_MAX, RESP_TIMEOUT_S, RESP_TRIES_MAX
 from ...protocol import numbers, stream_reads
 from ...protocol.commands import BLOCKING_MOVES, slot_of_key
@@ -221,6 +221,9 @@ class Waiters:
             nothing = waiter.row.name not in BLOCKING_MOVES or results[0] != "list"
             if nothing and waiter.verdict is None:
                 return False
+        elif isinstance(result, OutcomeUnknown) and self._gateway.node is not None:
+            # The try may have taken an element. Another try would hide that from the client.
+            nothing = False
         elif isinstance(result, ShmcacheError) and not isinstance(result, ResponseError) and not waiter.is_new:
             # The shard cannot be asked just now; that is no reason to end what may wait for ever.
             self._gateway.loop.call_later(RESP_TIMEOUT_S / 10, self._serve, [key])
@@ -261,7 +264,7 @@ def _end_of_group(waiter: Waiter, results: list[Any]) -> ResponseError | None:
 
 async def wait(client: Any, row: Row, args: list[Any]) -> Any:
     """The command's result, or nil when its timeout (seconds, 0: none) is over. Raises ShmcacheError."""
-    with client.gateway.demotion.blocking(client):
+    with client.gateway.demotion.blocking(client, may_repeat=True):
         return await _wait(client, row, args)
 
 

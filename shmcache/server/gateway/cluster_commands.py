@@ -104,14 +104,12 @@ async def _keys_in_slot(client: Connection, args: list[bytes], only_count: bool)
     return len(keys) if only_count else keys[:most]
 
 
-@answers("READONLY")
+@answers("READONLY", "READWRITE")
 def readonly(client: Connection, args: list[bytes]) -> Any:
-    raise CommandFailed("ERR", _DISABLED)
-
-
-@answers("READWRITE")
-def readwrite(client: Connection, args: list[bytes]) -> Any:
-    raise CommandFailed("ERR", _DISABLED)
+    if client.gateway.node is None:
+        raise CommandFailed("ERR", _DISABLED)
+    client.reads_stale = word(args[0]) == "READONLY"
+    return "OK"
 
 
 @answers("ASKING")

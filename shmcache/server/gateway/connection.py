@@ -82,6 +82,8 @@ class Connection(asyncio.Protocol):
         self.wrote_last = False
         """The last packet went the short way whole, and began with what goes to the shards; and nothing of the connection has come in the next one's way."""
         self.no_evict = self.no_touch = False
+        self.reads_stale = False
+        """It has sent READONLY to a cluster node."""
         self.transport: Any = None
         self.requests = Requests()
         self.pending: deque[Entry] = deque()
@@ -178,6 +180,9 @@ class Connection(asyncio.Protocol):
         if (not self.pending and not self.busy and not self.has_more) or self.id in self.gateway.blocked:
             # Who waits for a key and is gone must not be served.
             return False
+        if self.gateway.node is not None and self.gateway.node.is_holding(self):
+            # Its client has timed out, and may send the held write again on another connection.
+            return False
         # What it asked for before is still answered.
         self._has_ended, self.wrote_last = True, False
         return True
@@ -234,6 +239,10 @@ class Connection(asyncio.Protocol):
             gateway.guard.follow()
             if self.is_closing:
                 return False
+        if gateway.node is not None:
+            gateway.node.check()
+            if self.is_closing:
+                return False
         if self.may_go_short and not (gateway.is_careful or self.is_stalled) and self.requests.is_clean:
             data = self.requests.joined(data)
             if data.startswith(BEGINNINGS) and take_transaction(self, data):
@@ -285,6 +294,11 @@ class Connection(asyncio.Protocol):
         gateway = self.gateway
         if gateway.guard.turn[0] != gateway.guard.seen:
             gateway.guard.follow()
+        node = gateway.node
+        if node is not None:
+            node.check()
+            if self.is_closing:
+                return
         gateway.commands += len(commands)
         attachment = gateway.attachment()
         pending, out, resp = self.pending, self.out, self.resp
@@ -308,6 +322,9 @@ class Connection(asyncio.Protocol):
                     run, encoders = [], []
                 if gateway.is_careful and row is not None and gateway.holds(self, row, args):
                     self._begin(gateway.wait_as_blocked(row, args), self.encode, quiet=True)
+                    return self.backlog.extendleft(reversed(commands[at:]))
+                if gateway.is_careful and node is not None and row is not None and node.holds(self, row, args):
+                    self._begin(node.hold(self, row, args), self.encode)
                     return self.backlog.extendleft(reversed(commands[at:]))
                 if (self.careful or gateway.is_careful) and self._step_carefully(row, args, attachment):
                     if self.busy or self.is_closing:
@@ -424,6 +441,9 @@ class Connection(asyncio.Protocol):
             if error is not None:
                 out_or_pending(self, error)
                 return True
+        if gateway.node is not None and row is not None and (error := gateway.node.refusal(self, row, args)) is not None:
+            out_or_pending(self, gateway.refuses(row, args, error))
+            return True
         if gateway.is_careful and row is not None:
             gateway.note(self, row, args)
         if self.subscriber is not None and self.resp == 2 and self.subscriber.count and (row is None or not row.always):
@@ -593,7 +613,7 @@ class Connection(asyncio.Protocol):
         if self.transport.is_closing():
             return
         self.transport.resume_reading()
-        if rest:
+        if rest and not self.is_closing:
             self._receive(rest)
         else:
             self.flush()

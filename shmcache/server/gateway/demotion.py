@@ -24,9 +24,18 @@ class Demotion:
             self._unblock[client.id] = unblock
             self._schedule()
 
+    def unblock(self, client: Any) -> bool:
+        """End the client's blocking command as at a demotion. False if it has none that began on a primary."""
+        if (unblock := self._unblock.get(client.id)) is not None:
+            unblock()
+        return unblock is not None
+
     @contextlib.contextmanager
-    def blocking(self, client: Any) -> Iterator[None]:
-        """Around a command that may block. A command that starts on a replica is left alone."""
+    def blocking(self, client: Any, *, may_repeat: bool = False) -> Iterator[None]:
+        """Around a command that may block. A command that starts on a replica is left alone.
+
+        `may_repeat`: in a cluster it ends with READONLY, which Sentinel clients repeat at the new primary.
+        """
         if not self._gateway.route.takes_writes:
             yield
             return
@@ -35,6 +44,8 @@ class Demotion:
             yield
         except ReadOnly:
             client.close_after_reply()
+            if may_repeat and self._gateway.node is not None:
+                raise self._gateway.node.not_primary() from None
             raise Unblocked.by_demotion() from None
         finally:
             del self._unblock[client.id]

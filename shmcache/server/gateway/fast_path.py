@@ -127,13 +127,17 @@ class FastPaths:
             self._closed_until = gateway.loop.time() + RESP_FAST_PATH_CALM_S
             return
         guards.append((Pages(gateway.guard.turn_descriptor), 0, gateway.guard.seen))
+        lease, is_read_only = None, False
+        if gateway.node is not None:
+            guard, lease, is_read_only = gateway.node.fast_path_terms()
+            guards.append(guard)
         paths = max(1, min(RESP_FAST_PATHS_MAX, len(targets) // gateway.settings.processes))
         limits = MESSAGE_BYTES_MAX, BATCH_COMMANDS_MAX // 2, batch_bytes(gateway.route) // 2
         for number in range(paths):
             try:
                 lines = await gateway.loop.run_in_executor(None, _open_lines, targets)
                 try:
-                    path = FastPath(attachment.reader, packer, lines, guards, attachment.snapshot.epoch, *limits, number)
+                    path = FastPath(attachment.reader, packer, lines, guards, attachment.snapshot.epoch, *limits, number, lease, is_read_only)
                 finally:
                     close_lines(lines)
             except (OSError, EngineError):

@@ -17,6 +17,7 @@ from ...protocol.channels import (
     PROBE,
     SHARD,
     Message,
+    compile_glob,
     name_of,
     probe_topic,
     unpack_messages,
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from .gateway import Gateway
 
 _RECONNECT_S: Final = 0.05
+SWITCH_MASTER: Final = b"+switch-master"
+"""Sentinel's channel. In a cluster only the gateway announces on it: a published message could send clients to any address."""
 _WORDS: Final = {CHANNEL: b"message", SHARD: b"smessage"}
 
 
@@ -92,6 +95,15 @@ class Feed(asyncio.Protocol):
             del self._probes[probe]
             self._send(UNSUBSCRIBE, probe)
 
+    def announce(self, channel: bytes, payload: bytes) -> None:
+        """Send a message to the subscribers in this process only."""
+        for topic, listeners in list(self._listeners.items()):
+            kind, name = topic[:1], name_of(topic)
+            if matches(kind, name, channel):
+                message = Push([b"pmessage", name, channel, payload] if kind == PATTERN else [b"message", channel, payload])
+                for listener in list(listeners):
+                    listener.hear(ENCODERS[listener.resp](message))
+
     def _send(self, kind: int, topic: bytes) -> None:
         if self._transport is not None:
             self._transport.write(record(kind, topic))
@@ -154,6 +166,8 @@ class Feed(asyncio.Protocol):
             if answer is not None and not answer.done():
                 answer.set_result(first.flags)
             return
+        if self._gateway.node is not None and first.topic[:1] != SHARD:
+            messages = [message for message in messages if message.channel != SWITCH_MASTER]
         encoded: dict[int, bytes] = {}
         for listener in self._listeners.get(first.topic, ()):
             data = encoded.get(listener.resp)
@@ -167,6 +181,11 @@ class Feed(asyncio.Protocol):
             self._connecting.cancel()
         if self._transport is not None:
             self._transport.abort()
+
+
+def matches(kind: bytes, name: bytes, channel: bytes) -> bool:
+    """Whether a subscription of this kind and name gets the messages of a channel."""
+    return bool(compile_glob(name).fullmatch(channel)) if kind == PATTERN else (kind, name) == (CHANNEL, channel)
 
 
 def _pushed(message: Message) -> Push:

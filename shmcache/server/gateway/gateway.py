@@ -44,6 +44,7 @@ from .tls import Certificates
 
 if TYPE_CHECKING:
     from .connection import Connection
+    from .failover.node import Node
 
 _HOUSEKEEPING_S: Final = 1.0
 
@@ -54,7 +55,13 @@ class Gateway:
     def __init__(self, settings: GatewaySettings, loop: asyncio.AbstractEventLoop, log: Any) -> None:
         self.settings, self.loop, self.log = settings, loop, log
         self.instance: str = settings.instance
-        self.route = LocalRoute(self.instance, False)
+        self.node: Node | None = None
+        """None outside a cluster."""
+        if settings.in_cluster:
+            from .failover import node
+
+            self.node = node.Node(self)
+        self.route = LocalRoute(self.instance, False) if self.node is None else self.node.route
         self.hub = HubRoute(self.route)
         self.lanes = Lanes(self.route, loop, self._delivered, self._abandon_waiting, log)
         self.publishing = Lanes(self.hub, loop, self._delivered, self._abandon_waiting, log)
@@ -247,6 +254,8 @@ class Gateway:
         self.fast_paths.forget(connection)
         self.tracking.leave(connection)
         watching.forget(connection)
+        if self.node is not None:
+            self.node.forget(connection)
         if connection in self.monitors:
             self.monitors.discard(connection)
             self.refresh()
@@ -254,6 +263,7 @@ class Gateway:
     def refresh(self) -> None:
         """After any change of what concerns all connections."""
         self.is_careful = bool(self.monitors) or self.is_paused or self.slowlog.threshold_us == 0 or self.is_busy
+        self.is_careful |= self.node is not None and self.node.is_changing
         if self.is_careful:
             self.fast_paths.clear()
 
@@ -383,6 +393,8 @@ class Gateway:
     def close(self) -> None:
         for connection in list(self.clients.values()):
             connection.transport.abort()
+        if self.node is not None:
+            self.node.close()
         self.fast_paths.close()
         self.figures.close()
         self.waiters.close()

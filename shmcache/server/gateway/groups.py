@@ -90,8 +90,8 @@ def take_transaction(connection: "Connection", data: bytes) -> bool:
     if not plain or end < len(plain) or order is not None:
         return False
     shard, slot, count, writes, body = parts[0]
-    if writes and gateway.is_full():
-        # It is refused at EXEC.
+    if writes and (gateway.is_full() or (gateway.node is not None and gateway.node.is_read_only)):
+        # It is refused at EXEC, or before.
         return False
     group = PackedGroup(connection, slot, count, writes, body)
     connection.pending.append(group)

@@ -98,7 +98,7 @@ def _clients(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "maxclients": client.gateway.clients_max,
         "client_recent_max_input_buffer": max((other.requests.waiting_bytes for other in others), default=0),
         "client_recent_max_output_buffer": max((other.transport.get_write_buffer_size() for other in others), default=0),
-        "blocked_clients": len(client.gateway.blocked) + client.gateway.held_clients,
+        "blocked_clients": len(client.gateway.blocked) + client.gateway.held_clients + (client.gateway.node.held_clients if client.gateway.node else 0),
         "tracking_clients": len(client.gateway.tracking.clients),
         "pubsub_clients": sum(other.subscriber is not None and other.subscriber.total > 0 for other in others),
         "watching_clients": sum(bool(other.watched) for other in others),

@@ -50,6 +50,10 @@ class Attributed(tuple[Any, Any]):
     """(Attributes, reply): RESP2 has the reply only."""
 
 
+class NotPrimary(ShmcacheError):
+    """READONLY at a cluster node. It is no `ResponseError`, so it refuses a transaction as a whole."""
+
+
 class _NilArray:
     pass
 
@@ -66,6 +70,7 @@ _SMALL: Final = {n: b":%d\r\n" % n for n in range(-10, 1000)}
 
 _CODES: Final = (
     (OutcomeUnknown, "OUTCOMEUNKNOWN"),
+    (NotPrimary, "READONLY"),
     (NotEnoughReplicas, "NOREPLICAS"),
     (NotReplicated, "NOTREPLICATED"),
     (NotDurable, "MISCONF"),

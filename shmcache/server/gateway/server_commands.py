@@ -12,10 +12,20 @@ from .arguments import integer, syntax, word
 from .connection import Connection
 from .replies import NO_REPLY
 from .rows import answers
+from .sentinel_commands import refuse_in_cluster
 
 
 async def replication_state(gateway: Any) -> dict[str, Any]:
     """Role and links, as ROLE and INFO need them; of an instance without a relay: a primary without replicas."""
+    state = await _relay_state(gateway)
+    if gateway.node is None:
+        return state
+    from .failover.sentinel import redis_addresses
+
+    return redis_addresses(gateway.node.look(), state)
+
+
+async def _relay_state(gateway: Any) -> dict[str, Any]:
     state: dict[str, Any] = {
         "has_relay": False, "is_replica": False, "host": "", "port": 0, "is_up": False, "is_copying": False, "offset": 0, "history": "0" * 40, "replicas": [],
     }  # fmt: skip
@@ -43,6 +53,7 @@ async def replication_state(gateway: Any) -> dict[str, Any]:
 def _replica(found: dict[str, Any], log_bytes: int) -> dict[str, Any]:
     host, _, port = found["router"].removeprefix("tcp://").rpartition(":")
     return {
+        "id": found["replica"],
         "host": host or "unknown",
         "port": int(port) if port.isdecimal() else 0,
         "offset": log_bytes - found["lag_bytes"],
@@ -66,6 +77,7 @@ async def role(client: Connection, args: list[bytes]) -> Any:
 @answers("REPLICAOF")
 async def replicaof(client: Connection, args: list[bytes]) -> Any:
     gateway = client.gateway
+    refuse_in_cluster(client, word(args[0]))
     if word(args[1]) == "NO" and word(args[2]) == "ONE":
         state = await replication_state(gateway)
         if state["is_replica"]:

@@ -100,7 +100,7 @@ def reset(client: Any, args: list[bytes]) -> Any:
     client.gateway.refresh()
     client.is_monitor = client.muted = False
     client.mute_next = client.database = 0
-    client.no_evict = client.no_touch = False
+    client.no_evict = client.no_touch = client.reads_stale = False
     client.name, client.resp = b"", 2
     client.gateway.guard.welcome(client)
     return "RESET"

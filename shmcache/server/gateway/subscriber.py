@@ -6,6 +6,7 @@ from ...errors import LimitExceeded
 from ...limits import CHANNEL_SUBSCRIPTIONS_MAX
 from ...protocol.channels import CHANNEL, PATTERN, REFUSED, SHARD, topic_of
 from .arguments import word
+from .feed import matches
 from .replies import Push, Several
 
 if TYPE_CHECKING:
@@ -45,6 +46,10 @@ class Subscriber:
         return sum(self.counts)
 
     count = total
+
+    def wants(self, channel: bytes) -> bool:
+        """Whether it gets the messages of this channel."""
+        return any(matches(kind, name, channel) for kind, names in self.topics.items() for name in names)
 
     async def subscribe(self, kind: bytes, names: list[bytes]) -> None:
         """In force when it returns; messages wait until `release`. Raises ShmcacheError."""

@@ -151,7 +151,7 @@ class Table:
     # --- clients ---
     def join(self, tracking: Tracking) -> None:
         client = tracking.client
-        self._gateway.changes.need(self, self._changed, self._missed)
+        self._gateway.changes.need(self, self._changed, self.invalidate_all)
         self.clients[client.id] = tracking
         for prefix in tracking.prefixes:
             self._prefixes.setdefault(prefix, {})[client.id] = None
@@ -270,7 +270,7 @@ class Table:
                 if bare(key).startswith(prefix):
                     told.setdefault(prefix, {})[key] = None
         if is_flushed:
-            self._missed()
+            self.invalidate_all()
         for prefix, keys in told.items():
             for number in self._prefixes.get(prefix, ()):
                 tracking = self.clients[number]
@@ -289,7 +289,7 @@ class Table:
                 self._readers[key].discard(number)
                 tracking.tell([key])
 
-    def _missed(self) -> None:
+    def invalidate_all(self) -> None:
         """Any key may have changed."""
         if self._readers or self._prefixes:
             self._readers.clear()

@@ -108,6 +108,8 @@ def queue(client: Any, row: Row | None, args: list[Any]) -> Any:
         error = part_error
     elif "no_multi" in row.flags:
         error = CommandFailed("ERR", "Command not allowed inside a transaction")
+    elif client.gateway.node is not None and (read_only := client.gateway.node.queue_refusal(row, args)):
+        error = client.gateway.refuses(row, args, read_only)
     elif client.gateway.is_full() and Queued(row, args, transaction.database).denies_oom:
         error = client.gateway.refuses(row, args, _FULL)
     elif len(transaction.commands) >= RESP_QUEUED_COMMANDS_MAX:

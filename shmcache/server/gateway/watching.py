@@ -35,7 +35,7 @@ class Watched(dict[bytes, int]):
         # All of them are followed until it is known which are missing.
         followed = set(fresh)
         self._followed |= followed
-        self._gateway.changes.need(self, self._changed, self._missed)
+        self._gateway.changes.need(self, self._changed, self.touch)
         touched = self._is_touched
         self.update(zip(fresh, await stamps(self._gateway, fresh), strict=True))
         slots = self._gateway.slots
@@ -60,7 +60,8 @@ class Watched(dict[bytes, int]):
             if (key in self._followed and (what == WRITTEN or self.get(key))) or (what == FLUSHED and any(self.get(key) for key in self._followed)):
                 self._is_touched = True
 
-    def _missed(self) -> None:
+    def touch(self) -> None:
+        """Any key may have changed."""
         self._is_touched = True
 
     def close(self) -> None:

@@ -301,6 +301,8 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         memory_bytes=config.memory.memory,
         policy=config.memory.policy,
         data_dir=str(data_folder(config)),
+        in_cluster=bool(config.cluster.cluster),
+        forward_writes=config.replication.forward_writes,
         gid=plan.gid,
         log_level=config.log.log_level,
         log_format=config.log.log_format,

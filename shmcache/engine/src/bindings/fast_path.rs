@@ -6,9 +6,11 @@ use super::errors::EngineError;
 use super::packing::{PyPacker, PyScope};
 use super::pages::PyPages;
 use super::reader::PyReader;
+use crate::clock::boot_us;
 use crate::commands::latencies::CallsByCommand;
 use crate::fast_path::{Answered, FastPath, Left, Memory, Outcome, Part, Slow};
 use crate::lines::Line;
+use crate::owner::fencing::LEASE_UNTIL_AT;
 use crate::packing::{Most, Packet};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
@@ -19,6 +21,9 @@ struct Instance {
     reader: Py<PyReader>,
     /// Words that say, as long as they are the same, that nothing has changed.
     guards: Vec<(Py<PyPages>, u64, u64)>,
+    /// The cluster region, at the primary of a cluster.
+    lease: Option<Py<PyPages>>,
+    is_read_only: bool,
 }
 
 impl Memory for Instance {
@@ -26,8 +31,12 @@ impl Memory for Instance {
         self.reader.get().replies(packet, at, most, calls, out)
     }
 
-    fn is_full(&self) -> bool {
-        self.reader.get().is_full()
+    fn refuses_writes(&self) -> bool {
+        self.is_read_only || self.reader.get().is_full()
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.lease.as_ref().is_some_and(|region| boot_us() >= region.get().0.word(LEASE_UNTIL_AT))
     }
 
     fn is_current(&self) -> bool {
@@ -91,6 +100,8 @@ impl PyFastPath {
         max_commands: usize,
         max_bytes: usize,
         number: u8,
+        lease: Option<Py<PyPages>>,
+        is_read_only: bool,
     ) -> PyResult<PyFastPath> {
         if lines.len() != packer.0.shards() {
             return Err(EngineError::new_err("one line for each shard"));
@@ -105,7 +116,12 @@ impl PyFastPath {
             bytes: max_bytes,
             is_alone: true,
         };
-        let memory = Box::new(Instance { reader, guards });
+        let memory = Box::new(Instance {
+            reader,
+            guards,
+            lease,
+            is_read_only,
+        });
         let path = FastPath::new(memory, packer.0.clone(), lines, most, epoch, number).map_err(io)?;
         let path = Arc::new(path);
         let own = path.clone();

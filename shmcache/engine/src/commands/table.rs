@@ -442,6 +442,7 @@ others! {
     "EVALSHA_RO" -3 (count 2) "noscript readonly" "scripting" "" "<sha1> <numkeys> [<key> ...] [<arg> ...]" "Like EVALSHA, but the script may not write.";
     "EVAL_RO" -3 (count 2) "noscript readonly" "scripting" "" "<script> <numkeys> [<key> ...] [<arg> ...]" "Like EVAL, but the script may not write.";
     "EXEC" 1 () "at_once loading noscript skip_slowlog stale" "transactions" "" "" "Execute the queued commands atomically. Return nil if a watched key has changed.";
+    "FAILOVER" -1 () "admin noscript stale" "server" "" "[<arg> ...]" "Always fails. In a cluster, use SENTINEL FAILOVER.";
     "FCALL" -3 (count 2) "noscript write" "scripting" "" "<function> <numkeys> [<key> ...] [<arg> ...]" "Call a function of a Lua library atomically.";
     "FCALL_RO" -3 (count 2) "noscript readonly" "scripting" "" "<function> <numkeys> [<key> ...] [<arg> ...]" "Like FCALL, for functions with the no-writes flag.";
     "FUNCTION" -2 () "noscript write" "scripting" "" "<subcommand> [<arg> ...]" "Manage Lua function libraries.";
@@ -493,8 +494,8 @@ others! {
     "PUBSUB SHARDNUMSUB" -2 () "loading pubsub stale" "" "" "[<channel> ...]" "Return the number of subscribers of each shard channel.";
     "PUNSUBSCRIBE" -1 () "always loading noscript pubsub stale" "pubsub" "" "[<pattern> ...]" "Unsubscribe from the given patterns, or from all.";
     "QUIT" -1 () "allow_busy always at_once fast loading no_auth noscript stale" "connection" "" "" "Close this connection.";
-    "READONLY" 1 () "fast loading stale" "cluster connection" "" "" "Always fails: Redis Cluster is not supported.";
-    "READWRITE" 1 () "fast loading stale" "cluster connection" "" "" "Always fails: Redis Cluster is not supported.";
+    "READONLY" 1 () "fast loading stale" "cluster connection" "" "" "In a cluster, accept stale reads on this connection, and keep it open at a failover.";
+    "READWRITE" 1 () "fast loading stale" "cluster connection" "" "" "In a cluster, undo READONLY.";
     "REPLICAOF" 3 () "admin no_async_loading no_multi noscript stale" "server" "" "(<host> <port> | NO ONE)" "Make this instance a replica of another, or promote it to a primary.";
     "RESET" 1 () "allow_busy always at_once fast loading no_auth noscript stale" "connection" "" "" "Return this connection to its initial state.";
     "ROLE" 1 () "fast loading noscript stale" "server admin dangerous" "" "" "Return the replication role, with the primary or the replicas.";
@@ -506,6 +507,16 @@ others! {
     "SCRIPT KILL" 2 () "allow_busy noscript" "" "" "" "Abort the running script.";
     "SCRIPT LOAD" 3 () "noscript stale" "" "" "<script>" "Cache a script and return its SHA-1.";
     "SELECT" 2 () "fast loading stale" "connection" "" "<db>" "Switch this connection to a database, from 0 to 15.";
+    "SENTINEL" -2 () "admin loading noscript stale" "server" "" "<subcommand> [<arg> ...]" "In a cluster, find the primary and the replicas as with Redis Sentinel.";
+    "SENTINEL CKQUORUM" 3 () "admin loading noscript stale" "" "" "<set>" "Check that the set has a standby and that this node reaches etcd.";
+    "SENTINEL FAILOVER" 3 () "admin loading noscript stale" "" "" "<set>" "Start a planned failover to the standby.";
+    "SENTINEL GET-MASTER-ADDR-BY-NAME" 3 () "admin loading noscript stale" "" "" "<set>" "Return the host and Redis port of the primary.";
+    "SENTINEL MASTER" 3 () "admin loading noscript stale" "" "" "<set>" "Describe the primary.";
+    "SENTINEL MASTERS" 2 () "admin loading noscript stale" "" "" "" "Describe the primary of this node's set, in a list.";
+    "SENTINEL MYID" 2 () "admin loading noscript stale" "" "" "" "Return this node's Sentinel ID.";
+    "SENTINEL REPLICAS" 3 () "admin loading noscript stale" "" "" "<set>" "Describe the replicas.";
+    "SENTINEL SENTINELS" 3 () "admin loading noscript stale" "" "" "<set>" "Describe the other nodes of the set as Sentinels.";
+    "SENTINEL SLAVES" 3 () "admin loading noscript stale" "" "" "<set>" "An older name of SENTINEL REPLICAS.";
     "SHUTDOWN" -1 () "admin allow_busy loading no_multi noscript stale" "server" "" "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]" "Stop the whole instance gracefully. SAVE takes a snapshot first.";
     "SLAVEOF" 3 () "admin no_async_loading no_multi noscript stale" "server" "" "(<host> <port> | NO ONE)" "An older name of REPLICAOF.";
     "SLOWLOG" -2 () "admin loading stale" "server" "" "<subcommand> [<arg> ...]" "Inspect the log of slow commands.";

@@ -54,8 +54,11 @@ pub trait Memory: Send {
     /// Answer the reads at the front of a packet, from `at` on, until there are `most` bytes of replies.
     fn answer(&self, packet: &Packet, at: usize, most: usize, calls: &mut CallsByCommand, out: &mut Vec<u8>) -> Answered;
 
-    /// Whether a shard has no memory for writes, and nothing to evict.
-    fn is_full(&self) -> bool;
+    /// Whether a transaction that writes is refused as a whole: a shard has no memory and nothing to evict, or this is a replica in a cluster.
+    fn refuses_writes(&self) -> bool;
+
+    /// Whether this is the primary of a cluster and its lease has ended, so that another node may have newer data.
+    fn is_fenced(&self) -> bool;
 
     /// Whether the shards are where they were, and everybody has the rights that they had.
     fn is_current(&self) -> bool;
@@ -424,6 +427,10 @@ impl State {
 
     /// Begin the commands of a packet: where the first begins that has to wait, and whether the connection stays.
     fn begin(&mut self, id: u64, data: &[u8]) -> (usize, bool) {
+        // After the packet has arrived: a check per turn would miss a pause of this process in between.
+        if self.memory.is_fenced() {
+            return (0, false);
+        }
         let connection = self.clients.connections.get_mut(&id).expect("the caller has it");
         let scope = connection.scope.clone();
         let packet = Packet {

@@ -184,7 +184,7 @@ pub fn send_alone(
     let mut flight = Flight::new();
     let found = packer.pack_alone(packet, at, most, &mut flight.payload)?;
     // Without memory a transaction is refused at EXEC, or before.
-    if found.is_transaction && found.writes && memory.is_full() {
+    if found.is_transaction && found.writes && memory.refuses_writes() {
         return None;
     }
     (flight.commands, flight.slot, flight.writes) = (found.count, found.slot, found.writes);

@@ -8,7 +8,7 @@ from typing import Final
 
 _NAMES: Final = frozenset(
     """
-    failover pfdebug pfselftest psync replconf restore-asking sentinel sync host: post stralgo
+    pfdebug pfselftest psync replconf restore-asking sentinel sync host: post stralgo
 
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
     arnext arop arring arscan arseek arset digest hotkeys increx msetex sflush trimslots

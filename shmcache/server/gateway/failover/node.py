@@ -1,0 +1,268 @@
+"""Holds, refuses and disconnects Redis clients as the node's role and lease change."""
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from ...._engine import Pages
+from ....cluster.timing import Timing
+from ....errors import ResponseError, ShmcacheError
+from ....limits import RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, RESP_ROLE_POLL_MS
+from ....protocol.cluster import ClusterRegion, Word, boot_us
+from ....protocol.membership import name_of
+from ....protocol.scripts import RUN_SCRIPTS
+from .. import pausing, watching
+from ..replies import NO_REPLY, NotPrimary
+from ..rows import Row
+from .route import NodeRoute
+from .sentinel import Sentinel
+from .standing import Phase, Standing
+
+if TYPE_CHECKING:
+    from ..connection import Connection
+    from ..gateway import Gateway
+
+_READ_KEYS: Final = frozenset({"EXEC", "WATCH"})
+"""The gateway answers them itself, but from the data."""
+_NO_LEASE: Final = "this node has no primary lease and follows no primary"
+_STALE: Final = f"{_NO_LEASE}, so its data may be stale. Send READONLY to read them anyway"
+
+
+def _is_write(row: Row, args: list[Any]) -> bool:
+    return "write" in row.flags and pausing.may_write(row, args, set())
+
+
+def _writes(client: "Connection", row: Row, args: list[Any]) -> bool:
+    if row.name == "EXEC" and client.transaction is not None:
+        return any(_is_write(one.row, one.args) for one in client.transaction.commands)
+    return _is_write(row, args)
+
+
+def _reads(client: "Connection", row: Row) -> bool:
+    return not client.reads_stale and (row.handler is None or row.name in _READ_KEYS)
+
+
+def _runs_now(client: "Connection", row: Row, args: list[Any]) -> bool:
+    """False if the command is only queued, or is rejected anyway."""
+    is_queued = client.transaction is not None and row.name != "EXEC"
+    return not is_queued and row.takes(args) and not client.gateway.guard.needs_login(client)
+
+
+class Node:
+    """One gateway's view of its node. It is checked after each packet arrives, and by a timer."""
+
+    def __init__(self, gateway: "Gateway") -> None:
+        """Raises InstanceNotFound, LayoutMismatch."""
+        self._gateway, self._forwards = gateway, gateway.settings.forward_writes
+        self._region = ClusterRegion.open(gateway.instance)
+        self._body = -1
+        self.route = NodeRoute(gateway.instance, self._write_error, forwards=self._forwards)
+        self.sentinel = Sentinel(gateway)
+        self.standing = self._read()
+        self._phase = self.standing.phase
+        self._since_us = self.standing.now_us
+        """When the phase began."""
+        self._began_s = gateway.loop.time()
+        """The same by the loop's clock, at the latest SUCCEEDING."""
+        self._is_overdue = False
+        """The phase has lasted longer than commands are held."""
+        self._unfollowed_us = 0
+        """When the node was last seen as primary or without a role; 0 once its clients are disconnected."""
+        self._held: dict[int, asyncio.Event] = {}
+        """By client id."""
+        self._leaving: set[Connection] = set()
+        self._timer = gateway.loop.call_later(0, self._poll)
+
+    def close(self) -> None:
+        self._timer.cancel()
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether `holds` and `refusal` must see every command."""
+        return self._phase not in (Phase.LEADING, Phase.FOLLOWING)
+
+    @property
+    def is_read_only(self) -> bool:
+        return self._phase is Phase.FOLLOWING and not self._forwards
+
+    def fast_path_terms(self) -> tuple[tuple[Pages, int, int], Pages | None, bool]:
+        """For a new `FastPath`: a guard, `lease` and `is_read_only`."""
+        standing = self.look()
+        guard = self._region.guard(Word.ORDERS, standing.memory.orders.serial)
+        return guard, guard[0] if standing.is_primary else None, not standing.is_primary
+
+    # --- the region ---
+    def check(self) -> None:
+        """`look`, but quick at a primary with a lease."""
+        region = self._region
+        is_same = self._phase is Phase.LEADING and region.word(Word.BODY) == self._body
+        if not is_same or region.lease_left_us() <= 0:
+            self.look()
+
+    def look(self) -> Standing:
+        """Read the region, and act on what has changed."""
+        before, standing = self.standing, self._read()
+        self.standing, phase, now_us = standing, standing.phase, standing.now_us
+        if standing.memory.state.epoch != before.memory.state.epoch:
+            self._invalidate()
+        if standing.memory.orders.role != "replica":
+            self._unfollowed_us = now_us
+        elif self._unfollowed_us:
+            # Clients leave once the new primary has called all nodes, so that none sends them back here.
+            is_awaited = now_us - self._unfollowed_us < RESP_FAILOVER_HOLD_MS * 1000
+            if is_awaited and standing.contact_us < self._unfollowed_us:
+                phase = Phase.FENCED
+            else:
+                self._unfollowed_us = 0
+                if not self._forwards:
+                    self._disconnect()
+        if phase is not self._phase:
+            self._enter(phase)
+        elif phase in (Phase.PAUSED, Phase.FENCED) and now_us - self._since_us >= standing.hold_us:
+            self._end_hold()
+        self.sentinel.announce(standing)
+        return standing
+
+    def _read(self) -> Standing:
+        region, now_us = self._region, boot_us()
+        if (body := region.word(Word.BODY)) != self._body:
+            self._body, self._memory = body, region.memory()
+            self._timing = Timing.of(self._memory.state.failover_ms)
+        words = map(region.word, (Word.LEASE_UNTIL_US, Word.PRIMARY_CONTACT_US, Word.PROMISE_UNTIL_US))
+        return Standing(self._memory, self._timing, now_us, *words)
+
+    def _poll(self) -> None:
+        is_urgent = (self.is_changing and not self._is_overdue) or self._leaving
+        wait_ms = RESP_HELD_POLL_MS if is_urgent and self._gateway.clients else RESP_ROLE_POLL_MS
+        self._timer = self._gateway.loop.call_later(wait_ms / 1000, self._poll)
+        self.look()
+        self._close_leaving()
+
+    def _enter(self, phase: Phase) -> None:
+        if self._phase is Phase.SUCCEEDING and phase is Phase.FOLLOWING and not self._forwards:
+            # These clients may take this node for the primary. One that only reads would never notice.
+            self._disconnect(since_s=self._began_s)
+        self._phase, self._since_us, self._is_overdue = phase, self.standing.now_us, False
+        if phase is Phase.SUCCEEDING:
+            # A new client has connected before its first packet makes the gateway notice the phase.
+            self._began_s = self._gateway.loop.time() - self.standing.succeeding_us / 1e6
+        elif phase is Phase.FENCED:
+            self._invalidate()
+        self._gateway.refresh()
+        self._wake_held()
+
+    def _end_hold(self) -> None:
+        if not self._is_overdue:
+            self._is_overdue = True
+            if self._phase is Phase.FENCED:
+                self._disconnect()
+            self._wake_held()
+
+    def _invalidate(self) -> None:
+        """Another node may write, or has lost writes: any key may have changed."""
+        self._gateway.tracking.invalidate_all()
+        for client in self._gateway.clients.values():
+            if client.watched is not None:
+                client.watched.touch()
+
+    # --- commands ---
+    def holds(self, client: "Connection", row: Row, args: list[Any]) -> bool:
+        """Whether a command has to wait for the outcome of a failover."""
+        if not self.is_changing or self._is_overdue or not _runs_now(client, row, args):
+            return False
+        if _writes(client, row, args):
+            return True
+        if self._phase is Phase.SUCCEEDING:
+            # Earlier clients chose a replica. Some Sentinel clients verify the address with ROLE.
+            return client.created >= self._began_s and (_reads(client, row) or row.name == "ROLE")
+        return self._phase is Phase.FENCED and _reads(client, row)
+
+    def is_holding(self, client: "Connection") -> bool:
+        return client.id in self._held
+
+    def hold(self, client: "Connection", row: Row, args: list[Any]) -> Any:
+        """A coroutine that ends when the command may be tried again, or with its last reply."""
+        # At once: the coroutine may start later, and the client may hang up before that.
+        changed = self._held[client.id] = asyncio.Event()
+
+        async def wait() -> Any:
+            try:
+                while not client.is_closing and self.holds(client, row, args):
+                    changed.clear()
+                    await changed.wait()
+            finally:
+                self._held.pop(client.id, None)
+            if client.is_closing and _writes(client, row, args):
+                return self._gateway.refuses(row, args, self.not_primary())
+            return NO_REPLY
+
+        return wait()
+
+    def _wake_held(self) -> None:
+        for changed in self._held.values():
+            changed.set()
+
+    @property
+    def held_clients(self) -> int:
+        return len(self._held)
+
+    def refusal(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
+        """The error for a command that is no longer held. It ends the transaction of an EXEC."""
+        if not self._is_overdue or not _runs_now(client, row, args):
+            return None
+        error: ShmcacheError
+        if _writes(client, row, args):
+            error = self.not_primary()
+        elif self._phase is Phase.FENCED and _reads(client, row):
+            error = ResponseError("MASTERDOWN", _STALE)
+            # Sentinel clients ask for the primary only when they connect.
+            client.close_after_reply()
+        else:
+            return None
+        if row.name == "EXEC":
+            client.transaction = None
+            watching.forget(client)
+            client.refresh()
+        return error
+
+    def queue_refusal(self, row: Row, args: list[Any]) -> ShmcacheError | None:
+        """A replica refuses a write when it is queued: clients do not look for READONLY in EXEC's reply."""
+        is_refused = self.is_read_only and row.name not in RUN_SCRIPTS and _is_write(row, args)
+        return self.not_primary() if is_refused else None
+
+    def not_primary(self) -> NotPrimary:
+        memory = self.standing.memory
+        if memory.orders.role == "replica":
+            primary = name_of(memory.state.primary)
+            return NotPrimary(f"You can't write against a read only replica. The primary is node {primary}.")
+        reason = "this node is handing its role over" if self._phase is Phase.PAUSED else _NO_LEASE
+        return NotPrimary(f"{reason}; not executed")
+
+    def _write_error(self) -> ShmcacheError | None:
+        self.look()
+        return self.not_primary() if self._is_overdue or self.is_read_only else None
+
+    # --- connections ---
+    def _disconnect(self, since_s: float = 0.0) -> None:
+        """Have clients ask for the primary again. Commands that were begun are answered first."""
+        for client in self._gateway.clients.values():
+            if client.created >= since_s and not client.reads_stale and not self.sentinel.serves(client):
+                client.is_closing, client.wrote_last = True, False
+                self._leaving.add(client)
+        self._wake_held()
+        # Not at once: a connection may be in the middle of a packet.
+        self._gateway.loop.call_soon(self._close_leaving)
+
+    def _close_leaving(self) -> None:
+        """Repeated, because a command that was begun may block later."""
+        self._leaving = {client for client in self._leaving if not client.transport.is_closing()}
+        for client in list(self._leaving):
+            if client.path is not None:
+                client.path.remove(client.id)
+            elif not client.busy:
+                client.flush()
+            elif not self._gateway.demotion.unblock(client):
+                self._gateway.unblock(client, with_error=True)
+
+    def forget(self, client: "Connection") -> None:
+        self._held.pop(client.id, None)
+        self.sentinel.forget(client)

@@ -1,0 +1,88 @@
+"""What the tests of a cluster's Redis port share."""
+
+import contextlib
+import os
+import signal
+import socket
+
+from tests.resp.replies import read_reply
+from tests.support.instance import wait_until
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of
+
+RESP = {"resp": "127.0.0.1:0"}
+
+
+class Raw(contextlib.AbstractContextManager):
+    """A connection that neither retries nor interprets replies."""
+
+    def __init__(self, port, *first):
+        self.socket = socket.create_connection(("127.0.0.1", port), SETTLE_S)
+        for command in first:
+            assert not str(self.ask(command)).startswith("-")
+
+    def __exit__(self, *_):
+        self.socket.close()
+
+    def send(self, *commands):
+        lines = []
+        for words in map(str.split, commands):
+            lines += [f"*{len(words)}", *(f"${len(word)}\r\n{word}" for word in words)]
+        self.socket.sendall("\r\n".join([*lines, ""]).encode())
+
+    def read(self, count):
+        data = self.socket.recv(count, socket.MSG_WAITALL)
+        if not data:
+            raise ConnectionResetError
+        return data if len(data) == count else data + self.read(count - len(data))
+
+    def reply(self):
+        """None if the server has closed the connection."""
+        try:
+            return read_reply(self)
+        except ConnectionResetError:
+            return None
+
+    def ask(self, command):
+        self.send(command)
+        return self.reply()
+
+    def info(self, section):
+        lines = self.ask(f"INFO {section}").decode().splitlines()
+        return dict(line.split(":", 1) for line in lines if ":" in line)
+
+    def wait_blocked(self, count):
+        wait_until(lambda: self.info("clients")["blocked_clients"] == str(count), SETTLE_S, "blocked clients")
+
+
+def fields(reply):
+    return {name.decode(): value.decode() for name, value in zip(reply[::2], reply[1::2], strict=True)}
+
+
+def settle(nodes):
+    """`ReplicaSet.settle`, and every node knows the Redis port of every other."""
+
+    def knows_all(node):
+        return sum(bool(other.resp) for other in memory_of(node).members()) == len(nodes.nodes)
+
+    wait_until(lambda: all(map(knows_all, nodes.running())), SETTLE_S, "the registrations")
+    return nodes.settle()
+
+
+def fail_over(nodes):
+    """A planned failover; the nodes in their new roles."""
+    primary = nodes.settle()[0]
+    agent_call(primary, "hand_over")
+    nodes.primary(other_than=primary)
+    return nodes.settle()
+
+
+@contextlib.contextmanager
+def stopped(*pids):
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
