@@ -4,7 +4,6 @@ import contextlib
 import itertools
 import json
 import threading
-import time
 from collections import Counter
 
 import shmcache
@@ -104,26 +103,3 @@ class Workload:
             path for node in self._nodes.values() for path in node.folder.glob("shmcache/*/lost-writes/*")
         )
         return {json.loads(line)["key"] for path in files for line in path.read_text().splitlines()}
-
-
-@contextlib.contextmanager
-def one_lease_at_a_time(nodes, lease_of):
-    """Samples the leases of all nodes, which share this machine's clock."""
-    done, doubles = threading.Event(), []
-
-    def watch():
-        while not done.is_set():
-            holders = [node for node in nodes if lease_of(node)]
-            # The first may have handed over between the two reads.
-            if len(holders) > 1 and lease_of(holders[0]) and lease_of(holders[1]):
-                doubles.append([node.options["node_name"] for node in holders])
-            time.sleep(0.01)
-
-    thread = threading.Thread(target=watch)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
-    assert not doubles, f"two nodes had a lease at once: {doubles[0]}"

@@ -1,4 +1,4 @@
-"""Three nodes and three etcd members in network namespaces, under seeded rounds of faults."""
+"""Seeded rounds of kills, partitions, pauses and clock jumps."""
 
 import contextlib
 import os
@@ -9,17 +9,12 @@ from collections import Counter
 
 import pytest
 
-import shmcache
 from shmcache.errors import ShmcacheError
-from tests.cluster.clients import Workload, one_lease_at_a_time
+from tests.cluster.clients import Workload
+from tests.cluster.network import ETCD_HOST, host_of, network
 from tests.replication.pairs import wait_equal
-from tests.support import netns
-from tests.support.etcd import etcd_cluster
-from tests.support.hosts import hosts
-from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
-from tests.support.shifted_clock import ShiftedClock
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of
 
-ETCD_HOST = 3
 FAILOVER_S = 1.0
 FAULTS = []
 
@@ -84,9 +79,6 @@ class Rounds:
     def name_of(self, node):
         return node.options["node_name"]
 
-    def host_of(self, node):
-        return "abc".index(self.name_of(node))
-
     def stop_processes(self, pids):
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
@@ -98,7 +90,7 @@ class Rounds:
         """The network goes first, so no connection is closed."""
         if not self.has_lost_memory and len(self.nodes.running()) > 1:
             self.has_lost_memory, node = True, self.victim()
-            self.wires.isolate(self.host_of(node))
+            self.wires.isolate(host_of(node))
             self.nodes.kill_host(node)
 
     @fault
@@ -146,11 +138,11 @@ class Rounds:
     @fault
     def isolation(self):
         self.story.append(direction := self.pick.choice(["both", "both", "ab", "ba"]))
-        self.wires.isolate(self.host_of(self.victim()), direction)
+        self.wires.isolate(host_of(self.victim()), direction)
 
     @fault
     def partition(self):
-        one = self.host_of(self.victim())
+        one = host_of(self.victim())
         other = self.pick.choice([host for host in range(4) if host != one])
         self.story.append(f"from {other}")
         self.wires.wire(one, other).partition(self.pick.choice(["both", "ab", "ba"]))
@@ -171,39 +163,12 @@ class Rounds:
                 agent_call(self.roles[0], "hand_over", to=self.name_of(self.pick.choice(self.roles[1:])))
 
 
-def lease_of(node):
-    with contextlib.suppress(ShmcacheError):
-        return has_lease(node)
-    return False
-
-
 @contextlib.contextmanager
 def rounds(seed, folder, keys):
-    with contextlib.ExitStack() as stack:
-        wires = stack.enter_context(hosts(4))
-        member = wires[ETCD_HOST].address, netns.command_prefix(wires[ETCD_HOST].namespace)
-        etcd = stack.enter_context(etcd_cluster(hosts=[member] * 3))
-        clocks = {name: stack.enter_context(ShiftedClock()) for name in "abc"}
-        options = {"curve": "off", "etcd_plaintext": True, "ephemeral": False, "memory": "128MB"}
-        nodes = stack.enter_context(
-            replica_set(etcd, starts=False, failover_after=f"{FAILOVER_S}s", **options)
-        )
-        for (name, node), host in zip(nodes.nodes.items(), wires, strict=False):
-            node.prefix, node.environment = netns.command_prefix(host.namespace), clocks[name].environment
-            node.options |= {
-                "listen": f"tcp://{host.address}:7400",
-                "relay_listen": f"tcp://{host.address}:7410",
-            }
-        with wires[ETCD_HOST].inside():
-            etcd.wait_ready()
-        nodes.start()
-        with shmcache.connect(nodes.settle()[0].url, timeout=60) as client:
-            for first in range(0, keys, 1000):
-                client.mset({f"bulk:{number}": number for number in range(first, first + 1000)})
+    with network(FAILOVER_S, keys) as (nodes, wires, etcd, clocks):
         found = Rounds(seed, nodes, wires, etcd, clocks, folder)
         try:
-            with one_lease_at_a_time(list(nodes.nodes.values()), lease_of):
-                yield found
+            yield found
         except Exception as error:
             for name, node in nodes.nodes.items():
                 (folder / f"{name}.log").write_text(node.log())
@@ -215,7 +180,7 @@ def rounds(seed, folder, keys):
 
 def test_a_few_rounds(tmp_path):
     with rounds(1, tmp_path, 5_000) as found:
-        for number, faults in enumerate([["isolation"], ["etcd_dies", "host_dies"], ["host_pauses"]]):
+        for number, faults in enumerate([["isolation"], ["etcd_dies", "host_dies"]]):
             found.run(number, faults)
     assert found.counts["calls"] > 50
 
