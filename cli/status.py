@@ -18,6 +18,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
     """What the directory and /dev/shm say about one instance. Raises InstanceNotFound."""
 
     from shmcache.errors import InstanceNotFound, LayoutMismatch
+    from shmcache.observation.cluster_status import read_status
     from shmcache.protocol.directory import Directory
     from shmcache.server.supervisor import regions
 
@@ -59,6 +60,8 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
             for record in snapshot.shards
         ],
     }
+    if found["running"] and (cluster := read_status(name)):
+        found["cluster"] = cluster
     return found | _disk(name) | (_use(snapshot) if found["running"] else {})
 
 
@@ -135,6 +138,7 @@ def _replication(name: str) -> dict[str, Any] | None:
 def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
     from shmcache.config import format_size
+    from shmcache.observation.cluster_text import report
     from shmcache.protocol.shown import shown
 
     memory = format_size(found["memory_bytes"])
@@ -159,6 +163,8 @@ def as_text(found: dict[str, Any]) -> str:
     lines.append(f"  clients {found.get('client_processes', 0)} process(es)")
     if idle_s := found.get("idle_timeout_s"):
         lines[-1] += f"; stops {f'{idle_s:g} s' if idle_s % 60 else f'{idle_s / 60:g} min'} after the last one exits"
+    if "cluster" in found:
+        lines += [f"  {'' if number else 'cluster':<8}{line}" for number, line in enumerate(report(found["cluster"], time.time()))]
     if replica := found["replication"]:
         lines.append(
             f"  replica of {replica['follows']}  {replica['state']}"

@@ -77,3 +77,45 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "/dev/shm of {{ $labels.instance }} is over 95 % full. Run `shmcache doctor`."
+
+      # Scrape every node of a set: only the primary knows whether it has a lease.
+      - alert: ShmcacheNoPrimary
+        expr: max by (cluster_name, replica_set) (shmcache_cluster_has_lease) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.cluster_name }}/{{ $labels.replica_set }} takes writes. Run `shmcache cluster status`."
+
+      - alert: ShmcacheNoStandby
+        expr: shmcache_cluster_has_standby == 0 and shmcache_cluster_has_lease == 1 and shmcache_cluster_nodes > 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster_name }}/{{ $labels.replica_set }} has no standby, so a failover would be slow and could lose writes. Run `shmcache cluster status`."
+
+      # ShmcacheProcessDown reports a dead agent.
+      - alert: ShmcacheNoEtcd
+        expr: shmcache_cluster_has_etcd == 0 unless on (instance) shmcache_up{process="agent"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use etcd, which every failover needs. Run `shmcache doctor`."
+
+      - alert: ShmcacheNodeSuperseded
+        expr: shmcache_cluster_superseded == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Another server has taken the node name of {{ $labels.instance }}, whose data are no longer updated. Run `shmcache doctor`."
+
+      # Not increase(): a node may count its loss before its first scrape.
+      - alert: ShmcacheWritesLost
+        expr: shmcache_cluster_last_loss_writes and time() - shmcache_cluster_last_loss_time_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lost {{ $value }} writes in a failover. Run `shmcache status` to find the file that holds them."
+
+      - alert: ShmcacheFrequentFailovers
+        expr: max by (cluster_name, replica_set) (round(increase(shmcache_cluster_failovers_total{kind="unplanned"}[1h]))) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster_name }}/{{ $labels.replica_set }} had {{ $value }} unplanned failovers in an hour. Run `shmcache history`."

@@ -13,11 +13,14 @@ SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 COLUMNS = 24
 
 
+def selector(name: str, suffix: str = "") -> str:
+    return BY_NAME[name].exposed + suffix + '{instance="$instance"}'
+
+
 def series(name: str, suffix: str = "") -> str:
     """The chosen instance's series of a metric; of a counter or histogram, their rate."""
-    family = BY_NAME[name]
-    selector = family.exposed + suffix + '{instance="$instance"}'
-    return f"rate({selector}[$__rate_interval])" if family.kind in ("counter", "histogram") else selector
+    found = selector(name, suffix)
+    return f"rate({found}[$__rate_interval])" if BY_NAME[name].kind in ("counter", "histogram") else found
 
 
 def total(name: str) -> str:
@@ -113,6 +116,18 @@ ROWS = {
         each("Lag of replicas", "replica_lag_seconds"),
         each("Log not acknowledged", "replica_lag_bytes"),
         each("Lag behind upstreams", "link_lag_seconds"),
+    ],
+    "Cluster": [
+        plot("Role", "short", {"{{role}}": f"{series('cluster_role')} == 1"}),
+        plot("Primary and standby", "short", {"primary {{primary}}, standby {{standby}}": series("cluster_info")}),
+        plot("Lease and contacts", "s", {
+            "lease left": series("cluster_lease_left_seconds"),
+            "since the primary": series("cluster_primary_silent_seconds"),
+            "since etcd": series("cluster_etcd_silent_seconds"),
+        }),
+        plot("Failovers seen", "short", {"{{kind}}": selector("cluster_failovers")}),
+        totals("Fenced writes", "cluster_fenced_writes"),
+        plot("Lost writes", "short", {"since the relay started": selector("lost_writes")}),
     ],
     "Disk": [
         plot("State of the append-only file", "short", {"{{state}}": f"{series('aof_state')} == 1"}),

@@ -77,12 +77,13 @@ class Steering:
         self.follow()
         relay, orders, now = self._relay, self._orders, time.monotonic()
         members = {replica_id_of(one): one for one in orders.members}
-        rows = [row for row in relay.followers(now) if orders.role == "primary"]
+        rows = relay.followers(now)
         for row in rows:
-            # A node that restarts empty has a new id, and the table has few rows.
-            if not row["connected"] and row["replica"] not in members:
+            # A node that restarts empty has a new id, and the table has few rows. A former primary's
+            # replicas follow its successor.
+            if not row["connected"] and (row["replica"] not in members or orders.role != "primary"):
                 relay.acks.forget(row["replica"])
-        rows.sort(key=lambda row: row["lag_bytes"])
+        rows = sorted(rows if orders.role == "primary" else (), key=lambda row: row["lag_bytes"])
         close = [members[row["replica"]] for row in rows if row["replica"] in members and _is_close(row)]
         connected = [row for row in rows if row["replica"] in members and row["connected"]]
         is_obeyed = self._obeyed == orders.serial

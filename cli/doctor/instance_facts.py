@@ -12,6 +12,8 @@ from typing import Any, Final
 import psutil
 
 from shmcache.errors import ShmcacheError
+from shmcache.observation.cluster_status import read_status
+from shmcache.observation.cluster_text import with_node_names
 from shmcache.observation.vitals import read_vitals
 from shmcache.server.supervisor import cgroups
 from shmcache.server.supervisor.regions import ShmObject
@@ -123,7 +125,13 @@ class Running:
         yield checks.check_heartbeats(self.name, [vitals.time - shard["heartbeat_ms"] / 1000 for shard in vitals.shards])
         yield from self._unanswered
         if self._relay:
-            yield checks.check_replication(self.name, self._relay)
+            yield checks.check_replication(self.name, with_node_names(self._relay, vitals.cluster))
+        if vitals.cluster:
+            # Most instances need neither this nor the HTTP library.
+            from .cluster_facts import node_checks
+
+            # The reading is old if other instances were slow to answer.
+            yield from node_checks(self.name, read_status(self.name) or vitals.cluster)
         if self._keeper:
             yield checks.check_snapshot(self.name, self._keeper)
         if not self._processes or not _sees_cgroups_of(self._pid):

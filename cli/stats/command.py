@@ -66,6 +66,8 @@ def stats(
     ] = None,
 ) -> None:
     """Show keys, memory, hits, evictions, rates and latencies, per shard and in total."""
+    from shmcache.observation.cluster_status import read_status
+
     from ..connection import ControlChannel, hub_address, parse_target, shard_addresses
 
     end_with_reader()
@@ -80,7 +82,14 @@ def stats(
         def read_hub() -> dict[str, Any] | None:
             return None if hub is None else printable(channel.call(hub, "stats")["hub"])
 
-        readings = _readings(read, read_hub, _SAMPLE_S if watch is None else watch)
+        def with_cluster(found: dict[str, Any]) -> dict[str, Any]:
+            fenced = [shard["fenced_writes"] for shard in found["shards"] if "fenced_writes" in shard]
+            if not fenced:
+                return found
+            status = read_status(target.instance) if target.instance else channel.call(str(target.endpoint), "overview")["cluster"]
+            return found | {"cluster": status and status | {"fenced_writes": sum(fenced)}}
+
+        readings = map(with_cluster, _readings(read, read_hub, _SAMPLE_S if watch is None else watch))
         if watch is None:
             found = next(readings)
             print(json.dumps(found)) if as_json else _print(found)

@@ -1,5 +1,6 @@
 """The figures as Rich tables."""
 
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -8,6 +9,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from shmcache.config import format_size
+from shmcache.observation.cluster_text import report
 from shmcache.protocol.shown import shown
 
 _NAME_CELLS = 40
@@ -65,6 +67,8 @@ def view(found: dict[str, Any]) -> Group:
             total = found["total"]
             times.add_row("read, local", _count(total["local_hits"] + total["local_misses"]), *"----")
     parts: list[RenderableType] = [figures, "", "execution time in the worker (slowest shard)", times]
+    if found.get("cluster"):
+        parts += ["", *(Text(shown(line)) for line in report(found["cluster"], time.time()))]
     return Group(*parts, *(["", *_channels(found["hub"])] if found.get("hub") else []))
 
 

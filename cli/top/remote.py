@@ -37,7 +37,7 @@ class RemoteSource:
             instance=topology["instance"],
             up={who: process is not None for who, process in processes.items()},
             process={who: process for who, process in processes.items() if process},
-            shards=dict(found["shards"]), gateways=dict(found["gateways"]), hub=None, took_s=0.0,
+            shards=dict(found["shards"]), gateways=dict(found["gateways"]), hub=None, took_s=0.0, cluster=found.get("cluster"),
             **{name: found[name] for name in ("router", "relay", "words", "keeper", "aof")},
         )  # fmt: skip
         return Reading(figures, found["clock"], found["time"], found["started"], found["local_clients"], dict(found["silent"]))

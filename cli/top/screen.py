@@ -8,6 +8,7 @@ from typing import Final, Literal, NamedTuple
 from rich.cells import cell_len, set_cell_size
 
 from shmcache.config import format_size
+from shmcache.observation import cluster_text
 from shmcache.protocol.shown import shown
 from shmcache.server.metrics.view import BUSY_WARNING, Row
 
@@ -98,6 +99,8 @@ class Screen:
 
     def _title(self, view: Row, width: int) -> Line:
         left = f"{view['instance']}  {view['role']}" + (f", epoch {view['epoch']}" if view["epoch"] else "")
+        if view["cluster"]:
+            left = f"{view['instance']}  {cluster_text.role_text(view['cluster'])}"
         left += "" if view["uptime_s"] is None else f", up {_duration(view['uptime_s'])}"
         right = f"  {_clock(view['time'])}  " + ("PAUSED" if self._is_paused else f"every {self.interval_s:g} s")
         return Line(self._fit(left, width - len(right)) + right, "title")
@@ -179,6 +182,8 @@ def _summary(view: Row) -> list[Line]:
         age, policy = disk["snapshot_age_s"], f" ({disk['aof_policy']})" if disk["aof_policy"] else ""
         sync = "" if disk["sync_p99_s"] is None else f", sync p99 {_duration(disk['sync_p99_s'])}"
         texts.append(f"aof {disk['aof']}{policy}{sync}   snapshot " + ("-" if age is None else f"{_duration(age)} ago"))
+    if cluster := view["cluster"]:
+        texts += [*cluster_text.fact_lines(cluster), *cluster_text.past_lines(cluster, view["time"])]
     return [*map(Line, texts)]
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from ..limits import HISTORY_CLOCK_STEP_S, HISTORY_QUIET_S, HISTORY_STALL_S, REPLICA_BEHIND_S
+from .cluster_text import event_text, troubles
 from .history import Event
 from .vitals import Vitals
 
@@ -26,6 +27,8 @@ _ENDS: Final = {
     "writes_refused": ("writes_accepted", "writes are accepted again", 0),
     "replica_behind": ("replica_current", "this instance is no longer behind a primary", 0),
     "worker_stalled": ("worker_resumed", "all workers are running again", 0),
+    "no_primary": ("primary_back", "the primary is available", 0),
+    "agent_stalled": ("agent_resumed", "the agent is running again", 0),
     "aof_full": ("aof_good", "the append-only file is {aof}", 0),
     "aof_failed": ("aof_good", "the append-only file is {aof}", 0),
 }
@@ -40,19 +43,32 @@ def reported(time: float, kind: str, details: Mapping[str, object]) -> Event:
 def decide_events(before: Vitals, after: Vitals, lasting: Mapping[str, float]) -> tuple[list[Event], dict[str, float]]:
     """The events between two readings, and the next `lasting`: each open condition, and when it was seen last."""
     events = [Event(after.time, kind, text) for kind, text in _changes(before, after)]
+    events += _cluster_events(before, after)
     present = dict(_conditions(before, after))
     events += [Event(after.time, kind, text) for kind, text in present.items() if kind not in lasting]
     still = dict.fromkeys(present, after.monotonic)
     for condition in sorted(lasting.keys() - present.keys()):
         kind, text, quiet_s = _ENDS[condition]
         absent_s = after.monotonic - lasting[condition]
-        if absent_s < quiet_s or (kind == "aof_good" and after.aof not in ("good", "off")):
+        is_unknown = kind == "primary_back" and not _has_primary(after)
+        if absent_s < quiet_s or is_unknown or (kind == "aof_good" and after.aof not in ("good", "off")):
             still[condition] = lasting[condition]
         else:
             # The millisecond keeps the end of a short condition behind its beginning.
             time = after.time - absent_s + 0.001 if quiet_s else after.time
             events.append(Event(time, kind, text.format(aof=after.aof)))
     return list(dict.fromkeys(events)), still
+
+
+def _has_primary(vitals: Vitals) -> bool:
+    return bool(vitals.cluster and (vitals.cluster["has_lease"] or vitals.cluster["hears_primary"]))
+
+
+def _cluster_events(before: Vitals, after: Vitals) -> list[Event]:
+    """The agent's events that `before` lacks, each with its own time."""
+    known = before.cluster["events"] if before.cluster else []
+    found = after.cluster["events"] if after.cluster else []
+    return [Event(event["at"], event["kind"], event_text(event)) for event in found if event not in known]
 
 
 def _changes(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
@@ -66,7 +82,7 @@ def _changes(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
         yield "demoted", "demoted to a replica: the primary's data replace its own"
     if before.is_replica and not after.is_replica:
         yield "promoted", f"promoted to primary, epoch {after.epoch}"
-    if after.replicas_good < before.replicas_good:
+    if after.replicas_good < before.replicas_good and not (after.cluster and after.is_replica):
         yield "replica_lost", f"a replica is disconnected or lagging: {after.replicas_good} in sync"
     if after.replicas_good > before.replicas_good:
         yield "replica_back", f"a replica has caught up: {after.replicas_good} in sync"
@@ -82,6 +98,9 @@ def _changes(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
 
 def _conditions(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
     memory = f"memory {100 * after.total('used_bytes') / max(1, after.total('memory_bytes')):.0f} %"
+    if after.cluster:
+        # The agent reports the other troubles as events.
+        yield from (one for one in troubles(after.cluster, after.time) if one.kind in ("no_primary", "agent_stalled"))
     if any(after.growth(before, "evicted")):
         yield "evictions_begin", f"evictions begin, {memory}" + ("; a replica also counts those of its primary" if after.is_replica else "")
     if any(after.growth(before, "out_of_memory")):

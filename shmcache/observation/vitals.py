@@ -9,6 +9,7 @@ from ..errors import InstanceNotFound
 from ..protocol import persistence, replication
 from ..protocol.names import region_name
 from ..protocol.regions import opened
+from .cluster_status import Status, read_status
 from .history import Row
 
 _OPTIONS: Final = ("policy", "samples", "lfu_log_factor", "lfu_decay_ms")
@@ -30,6 +31,7 @@ class Vitals(NamedTuple):
     snapshots_failed: int = 0
     snapshot_error: str = ""
     aof_error: str = ""
+    cluster: Status | None = None
 
     def total(self, name: str) -> int:
         return sum(shard[name] for shard in self.shards)
@@ -63,6 +65,7 @@ def read_vitals(instance: str, shards: int) -> Vitals:
             behind_s=max(0.0, found.time - current_ms / 1000) if is_replica and current_ms else None,
             replicas_good=relay.word(replication.Word.REPLICAS_GOOD),
             replicas_needed=(relay.replicas_needed() or (0, 0))[0],
+            cluster=read_status(instance),
         )
     with suppress(InstanceNotFound), closing(persistence.PersistenceRegion.open(instance)) as keeper:
         found = found._replace(

@@ -19,8 +19,10 @@ import pytest
 import shmcache
 from tests.metrics.test_endpoint import address
 from tests.replication.pairs import pair
+from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.programs import program_or_skip
+from tests.support.replica_set import replica_set
 
 ROOT = Path(__file__).resolve().parents[2]
 ALERTS = ROOT / "packaging/alerts.yml"
@@ -51,6 +53,22 @@ CASES = [
         'shmcache_misses_total{instance="idle"}': "0+1x1459 1460+9x30",
     }),
     ("SharedMemoryFull", 14, 15, {"shmcache_shm_free_bytes": "6x9 4x9", "shmcache_shm_bytes": "100x20"}),
+    # A failover first, then no primary. The other set has one all the time.
+    ("NoPrimary", 5, 6, {
+        'shmcache_cluster_has_lease{instance="a", replica_set="s0"}': "1 0x10",
+        'shmcache_cluster_has_lease{instance="b", replica_set="s0"}': "0 0 1 1 1 0x5",
+        'shmcache_cluster_has_lease{instance="c", replica_set="s1"}': "1x10",
+    }),
+    ("NoStandby", 6, 7, {"shmcache_cluster_has_standby": "0x10", "shmcache_cluster_has_lease": "1x10", "shmcache_cluster_nodes": "1x4 2x5"}),
+    ("NoEtcd", 6, 7, {"shmcache_cluster_has_etcd": "1 0 0 1 1 0x5", 'shmcache_up{process="agent"}': "1x10"}),
+    ("ProcessDown", 0, 9, {"shmcache_cluster_has_etcd": "0x10", 'shmcache_up{process="agent"}': "0x10"}),
+    ("NodeSuperseded", 1, 2, {"shmcache_cluster_superseded": "0 0 1"}),
+    # The loss is there at the first scrape, and the alert ends after an hour.
+    ("WritesLost", 63, 3, {"shmcache_cluster_last_loss_writes": "_x3 7x70", "shmcache_cluster_last_loss_time_seconds": "_x3 150x70"}),
+    ("FrequentFailovers", 79, 80, {
+        'shmcache_cluster_failovers_total{kind="unplanned"}': "5x59 6x9 7x9 8x9",
+        'shmcache_cluster_failovers_total{kind="planned"}': "0+1x90",
+    }),
 ]
 
 
@@ -79,14 +97,21 @@ def test_the_dashboard_is_current():
 
 @pytest.fixture(scope="module")
 def query(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Query]:
-    """Waits for a result from a Prometheus that is configured as docs/operations/install.md says, for a primary and its replica."""
+    """Waits for a result from a Prometheus that is configured as docs/operations/install.md says, for a primary, its replica and two cluster nodes."""
     words = [program_or_skip("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]
     folder = tmp_path_factory.mktemp("prometheus")
     options = {"metrics": "0", "resp": "0", "workers": 2, "channels": True, "data_dir": folder / "data", "aof": "no"}
-    with pair(options, {"metrics": "0"}) as instances, shmcache.connect(instances[0].url, timeout=60) as client:
+    with (
+        pair(options, {"metrics": "0"}) as instances,
+        shmcache.connect(instances[0].url, timeout=60) as client,
+        etcd_cluster() as etcd,
+        replica_set(etcd, (1, 1), starts=False, metrics="0", failover_after="10s") as nodes,
+    ):
+        etcd.wait_ready()
+        nodes.start()
         client.mset({f"k{n}": n for n in range(100)})
         client.save()
-        targets = [urllib.parse.urlsplit(address(instance)).netloc for instance in instances]
+        targets = [urllib.parse.urlsplit(address(instance)).netloc for instance in (*instances, *nodes.running())]
         (config,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/operations/install.md").read_text(), re.DOTALL)
         config = re.sub(r"targets: .*", f"targets: {targets}", config).replace("15s", "1500ms")
         (folder / "prometheus.yml").write_text(config)

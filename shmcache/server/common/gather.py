@@ -21,6 +21,7 @@ import zmq
 from ... import _engine
 from ...errors import InstanceNotFound, ProtocolError, ShmcacheError
 from ...limits import METRICS_ANSWERS_S_MAX, METRICS_CACHE_S
+from ...observation.cluster_status import read_status
 from ...protocol import codec, frames
 from ...protocol.directory import Directory, DirectorySnapshot
 from ...protocol.persistence import PersistenceRegion
@@ -57,6 +58,8 @@ class Figures:
     took_s: float
     process: dict[Process, dict[str, Any]] = field(default_factory=dict)
     shm: os.statvfs_result = field(default_factory=lambda: os.statvfs("/dev/shm"))
+    cluster: dict[str, Any] | None = None
+    """From the cluster region; None without one."""
 
 
 class Gatherer:
@@ -68,6 +71,7 @@ class Gatherer:
         self._instance, self._gateways, self._finds_gateways = instance, gateways or 0, gateways is None
         self._directory = Directory.open(instance)
         self._folder = folder or str(socket_folder(self._directory.snapshot()))
+        self._is_node = False
         self._context = zmq.Context()
         self._sockets: dict[str, zmq.Socket[bytes]] = {}
         self._numbers = count(1)
@@ -107,10 +111,12 @@ class Gatherer:
         process |= {("hub", ""): hub} if hub else {}
         process |= {("relay", ""): relay["process"]} if relay else {}
         process |= {("keeper", ""): keeper["process"]} if keeper else {}
+        process |= {("agent", ""): answers["agent", ""]} if ("agent", "") in answers else {}
         process |= {("gateway", str(number)): found["process"] for number, found in gateways.items()}
         up = {who: who in answers for who in calls} | {("gateway", str(number)): number in gateways for number in range(self._gateways)}
         words, aof, took_s = self._words(), self._aof(), time.monotonic() - began
-        return Figures(self._instance, up, shards, router, hub, relay, words, gateways, keeper, aof, took_s, process)
+        cluster = read_status(self._instance) if self._is_node else None
+        return Figures(self._instance, up, shards, router, hub, relay, words, gateways, keeper, aof, took_s, process, cluster=cluster)
 
     def _calls(self, snapshot: DirectorySnapshot) -> dict[Process, tuple[str, str, dict[str, Any]] | None]:
         """Of every process that should be there: endpoint, call, arguments; None if there is none to be asked now."""
@@ -124,6 +130,9 @@ class Gatherer:
             calls["hub", ""] = (snapshot.hub_endpoints[0], "stats", {}) if snapshot.hub_pid else None
         if self._replication() is not None:
             calls["relay", ""] = (self._endpoint("relay"), "replicas", {})
+            self._is_node = self._is_node or read_status(self._instance) is not None
+        if self._is_node:
+            calls["agent", ""] = (self._endpoint("agent"), "stats", {})
         keeper = self._endpoint("keeper")
         # It may come at any time, too: when somebody asks for a snapshot.
         if Path(keeper.removeprefix("ipc://")).exists():

@@ -1,6 +1,7 @@
 """The figures of a gateway process, told at a unix socket of its own: a line comes, a line of JSON goes."""
 
 import asyncio
+import hashlib
 import json
 import os
 from collections import deque
@@ -26,6 +27,7 @@ class Figures:
     def __init__(self, gateway: "Gateway") -> None:
         self._gateway = gateway
         self._before: dict[str, int] = {}
+        self._digest = -1, ""
         self._server: asyncio.Server | None = None
         self._lately: deque[tuple[float, int, int, int]] = deque(maxlen=_LOOKS)
 
@@ -80,7 +82,17 @@ class Figures:
             "fast_clients": gateway.fast_paths.clients,
             "blocked": len(gateway.blocked) + gateway.held_clients,
             "process": process_stats(),
+            "users_digest": self._users_digest(),
         }
+
+    def _users_digest(self) -> str:
+        """`doctor` compares it between the nodes of a set. It has 16 bits, too few to confirm a guessed password."""
+        guard = self._gateway.guard
+        guard.keep_up()
+        if self._digest[0] != guard.seen:
+            lines = sorted(user.line for user in guard.users.values())
+            self._digest = guard.seen, hashlib.sha256("\n".join(lines).encode(errors="surrogateescape")).hexdigest()[:4]
+        return self._digest[1]
 
     async def _client_list(self) -> str:
         """The fields of CLIENT LIST as JSON. It is encoded in slices, so that clients are served meanwhile."""

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, get_args
 
+from ...observation.cluster_status import ROLES
 from ...protocol.persistence import State
 from ...replication.link import State as LinkState
 from ..common.gather import Figures
@@ -42,6 +43,8 @@ LABELS: Final = {
     "hub": (),
     "gateway": ("gateway",),
     "keeper": (),
+    "node": ("cluster_name", "replica_set"),
+    "node_shard": ("cluster_name", "replica_set", "shard"),
 }
 """Scope -> labels. Those without are the instance's own."""
 
@@ -56,7 +59,7 @@ FAMILIES: Final = tuple(
         Family("instance", "scrape_seconds", "gauge", "", "Time taken to collect the metrics from all processes"),
         Family("instance", "shm_bytes", "gauge", "", "Size of /dev/shm"),
         Family("instance", "shm_free_bytes", "gauge", "", "Free space in /dev/shm"),
-        Family("process", "up", "gauge", "", "1 if the process answered. `process` is worker, router, hub, relay, keeper or gateway"),
+        Family("process", "up", "gauge", "", "1 if the process answered. `process` is worker, router, hub, relay, keeper, gateway or agent"),
         *_of(
             "process",
             "gauge",
@@ -172,6 +175,25 @@ FAMILIES: Final = tuple(
             ("replica_lag_seconds", "lag_ms", "Age of the oldest unacknowledged record, by this host's clock", _MS),
             ("replica_silent_seconds", "silent_ms", "Time since the replica's last message", _MS),
         ),
+        Family("node", "cluster_info", "gauge", "", "Always 1. The labels name this node, and the `primary` and `standby` that it knows"),
+        Family("node", "cluster_role", "gauge", "", "1 for the node's `role`: " + ", ".join(ROLES) + ". It is unknown while the agent is down"),
+        *_of(
+            "node",
+            "gauge",
+            ("cluster_has_lease", "has_lease", "1 on the primary while it may write"),
+            ("cluster_lease_left_seconds", "lease_left_s", "Time until the primary lease ends; absent on other nodes, and in a set of one node"),
+            ("cluster_primary_silent_seconds", "primary_silent_s", "On other nodes, the time since the primary last renewed its lease with them"),
+            ("cluster_has_etcd", "has_etcd", "1 if etcd has answered the agent within 5 s and accepts this node"),
+            ("cluster_etcd_silent_seconds", "etcd_silent_s", "Time since etcd last answered the agent"),
+            ("cluster_superseded", "is_superseded", "1 if another server has registered under this node's name"),
+        ),
+        Family("node", "cluster_has_standby", "gauge", "", "1 if the set has a standby"),
+        Family("node", "cluster_nodes", "gauge", "", "Nodes that are registered in the set, running or not"),
+        Family("node", "cluster_failovers", "counter", "", "Failovers that this node has seen, by `kind`: planned or unplanned"),
+        Family("node", "cluster_last_failover_time_seconds", "gauge", "", "When this node saw its latest failover, in Unix seconds; 0 if never"),
+        Family("node", "cluster_last_loss_time_seconds", "gauge", "", "When this node last discarded writes that its successor never received; 0 if never"),
+        Family("node", "cluster_last_loss_writes", "gauge", "", "Log records that it discarded then"),
+        Family("node_shard", "cluster_fenced_writes", "counter", "fenced_writes", "Write requests refused for lack of the primary lease since the worker started. Each retry counts"),
         *_of(
             "hub",
             "counter",
@@ -270,6 +292,8 @@ def collect(figures: Figures, version: str) -> list[tuple[Series, float]]:
     for link in figures.relay["links"] if figures.relay else []:
         for state in _LINK_STATES:
             add("link_state", state == link["state"], upstream=link["upstream"], state=state)
+    if figures.cluster:
+        _add_node(figures.cluster, add)
     for state in _AOF_STATES if figures.aof else ():
         add("aof_state", state == figures.aof, state=state)
     return [sample for own in samples.values() for sample in own]
@@ -295,6 +319,15 @@ def _scopes(figures: Figures) -> Iterator[tuple[str, dict[str, str], dict[str, A
         yield "gateway", {"gateway": str(number)}, found
     if figures.keeper:
         yield "keeper", {}, figures.keeper
+    if figures.cluster:
+        yield "node", _set_of(figures.cluster), figures.cluster
+        for number, found in figures.shards.items():
+            yield "node_shard", _set_of(figures.cluster) | {"shard": str(number)}, found
+
+
+def _set_of(status: dict[str, Any]) -> dict[str, str]:
+    """Not `cluster` and `node`: Kubernetes set-ups give those labels to every target."""
+    return {"cluster_name": status["cluster"], "replica_set": status["set"]}
 
 
 def _who(part: str, number: str) -> dict[str, str]:
@@ -326,6 +359,21 @@ def _add_instance(figures: Figures, version: str, add: Add) -> None:
     add("replicas_counted", words["replicas_known"])
     if words["is_replica"] and words["current_as_of_ms"]:
         add("replica_age_seconds", max(0.0, time.time() - words["current_as_of_ms"] * _MS))
+
+
+def _add_node(status: dict[str, Any], add: Add) -> None:
+    labels = _set_of(status)
+    add("cluster_info", 1, **labels, node_name=status["node"], primary=status["primary"] or "", standby=status["standby"] or "")
+    for role in ROLES:
+        add("cluster_role", role == status["role"], **labels, role=role)
+    add("cluster_has_standby", bool(status["standby"]), **labels)
+    add("cluster_nodes", len(status["nodes"]), **labels)
+    for kind in ("planned", "unplanned"):
+        add("cluster_failovers", status[f"{kind}_failovers"], **labels, kind=kind)
+    failover, loss = status["last_failover"] or {}, status["last_loss"] or {}
+    add("cluster_last_failover_time_seconds", failover.get("at", 0), **labels)
+    add("cluster_last_loss_time_seconds", loss.get("at", 0), **labels)
+    add("cluster_last_loss_writes", loss.get("writes", 0), **labels)
 
 
 def _add_shard(shard: str, found: dict[str, Any], add: Add) -> None:

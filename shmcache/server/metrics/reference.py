@@ -10,9 +10,10 @@ def reference(families: Iterable[Family] = FAMILIES) -> str:
     lines = ["| metric | labels | `stats --json` | kind | meaning |", "| --- | --- | --- | --- | --- |"]
     extra = {"info": ("name", "version"), "role": ("role",), "link_state": ("state",), "aof_state": ("state",), "command_duration_seconds": ("family", "quantile")}
     extra["command_latency_seconds"] = ("family", "le")
+    extra |= {"cluster_info": ("node_name", "primary", "standby"), "cluster_role": ("role",), "cluster_failovers": ("kind",)}
     for family in families:
         labels = ", ".join((*LABELS[family.scope], *extra.get(family.name, ())))
-        field = family.key and f"`{family.key}`"
+        field = f"`{family.key}`" if family.key and family.scope != "node" else ""
         lines.append(f"| `{family.exposed}` | {labels} | {field} | {family.kind} | {family.meaning} |")
     return "\n".join(lines) + "\n"
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
+from ...observation import cluster_text
 from ...protocol.shown import shown
 from ..common.gather import Figures, Process
 
@@ -64,7 +65,8 @@ def view(before: Reading, after: Reading) -> Row:
         "shards": shards,
         "hot_keys": None if after.hot_keys is None else [key | named(key["name"], key.get("database")) for key in after.hot_keys],
         "slow_commands": _slow_commands(after.slow_logs),
-        "replication": list(_replication(figures.relay)) if figures.relay else [],
+        "replication": list(_replication(figures.relay, figures.cluster)) if figures.relay else [],
+        "cluster": figures.cluster and _cluster(figures.cluster, figures),
         "disk": _disk(after),
     }
     return found | {"warnings": [shown(text, VIEW_NAME_CELLS_MAX) for text in _warnings(found, after)]}
@@ -123,7 +125,15 @@ def _slow_commands(logs: dict[int, Any]) -> list[Row]:
     ]
 
 
-def _replication(relay: Row) -> Iterator[Row]:
+def _cluster(status: Row, figures: Figures) -> Row:
+    """The node's status, with the workers' count and a `text` in each event."""
+    found = {name: value for name, value in status.items() if name != "events"}
+    latest = {name: event | {"text": cluster_text.event_text(event)} for name in ("last_failover", "last_loss") if (event := status[name])}
+    return found | latest | {"fenced_writes": _sum([shard.get("fenced_writes") for shard in figures.shards.values()])}
+
+
+def _replication(relay: Row, cluster: Row | None) -> Iterator[Row]:
+    relay = cluster_text.with_node_names(relay, cluster)
     peers = [("upstream", link["upstream"], link["state"], link) for link in relay["links"]]
     peers += [("replica", one["name"], "following" if one["connected"] else "silent", one) for one in relay["replicas"]]
     for kind, name, state, peer in peers:
@@ -157,11 +167,14 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     """The gravest first: a small screen shows only some."""
     figures, disk = reading.figures, found["disk"]
     cause = f": {disk['last_error']}" if disk and disk["last_error"] else ""
-    yield from (f"{' '.join(who).strip()} does not answer" for who, up in figures.up.items() if not up)
+    troubles = dict(cluster_text.troubles(figures.cluster, reading.time)) if figures.cluster else {}
+    explained = ("agent", "") if "agent_stalled" in troubles else None
+    yield from (f"{' '.join(who).strip()} does not answer" for who, up in figures.up.items() if not up and who != explained)
+    yield from troubles.values()
     if disk and disk["aof"] in ("full", "failed"):
         yield f"writes do not reach the disk (aof {disk['aof']}){cause}"
     if figures.relay and figures.relay.get("paused"):
-        yield "writes wait for a switchover"
+        yield f"writes wait for a {'planned failover' if figures.cluster else 'switchover'}"
     for who, when in reading.restarts.items():
         if 0 <= reading.time - when < _RESTART_SHOWN_S:
             yield f"{' '.join(who).strip()} restarted {reading.time - when:.0f} s ago"

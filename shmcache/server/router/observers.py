@@ -1,6 +1,7 @@
 """The control calls `overview` and `clients`. A thread makes their answers, so that no request waits for a process that hangs."""
 
 import contextlib
+import hashlib
 import os
 import socket
 import struct
@@ -9,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import islice
+from pathlib import Path
 from typing import Any, Final
 
 from ...limits import ROUTER_CLIENTS_LISTED_MAX, ROUTER_OBSERVERS_MAX
@@ -65,14 +67,20 @@ class Observers:
                 [shard, {name: header[name] for name in ("keys", "used_bytes", "memory_bytes")}]
                 for shard, header in silent_shards(self._snapshot, figures).items()
             ],
+            "host": _host() if figures.cluster else None,
             "gateways": list(figures.gateways.items()),
             "keeper": figures.keeper and {name: figures.keeper.get(name) for name in _OF_KEEPER},
-        } | {name: getattr(figures, name) for name in ("router", "relay", "words", "aof")}
+        } | {name: getattr(figures, name) for name in ("router", "relay", "words", "aof", "cluster")}
 
     def close(self) -> None:
         self._pool.shutdown(cancel_futures=True)
         if self._gatherer is not None:
             self._gatherer.close()
+
+
+def _host() -> str:
+    """Equal for all instances on one kernel, also in containers."""
+    return hashlib.sha256(Path("/proc/sys/kernel/random/boot_id").read_bytes()).hexdigest()[:16]
 
 
 def _clients(since: dict[int, float]) -> dict[str, Any]:

@@ -30,6 +30,7 @@ class Recorder:
         self._row_starts: dict[Ring, Vitals] = {}
         self._down_since: dict[str, float] = {}
         self._look_at = 0.0
+        self._started = time.time()
         self._has_begun = self._has_failed = False
 
     def begin(self, source: str, is_empty: bool) -> None:
@@ -75,7 +76,7 @@ class Recorder:
         if not self._has_begun:
             return
         now = read_vitals(self._plan.instance, self._plan.workers)
-        events, self._lasting = decide_events(self._last or now, now, self._lasting)
+        events, self._lasting = decide_events(self._last or self._at_start(now), now, self._lasting)
         self._last = now
         writer.pulse(now.time)
         for event in events:
@@ -87,6 +88,12 @@ class Recorder:
                 self._row_starts[ring] = now
         if is_last:
             writer.pulse(0)
+
+    def _at_start(self, first: Vitals) -> Vitals:
+        """A node joins its set, and may lose writes, before the first reading. An earlier run has recorded older events."""
+        if first.cluster is None:
+            return first
+        return first._replace(cluster=first.cluster | {"events": [event for event in first.cluster["events"] if event["at"] < self._started]})
 
     def end(self, reason: str) -> None:
         """Write the last events, the stop, and the unfinished rows."""

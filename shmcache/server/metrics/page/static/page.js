@@ -13,6 +13,7 @@ const WARNINGS_MAX = 8;
 const EVENTS_MAX = 200;
 const SHARDS_IN_ORDER = 9;
 const BUSY_WARNING = 0.9;
+const ROLES = { none: "no role", unknown: "role unknown" };
 
 const state = {
   token: "", now: null, recent: [], trouble: "", paused: false, cursor: null,
@@ -160,9 +161,9 @@ function runsOf(rows, field) {
 
 // By the kind of an event (observation/events.py).
 const MARKS = [
-  [/^(process|restart|worker)_/, "R"], [/^(start|stopped|killed)/, "S"], [/^evictions_/, "E"], [/^out_of_memory/, "M"],
-  [/^(promoted|demoted)/, "P"], [/^replica_/, "L"], [/^(aof|snapshot)_/, "D"], [/^(flushed|emptied)/, "F"],
-  [/^writes_/, "W"], [/^options_/, "O"],
+  [/^(process|restart|worker|agent)_/, "R"], [/^(start|stopped|killed)/, "S"], [/^evictions_/, "E"], [/^out_of_memory/, "M"],
+  [/^(promoted|demoted|failover|joined|superseded|no_primary|primary_)/, "P"], [/^(replica_|standby|no_standby)/, "L"], [/^(aof|snapshot)_/, "D"], [/^(flushed|emptied)/, "F"],
+  [/^writes_/, "W"], [/^options_/, "O"], [/^etcd_/, "C"],
 ];
 const letter = (event) => MARKS.find(([kinds]) => kinds.test(event.kind))?.[1] ?? "•";
 
@@ -234,10 +235,34 @@ function drawStatus() {
 function drawHeader(now) {
   const { local_clients: local, tcp_clients: tcp, resp_clients: resp } = now.total;
   const clients = `clients: ${count(local)} local${known(tcp) ? `, ${count(tcp)} tcp` : ""}${known(resp) ? `, ${count(resp)} RESP` : ""}`;
-  const facts = [now.role, now.epoch && `epoch ${now.epoch}`, `up ${duration(now.uptime_s)}`, clients];
+  const { cluster } = now, epoch = (cluster ?? now).epoch;
+  const role = cluster ? `node ${cluster.node}, ${ROLES[cluster.role] ?? cluster.role}` : now.role;
+  const facts = [role, epoch && `epoch ${epoch}`, `up ${duration(now.uptime_s)}`, clients];
   byId("instance").textContent = now.instance;
   byId("about").textContent = facts.filter(Boolean).join(" · ");
   byId("clock").textContent = clock(now.time);
+}
+
+function drawCluster({ cluster }) {
+  byId("node").hidden = !cluster;
+  if (!cluster) return;
+  const ago = (seconds) => (known(seconds) ? `${duration(Math.round(seconds * 10) / 10)} ago` : "never");
+  const lease = !cluster.has_lease ? "ended" : known(cluster.lease_left_s) ? `${duration(cluster.lease_left_s)} left` : "not needed";
+  const facts = [
+    ["Cluster / set", `${cluster.cluster} / ${cluster.set}`],
+    ["This node", flagged(cluster.role in ROLES, `${cluster.node}, ${ROLES[cluster.role] ?? cluster.role}`)],
+    ["Primary", flagged(!cluster.primary, cluster.primary ?? "none")],
+    ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length > 1, cluster.standby ?? "none")],
+    ...(cluster.role === "primary" ? [["Lease", flagged(!cluster.has_lease, lease)]] : []),
+    ...(known(cluster.primary_silent_s) ? [["Primary heard", flagged(!cluster.hears_primary, ago(cluster.primary_silent_s))]] : []),
+    ["etcd answered", flagged(!cluster.has_etcd, ago(cluster.etcd_silent_s))],
+    ["Failovers", `${count(cluster.planned_failovers)} planned, ${count(cluster.unplanned_failovers)} unplanned`],
+    ["Fenced writes", count(cluster.fenced_writes)],
+    ["Lost writes", count(cluster.lost_writes)],
+  ];
+  const list = element("dl", "", ...facts.map(([name, value]) => element("div", "", element("dt", "", name), element("dd", "", value))));
+  const latest = [cluster.last_failover, cluster.last_loss].filter(Boolean);
+  fill("cluster", list, ...latest.map((event) => element("p", "", `${moment(event.at)} ${event.text}`)));
 }
 
 function drawTraffic(now) {
@@ -317,7 +342,7 @@ function draw() {
   }
   byId("pause").setAttribute("aria-pressed", state.paused);
   drawStatus();
-  if (state.now) for (const part of [drawHeader, drawPlots, drawTraffic, drawEvents, drawStorage]) part(state.now);
+  if (state.now) for (const part of [drawHeader, drawCluster, drawPlots, drawTraffic, drawEvents, drawStorage]) part(state.now);
 }
 
 // --- data
@@ -342,7 +367,7 @@ async function refresh() {
     const now = await ask("now");
     if (state.paused) return;
     // A new warning often comes with an event.
-    const subjects = (view) => view?.warnings.join().replace(/[\d.]+ [s%]/g, "");
+    const subjects = (view) => view?.warnings.join().replace(/[\d.]+ (s|%|min)/g, "");
     if (subjects(now) !== subjects(state.now)) state.historyTime = 0;
     state.recent = [...state.recent.slice(-RANGES.minutes.span), { ...now.total, time: now.time }];
     Object.assign(state, { now, trouble: "" });
