@@ -2,6 +2,8 @@
 
 from typing import Any
 
+_FIRST_SLABS_BYTES = 7 << 20
+"""A slab of 64 KB for each of the heap's 105 size classes, rounded up."""
 SUMMED = (
     "keys", "expires", "used_bytes", "memory_bytes", "heap_used_bytes", "heap_committed_bytes", "heap_free_page_bytes",
     "index_bytes", "hints_bytes", "hits", "misses", "local_hits", "local_misses", "expired", "evicted", "commands", "errors",
@@ -14,6 +16,12 @@ def fragmentation(shard: dict[str, Any]) -> float:
     used = shard.get("heap_used_bytes", 0)
     taken = shard.get("heap_committed_bytes", 0) - shard.get("heap_free_page_bytes", 0)
     return round(taken / used, 3) if used else 1.0
+
+
+def is_nearly_empty(figures: dict[str, Any], shards: int) -> bool:
+    """Whether the fragmentation only reflects that each size of entry starts with a whole slab."""
+    taken = figures.get("heap_committed_bytes", 0) - figures.get("heap_free_page_bytes", 0)
+    return bool(2 * figures.get("heap_used_bytes", 0) < taken <= shards * _FIRST_SLABS_BYTES)
 
 
 def hit_ratio(figures: dict[str, Any]) -> float | None:

@@ -12,6 +12,8 @@ from shmcache.config import format_size
 from shmcache.observation.cluster_text import report
 from shmcache.protocol.shown import shown
 
+from .figures import is_nearly_empty
+
 _NAME_CELLS = 40
 
 
@@ -27,7 +29,7 @@ _ROWS: tuple[tuple[str, str, Callable[[Any], str]], ...] = (
     ("keys", "keys", _count),
     ("memory used", "used_bytes", format_size),
     ("memory limit", "memory_bytes", format_size),
-    ("fragmentation", "fragmentation", lambda value: f"{value:.3f}"),
+    ("fragmentation", "fragmentation", lambda value: "-" if value is None else f"{value:.3f}"),
     ("hits", "hits", _count),
     ("misses", "misses", _count),
     ("hit ratio", "hit_ratio", _ratio),
@@ -41,6 +43,8 @@ _ROWS: tuple[tuple[str, str, Callable[[Any], str]], ...] = (
 def _figures(found: dict[str, Any], width: int) -> Table:
     """Shards that do not fit go on below: Rich would cut their numbers."""
     named = [*((f"shard {shard['shard']}", shard) for shard in found["shards"]), ("total", found["total"])]
+    shards = {"total": len(found["shards"])}
+    named = [(heading, column | {"fragmentation": None} if is_nearly_empty(column, shards.get(heading, 1)) else column) for heading, column in named]
     columns = [[heading, *(text(column.get(name, 0)) for _, name, text in _ROWS)] for heading, column in named]
     titles = ["", *(title for title, _, _ in _ROWS)]
     fit = max(1, (width - max(map(len, titles))) // (2 + max(len(cell) for column in columns for cell in column)))

@@ -8,8 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rich.console import Console
 
 from shmcache.cli.reply import formatted
+from shmcache.cli.stats import table
 from shmcache.cli.stats.figures import fragmentation, rate, total
 from shmcache.replication.tail import Logged, tail
 from tests.support.instance import RunningInstance, running_instance
@@ -135,6 +137,15 @@ def test_serve_has_every_option_of_the_configuration():
 def test_formatted_replies():
     """nil, integers, data, nested arrays, as redis-cli shows them."""
     assert formatted([1, [b"a\n", None], []]) == '1) (integer) 1\n2) 1) "a\\n"\n   2) (nil)\n3) (empty array)'
+
+
+@pytest.mark.parametrize(("used", "taken", "text"), [(32, 1 << 16, "-"), (60_000, 66_000, "1.100"), (1 << 20, 64 << 20, "64.000")])
+def test_a_nearly_empty_heap_shows_no_fragmentation(used: int, taken: int, text: str):
+    shard = {"shard": 0, "heap_used_bytes": used, "heap_committed_bytes": taken}
+    shard["fragmentation"] = fragmentation(shard)
+    console = Console(record=True)
+    console.print(table.view({"shards": [shard], "total": total([shard])}))
+    assert ["fragmentation", text, text] in [line.split() for line in console.export_text().splitlines()]
 
 
 def test_totals_and_rates():

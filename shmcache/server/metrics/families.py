@@ -108,7 +108,7 @@ FAMILIES: Final = tuple(
             ("memory_limit_bytes", "memory_bytes", "Memory limit of the shard"),
             ("heap_used_bytes", "heap_used_bytes", "Heap memory occupied by entries"),
             ("heap_committed_bytes", "heap_committed_bytes", "Heap memory allocated from /dev/shm"),
-            ("heap_free_page_bytes", "heap_free_page_bytes", "Empty pages of the committed heap. Fragmentation is (committed - empty) / used"),
+            ("heap_free_page_bytes", "heap_free_page_bytes", "Empty pages of the committed heap. Fragmentation is (committed - empty) / used; `stats` prints none for a nearly empty heap"),
             ("index_bytes", "index_bytes", "Size of the hash index"),
             ("hints_bytes", "hints_bytes", "Size of the access marks that eviction uses"),
             ("log_ring_bytes", "log_bytes", "Size of the write log's ring buffer"),
