@@ -65,7 +65,7 @@ def parse_time(value: object) -> object:
         found = datetime.datetime.fromisoformat(value.strip())
     except ValueError:
         raise ValueError("expected a time such as 2026-11-24T18:00:00Z, or unix seconds") from None
-    return int((found if found.tzinfo else found.replace(tzinfo=datetime.UTC)).timestamp() * 1000)
+    return round((found if found.tzinfo else found.replace(tzinfo=datetime.UTC)).timestamp() * 1e6) // 1000
 
 
 Duration = Annotated[int, BeforeValidator(parse_duration)]

@@ -19,7 +19,7 @@ from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIE
 from .archive import Archive, NoSuchObject, file_crc32
 from .archiving import numbers_in, segment_name, snapshot_name
 from .files import Files
-from .recovery import FETCHING
+from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
 from .snapshots import MANIFEST, Manifest, snapshot_numbers
 
@@ -78,7 +78,7 @@ def _make_plan(archive: Archive, until_ms: int) -> Plan:
     if manifest is None and segments[:1] != [1]:
         if not finished:
             raise ArchiveError(f"{archive.url}: there is no snapshot")
-        raise ConfigError(f"no snapshot in {archive.url} is from before that time: the oldest has data up to {oldest_ms} (unix ms)")
+        raise ConfigError(f"no snapshot in {archive.url} is from before that time: the oldest has data up to {time_text(oldest_ms)}")
     first = manifest.first_segment if manifest else 1
     wanted = [number for number in segments if number >= first] if first else []
     expected = list(range(first, wanted[-1] + 1)) if wanted else [first] if first else []
@@ -114,7 +114,7 @@ class Fetching:
         plan = _read_plan(self._folder)
         if plan is not None and (plan.url, plan.until_ms) != (self._archive.url, self._until_ms):
             raise ConfigError(
-                f"restore: a restore from {plan.url} (until {plan.until_ms}) is not finished: repeat it "
+                f"restore: a restore from {plan.url} (until {time_text(plan.until_ms) if plan.until_ms else 'the end'}) is not finished: repeat it "
                 f"with the same options, or remove {self._into}"
             )
         is_resumed = plan is not None

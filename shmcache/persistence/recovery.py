@@ -10,6 +10,7 @@ import queue
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -126,6 +127,14 @@ class Restore:
         return self.segments[-1] if self.segments and not self.until_ms else 0
 
 
+def time_text(unix_ms: int) -> str:
+    """In a form that `--until` accepts."""
+    try:
+        return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=unix_ms)).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    except OverflowError:
+        return f"{unix_ms / 1000:.3f}"
+
+
 def find_restore(folder: Path, until_ms: int = 0, cipher: Cipher | None = None) -> Restore | None:
     """The newest state (not later than `until_ms`) that the folder holds; None if it holds nothing.
 
@@ -135,7 +144,7 @@ def find_restore(folder: Path, until_ms: int = 0, cipher: Cipher | None = None) 
     numbers = segment_numbers(folder)
     snapshot = next((m for m in reversed(manifests) if not until_ms or m.last_ms <= until_ms), None)
     if snapshot is None and manifests and numbers[:1] != [1]:
-        raise ConfigError(f"no snapshot in {folder} is from before that time: the oldest has data up to {manifests[0].last_ms} (unix ms)")
+        raise ConfigError(f"no snapshot in {folder} is from before that time: the oldest has data up to {time_text(manifests[0].last_ms)}")
     if snapshot is None:
         if numbers and numbers[0] != 1:
             with open_segment(segment_path(folder, numbers[0]), cipher) as (meta, _):

@@ -1,6 +1,7 @@
 """Data on disk, end to end: real instances that stop, are killed, lose their shared memory, and begin again from disk."""
 
 import os
+import re
 import signal
 import time
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ import pytest
 
 import shmcache
 from shmcache.errors import ShmcacheError, WrongType
+from shmcache.server.supervisor.regions import list_objects
 from tests.persistence.calls import begin_cold, keeper_call
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 
@@ -179,6 +181,29 @@ def test_persistence_on_warm_data(tmp_path: Path) -> None:
         with shmcache.connect(instance.url) as client:
             assert client.get("key5") == b"durable"
             assert client.get("key7") == b"value7"
+
+
+def test_a_refused_until_keeps_the_memory(tmp_path: Path) -> None:
+    """The refusal names the earliest time, and `--until` accepts that text."""
+    with running_instance(data_dir=str(tmp_path / "data"), ephemeral=False) as instance:
+        with shmcache.connect(instance.url, timeout=30) as client:
+            client.set("saved", 1)
+            client.save()
+            client.set("in memory", 1)
+        instance.kill()
+        wait_until(lambda: not any(item.in_use for item in list_objects(instance.name)), 30, "the end of its workers")
+        for folder in ("empty", "data"):
+            with instance.launch(**instance.options | {"data_dir": str(tmp_path / folder), "cold": True, "until": "2020-01-01T00:00:00Z"}) as refused:
+                try:
+                    assert refused.wait(30) != 0
+                finally:
+                    refused.kill()
+        assert "no snapshot or append-only file" in instance.log()
+        (earliest,) = set(re.findall(r"has data up to ([\d-]+T[\d:.]+Z)", instance.log()))
+        for options, keys in (({}, 2), ({"cold": True, "until": earliest}, 1)):
+            with shmcache.connect(instance.start(**options).url, timeout=30) as client:
+                assert client.exists("saved", "in memory") == keys
+            instance.stop()
 
 
 def test_until(tmp_path: Path) -> None:

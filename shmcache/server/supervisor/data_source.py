@@ -34,7 +34,7 @@ from ...protocol.replication import Followed, ReplicationRegion, new_identity
 from ..common.function_libraries import NONE, LibrariesFile
 from ..common.settings import RestoreSettings, WorkerSettings
 from .plan import Plan
-from .regions import Leftover, adoptable, fits, leftovers, remove_regions
+from .regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
 from .resharding import reshard, undo_half_set_aside
 
 
@@ -83,9 +83,12 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
 
     Raises ConfigError, LayoutMismatch, DamagedFile, OSError.
     """
-    if config.instance.cold and (freed := remove_regions(plan.instance, keep_history=True)):
+    # A recovery to a point in time may be refused, so it keeps the regions until it has found its files.
+    replaces_later = config.instance.cold and bool(config.persistence.until and config.persistence.data_dir)
+    if config.instance.cold and not replaces_later and (freed := remove_regions(plan.instance, keep_history=True)):
         log.info("cold start: regions of an earlier run removed", freed_bytes=freed)
-    undo_half_set_aside(plan.instance)
+    if not replaces_later:
+        undo_half_set_aside(plan.instance)
     folder = Path(config.persistence.data_dir) if config.persistence.data_dir else None
     if folder is None:
         left = leftovers(plan.instance)
@@ -100,7 +103,7 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
     cipher = open_cipher(config.persistence.data_key_file)
     prepare_folder(folder)
     check_keys(folder, cipher)
-    warm, left, trouble = _usable(plan)
+    warm, left, trouble = (frozenset[int](), [], None) if replaces_later else _usable(plan)
     if warm and not _belongs(plan, folder, log):
         warm = frozenset()
     until_ms = config.persistence.until
@@ -112,6 +115,8 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
         check_keys(folder, cipher)
     scan = close_open_segments(OS_FILES, folder, cipher, log)
     restore = find_restore(folder, until_ms, cipher)
+    if replaces_later and restore is None and any(item.name.endswith(".data") for item in list_objects(plan.instance)):
+        raise ConfigError(f"until: {folder} has no snapshot or append-only file to recover from; the data in /dev/shm are kept")
     if trouble is not None:
         if restore is None:
             # Nothing else has what may be in there.
