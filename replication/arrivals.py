@@ -26,6 +26,7 @@ class Told(NamedTuple):
     ends: dict[int, int]
     followed: Followed | None = None
     """Its positions in the primary's logs, if it follows the primary directly."""
+    coordinates: bool = False
 
     @classmethod
     def read(cls, data: Any) -> Self | None:
@@ -34,7 +35,7 @@ class Told(NamedTuple):
             ends = {int(shard): int(end) for shard, end in data["ends"].items()}
             found = data.get("followed")
             followed = Followed(int(found["history"]), {int(shard): int(at) for shard, at in found["positions"].items()}) if found else None
-            told = cls([int(stamp) for stamp in data["stamps"]], int(data["current_as_of_ms"]), ends, followed)
+            told = cls([int(stamp) for stamp in data["stamps"]], int(data["current_as_of_ms"]), ends, followed, data.get("coordinates") is True)
         except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
             return None
         numbers = (*told.stamps, told.current_as_of_ms, *told.ends, *told.ends.values())
@@ -64,6 +65,7 @@ class Arrivals:
     def follow(self, link: Link) -> None:
         """An upstream has been greeted."""
         self.forget()
+        self._region.store(Word.UPSTREAM_COORDINATES, int(link.welcome is not None and link.welcome.coordinates))
         # Of the primary, for writes are split by its shards: a replica will say how many these are.
         self._region.store(Word.UPSTREAM_SHARDS, 0 if link.follows_replica else len(link.shards))
 
@@ -87,6 +89,7 @@ class Arrivals:
         # The logs' ends come last: what has arrived lies before them.
         stamps = [region.stamp(shard) for shard in range(shards)]
         answer = {"stamps": stamps, "current_as_of_ms": current_as_of_ms, "ends": {str(shard): end for shard, end in self._own_ends().items()}}
+        answer["coordinates"] = bool(region.word(Word.UPSTREAM_COORDINATES))
         followed = None if source is None or source.follows_replica else source.followed()
         return answer if followed is None else answer | {"followed": on_wire(followed)}
 
@@ -120,5 +123,6 @@ class Arrivals:
             region.store(Word.UPSTREAM_SHARDS, 0)
         for shard, stamp in enumerate(told.stamps):
             region.store_stamp(shard, stamp)
+        region.store(Word.UPSTREAM_COORDINATES, int(told.coordinates))
         region.store(Word.UPSTREAM_SHARDS, len(told.stamps))
         region.store(Word.CURRENT_AS_OF_MS, min(told.current_as_of_ms, time.time_ns() // 1_000_000))

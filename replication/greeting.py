@@ -34,6 +34,8 @@ class Welcome:
     node: int
     has_backlog: bool = False
     """It answers `backlog`, and copies single slots (siblings.py)."""
+    coordinates: bool = False
+    """See `Word.UPSTREAM_COORDINATES`."""
 
     @classmethod
     def read(cls, data: dict[str, Any]) -> Self:
@@ -56,6 +58,7 @@ class Welcome:
             router=str(data["router"]),
             node=int(data["node"]),
             has_backlog=data.get("backlog") is True,
+            coordinates=data.get("coordinates") is True,
         )
 
 

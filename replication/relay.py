@@ -586,6 +586,7 @@ class Relay:
             "router": self._settings.announce,
             "node": self._settings.node,
             "backlog": self.backlog is not None,
+            "coordinates": all(record.reaches and record.sweeps for record in self.snapshot.shards),
         }
 
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> list[int]:

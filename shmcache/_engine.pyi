@@ -306,6 +306,8 @@ def weave_results(order: bytes, parts: list[bytes], resp3: bool) -> tuple[bytes,
 def arm_fail_point(name: str, after: int = 0) -> None:
     """Kill this process by SIGKILL at the `after`+1-th passage of the named point. For tests."""
 
+LOG_HEAD_STAMP_AT: Final[int]
+"""Offset in a log region of the largest stamp of its published records."""
 LEASE_UNTIL_AT: Final[int]
 LEASE_EPOCH_AT: Final[int]
 """Offsets of the primary lease's words in the cluster region."""

@@ -238,7 +238,7 @@ class CrossSlot(ResponseError):
     """CROSSSLOT: the keys are in different slots, and the request reached a server that cannot combine
     shards.
 
-    That is an older release, or a replica that forwards writes.
+    That is an older release, or a replica that forwards writes to one.
     """
 
     default_code = "CROSSSLOT"

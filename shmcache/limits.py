@@ -18,7 +18,7 @@ OPTIONS_BYTES_MAX: Final = 1_024
 CLIENT_TIMEOUT_S: Final = 5.0
 """Default time of one call, retries included."""
 ARRIVAL_POLL_MS: Final = 1
-"""How often a client of a forwarding replica looks whether its own write has come back."""
+"""How often a forwarding replica's router, or its client, checks whether a write has been replicated."""
 WAIT_MARGIN_MS: Final = 50
 """WAIT ends this long before its call does, so that its answer still comes."""
 CLIENT_POLL_MS: Final = 50
@@ -403,6 +403,16 @@ CLIENT_POLL_LAST_S: Final = 0.02
 """A blocked client that cannot wait at a worker polls, with pauses that double between these two."""
 FORWARD_GRACE_S: Final = 1.0
 """After a demotion with `forward_writes`, workers answer writes with UNAVAILABLE for this long: clients retry them through the router."""
+FORWARD_DRAIN_MS_MAX: Final = 2_000
+"""After a role change, a router waits this long for the replies of a former primary that still answers."""
+FORWARD_HOLD_MS_MAX: Final = 60_000
+"""A router holds the reply to a forwarded write at most this long for the write to be replicated."""
+FORWARD_HOLD_MARGIN_MS: Final = 500
+"""It sends the reply this long before the client's deadline in any case."""
+FORWARD_PROBES_PER_TIMEOUT: Final = 6
+"""How often a cluster node's router probes its primary within `failover_after`."""
+FORWARD_LOST_TIMEOUTS: Final = 2
+"""A write that a cluster node forwards must reach the primary within this many times `failover_after`."""
 MARK_SLICE_US: Final = 2_000
 """Time that one slice of marking or sweeping may hold a shard."""
 VERIFY_BATCH_KEYS: Final = 128

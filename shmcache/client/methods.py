@@ -138,7 +138,7 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         return self._run(("MGET", *key_list(keys, args)), timeout)
 
     def mset(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:
-        """Set several values atomically. Return True. Through a forwarding replica, it is atomic per shard."""
+        """Set several values atomically. Return True."""
         return self._run(("MSET", *_pairs(mapping)), timeout)
 
     def msetnx(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:

@@ -8,7 +8,7 @@ import array
 import contextlib
 import time
 from collections.abc import Callable, Generator, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from .._engine import Pages, Reader
@@ -19,7 +19,7 @@ from ..protocol.attach import open_reader
 from ..protocol.clocks import RemoteClock
 from ..protocol.codec import decode_results, encode_control
 from ..protocol.commands import SlotMap
-from ..protocol.directory import SLOTS, Directory, DirectorySnapshot, ShardRecord, Trait, even_slots
+from ..protocol.directory import SLOTS, Directory, DirectorySnapshot, ShardRecord, Trait
 from ..protocol.lines import endpoint_of
 from ..protocol.names import cluster_name, directory_name
 from ..protocol.presence import is_running
@@ -27,7 +27,7 @@ from ..protocol.private_mark import CLEARED, SET, map_mark
 from ..protocol.regions import check_owner, owner_of
 from ..protocol.replication import ReplicationRegion, Word
 from ..protocol.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
-from ..protocol.topology import read_slots, read_topology
+from ..protocol.topology import forwarded_slots, read_topology, read_write_slots
 from .endpoints import DATA, marked
 from .exchange import Deadline, Receive, Request, Step, Target, exchange
 from .explanation import explanation
@@ -135,8 +135,9 @@ class LocalRoute:
             return self.slots
         shards = region.word(Word.UPSTREAM_SHARDS)
         slots = self._forward_slots
-        if shards and (slots is None or slots.shards != shards):
-            slots = self._forward_slots = replace(SlotMap.of(array.array("H", even_slots(shards)), shards), forwarded=True)
+        coordinates = bool(region.word(Word.UPSTREAM_COORDINATES))
+        if shards and (slots is None or (slots.shards, slots.reaches) != (shards, coordinates)):
+            slots = self._forward_slots = forwarded_slots(shards, coordinates=coordinates)
         return slots if shards and slots is not None else self.slots
 
     def detach(self) -> None:
@@ -424,7 +425,7 @@ class RouterRoute:
     def _adopt(self, answer: Any) -> int:
         """Take the slot maps of a `topology` reply. Returns the clock there."""
         known, self.epoch, clock_us = read_topology(answer)
-        self._write_slots = replace(read_slots(answer["write_slots"]), forwarded=True) if "write_slots" in answer else None
+        self._write_slots = read_write_slots(answer)
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
         return clock_us

@@ -15,6 +15,7 @@ from ..errors import (
     CrossSlot,
     Moved,
     NotReached,
+    NotReplicated,
     OutcomeUnknown,
     OutOfMemory,
     ReadOnly,
@@ -26,9 +27,9 @@ from ..errors import (
     Wider,
     WrongType,
 )
-from ..limits import CLIENT_BATCH_COMMANDS_MAX, WAIT_MARGIN_MS
+from ..limits import CLIENT_BATCH_COMMANDS_MAX, REPLICAS_MAX, WAIT_MARGIN_MS
 from ..protocol import frames
-from ..protocol.codec import decode_results, encode_commands, encode_control
+from ..protocol.codec import decode_results, encode_commands, encode_control, encode_options
 from ..protocol.commands import (
     FLUSHES,
     READ_ONLY,
@@ -53,6 +54,10 @@ from .replanning import await_new_map, is_outdated
 from .routes import LocalRoute, RouterRoute, pause
 
 BATCH_COMMANDS_MAX = min(CLIENT_BATCH_COMMANDS_MAX, MAX_BATCH_COMMANDS)
+_OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
+_NO_FUNCTION: Final = "Function not found"
+_LOCAL_IN_BATCHES: Final = READ_ONLY - {"SCRIPT", "EVALSHA_RO"}
+"""A forwarding replica answers a batch of these by itself. The primary's script cache is the complete one."""
 
 
 @dataclass(slots=True)
@@ -76,10 +81,35 @@ def command_steps(
         return (yield from _wait_steps(route, args, deadline))
     if args[0] in administration.COMMANDS:
         return (yield from administration.administration_steps(route, args, deadline))
+    if args[0] in _OF_SCRIPT_CACHE and route.write_slots.forwarded:
+        return (yield from _script_cache_steps(route, args, deadline, options, by_shard=by_shard))
+    return (yield from _planned_steps(route, args, deadline, options, by_shard=by_shard, writes=args[0] not in READ_ONLY))
+
+
+def _script_cache_steps(
+    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, options: RequestOptions, *, by_shard: bool
+) -> Generator[Step, Any, Any]:
+    """At a forwarding replica. EVALSHA runs at the primary and EVALSHA_RO here, and each has its own script cache.
+
+    Function libraries arrive here a moment after they were loaded there.
+    """
+    try:
+        result = yield from _planned_steps(route, args, deadline, options, by_shard=by_shard, writes=False)
+        if args[0] != "SCRIPT":
+            return result
+    except ResponseError as error:
+        if error.code != "NOSCRIPT" and error.message != _NO_FUNCTION:
+            raise
+    return (yield from _planned_steps(route, args, deadline, options, by_shard=by_shard, writes=True))
+
+
+def _planned_steps(
+    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, options: RequestOptions, *, by_shard: bool, writes: bool
+) -> Generator[Step, Any, Any]:
+    """`writes`: it goes where writes do."""
     is_wider = False
     pauses = detours = 0
     while True:
-        writes = args[0] not in READ_ONLY
         slots = route.write_slots if writes else route.slots
         try:
             planned = at_first(args, slots) if is_wider else plan(args, slots, by_shard=by_shard)
@@ -88,7 +118,7 @@ def command_steps(
                 continue
             raise
         tag = 0 if args[0] in SINGLE_KEY else slots.tag
-        requests = [one_request(part.shard, part.slot, part.args, options, tag) for part in planned.parts]
+        requests = [one_request(part.shard, part.slot, part.args, options, tag, as_write=writes) for part in planned.parts]
         yield from exchange(route, requests, deadline)
         if stale := [request for request in requests if type(request.outcome) is StalePlan]:
             yield from await_new_map(route, slots, deadline, writes=writes)
@@ -133,8 +163,10 @@ def _wait_steps(route: LocalRoute | RouterRoute, args: Args, deadline: Deadline)
         raise CommandFailed("ERR", "WAIT takes a number of replicas and a timeout in ms") from None
     left_ms = max(1, int((deadline.at - time.monotonic()) * 1000) - WAIT_MARGIN_MS)
     # 0 is "as long as it takes", which here is as long as the call may.
-    arguments = {"replicas": replicas, "timeout_ms": min(timeout_ms or left_ms, left_ms)}
-    payload = encode_control("wait", arguments)
+    timeout_ms = min(timeout_ms or left_ms, left_ms)
+    if route.write_slots.forwarded:
+        return (yield from _forwarded_wait_steps(route, args, replicas, timeout_ms, deadline))
+    payload = encode_control("wait", {"replicas": replicas, "timeout_ms": timeout_ms})
     slots = route.slots
     requests = [Request(shard, slot, frames.CONTROL, payload, plan=slots.tag) for shard, slot in enumerate(slots.slot_of)]
     yield from exchange(route, requests, deadline)
@@ -150,15 +182,36 @@ def _wait_steps(route: LocalRoute | RouterRoute, args: Args, deadline: Deadline)
     return min(answers)
 
 
+def _forwarded_wait_steps(route: LocalRoute | RouterRoute, args: Args, replicas: int, timeout_ms: int, deadline: Deadline) -> Generator[Step, Any, int]:
+    """WAIT for the primary's replicas. Control calls are not forwarded, so each shard gets a batch that asks for acknowledgements.
+
+    A reply says only that there were enough, so the result is at most `replicas`.
+    """
+    slots = route.write_slots
+    replicas = min(max(0, replicas), REPLICAS_MAX)
+    payload = encode_options({"ack": replicas, "ack_timeout_ms": timeout_ms}) + encode_commands([("PING",)])
+    requests = [Request(shard, slot, frames.OPTIONS, payload, plan=slots.tag) for shard, slot in enumerate(slots.slot_of)]
+    yield from exchange(route, requests, deadline)
+    if any(type(request.outcome) is StalePlan for request in requests):
+        yield from await_new_map(route, slots, deadline, writes=True)
+        return (yield from _wait_steps(route, args, deadline))
+    for request in requests:
+        if isinstance(request.outcome, NotReplicated):
+            replicas = min(replicas, request.outcome.acknowledged)
+        elif isinstance(request.outcome, ShmcacheError):
+            raise request.outcome
+    return replicas
+
+
 def _with_options(flags: int, payload: bytes, options: RequestOptions) -> tuple[int, bytes]:
     front = options.for_reads if flags & frames.READ_ONLY else options.for_writes
     return (flags | frames.OPTIONS, front + payload) if front else (flags, payload)
 
 
-def one_request(shard: int, slot: int, args: Args, options: RequestOptions = NO_OPTIONS, tag: int = 0) -> Request:
+def one_request(shard: int, slot: int, args: Args, options: RequestOptions = NO_OPTIONS, tag: int = 0, *, as_write: bool = False) -> Request:
     """A message with one command. `tag`: of the slot map that it depends on."""
     commands = (args,)
-    flags = request_flags(commands, only_reads=args[0] in READ_ONLY)
+    flags = request_flags(commands, only_reads=args[0] in READ_ONLY and not as_write)
     flags, payload = _with_options(flags, encode_commands(commands), options)
     return Request(shard, slot, flags, payload, commands, plan=tag)
 
@@ -276,7 +329,7 @@ def pipeline_steps(
         merges = merges or [(None, [place]) for place in range(len(commands))]
         again = _to_send_again(commands, merges, stale, results)
         try:
-            yield from await_new_map(route, slots, deadline, writes=not {command[0] for command in commands} <= READ_ONLY)
+            yield from await_new_map(route, slots, deadline, writes=not {command[0] for command in commands} <= _LOCAL_IN_BATCHES)
             answers = (yield from pipeline_steps(route, list(again.values()), deadline, options, is_last=is_last, by_shard=by_shard)) if again else []
         except ShmcacheError as error:
             answers = [error] * len(again)
@@ -332,7 +385,7 @@ def _runs(commands: Sequence[Args], slots: SlotMap) -> list[list[Args]]:
 
 def slots_for(route: LocalRoute | RouterRoute, commands: Sequence[Args]) -> SlotMap:
     """By which commands that belong together are divided."""
-    return route.slots if {command[0] for command in commands} <= READ_ONLY else route.write_slots
+    return route.slots if {command[0] for command in commands} <= _LOCAL_IN_BATCHES else route.write_slots
 
 
 def has_moved(results: list[Any]) -> bool:

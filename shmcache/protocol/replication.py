@@ -75,6 +75,8 @@ class Word(IntEnum):
     """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync."""
     STANDBY_ROWS = 11
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
+    UPSTREAM_COORDINATES = 12
+    """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
 
 
 IN_CLUSTER: Final = 1 << 62

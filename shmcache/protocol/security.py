@@ -75,12 +75,13 @@ class Security:
         curve.secure_server(socket, keys)
         return True
 
-    def client(self, socket: "zmq.Socket[bytes]", endpoint: str) -> bool:
+    def client(self, socket: "zmq.Socket[bytes]", endpoint: str, *, resolves: bool = True) -> bool:
         """Prepare a socket for `connect(endpoint)` to a peer; returns whether it is secured.
 
-        Raises ConfigError.
+        Without `resolves` it makes no DNS query, and the caller chooses the address family. Raises ConfigError.
         """
-        choose_family(socket, endpoint)
+        if resolves:
+            choose_family(socket, endpoint)
         if not self.needs_curve(endpoint):
             return False
         curve.secure_client(socket, self._own_keys(endpoint), self._peer(endpoint))

@@ -15,9 +15,9 @@ from .replication import ReplicationRegion
 from .slots import slot_ranges
 
 
-def topology(snapshot: DirectorySnapshot, forward_shards: int = 0) -> dict[str, Any]:
+def topology(snapshot: DirectorySnapshot, forward_shards: int = 0, *, coordinates: bool = False) -> dict[str, Any]:
     """What the call `topology` returns (docs/internals/protocol.md). `forward_shards`: of the primary that writes are forwarded to, if they are."""
-    forwarded = {"write_slots": slot_ranges(even_slots(forward_shards))} if forward_shards else {}
+    forwarded = {"write_slots": slot_ranges(even_slots(forward_shards)), "write_coordinates": coordinates} if forward_shards else {}
     return forwarded | {
         "instance": snapshot.instance,
         "epoch": snapshot.epoch,
@@ -53,6 +53,20 @@ def read_slots(ranges: Sequence[Any]) -> SlotMap:
         if len(shard_of) == frames.SLOT_MAX + 1:
             return SlotMap.of(array.array("H", shard_of), max(shard_of) + 1)
     raise ProtocolError("malformed topology reply")
+
+
+def forwarded_slots(shards: int, *, coordinates: bool) -> SlotMap:
+    """The map of a primary that writes are forwarded to. `coordinates`: see `Word.UPSTREAM_COORDINATES`."""
+    slots = SlotMap.of(array.array("H", even_slots(shards)), shards, reaches=coordinates, sweeps=coordinates)
+    return replace(slots, forwarded=True)
+
+
+def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
+    """The same from a `topology` reply; None if no writes are forwarded. Raises `ProtocolError`."""
+    if "write_slots" not in answer:
+        return None
+    coordinates = answer.get("write_coordinates") is True
+    return replace(read_slots(answer["write_slots"]), forwarded=True, reaches=coordinates, sweeps=coordinates)
 
 
 def relay_addresses(instance: str) -> dict[str, str]:

@@ -12,7 +12,6 @@ from shmcache.errors import CrossSlot, ReadOnly
 from shmcache.protocol.commands import SlotMap, slot_of_key
 from tests.persistence.calls import begin_cold
 from tests.replication.pairs import primary, replica
-from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import RunningInstance, running_instance
 
 THREE = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
@@ -168,15 +167,3 @@ def test_written_to_disk(tmp_path: Path) -> None:
         begin_cold(instance)
         with shmcache.connect(instance.url) as cache:
             assert cache.mget([f"k{n}" for n in range(9)]) == [b"4"] * 9
-
-
-def test_forwarded_ones_need_one_shard() -> None:
-    """A replica that forwards writes passes on one message."""
-    with primary(workers=3) as one, replica(one, workers=2, forward_writes=True) as two:
-        wait_forwarding(two)
-        for url in (two.url, two.tcp):
-            with shmcache.connect(url, timeout=20) as copy:
-                with pytest.raises(CrossSlot):
-                    copy.pipeline(transaction=True).mset({f"k{n}": n for n in range(9)}).execute()
-                assert copy.pipeline(transaction=True).set("{t}a", 1).get("{t}a").execute() == [True, b"1"]
-                assert copy.pipeline(transaction=True).mget([f"k{n}" for n in range(9)]).execute() == [[None] * 9]

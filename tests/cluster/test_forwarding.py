@@ -1,9 +1,22 @@
 """Every node of a cluster takes every command: a replica forwards writes to the primary."""
 
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import psutil
 import pytest
 
-from shmcache.protocol import control
-from tests.support.replica_set import memory_of, replica_set
+import shmcache
+from shmcache._engine import key_slot
+from shmcache.errors import OutcomeUnknown, TooStale, Unavailable
+from shmcache.protocol import codec, control, envelopes, frames
+from shmcache.protocol.clocks import now_us
+from tests.support.etcd import etcd_cluster
+from tests.support.forwarded_commands import KEYS, check_all
+from tests.support.instance import wait_until
+from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.wire import wire
 
 
 @pytest.fixture(scope="module")
@@ -21,3 +34,125 @@ def test_the_topology_names_the_roles_and_addresses(nodes):
     assert found["sets"] == {"s0": roles}
     address = {"set": "s0", "router": primary.node.router, "resp": "", "key": ""}
     assert found["nodes"][primary.node.name] == address
+
+
+def test_every_command_works_on_the_standby(nodes):
+    primary, standby = nodes.settle()
+    with shmcache.connect(standby.url, timeout=30) as client:
+        check_all(client, primary.url)
+
+
+def test_a_planned_failover_fails_no_command_and_repeats_none(nodes):
+    primary, standby = nodes.settle()
+    is_done, counts = threading.Event(), {}
+
+    def count(url):
+        keys = [f"{url}:{key}" for key in KEYS[:4]]
+        with shmcache.connect(url, timeout=60) as client:
+            while not is_done.is_set():
+                pipeline, expected = client.pipeline(transaction=True), counts.get(url, 0) + 1
+                for key in keys:
+                    pipeline.incr(key)
+                assert pipeline.execute() == [expected] * len(keys)
+                assert client.incr(url) == expected
+                assert client.mget(keys) == [b"%d" % expected] * len(keys)
+                counts[url] = expected
+
+    def wait_for_progress():
+        before = dict(counts)
+
+        def has_progressed(url):
+            return clients[url].done() or counts.get(url, 0) > before.get(url, 0) + 3
+
+        wait_until(lambda: all(map(has_progressed, clients)), SETTLE_S, "writes on every node")
+
+    with ThreadPoolExecutor(4) as pool:
+        clients = {
+            url: pool.submit(count, url) for node in (primary, standby) for url in (node.url, node.tcp)
+        }
+        try:
+            wait_for_progress()
+            agent_call(primary, "hand_over")
+            assert nodes.primary(other_than=primary) is standby
+            wait_for_progress()
+        finally:
+            is_done.set()
+    for client in clients.values():
+        client.result()
+
+
+def test_a_forwarded_write_counts_only_at_its_primary_in_its_epoch_and_in_time(nodes):
+    primary, standby = nodes.settle()
+    state, later_us = memory_of(primary).state, now_us() + 600_000_000
+
+    def forward(node, epoch, arrive_by_us):
+        envelope = envelopes.for_request(arrive_by_us, envelopes.term_of(epoch, state.primary))
+        with wire(node.tcp, 30_000) as plain:
+            batch = codec.encode_commands([("INCR", "forwarded")])
+            header = frames.pack_header(slot=key_slot("forwarded"))
+            plain.socket.send_multipart([b"client", envelope, header, batch])
+            return plain.receive()[1]
+
+    assert type(forward(standby, state.epoch, later_us)) is Unavailable
+    assert type(forward(primary, state.epoch - 1, later_us)) is Unavailable
+    assert type(forward(primary, state.epoch, now_us())) is Unavailable
+    assert forward(primary, state.epoch, later_us) == [1]
+
+
+@contextlib.contextmanager
+def frozen(node):
+    supervisor = psutil.Process(node.pid)
+    processes = [supervisor, *supervisor.children()]
+    for process in processes:
+        process.suspend()
+    try:
+        yield
+    finally:
+        for process in reversed(processes):
+            process.resume()
+
+
+@pytest.mark.long
+def test_a_write_to_a_frozen_primary_is_answered_and_never_executed_later(etcd):
+    with replica_set(etcd, workers=(2, 1, 3), failover_after="4s") as found:
+        primary, standby, third = found.settle()
+        with contextlib.ExitStack() as stack:
+            wires = [stack.enter_context(wire(node.tcp, 60_000)) for node in (standby, third)]
+            assert [one.ask(["INCR", "n"]) for one in wires] == [[1], [2]]
+            with frozen(primary):
+                for one in wires:
+                    one.send(["INCR", "n"])
+                assert [type(one.receive()[1]) for one in wires] == [OutcomeUnknown] * 2
+                with shmcache.connect(third.url, timeout=60) as client:
+                    assert client.incr("n") == 3
+        found.settle()
+        with shmcache.connect(primary.url, timeout=60) as client:
+            assert client.incr("n") == 4
+
+
+@pytest.mark.long
+def test_a_primary_without_a_lease_refuses_remote_reads():
+    with etcd_cluster() as own_etcd:
+        own_etcd.wait_ready()
+        with replica_set(own_etcd, workers=(2, 1)) as found:
+            primary, standby = found.settle()
+            with shmcache.connect(primary.url, timeout=30) as client:
+                client.set("key", 1)
+            with wire(primary.tcp, 30_000) as plain, wire(primary.tcp, 30_000) as stale:
+
+                def read_stale(max_staleness_ms):
+                    options = codec.encode_options({"max_staleness_ms": max_staleness_ms})
+                    header = frames.pack_header(frames.READ_ONLY | frames.OPTIONS, key_slot("key"))
+                    stale.socket.send_multipart([header, options + codec.encode_commands([("GET", "key")])])
+                    return stale.receive()[1]
+
+                reading = {"flags": frames.READ_ONLY, "slot": key_slot("key")}
+                assert plain.ask(["GET", "key"], **reading) == [b"1"]
+                own_etcd.kill()
+                found.kill_host(standby)
+                wait_until(lambda: not has_lease(primary), SETTLE_S, "the end of the lease")
+                assert type(plain.ask(["GET", "key"], **reading)) is Unavailable
+                assert type(plain.ask(["DBSIZE"], **reading)) is Unavailable
+                assert plain.ask(["PING"], **reading) == ["PONG"]
+                assert read_stale(600_000) == [b"1"]
+                wait_until(lambda: type(read_stale(1)) is TooStale, SETTLE_S, "a refused read")

@@ -19,8 +19,8 @@ def ask(request: pytest.FixtureRequest, instance: RunningInstance) -> Iterator[C
 
 
 def two_keys(ask: Callers) -> list[str]:
-    """In two shards, except at a replica: it forwards only transactions of one slot."""
-    return ["a", "{a}b" if "replica" in ask.way else "b"]
+    """In two shards."""
+    return ["a", "b"]
 
 
 def test_one_loads_and_the_waiters_get_its_value(ask: Callers) -> None:

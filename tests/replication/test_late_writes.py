@@ -1,22 +1,17 @@
 """A forwarded write that is held up on its way is not executed after its client has given up: deadlines by the primary's clock."""
 
 import time
-from types import SimpleNamespace
 
 import pytest
 
 import shmcache
 from shmcache.limits import CLOCK_ASK_MS, CLOCK_RETRY_MS
 from shmcache.protocol import codec, frames
-from shmcache.protocol.clocks import now_us
-from shmcache.protocol.directory import new_snapshot
-from shmcache.server.router.routing import Routing
 from shmcache.server.router.upstream_clock import UpstreamClock
 from tests.support.hosts import hosts
 from tests.support.instance import wait_until
 
 S = 1_000_000
-SETTINGS = SimpleNamespace(outstanding_per_client=9, outstanding_per_shard=9, unavailable_wait_ms=1000)
 
 
 def reply(question: list[bytes], us: int) -> list[bytes]:
@@ -75,25 +70,6 @@ def test_what_is_no_answer_says_nothing_and_is_asked_again() -> None:
     assert clock.is_known
     assert clock.question(S + CLOCK_ASK_MS * 1000 - 1) is None
     assert clock.question(S + CLOCK_ASK_MS * 1000) is not None
-
-
-def test_a_router_forwards_when_it_knows_the_clock() -> None:
-    sent: list[tuple[int, list[bytes]]] = []
-    replies: list[list[bytes]] = []
-    routing = Routing(new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda lane, message: not sent.append((lane, message)))
-    routing.set_forwarding(True)
-    routing.ask_clock()
-    routing.request([b"c", frames.pack_header(request_id=5, deadline_us=2 * S), b"\x90"])
-    ((lane, question),) = sent
-    assert lane == routing.upstream
-    routing.reply(reply(question, now_us() + 1000 * S))
-    (_, (client, head, _payload)) = sent[-1]
-    header = frames.unpack_header(head)
-    assert (client, header.request_id, header.flags) == (b"c", 5, frames.HOST_CLOCK)
-    assert 1001 * S < header.deadline_us - now_us() <= 1002 * S
-    routing.reply([b"c", frames.pack_header(request_id=5), b"\x90"])
-    assert frames.unpack_header(replies[0][1]).flags & frames.FORWARDED
-    assert routing.outstanding == 0
 
 
 def sets(client: shmcache.Client, key: str, value: str) -> bool:

@@ -434,6 +434,8 @@ pub mod log {
     /// Positions count bytes since the log began; position mod RING_BYTES is the place in the ring.
     pub const HEAD: u64 = 64;
     pub const HEAD_SEQ: u64 = 72;
+    /// The largest stamp of the published records. The owner's last stamp can be larger than any in its log.
+    pub const HEAD_STAMP: u64 = 80;
     /// Everything below has been, or is about to be, overwritten.
     pub const TAIL: u64 = 128;
     /// A bit for each tailer that sleeps until there is something to read (`log/waiting.rs`).

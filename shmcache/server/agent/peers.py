@@ -1,8 +1,6 @@
 """The agent's connections to the other agents of its set."""
 
 import contextlib
-import socket
-import threading
 import time
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -12,10 +10,10 @@ import zmq
 from ...errors import ConfigError
 from ...limits import AGENT_CALL_BYTES_MAX, AGENT_RECONNECT_S
 from ...protocol.control import read_reply, seal, unseal
-from ...protocol.curve import host_of
 from ...protocol.families import choose_family
 from ...protocol.security import Security
 from ..common.poller import Selector
+from ..common.resolver import Resolver
 from ..common.sockets import send_now
 
 
@@ -25,22 +23,7 @@ class _Connection:
         self.socket: zmq.Socket[bytes] | None = None
         self.alive_at = 0.0
         """When it last answered, or was opened."""
-        self.resolved: str | None = None
-        """The address with an IP address as its host; set by the resolver's thread."""
-        self.is_resolving = False
-
-    def resolve(self) -> None:
-        """In a thread of its own: ZeroMQ would resolve in its I/O thread, and stall every renewal."""
-        try:
-            host, port = host_of(self.address).strip("[]"), self.address.rpartition(":")[2]
-            found = [str(one[4][0]) for one in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-            ip = min(found, key=lambda one: ":" in one)
-            self.resolved = f"tcp://[{ip}]:{port}" if ":" in ip else f"tcp://{ip}:{port}"
-        except (OSError, UnicodeError):
-            # The last known address stays.
-            pass
-        finally:
-            self.is_resolving = False
+        self.resolver = Resolver(address)
 
 
 class Peers:
@@ -62,39 +45,34 @@ class Peers:
             self._close(self._connections.pop(address))
         for address in wanted - self._connections.keys():
             self._connections[address] = _Connection(address)
-            self._resolve(self._connections[address])
+            self._connections[address].resolver.start()
         for connection in self._connections.values():
-            if connection.socket is None and connection.resolved:
+            if connection.socket is None and connection.resolver.resolved:
                 self._open(connection)
 
     def send(self, message: list[bytes]) -> None:
         """To all of them. A peer that cannot take it at once misses it."""
         for connection in self._connections.values():
             if time.monotonic() - connection.alive_at > AGENT_RECONNECT_S:
-                self._resolve(connection)
+                connection.resolver.start()
                 self._open(connection)
             if connection.socket is not None:
                 with contextlib.suppress(zmq.Again):
                     send_now(connection.socket, seal(message))
                 self._selector.used(connection.socket)
 
-    def _resolve(self, connection: _Connection) -> None:
-        if not connection.is_resolving:
-            connection.is_resolving = True
-            threading.Thread(target=connection.resolve, name="resolve", daemon=True).start()
-
     def _open(self, connection: _Connection) -> None:
         self._close(connection)
         connection.alive_at = time.monotonic()
-        if connection.resolved is None:
+        if (resolved := connection.resolver.resolved) is None:
             return
         dealer = self._context.socket(zmq.DEALER)
         dealer.linger, dealer.sndhwm, dealer.maxmsgsize = 0, 1, AGENT_CALL_BYTES_MAX
         try:
             # Keys are known by the advertised name.
-            self._security.client(dealer, connection.address)
-            choose_family(dealer, connection.resolved)
-            dealer.connect(connection.resolved)
+            self._security.client(dealer, connection.address, resolves=False)
+            choose_family(dealer, resolved)
+            dealer.connect(resolved)
         except (ConfigError, zmq.ZMQError) as error:
             dealer.close()
             if str(error) != self._last_error:

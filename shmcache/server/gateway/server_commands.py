@@ -120,7 +120,7 @@ async def wait(client: Connection, args: list[bytes]) -> Any:
 
 async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> Any:
     state = await replication_state(client.gateway)
-    if not state["replicas"] and (replicas <= 0 or timeout_ms > 0):
+    if not state["replicas"] and not client.gateway.slots.forwarded and (replicas <= 0 or timeout_ms > 0):
         # Nobody can acknowledge: Redis waits for the time, too.
         if replicas > 0:
             await asyncio.sleep(timeout_ms / 1000)

@@ -1,6 +1,6 @@
 """SWAPDB. All databases lie in one keyspace, so each key of the two gets the name that it has in the other.
 
-The workers do that in one sweep. For older workers, and for a primary elsewhere, the gateway renames some keys at a time.
+The workers do that in one sweep. For workers of an earlier release, here or at the primary, the gateway renames some keys at a time.
 """
 
 from collections.abc import Iterator

@@ -257,9 +257,9 @@ def _divided(gateway: Any, commands: list[list[Any]], watched: dict[bytes, int])
     if not commands:
         return {}, Divided([], [])
     guard = watching.guard(watched)
-    if guard is None or slots is gateway.route.slots:
+    if guard is None or slots.reaches or not slots.forwarded:
         return watched, _by_shards([guard, *commands] if guard else commands, slots)
-    # The primary elsewhere takes one shard's message: a check for its keys goes with it.
+    # A primary of an earlier release takes one shard's message: a check for its keys goes with it.
     divided = _by_shards(commands, slots)
     guarded = {key: stamp for key, stamp in watched.items() if slots.shard_of[slot_of_key(key)] == divided.batches[0].shard}
     guard = watching.guard(guarded)
@@ -275,7 +275,7 @@ def _by_shards(commands: list[list[Any]], slots: SlotMap) -> Divided:
 
 
 def _is_turn(gateway: Any, one: Queued) -> bool:
-    """Whether a command is a turn of its own: only where no worker coordinates all shards (older workers, forwarded writes)."""
+    """Whether a command is a turn of its own: only where no worker coordinates all shards (workers of an earlier release, here or at the primary)."""
     return not gateway.slots.reaches and (one.stands_alone or (one.row.name in _OF_SCRIPTS and gateway.slots.shards > 1))
 
 

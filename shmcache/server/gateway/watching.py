@@ -1,7 +1,7 @@
 """WATCH: whether keys were changed between then and EXEC.
 
 The engine compares stamps at the head of the transaction's part for each shard (CHECKSTAMP), so that nothing comes between the comparison and the first command.
-What it cannot see is told by the write log, which is read up to that moment: that a missing key was there for a while, and, where a primary elsewhere is written to,
+What it cannot see is told by the write log, which is read up to that moment: that a missing key was there for a while, and, where writes are forwarded to a primary of an earlier release,
 changes of keys of other shards than the transaction's.
 """
 
@@ -39,7 +39,7 @@ class Watched(dict[bytes, int]):
         touched = self._is_touched
         self.update(zip(fresh, await stamps(self._gateway, fresh), strict=True))
         slots = self._gateway.slots
-        if slots is self._gateway.route.slots or len({slots.shard_of[slot_of_key(key)] for key in self}) < 2:
+        if slots.reaches or not slots.forwarded or len({slots.shard_of[slot_of_key(key)] for key in self}) < 2:
             self._followed -= {key for key in followed if self[key]}
             if all(self[key] for key in fresh):
                 # The stamps say all.

@@ -1,9 +1,20 @@
-"""What a router knows of its cluster, from the cluster region."""
+"""What a router knows of its cluster, from the cluster region, and what it refuses for that reason."""
 
-from typing import Any
+from typing import Any, Final
 
-from ...protocol.cluster import ClusterRegion, Memory, Word
+from ...errors import ProtocolError
+from ...protocol import codec, envelopes, frames
+from ...protocol.clocks import now_us
+from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
 from ...protocol.membership import name_of
+from .forwarder import Primary
+
+Refusal = tuple[str, str]
+"""Error code and message."""
+
+_NO_PRIMARY: Final = Primary("", term=b"none")
+_WITHOUT_DATA: Final = frozenset({"ECHO", "INFO", "PING", "TIME"})
+_NO_LEASE: Final = "UNAVAILABLE", "this node has no primary lease, so its data may be outdated; not executed"
 
 
 def describe(memory: Memory) -> dict[str, Any]:
@@ -23,6 +34,10 @@ def describe(memory: Memory) -> dict[str, Any]:
     }
 
 
+def _name(word: object) -> str:
+    return (word.decode("latin-1") if isinstance(word, bytes) else str(word)).upper()
+
+
 class ClusterView:
     def __init__(self, instance: str) -> None:
         """Raises InstanceNotFound, LayoutMismatch."""
@@ -37,6 +52,52 @@ class ClusterView:
 
     def has_lease(self) -> bool:
         return self._region.lease_left_us() > 0
+
+    @property
+    def orders_serial(self) -> int:
+        return self._region.word(Word.ORDERS)
+
+    def primary(self, upstream: str) -> Primary:
+        """Where a replica sends writes: nowhere, until its relay follows the primary that the agent names."""
+        memory = self.memory()
+        orders = memory.orders
+        if orders.role != "replica" or orders.upstream != upstream:
+            return _NO_PRIMARY
+        return Primary(
+            upstream, envelopes.term_of(orders.epoch, orders.primary), memory.state.failover_ms * 1000
+        )
+
+    def refuse_forwarded(self, envelope: bytes) -> Refusal | None:
+        """A write from another node counts only at the primary and in the epoch that it was sent to."""
+        arrive_by_us, term = envelopes.read_request(envelope)
+        memory = self.memory()
+        if memory.orders.role != "primary" or term != envelopes.term_of(memory.orders.epoch, memory.node.id):
+            return "UNAVAILABLE", "the write was forwarded to a node that is not the primary; not executed"
+        if now_us() > arrive_by_us:
+            return "UNAVAILABLE", "the forwarded write reached the primary too late; not executed"
+        return None
+
+    def refuse_read(self, flags: int, payload: bytes) -> Refusal | None:
+        """Of a node that is no replica. Without a lease, another node may have taken newer writes."""
+        until_us = self._region.word(Word.LEASE_UNTIL_US)
+        if (age_us := boot_us() - until_us) < 0:
+            return None
+        try:
+            options, start = codec.decode_options(payload) if flags & frames.OPTIONS else ({}, 0)
+            names = {_name(command[0]) for command in codec.decode_commands(payload[start:]) if command}
+        except ProtocolError:
+            return _NO_LEASE
+        if names <= _WITHOUT_DATA:
+            return None
+        allowed_ms = options.get("max_staleness_ms")
+        if type(allowed_ms) is not int or not until_us:
+            return _NO_LEASE
+        if (age_ms := age_us // 1000) > allowed_ms:
+            return (
+                "STALE",
+                f"this node's primary lease ended {age_ms} ms ago; max_staleness allows {allowed_ms} ms",
+            )
+        return None
 
     def close(self) -> None:
         self._region.close()

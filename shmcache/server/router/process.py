@@ -11,15 +11,14 @@ import zmq
 
 from ...errors import ConfigError, ShmcacheError
 from ...limits import (
+    ARRIVAL_POLL_MS,
     HIGH_WATER_MESSAGES,
-    REPLICATION_LOOK_S,
     ROUTER_DRAIN_S_MAX,
     ROUTER_POLL_MS,
     ROUTER_TIDY_MS,
     SOCKETS_MAX,
 )
 from ...protocol.directory import Directory
-from ...protocol.replication import ReplicationRegion, Word
 from ...protocol.security import Security
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
@@ -27,13 +26,15 @@ from ..common.paths import socket_folder
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import RouterSettings
-from ..common.sockets import keep_alive, limit_router, send_now
 from ..common.supervisor_requests import ask_supervisor
 from .client_sockets import Fronts
 from .cluster_view import ClusterView
+from .forwarder import Primary, Wire
 from .memory_reads import MemoryReads
 from .observers import Observers
+from .replication_view import ReplicationView
 from .routing import Routing
+from .upstream_sockets import UpstreamSockets
 from .worker_lines import WorkerLines
 
 
@@ -48,20 +49,16 @@ class Router:
         self._security = Security(**settings.security, log=log)
         self._fronts = Fronts(self._context, settings, self._security, log)
         self._selector = Selector()
-        self._back: zmq.Socket[bytes] | None = None
-        """To the primary that writes are forwarded to."""
         self._reads = MemoryReads(self._directory.snapshot())
         self._version = -1
-        self._region: ReplicationRegion | None = None
-        self._upstream = ""
-        self._body = -1
-        self._look_at_replication = 0.0
         self._relay_starter: threading.Thread | None = None
         self._observers = Observers(self._directory.snapshot(), self._fronts.tcp_since)
         self._cluster = ClusterView(settings.instance) if settings.in_cluster else None
+        self._replication = ReplicationView(self._directory.snapshot(), self._cluster)
+        self._upstream = UpstreamSockets(self._context, self._selector, self._security, log)
         self._routing = Routing(
             self._directory.snapshot(), settings, self._reply, self._forward, self._reads.answer, self._fronts.figures,
-            forward_shards=lambda: self._region.word(Word.UPSTREAM_SHARDS) if self._region is not None else 0,
+            replication=self._replication, connect=self._connect,
             start_relay=self._start_relay, observe=self._observers.ask, cluster=self._cluster,
         )  # fmt: skip
         self._workers = WorkerLines(self._selector, self._routing.flush, self._answered, self._routing.lost, log)
@@ -86,7 +83,11 @@ class Router:
             if stop.set and not until:
                 self._routing.begin_close()
                 until = time.monotonic() + ROUTER_DRAIN_S_MAX
-            is_woken = self._selector.run(ROUTER_POLL_MS)
+            polls = self._routing.awaits_replication
+            is_woken = self._selector.run(ARRIVAL_POLL_MS if polls else ROUTER_POLL_MS)
+            if polls:
+                self._routing.resume_forwarding()
+                self._has_answered = True
             self._workers.look()
             now = time.monotonic()
             # Who had a reply just now sends its next request: that has come, too, when nothing comes any more.
@@ -112,8 +113,6 @@ class Router:
         """Send what is on its way, bounded by a second, and stop listening."""
         self._fronts.close()
         self._workers.close()
-        if self._back is not None:
-            self._back.close(linger=0)
         self._selector.close()
         self._context.term()
         self._observers.close()
@@ -125,7 +124,7 @@ class Router:
         if self._directory.version != self._version:
             self._follow_directory()
         self._follow_replication()
-        self._routing.ask_clock()
+        self._routing.tick_forwarder()
         self._reads.retry()
         self._workers.retry()
         self._routing.expire()
@@ -135,24 +134,27 @@ class Router:
         self._has_answered = True
         self._routing.answered(shard, header, payload)
 
-    def _answered_by_primary(self, message: list[bytes]) -> None:
-        self._has_answered = True
-        self._routing.reply(message)
+    def _connect(self, primary: Primary, take: Callable[[list[bytes]], None]) -> Wire | None:
+        def answered(message: list[bytes]) -> None:
+            self._has_answered = True
+            take(message)
+
+        return self._upstream.connect(primary, answered)
 
     def _request(self, message: list[bytes]) -> None:
         if self._directory.version != self._version:
             # This process may have slept for long, and a worker that ends is to be sent nothing.
             self._follow_directory()
-        if self._region is not None and self._region.word(Word.BODY) != self._body:
+        if self._replication.has_changed:
             # A role change holds for the very next request.
-            self._follow_replication()
+            self._routing.follow_primary()
         self._routing.request(message)
 
     def _follow_directory(self) -> None:
         self._version = self._directory.version
         snapshot = self._directory.snapshot()
         self._reads.follow(snapshot)
-        self._look_at_replication = 0.0
+        self._replication.follow(snapshot)
         self._follow_replication()
         for record in snapshot.shards:
             # What a worker answered before it ended.
@@ -161,47 +163,9 @@ class Router:
             self._workers.lead(shard, endpoint, snapshot.shards[shard].owner_pid)
 
     def _follow_replication(self) -> None:
-        """A replica that forwards writes has a way to its primary."""
-        if self._region is None:
-            now = time.monotonic()
-            if now < self._look_at_replication:
-                return
-            self._look_at_replication = now + REPLICATION_LOOK_S
-            try:
-                self._region = ReplicationRegion.open(self._settings.instance)
-            except ShmcacheError:
-                return
-        if (body := self._region.word(Word.BODY)) == self._body:
-            return
-        identity = self._region.identity()
-        if identity is None:
-            return
-        self._body = body
-        upstream = identity.upstream if identity.role == "replica" and self._region.word(Word.FORWARD_WRITES) else ""
-        if upstream == self._upstream:
-            return
-        self._upstream = upstream
-        if self._back is not None:
-            self._selector.remove(self._back)
-            self._back.close(linger=0)
-            self._back = None
-        if upstream:
-            back = self._context.socket(zmq.DEALER)
-            limit_router(back, -1)
-            keep_alive(back)
-            # What is not sent because nobody is there is refused at once, and not sent to who comes later.
-            back.immediate = 1
-            try:
-                self._security.client(back, upstream)
-            except ConfigError as error:
-                self._log.error("cannot forward writes to the primary", primary=upstream, reason=str(error))
-                back.close()
-                self._routing.set_forwarding(False)
-                return
-            back.connect(upstream)
-            self._back = back
-            self._selector.add(back, self._answered_by_primary)
-        self._routing.set_forwarding(bool(upstream))
+        self._replication.open()
+        if self._replication.has_changed:
+            self._routing.follow_primary()
 
     def _start_relay(self) -> None:
         """Have the supervisor start it, in a thread: requests do not wait for that."""
@@ -219,16 +183,7 @@ class Router:
         self._relay_starter.start()
 
     def _forward(self, shard: int, message: list[bytes]) -> int:
-        if shard != self._routing.upstream:
-            return self._workers.send(shard, message)
-        if self._back is None:
-            return 0
-        try:
-            send_now(self._back, message)
-        except zmq.Again:
-            return 0
-        self._selector.used(self._back)
-        return 1
+        return self._workers.send(shard, message)
 
     def _reply(self, message: list[bytes]) -> None:
         try:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ...errors import ProtocolError, ShmcacheError
 from ...limits import ROUTER_BACKLOG_BYTES_MAX, WAITERS_MAX
-from ...protocol import codec, frames, plans
+from ...protocol import codec, envelopes, frames, plans
 from ...protocol.clocks import now_us
 from ...protocol.directory import SLOTS, DirectorySnapshot
 from ...protocol.replication import RELAY_CALLS
@@ -18,7 +18,8 @@ from ...protocol.waits import is_waiting
 from ..common.settings import RouterSettings
 from ..common.stats import router_stats
 from .cluster_view import ClusterView, describe
-from .upstream_clock import UpstreamClock
+from .forwarder import MAY_BE_EXECUTED, Forwarder, Primary, Wire
+from .replication_view import ReplicationView
 
 Message = list[bytes]
 Key = tuple[bytes, int]
@@ -26,6 +27,7 @@ Key = tuple[bytes, int]
 
 _READS: Final = tuple(bytes([frames.READ_ONLY | clock]) for clock in (0, frames.HOST_CLOCK))
 """Flags of requests that may take no worker."""
+_NOT_PRIMARY: Final = "UNAVAILABLE", "the write was forwarded to a replica; not executed"
 
 
 @dataclass(slots=True)
@@ -60,14 +62,15 @@ class Routing:
         read: Callable[[bytes, bytes], tuple[bytes, bytes] | None] = lambda _header, _payload: None,
         connections: Callable[[], dict[str, int]] = dict,
         clock: Callable[[], float] = time.monotonic,
-        forward_shards: Callable[[], int] = int,
         start_relay: Callable[[], None] = lambda: None,
         observe: Callable[[str, Callable[[Any], None]], bool] = lambda _call, _reply: False,
         cluster: ClusterView | None = None,
+        replication: ReplicationView | None = None,
+        connect: Callable[[Primary, Callable[[Message], None]], Wire | None] = lambda _primary, _take: None,
     ) -> None:
-        """`forward` gets [header, payload] for a shard, with a number of the router's own, and returns the position behind it in the line; for the primary it
-        gets all that the client sent. 0: it is not sent. `read`: the reply to a request that only reads, if it takes no worker. `forward_shards`: how many shards
-        the primary has that writes are forwarded to; 0: not known. `start_relay`: somebody wants to follow this instance. `observe`: `Observers.ask`.
+        """`forward` gets [header, payload] for a shard, with a number of the router's own, and returns the position behind it in the line.
+        0: it is not sent. `read`: the reply to a request that only reads, if it takes no worker. `connect`: as in `Forwarder`.
+        `start_relay`: somebody wants to follow this instance. `observe`: `Observers.ask`.
         """
         self._snapshot = snapshot
         self._shard_of = struct.unpack(f"<{SLOTS}H", snapshot.slots)
@@ -75,13 +78,16 @@ class Routing:
         self._lanes = [Lane() for _ in range(len(snapshot.shards) + 1)]
         self.upstream = len(snapshot.shards)
         self._forwards = False
-        self._upstream_clock = UpstreamClock()
+        self._replication = replication or ReplicationView(snapshot)
+        self._forwarder = Forwarder(connect, self._replication, self._forwarded, lambda: round(clock() * 1e6))
+        self._unsent: set[tuple[tuple[bytes, ...], int]] = set()
+        """Route and request id of the writes that wait for a primary."""
         self._per_client_max: int = settings.outstanding_per_client
         self._per_shard_max: int = settings.outstanding_per_shard
         self._wait_s: float = settings.unavailable_wait_ms / 1000
         self._send_reply, self._forward, self._read, self._clock = send_reply, forward, read, clock
         self._connections, self._observe, self._cluster = connections, observe, cluster
-        self._forward_shards, self._start_relay = forward_shards, start_relay
+        self._start_relay = start_relay
         self._per_client: Counter[bytes] = Counter()
         self._waiters: Counter[Key] = Counter()
         """Requests with WAIT. They have a limit of their own, or they would keep out the FILL that they wait for."""
@@ -99,7 +105,12 @@ class Routing:
     @property
     def forwarded(self) -> int:
         """Those of them that a worker, or the primary, has."""
-        return sum(len(lane.pending) for lane in self._lanes)
+        return sum(len(lane.pending) for lane in self._lanes) + self._forwarder.outstanding
+
+    @property
+    def awaits_replication(self) -> bool:
+        """Whether a reply or a request waits for something that only shared memory tells."""
+        return self._forwarder.is_holding or bool(self._lanes[self.upstream].backlog)
 
     def update(self, snapshot: DirectorySnapshot) -> Iterator[tuple[int, str | None]]:
         """Take note of a changed directory; yields (shard, endpoint or None) of every worker that came or
@@ -123,6 +134,11 @@ class Routing:
         """Whether a request that had been forwarded was executed, nobody knows: its client decides what that means."""
         for key in lane.pending:
             self._settle(key)
+        for route, key, _ in lane.sent.values():
+            if self._cluster is not None and route[-1] == envelopes.MARK:
+                # The other node cannot see that this worker has exited.
+                header = frames.Header(0, 0, 0, key[1], 0)
+                self._refuse(route, header, "OUTCOMEUNKNOWN", "a worker of the primary has exited" + MAY_BE_EXECUTED)
         lane.pending.clear()
         lane.sent.clear()
         lane.up = False
@@ -130,28 +146,43 @@ class Routing:
     def lost(self, shard: int, taken: int) -> None:
         """The line to a worker has ended: what lies behind the position `taken` it never saw."""
         lane = self._lanes[shard]
-        refused = [(route, key) for route, key, end in lane.sent.values() if end > taken]
+        refused = [lane.sent.pop(number)[:2] for number, (_, _, end) in list(lane.sent.items()) if end > taken]
         self._forget(lane)
         for route, key in refused:
             header = frames.Header(0, 0, 0, key[1], 0)
             self._refuse(route, header, "UNAVAILABLE", "the worker exited before it received the request; not executed")
 
-    def set_forwarding(self, forwards: bool) -> None:
-        """Whether writes go to the primary; the process has opened or closed the way there. They wait until `ask_clock` is answered."""
-        # What waits for the primary's clock waits as for a worker.
-        self._forget(self._lanes[self.upstream])
-        self._forwards = forwards
-        self._upstream_clock = UpstreamClock()
-        if not forwards:
-            self.expire(everything=True)
+    def follow_primary(self) -> None:
+        """Take note of a changed role or primary."""
+        if (primary := self._replication.primary()) != self._forwarder.primary:
+            self._forwarder.follow(primary)
+            self._forwards = self._forwarder.is_active
+            if self._forwards:
+                self._review_unsent()
+            else:
+                self.expire(everything=True)
 
-    def ask_clock(self) -> None:
-        """Ask the primary for its clock if it is time to; to be called often."""
-        if self._forwards:
-            question = self._upstream_clock.question(now_us())
-            if question is not None:
-                # One that is lost is asked again.
-                self._forward(self.upstream, question)
+    def tick_forwarder(self) -> None:
+        """To be called often."""
+        self._forwarder.tick()
+        self.resume_forwarding()
+
+    def resume_forwarding(self) -> None:
+        """Release the replies and send the writes that need wait no longer."""
+        self._forwarder.release()
+        if self._lanes[self.upstream].backlog and self._forwarder.is_ready:
+            self._review_unsent()
+
+    def _review_unsent(self) -> None:
+        """Dispatch the writes that wait for a primary again. It may be another one than they were planned for."""
+        lane = self._lanes[self.upstream]
+        waiting, lane.backlog, lane.backlog_bytes = lane.backlog, deque(), 0
+        self._unsent.clear()
+        for _, message, header in waiting:
+            if message[-2][plans.MARK_AT] == plans.MARK_BYTE and self._refuses_plan(message):
+                self._settle((message[0], header.request_id))
+            else:
+                self._dispatch(self.upstream, message, header)
 
     def flush(self, shard: int) -> None:
         """The shard's worker can be reached: forward what has waited for it."""
@@ -164,6 +195,8 @@ class Routing:
     def request(self, message: Message) -> None:
         """Handle one message from a client."""
         self._counts["requests"] += 1
+        if (len(message) > 4 or self._cluster is not None) and self._is_fenced(message):
+            return None
         if len(message) >= 3 and message[-2][plans.MARK_AT] == plans.MARK_BYTE and self._refuses_plan(message):
             return None
         # Behind a write that is under way a read goes the same way.
@@ -190,11 +223,14 @@ class Routing:
             shard = self.upstream
         client = message[0]
         waits = is_waiting(header.flags, message[-1]) and len(self._waiters) < WAITERS_MAX
+        if shard == self.upstream and self._cluster is not None and not waits and self._is_repeated(message, header):
+            return None
         if not waits and self._per_client[client] >= self._per_client_max:
             text = f"{self._per_client_max} requests of this client are outstanding (outstanding_per_client)"
             return self._refuse(message[:-2], header, "LIMIT", text)
         lane = self._lanes[shard]
-        if max(len(lane.pending), len(lane.sent)) + len(lane.backlog) >= self._per_shard_max + len(self._waiters):
+        sent = self._forwarder.outstanding if shard == self.upstream else max(len(lane.pending), len(lane.sent))
+        if sent + len(lane.backlog) >= self._per_shard_max + len(self._waiters):
             text = f"{self._per_shard_max} requests for shard {shard} are outstanding (outstanding_per_shard)"
             return self._refuse(message[:-2], header, "LIMIT", text)
         if waits:
@@ -203,6 +239,32 @@ class Routing:
             self._per_client[client] += 1
         self._dispatch(shard, message, header)
         return None
+
+    def _is_repeated(self, message: Message, header: frames.Header) -> bool:
+        """A client that asks again gets the reply to its first request. A copy could reach the next primary after that reply."""
+        key = tuple(message[:-2]), header.request_id
+        return key in self._unsent or self._forwarder.has(key)
+
+    def _is_fenced(self, message: Message) -> bool:
+        """Refuse what only a cluster's current primary may answer. A forwarded write keeps a bare envelope."""
+        if len(message) < 3:
+            return False
+        envelope = envelopes.MARK
+        if len(message) > 4 and message[-3].startswith(envelopes.MARK):
+            envelope, message[-3] = message[-3], envelopes.MARK
+        try:
+            header = frames.unpack_header(message[-2])
+        except ProtocolError:
+            return False
+        refusal = None
+        if envelope != envelopes.MARK:
+            # One hop only: replicas that disagree about the primary would pass a write in circles.
+            refusal = _NOT_PRIMARY if self._cluster is None or self._forwards else self._cluster.refuse_forwarded(envelope)
+        elif self._cluster is not None and header.flags & (frames.READ_ONLY | frames.CONTROL) == frames.READ_ONLY:
+            refusal = None if self._replication.is_replica else self._cluster.refuse_read(header.flags, message[-1])
+        if refusal is not None:
+            self._refuse(message[:-2], header, *refusal)
+        return refusal is not None
 
     def _refuses_plan(self, message: Message) -> bool:
         """Refuse a request that its client split by another slot map than the one it would meet."""
@@ -214,27 +276,18 @@ class Routing:
             self._refuse(message[:-2], header, "UNAVAILABLE", "the primary has changed; not executed")
             return True
         forwarded = self._forwards and not header.flags & (frames.READ_ONLY | frames.CONTROL)
-        shards = self._forward_shards() if forwarded else len(self._snapshot.shards)
+        shards = self._replication.primary_shards if forwarded else len(self._snapshot.shards)
         if plans.is_current(header.epoch, shards, forwarded=forwarded, is_direct=len(message) == 3):
             return False
         self._refuse(message[:-2], header, "REPLAN", "the slot map has changed; not executed")
         return True
 
-    def reply(self, message: Message) -> None:
-        """Handle one message from the primary."""
-        if message[0] == self._upstream_clock.route:
-            self._upstream_clock.answer(message, now_us())
-            lane = self._lanes[self.upstream]
-            if self._upstream_clock.is_known and not lane.up:
-                self.flush(self.upstream)
-        elif len(message) >= 3:
-            lane = self._lanes[self.upstream]
-            key = (message[0], frames.request_id_of(message[-2]))
-            if lane.pending.pop(key, None) is not None:
-                self._settle(key)
-                message[-2] = frames.as_forwarded(message[-2])
+    def _forwarded(self, route: Message, request_id: int, reply: Message | None) -> None:
+        """A request that the forwarder took has ended."""
+        self._settle((route[0], request_id))
+        if reply is not None:
             self._counts["replies"] += 1
-            self._send_reply(message)
+            self._send_reply([*route, *reply])
 
     def answered(self, shard: int, header: bytes, payload: bytes) -> None:
         """Handle what a shard's worker has answered."""
@@ -251,6 +304,8 @@ class Routing:
             # SUPERSEDED by a copy of the same request, whose number it names: the client waits for the reply to that.
             return
         self._counts["replies"] += 1
+        if route[-1] == envelopes.MARK and not header[1] & frames.ERROR:
+            route = [*route[:-1], envelopes.for_reply(self._replication.head_stamps())]
         self._send_reply([*route, frames.renumbered(header, key[1]), payload])
 
     # --- the end ------------------------------------------------------------------------------------
@@ -267,6 +322,7 @@ class Routing:
 
     def close(self) -> None:
         """Refuse all that was not forwarded, for the clients to try again at the next router."""
+        self._forwarder.close()
         for lane in self._lanes:
             self._late += [(message, header) for _, message, header in lane.backlog]
             lane.backlog, lane.backlog_bytes = deque(), 0
@@ -285,18 +341,17 @@ class Routing:
 
     def _dispatch(self, shard: int, message: Message, header: frames.Header) -> None:
         lane = self._lanes[shard]
-        if lane.up:
+        if shard == self.upstream and not lane.backlog and self._forwarder.is_ready:
+            if not self._forwarder.send(message, header):
+                self._unavailable(shard, message, header)
+        elif lane.up:
             key = (message[0], header.request_id)
             if key in lane.pending:
                 # A client that asks again under the same id: one of the two counts.
                 self._settle(key)
             self._number = number = self._number + 1
-            if shard == self.upstream:
-                message[-2] = frames.pack_header(*self._upstream_clock.translated(header))
-                end = self._forward(shard, message)
-            elif end := self._forward(shard, [frames.renumbered(message[-2], number), message[-1]]):
+            if end := self._forward(shard, [frames.renumbered(message[-2], number), message[-1]]):
                 lane.sent[number] = message[:-2], key, end
-            if end:
                 lane.pending[key] = number
             else:
                 lane.pending.pop(key, None)
@@ -306,12 +361,14 @@ class Routing:
         else:
             lane.backlog.append((self._clock() + self._wait_s, message, header))
             lane.backlog_bytes += len(message[-1])
+            if shard == self.upstream:
+                self._unsent.add((tuple(message[:-2]), header.request_id))
 
     def _unavailable(self, shard: int, message: Message, header: frames.Header) -> None:
         self._settle((message[0], header.request_id))
-        self._refuse(
-            message[:-2], header, "UNAVAILABLE", f"the worker of shard {shard} is not running; not executed"
-        )
+        self._unsent.discard((tuple(message[:-2]), header.request_id))
+        reason = "no primary can be reached" if shard == self.upstream else f"the worker of shard {shard} is not running"
+        self._refuse(message[:-2], header, "UNAVAILABLE", f"{reason}; not executed")
 
     def _settle(self, key: Key) -> None:
         if self._waiters and key in self._waiters:
@@ -331,7 +388,7 @@ class Routing:
             return True
         result: Any
         if call == "topology":
-            result = topology(self._snapshot, self._forward_shards() if self._forwards else 0)
+            result = topology(self._snapshot, self._replication.primary_shards if self._forwards else 0, coordinates=self._replication.primary_coordinates)
             if self._cluster is not None:
                 result["cluster"] = describe(self._cluster.memory()) | {
                     "has_lease": self._cluster.has_lease(),

@@ -19,7 +19,8 @@ from ...protocol import codec, frames
 class UpstreamClock:
     """Of one connection. All times are microseconds of this host's monotonic clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, interval_us: int = CLOCK_ASK_MS * 1000) -> None:
+        self._interval_us = interval_us
         self.route = os.urandom(16)
         """Stands where a client's identity does, so that the answer is told from those to clients."""
         self._offset: int | None = None
@@ -49,14 +50,20 @@ class UpstreamClock:
         if self._offset is None or not least <= self._offset <= most:
             # Also another clock than before: the host has started anew, or is another one.
             self._offset = least
-        self._ask_at = now_us + CLOCK_ASK_MS * 1000
+        self._ask_at = now_us + self._interval_us
+
+    def ask_again(self) -> None:
+        """The latest question could not be sent."""
+        self._ask_at = 0
+
+    def there(self, at_us: int) -> int:
+        """A time by the primary's clock. To be called when that is known."""
+        assert self._offset is not None
+        return max(1, min(at_us + self._offset, (1 << 64) - 1))
 
     def translated(self, header: frames.Header) -> frames.Header:
         """The header with its deadline by the primary's clock. To be called when that is known."""
-        assert self._offset is not None
-        if not header.deadline_us:
-            return header
-        return header._replace(deadline_us=max(1, min(header.deadline_us + self._offset, (1 << 64) - 1)))
+        return header._replace(deadline_us=self.there(header.deadline_us)) if header.deadline_us else header
 
 
 def _read(message: list[bytes], number: int) -> int | None:

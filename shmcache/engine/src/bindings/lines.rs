@@ -376,6 +376,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(open_lines, module)?)?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
+    module.add("LOG_HEAD_STAMP_AT", crate::layout::log::HEAD_STAMP)?;
     module.add("LEASE_UNTIL_AT", fencing::LEASE_UNTIL_AT)?;
     module.add("LEASE_EPOCH_AT", fencing::LEASE_EPOCH_AT)?;
     module.add("LEASE_ENDED", lines::LEASE_ENDED)?;

@@ -30,6 +30,10 @@ pub struct LogWriter {
     staged: Vec<u8>,
     /// Lengths of the staged records: fillers go between whole records.
     lengths: Vec<u32>,
+    /// The largest stamps of the staged group, of the group behind the head, and of all published records.
+    staged_stamp: u64,
+    written_stamp: u64,
+    head_stamp: u64,
     annex: Annex,
     /// The group under way is too large for the ring, unless its values are references.
     is_large: bool,
@@ -58,6 +62,9 @@ impl LogWriter {
             seq: 0,
             staged: Vec::new(),
             lengths: Vec::new(),
+            staged_stamp: 0,
+            written_stamp: 0,
+            head_stamp: 0,
             annex: Annex::default(),
             is_large: false,
         })
@@ -71,6 +78,9 @@ impl LogWriter {
         LogWriter {
             annex,
             is_large: false,
+            staged_stamp: 0,
+            written_stamp: 0,
+            head_stamp: map.load(log::HEAD_STAMP),
             map,
             ring_bytes,
             head,
@@ -156,6 +166,7 @@ impl LogWriter {
     pub fn stage(&mut self, mut record: Record) {
         self.seq += 1;
         record.seq = self.seq;
+        self.staged_stamp = self.staged_stamp.max(record.stamp);
         let before = self.staged.len();
         record.encode(&mut self.staged);
         self.lengths.push((self.staged.len() - before) as u32);
@@ -194,6 +205,7 @@ impl LogWriter {
     /// Write the staged group behind the head, where nobody reads. Returns the position behind it. What is written next replaces it, unless it is published.
     #[inline]
     pub fn write(&mut self) -> u64 {
+        self.written_stamp = std::mem::take(&mut self.staged_stamp);
         if self.staged.len() as u64 > self.max_group_bytes() {
             return self.write_to_annex();
         }
@@ -265,6 +277,9 @@ impl LogWriter {
         // Advice for tools; recovery counts from the data region's journal.
         self.map.store(log::HEAD_SEQ, self.seq);
         ring::publish(self.map.word(log::HEAD), end);
+        // After the head, so that a kill never leaves a stamp here that no tailer can reach.
+        self.head_stamp = self.head_stamp.max(self.written_stamp);
+        self.map.store(log::HEAD_STAMP, self.head_stamp);
     }
 
     /// As `publish`, of a log that has no writer at present.

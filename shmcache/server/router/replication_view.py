@@ -1,0 +1,102 @@
+"""What a router knows of its instance's replication: the role, and how far the logs have come."""
+
+import struct
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from ..._engine import LOG_HEAD_STAMP_AT, EngineError, Pages
+from ...errors import ShmcacheError
+from ...limits import REPLICATION_LOOK_S
+from ...protocol.directory import DirectorySnapshot
+from ...protocol.regions import opened
+from ...protocol.replication import ReplicationRegion, Word
+from .cluster_view import ClusterView
+from .forwarder import Primary
+
+_U64: Final = struct.Struct("@Q")
+
+
+class ReplicationView:
+    def __init__(self, snapshot: DirectorySnapshot, cluster: ClusterView | None = None) -> None:
+        self._snapshot, self._cluster = snapshot, cluster
+        self._region: ReplicationRegion | None = None
+        self._open_at = 0.0
+        self._body = self._orders = -1
+        self._upstream = ""
+        self._logs: list[Pages] = []
+
+    def follow(self, snapshot: DirectorySnapshot) -> None:
+        """The directory has changed: a relay may have started, or other logs have the same names."""
+        self._snapshot, self._open_at, self._logs = snapshot, 0.0, []
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether `primary` may give another answer than before."""
+        if self._region is None:
+            return False
+        if self._region.word(Word.BODY) != self._body:
+            return True
+        return self._cluster is not None and self._cluster.orders_serial != self._orders
+
+    def open(self) -> None:
+        """Look for the replication region now and then, until there is one."""
+        if self._region is None and (now := time.monotonic()) >= self._open_at:
+            self._open_at = now + REPLICATION_LOOK_S
+            try:
+                self._region = ReplicationRegion.open(self._snapshot.instance)
+            except ShmcacheError:
+                return
+
+    def primary(self) -> Primary | None:
+        """Where writes are forwarded to; None if the own workers get them."""
+        region = self._region
+        if region is None:
+            return None
+        body = region.word(Word.BODY)
+        if body != self._body and (identity := region.identity()) is not None:
+            forwards = identity.role == "replica" and region.word(Word.FORWARD_WRITES)
+            self._body, self._upstream = body, identity.upstream if forwards else ""
+        if self._cluster is None:
+            return Primary(self._upstream) if self._upstream else None
+        self._orders = self._cluster.orders_serial
+        return self._cluster.primary(self._upstream) if self._upstream else None
+
+    @property
+    def is_replica(self) -> bool:
+        return self._word(Word.IS_REPLICA) != 0
+
+    @property
+    def primary_shards(self) -> int:
+        """0 until the relay's handshake."""
+        return self._word(Word.UPSTREAM_SHARDS)
+
+    @property
+    def primary_coordinates(self) -> bool:
+        return self._word(Word.UPSTREAM_COORDINATES) != 0
+
+    def _word(self, word: Word) -> int:
+        return 0 if self._region is None else self._region.word(word)
+
+    def has_applied(self, stamps: Sequence[int]) -> bool:
+        """Whether each log of the primary is applied here up to its stamp."""
+        region = self._region
+        if region is None or region.word(Word.UPSTREAM_SHARDS) != len(stamps):
+            return False
+        return all(region.stamp(shard) >= stamp for shard, stamp in enumerate(stamps))
+
+    def head_stamps(self) -> list[int]:
+        """Of a primary: the newest stamp in each log. Empty if the workers store none."""
+        if self.is_replica:
+            return []
+        try:
+            self._logs = self._logs or [_mapped(record.log_name) for record in self._snapshot.shards]
+        except (OSError, EngineError, ShmcacheError):
+            return []
+        stamps = [_U64.unpack_from(log, LOG_HEAD_STAMP_AT)[0] for log in self._logs]
+        return stamps if any(stamps) else []
+
+
+def _mapped(name: str) -> Pages:
+    with opened(name) as fd:
+        return Pages(fd)

@@ -1,0 +1,94 @@
+"""The sockets from a replica's router to its primary's."""
+
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+import zmq
+
+from ...errors import ConfigError
+from ...protocol.security import Security
+from ..common.poller import Selector, receive
+from ..common.resolver import Resolver
+from ..common.sockets import keep_alive, limit_router, send_now
+from .forwarder import Message, Primary
+
+
+class UpstreamSockets:
+    def __init__(self, context: Any, selector: Selector, security: Security, log: Any) -> None:
+        self.context, self.selector, self.security, self.log = context, selector, security, log
+        self._resolver = Resolver("")
+
+    def connect(self, primary: Primary, take: Callable[[Message], None]) -> "UpstreamSocket | None":
+        """A `forwarder.Wire`; None if this instance has no keys for that address."""
+        resolver = None
+        if primary.term:
+            if self._resolver.endpoint != primary.address:
+                self._resolver = Resolver(primary.address)
+            resolver = self._resolver
+            resolver.start()
+        try:
+            return UpstreamSocket(self, primary.address, resolver, take)
+        except ConfigError as error:
+            self.log.error("cannot forward writes to the primary", primary=primary.address, reason=str(error))
+            return None
+
+
+class UpstreamSocket:
+    def __init__(
+        self,
+        sockets: UpstreamSockets,
+        address: str,
+        resolver: Resolver | None,
+        take: Callable[[Message], None],
+    ) -> None:
+        """Without `resolver`, ZeroMQ resolves the address. Raises ConfigError."""
+        self._selector, self._resolver, self._take = sockets.selector, resolver, take
+        self._socket: zmq.Socket[bytes] = sockets.context.socket(zmq.DEALER)
+        self._is_dialed = self.is_broken = False
+        limit_router(self._socket, -1)
+        keep_alive(self._socket)
+        # Without a connection a message is refused at once, and is not sent to whichever server comes later.
+        self._socket.immediate = 1
+        try:
+            sockets.security.client(self._socket, address, resolves=resolver is None)
+        except ConfigError:
+            self._socket.close()
+            raise
+        self._is_used = False
+        self._monitor = self._socket.get_monitor_socket(zmq.EVENT_DISCONNECTED)
+        self._selector.add(self._monitor, self._note_disconnect)
+        self._selector.add(self._socket, take)
+        if resolver is None:
+            self._dial(address)
+
+    def _dial(self, endpoint: str) -> None:
+        self._is_dialed = True
+        self._socket.connect(endpoint)
+
+    def _note_disconnect(self, _event: Message) -> None:
+        # ZeroMQ repeats failed handshakes by itself, with pauses.
+        self.is_broken = self._is_used
+
+    def send(self, message: Message) -> bool:
+        resolver = self._resolver
+        if not self._is_dialed and resolver is not None and resolver.resolved is not None:
+            # The last known address serves at once. If it is outdated, the next connection has the new one.
+            self._socket.set(zmq.IPV6, int("[" in resolver.resolved))
+            self._dial(resolver.resolved)
+        try:
+            send_now(self._socket, message)
+        except zmq.Again:
+            return False
+        self._is_used = True
+        self._selector.used(self._socket)
+        return True
+
+    def close(self) -> None:
+        with contextlib.suppress(zmq.Again):
+            while True:
+                self._take(receive(self._socket))
+        self._socket.disable_monitor()
+        for socket in (self._monitor, self._socket):
+            self._selector.remove(socket)
+            socket.close(linger=0)

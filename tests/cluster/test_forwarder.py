@@ -1,0 +1,207 @@
+"""What a replica's router does with writes when its primary changes or falls silent. No processes."""
+
+from types import SimpleNamespace
+
+from shmcache.errors import OutcomeUnknown, StalePlan, Unavailable
+from shmcache.limits import FORWARD_DRAIN_MS_MAX
+from shmcache.protocol import codec, envelopes, frames
+from shmcache.protocol.cluster import Memory
+from shmcache.protocol.directory import new_snapshot
+from shmcache.protocol.plans import plan_tag
+from shmcache.server.router.forwarder import Primary
+from shmcache.server.router.routing import Routing
+
+MS = 1000
+AHEAD_US = 1_000_000 * MS
+"""How far the primary's clock is ahead."""
+A, B = (Primary(f"tcp://{name}:1", name.encode(), 1500 * MS) for name in "ab")
+SETTINGS = SimpleNamespace(outstanding_per_client=9, outstanding_per_shard=9, unavailable_wait_ms=5000)
+
+
+class FakeWire:
+    def __init__(self, take):
+        self.take, self.writes, self.questions = take, [], []
+        self.is_broken = self.is_closed = self.is_frozen = False
+
+    def send(self, message):
+        (self.questions if len(message) == 3 else self.writes).append(message)
+        return True
+
+    def close(self):
+        self.is_closed = True
+
+    def answer(self, place=-1, stamps=(0, 0)):
+        *route, _, header, _ = self.writes[place]
+        reply = frames.pack_header(request_id=frames.request_id_of(header), deadline_us=99)
+        self.take([*route, envelopes.for_reply(stamps), reply, codec.encode_results(["OK"])])
+
+
+class Replica:
+    """A router with a clock, a replication region and connections of its own."""
+
+    is_replica, primary_shards = True, 2
+
+    def __init__(self, primary=A):
+        self.now_us, self.applied, self.wires, self.replies = 1000 * MS, [0, 0], [], []
+        self.routing = Routing(
+            new_snapshot("x", 1, 1),
+            SETTINGS,
+            self.replies.append,
+            lambda _shard, _message: 0,
+            clock=lambda: self.now_us / 1e6,
+            cluster=SimpleNamespace(memory=Memory) if primary.term else None,
+            replication=self,
+            connect=self._connect,
+        )
+        self.follow(primary)
+
+    def _connect(self, _primary, take):
+        self.wires.append(FakeWire(take))
+        return self.wires[-1]
+
+    def primary(self):
+        return self._primary
+
+    def has_applied(self, stamps):
+        return all(have >= wanted for have, wanted in zip(self.applied, stamps, strict=True))
+
+    def follow(self, primary):
+        self._primary = primary
+        self.routing.follow_primary()
+        self.run(20)
+
+    def run(self, ms):
+        for _ in range(ms // 10):
+            self.now_us += 10 * MS
+            self.routing.tick_forwarder()
+            self.routing.expire()
+            for wire in self.wires:
+                while wire.questions and not wire.is_frozen and not wire.is_closed:
+                    route, header, _ = wire.questions.pop()
+                    wire.take([route, header, codec.encode_results([{"us": self.now_us + AHEAD_US}])])
+
+    def write(self, number, *, route=(b"client",), tag=0):
+        header = frames.pack_header(frames.HOST_CLOCK, 0, tag, number, self.now_us + 30_000 * MS)
+        self.routing.request([*route, header, codec.encode_commands([("INCR", "n")])])
+
+    def outcomes(self):
+        """By request id: "OK", or the type of the error."""
+        found = {}
+        for *_, header, payload in self.replies:
+            assert frames.request_id_of(header) not in found
+            is_error = header[1] & frames.ERROR
+            found[frames.request_id_of(header)] = type(codec.decode_error(payload)) if is_error else "OK"
+        return found
+
+
+def test_a_reply_waits_until_every_log_of_the_primary_is_applied():
+    replica = Replica()
+    replica.write(1)
+    (wire,) = replica.wires
+    assert frames.unpack_header(wire.writes[0][-2]).deadline_us == replica.now_us + 30_000 * MS + AHEAD_US
+    wire.answer(stamps=(5, 7))
+    replica.applied = [5, 6]
+    replica.run(1000)
+    replica.write(1)
+    assert not replica.replies
+    replica.applied = [5, 7]
+    replica.run(10)
+    ((_, header, _),) = replica.replies
+    assert (header[1], frames.stamp_of(header)) == (frames.FORWARDED, 0)
+    assert (len(wire.writes), replica.routing.outstanding) == (1, 0)
+
+
+def test_an_executed_write_is_answered_before_its_deadline_even_if_it_never_arrives():
+    replica = Replica()
+    replica.write(1)
+    replica.wires[0].answer(stamps=(5, 7))
+    replica.run(29_900)
+    assert replica.outcomes() == {1: "OK"}
+    assert frames.stamp_of(replica.replies[0][1]) == 5
+
+
+def test_the_stamp_of_an_earlier_release_is_left_to_the_client():
+    replica = Replica(Primary("tcp://old:1"))
+    replica.write(1)
+    replica.wires[0].answer(stamps=())
+    assert frames.stamp_of(replica.replies[0][1]) == 99
+
+
+def test_a_failover_from_a_frozen_primary_sends_nothing_twice():
+    replica = Replica()
+    (old,) = replica.wires
+    old.is_frozen = True
+    replica.write(1)
+    replica.run(1000)
+    replica.write(2)
+    replica.write(3, tag=plan_tag(2, forwarded=True))
+    for number in (1, 2):
+        replica.write(number)
+    assert (len(old.writes), replica.replies) == (1, [])
+    replica.primary_shards = 3
+    replica.follow(B)
+    new = replica.wires[1]
+    assert old.is_closed
+    assert [frames.request_id_of(message[-2]) for message in new.writes] == [2]
+    assert envelopes.read_request(new.writes[0][-3])[1] == B.term
+    new.answer()
+    assert replica.outcomes() == {1: OutcomeUnknown, 2: "OK", 3: StalePlan}
+    assert replica.routing.outstanding == 0
+
+
+def test_a_former_primary_that_lives_still_answers():
+    replica = Replica()
+    replica.write(1)
+    replica.write(2)
+    replica.follow(B)
+    replica.run(1000)
+    replica.wires[0].answer(0, stamps=(5, 7))
+    assert replica.outcomes() == {1: "OK"}
+    replica.run(FORWARD_DRAIN_MS_MAX)
+    assert replica.outcomes() == {1: "OK", 2: OutcomeUnknown}
+    assert not replica.wires[1].writes
+
+
+def test_without_a_failover_a_write_is_given_up_only_when_the_primary_would_refuse_it():
+    replica = Replica()
+    (wire,) = replica.wires
+    wire.is_frozen = True
+    replica.run(300)
+    replica.write(1)
+    arrive_by_us = envelopes.read_request(wire.writes[0][-3])[0] - AHEAD_US
+    replica.run((arrive_by_us - replica.now_us) // MS)
+    assert not replica.replies
+    replica.run(10)
+    assert replica.outcomes() == {1: OutcomeUnknown}
+    assert len(replica.wires) == 2
+
+
+def test_a_broken_connection_ends_its_requests_at_once():
+    for primary, expected in ((A, {1: OutcomeUnknown}), (Primary("tcp://plain:1"), {})):
+        replica = Replica(primary)
+        replica.write(1)
+        replica.wires[0].is_broken = True
+        replica.run(10)
+        assert (replica.outcomes(), replica.routing.outstanding) == (expected, 0)
+
+
+def test_without_a_primary_writes_are_unavailable():
+    replica = Replica(Primary("", b"none"))
+    replica.write(1)
+    replica.run(5100)
+    assert (replica.outcomes(), replica.wires) == ({1: Unavailable}, [])
+
+
+def test_a_replica_passes_on_writes_from_outside_of_its_cluster_only():
+    replica = Replica()
+    replica.write(1, route=(b"node", b"client", envelopes.for_request(1 << 62, A.term)))
+    assert (replica.outcomes(), replica.wires[0].writes) == ({1: Unavailable}, [])
+    replica.replies.clear()
+    replica.applied = [5, 7]
+    for client in (b"one", b"two"):
+        replica.write(2, route=(b"outsider", client, envelopes.MARK))
+    for place in (0, 1):
+        replica.wires[0].answer(place, stamps=(5, 7))
+    assert [reply[1:3] for reply in replica.replies] == [
+        [client, envelopes.for_reply([5, 7])] for client in (b"one", b"two")
+    ]
