@@ -30,8 +30,8 @@ class Store(Protocol):
 class Libraries:
     """The relay's part."""
 
-    def __init__(self, store: Store, log: Any) -> None:
-        self._store, self._log = store, log
+    def __init__(self, store: Store, replica_id: Callable[[], str], log: Any) -> None:
+        self._store, self._replica_id, self._log = store, replica_id, log
         self._due = 0.0
         self._last_error = ""
 
@@ -57,7 +57,11 @@ class Libraries:
             self._store.look()
         except OSError as error:
             return self._failed(error)
-        upstream.ask_beside("libraries", {"known": self._store.digest}, self._take)
+        upstream.ask_beside("libraries", {"known": self._store.digest, "replica": self._replica_id()}, self._take)
+
+    def ask_soon(self) -> None:
+        """The next `tick` asks."""
+        self._due = 0.0
 
     def catch_up(self, links: Iterable[Link], digest: str | None, then: Callable[[], None]) -> None:
         """Before a switchover: fetch the primary's libraries, whose digest it has named, then call `then`."""
@@ -88,6 +92,8 @@ class Libraries:
         try:
             if result["data"] is not None:
                 self._log.info("function libraries copied from the primary", count=self._store.keep(result["data"]))
+                # The next question acknowledges them.
+                self.ask_soon()
         except (ShmcacheError, OSError, KeyError, TypeError) as error:
             return self._failed(error)
         self._last_error = ""

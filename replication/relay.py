@@ -85,7 +85,7 @@ class Relay:
         self.identity: Identity = identity
         self.acks = Acknowledgements(region, logs.shards, settings.replicas, settings.lag_bytes_max)
         self.links: dict[str, Link] = {}
-        self.libraries = Libraries(libraries, log)
+        self.libraries = Libraries(libraries, lambda: self.identity.replica_id, log)
         self.lineage = Lineage(identity.replica_id, lambda: self.identity.upstream if self.identity.role == "replica" else "", host.ask)
         self.arrivals = Arrivals(region, self.heads)
         self.backlog = Backlog() if settings.in_cluster else None

@@ -12,14 +12,16 @@ from shmcache.protocol.membership import Orders, RelayReport, name_of, replica_i
 from shmcache.protocol.shown import shown
 
 from .greeting import Welcome
+from .library_acks import LibraryAcks, Request
 from .relay import Relay
 
 
 class Steering:
     """Orders are in the cluster region, so a restarted relay finds them, and repeating them is harmless."""
 
-    def __init__(self, relay: Relay, region: ClusterRegion) -> None:
+    def __init__(self, relay: Relay, region: ClusterRegion, request: Request) -> None:
         self._relay, self._region = relay, region
+        self.library_acks = LibraryAcks(relay.libraries, relay.acks, relay.region, request)
         self._orders = Orders(serial=-1)
         self._obeyed = -1
         """The serial of the orders that all workers have."""
@@ -33,6 +35,8 @@ class Steering:
 
     def follow(self) -> None:
         """Act on new orders."""
+        if self._orders.role == "primary":
+            self.library_acks.announce(time.monotonic())
         if self._region.word(Word.ORDERS) == self._orders.serial:
             return
         before, orders = self._orders, self._region.memory().orders
@@ -40,7 +44,9 @@ class Steering:
             return
         relay, self._orders = self._relay, orders
         self._siblings_until, self._holds_replies = inf, True
-        relay.acks.require([replica_id_of(one) for one in orders.standbys], len(orders.members))
+        standbys = [replica_id_of(one) for one in orders.standbys]
+        self.library_acks.require(standbys, is_new_epoch=before.epoch != orders.epoch)
+        relay.acks.require(standbys, len(orders.members))
         done = partial(self._ask_workers, partial(self._note_obeyed, orders.serial))
         if orders.role == "primary":
             relay.lead(orders.epoch, orders.stamp, done, is_paused=orders.is_paused)
@@ -133,7 +139,9 @@ class Steering:
 
     def _has(self, node_id: str, ends: dict[int, int]) -> bool:
         follower = self._relay.acks.followers.get(replica_id_of(node_id))
-        return follower is not None and all(follower.positions.get(n, 0) >= end for n, end in ends.items())
+        if follower is None or not self.library_acks.is_current(follower.replica_id):
+            return False
+        return all(follower.positions.get(n, 0) >= end for n, end in ends.items())
 
 
 def _is_close(row: dict[str, Any]) -> bool:

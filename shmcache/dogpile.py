@@ -11,7 +11,7 @@ from .client.url import OPTIONS
 
 __all__ = ["Backend"]
 
-_ARGUMENTS: Final = {"url", "prefix", "ttl", "start", "when_down", "pickle", "near", "timeout", *OPTIONS}
+_ARGUMENTS: Final = {"url", "prefix", "ttl", "start", "when_down", "pickle", "near", "timeout", "ack", "max_staleness", *OPTIONS}
 
 
 def _stored(value: Any) -> Any:

@@ -703,6 +703,10 @@ LIBRARIES_BYTES_MAX: Final = 16 << 20
 """Texts of all libraries of functions together."""
 LIBRARIES_LOOK_MS: Final = 100
 """How often the keeper looks whether they have changed."""
+LIBRARY_ACK_S_MAX: Final = 4.0
+"""In a cluster, a FUNCTION change without an `ack_timeout` of its own waits so long for the standby."""
+LIBRARY_WAITS_MAX: Final = 1_024
+"""Replies that wait for this at one worker."""
 LIBRARIES_ASK_MS: Final = 1_000
 """How often a replica asks its primary the same."""
 
@@ -796,6 +800,8 @@ CACHE_TUPLE_DEPTH_MAX: Final = 512
 """Nesting of tuples in a value that is stored without pickle."""
 CACHE_CHECKED_TYPES_MAX: Final = 1_024
 """Types whose pickles a process remembers as readable."""
+CACHE_SCAN_RESTARTS_MAX: Final = 5
+"""A scan of a cache's keys starts again after a failover, so many times."""
 CACHE_SCAN_KEYS: Final = 1_000
 """`clear` with a prefix looks at so many keys at a time."""
 CACHE_BATCH_KEYS: Final = 10_000
@@ -857,6 +863,14 @@ RENEWAL_BURST_COUNT: Final = 50
 """After so many renewals in quick succession the renewal thread waits for the next one. Otherwise it ends with the last one."""
 RENEWAL_BURST_GAP_S: Final = 0.01
 """The longest pause within such a burst, and how long the idle thread waits."""
+PERMIT_CLUSTER_MS: Final = 2_000
+"""LEASE_REMOTE_MS for a permit in a cluster, where a renewal may pass two routers."""
+RENEWAL_RETRY_S: Final = 0.1
+"""In a cluster, a renewal of a lock or permit that has failed is repeated after this time."""
+RENEWAL_FORWARDED_S_MAX: Final = 0.6
+"""The timeout of renewals at a cluster's replica. A forwarded write also waits until the replica has it."""
+LOCK_CONFIRMATIONS_MAX: Final = 3
+"""Attempts to get a new lock to the standby while half of its TTL is left."""
 LOCK_TTL_S: Final = 10
 LOCK_TTL_S_MIN: Final = 0.01
 PERMIT_TTL_S_MAX: Final = 600

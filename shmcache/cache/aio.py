@@ -10,7 +10,7 @@ from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
 from .holds import AsyncLock, AsyncSemaphore
 from .keys import key_from
-from .listing import next_keys, remaining_ttl
+from .listing import key_scan, next_keys, remaining_ttl
 from .loads import compute, compute_many
 from .state import MISSING, UNSURE
 from .views import complete_view
@@ -99,21 +99,19 @@ class Cache(BaseCache):
 
     async def keys(self) -> AsyncIterator[Any]:
         """Iterate over the keys that have a value, without the prefix, using SCAN."""
-        cursor = 0
-        while True:
-            cursor, names = await next_keys(self._loops, cursor)
-            for name in names:
+        scan = key_scan(self._loops)
+        while not scan.is_done:
+            for name in await next_keys(self._loops, scan):
                 yield key_from(name)
-            if not cursor:
-                return
             # Reads of shared memory never suspend.
             await asyncio.sleep(0)
 
     async def count(self) -> int:
         """Return the number of keys. It scans the instance."""
-        total = 0
-        async for _ in self.keys():
-            total += 1
+        scan, total = key_scan(self._loops), 0
+        while not scan.is_done:
+            total = (0 if scan.is_at_start else total) + len(await next_keys(self._loops, scan))
+            await asyncio.sleep(0)
         return total
 
     def __aiter__(self) -> AsyncIterator[Any]:

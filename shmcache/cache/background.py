@@ -9,11 +9,12 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import chain, islice, repeat
 from typing import Any, Final
 
 from .._engine import is_interrupt
-from ..errors import ShmcacheError
-from ..limits import RENEWAL_BURST_COUNT, RENEWAL_BURST_GAP_S
+from ..errors import ShmcacheError, Unavailable
+from ..limits import RENEWAL_BURST_COUNT, RENEWAL_BURST_GAP_S, RENEWAL_RETRY_S
 
 Command = tuple[Any, ...]
 _THREAD_END_S: Final = 1.0
@@ -64,6 +65,13 @@ class Renewal:
     every_s: float
     until: float = math.inf
 
+    def due_commands(self) -> Sequence[Command]:
+        return self.commands
+
+    def note(self, results: Sequence[Any]) -> bool:
+        """Take the result or the error of each command. True: they are to be repeated soon."""
+        return False
+
 
 class Renewals:
     """One thread sends them all, for asyncio too: a busy event loop loses no lock.
@@ -72,7 +80,7 @@ class Renewals:
     a lock does, so during a burst it waits RENEWAL_BURST_GAP_S for the next renewal, or until the process forks.
     """
 
-    def __init__(self, send: Callable[[Sequence[Command]], object]) -> None:
+    def __init__(self, send: Callable[[Sequence[Command]], Sequence[Any]]) -> None:
         self._send = send
         self._due: dict[Renewal, float] = {}
         # Entered directly: a signal can interrupt `Condition.__enter__` after it has taken the lock.
@@ -148,25 +156,40 @@ class Renewals:
             time.sleep(0.0001)
 
     def _work(self, thread: threading.Thread) -> None:
-        while commands := self._next(thread):
-            # A holder learns at its end that its lease or lock was lost.
-            with contextlib.suppress(ShmcacheError, OSError):
-                self._send(commands)
+        while renewals := self._next(thread):
+            parts = [renewal.due_commands() for renewal in renewals]
+            commands = list(chain.from_iterable(parts))
+            try:
+                results = iter(self._send(commands))
+            except (ShmcacheError, OSError) as error:
+                # A holder learns at its end that its lease or lock was lost.
+                results = repeat(Unavailable(str(error)))
+            failed = []
+            for renewal, part in zip(renewals, parts, strict=True):
+                if renewal.note(list(islice(results, len(part)))):
+                    failed.append(renewal)
+            if failed:
+                self._retry(failed)
 
-    def _next(self, thread: threading.Thread) -> list[Command]:
-        """Wait for commands that are due; none when the thread is to end."""
-        commands: list[Command] = []
+    def _retry(self, renewals: Sequence[Renewal]) -> None:
+        with self._lock:
+            self._changed.wait(RENEWAL_RETRY_S)
+            self._due |= {renewal: 0.0 for renewal in renewals if renewal in self._due}
+
+    def _next(self, thread: threading.Thread) -> list[Renewal]:
+        """Wait for renewals that are due; none when the thread is to end."""
+        found: list[Renewal] = []
         with self._lock:
             while self._thread is thread:
                 now = time.monotonic()
                 # Those that are nearly due go along, so that many holders cost few messages.
                 for renewal in [one for one, due in self._due.items() if due <= now + one.every_s / 4]:
-                    commands += renewal.commands
+                    found.append(renewal)
                     self._due[renewal] = now + renewal.every_s
                     if now >= renewal.until:
                         del self._due[renewal]
-                self._is_sending = bool(commands)
-                if commands:
+                self._is_sending = bool(found)
+                if found:
                     break
                 idle_until = self._idle_since + RENEWAL_BURST_GAP_S
                 if not self._due and now >= idle_until:
@@ -176,7 +199,7 @@ class Renewals:
                 is_burst = now < idle_until and self._burst >= RENEWAL_BURST_COUNT
                 self._wakes_at = min([idle_until if is_burst or not self._due else math.inf, *self._due.values()])
                 self._changed.wait(min(self._wakes_at - now, threading.TIMEOUT_MAX))
-        return commands
+        return found
 
 
 _all_renewals: "set[weakref.ref[Renewals]]" = set()

@@ -6,6 +6,7 @@ from typing import Any, Literal, Unpack, overload
 
 from ..client.url import OPTIONS, given_url
 from ..limits import CLIENT_TIMEOUT_S
+from ..protocol.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl
 from .drivers import LoopDriver, ThreadDriver
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result, memoized
@@ -29,6 +30,8 @@ class BaseCache:
         pickle: Keys = (),
         near: int = 0,
         timeout: float = CLIENT_TIMEOUT_S,
+        ack: Ack | None = None,
+        max_staleness: Seconds | None = None,
         **keys: str | None,
     ) -> None:
         """Create a cache, which connects at its first call. Raise ConfigError for an invalid argument.
@@ -40,17 +43,20 @@ class BaseCache:
         * `when_down`: during an outage, "load" treats reads as misses and drops writes; "raise" raises.
         * `pickle`: secret keys that sign pickled values, the newest first.
         * `near`: over TCP, how many hot values this process keeps (docs/guides/near-cache.md).
+        * `ack`: the replicas that every write waits for, as for `connect`. By default, in a cluster,
+          deletions, `add` and locks wait for the standby.
+        * `max_staleness`: seconds that a replica may lag. Beyond them, reads count as an outage.
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
         url = given_url(url)
         options = {"start": url is None if start is None else start, **keys}
-        self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles)
+        self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles, ack, max_staleness)
         self._loop_driver = LoopDriver(self._state)
         self._threads, self._loops = Store(ThreadDriver(self._state)), Store(self._loop_driver)
         self._made = partial(
             type(self), url, prefix=prefix, ttl=ttl, start=start, when_down=when_down, pickle=pickle, near=near,
-            timeout=timeout, **keys
+            timeout=timeout, ack=ack, max_staleness=max_staleness, **keys
         )
 
     def __reduce__(self) -> tuple[Any, ...]:

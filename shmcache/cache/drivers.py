@@ -14,11 +14,12 @@ from typing import Any, Final, TypeVar
 from .._engine import is_interrupt
 from ..client import aio
 from ..client.core import ClientCore
-from ..errors import DataError, ShmcacheError, Unavailable
+from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
 from ..protocol.commands import slot_of_key
 from ..protocol.plain_sockets import is_monkey_patched
 from . import exits
+from .acks import client_for, in_cluster, is_critical
 from .arguments import tag_key
 from .background import Command, start_thread
 from .flights import Flight
@@ -126,6 +127,33 @@ class Driver(ABC):
                 _checked(results[at + one] for one in failed_at(results[at:]) if is_outage(results[at + one]))
         return results
 
+    async def persevere(self, commands: Sequence[Command], *, transaction: bool = False, needed: bool = False) -> tuple[list[Any], bool]:
+        """As `batch`, for commands that the client does not repeat although that is harmless here.
+
+        In a cluster they are repeated while their outcome is unknown. Returns their results, and whether they were.
+        """
+        if not in_cluster(self.client):
+            return await self.batch(commands, transaction=transaction, needed=needed), False
+        _checked((await self._answered_here(commands, needed)).values())
+        attempts = 0
+
+        def send(client: ClientCore) -> Any:
+            nonlocal attempts
+            attempts += 1
+            return pipeline_of(client, commands, transaction).execute(timeout=until - time.monotonic())
+
+        until = time.monotonic() + self.state.timeout
+        return await self._ask(send, commands, repeats_until=until), attempts > 1
+
+    async def catch_up(self) -> None:
+        """At a cluster's replica, wait until it has all writes that the primary has executed."""
+        slots, timeout, began = slots_of(self.client), self.state.timeout, time.monotonic()
+        if slots is not None and slots.forwarded and in_cluster(self.client):
+            # A forwarded write returns when its shard's log has arrived, or at the timeout.
+            _checked(await self._ask(lambda client: probe(client, slots, range(slots.shards), timeout)))
+            if time.monotonic() - began >= timeout:
+                raise CacheTimeout(f"this replica did not catch up with its primary within {timeout:g} s")
+
     async def open(self, *, needed: bool = False) -> None:
         if not needed:
             self.state.outage.check()
@@ -179,10 +207,14 @@ class Driver(ABC):
             await self.note_unreached(results[failed[0]], began, [commands[at] for at in failed])
         return results
 
-    async def _ask(self, send: Callable[[Any], Any], commands: Sequence[Command] = ()) -> Any:
+    async def _ask(self, send: Callable[[Any], Any], commands: Sequence[Command] = (), *, repeats_until: float = 0) -> Any:
         state, client, began = self.state, self.client, time.monotonic()
         try:
-            result = await self.result(send(client))
+            if client._route.known is None and any(map(is_critical, commands)):
+                # Their `ack` depends on whether the server is in a cluster.
+                await self.result(client.open())  # type: ignore[attr-defined]
+            client = client_for(client, commands)
+            result = await (self._repeat(send, client, repeats_until) if repeats_until else self.result(send(client)))
         except UNREACHED as error:
             await self.note_unreached(error, began, commands)
             raise
@@ -190,6 +222,19 @@ class Driver(ABC):
             note_sent(commands)
         state.follow(client)
         return result
+
+    async def _repeat(self, send: Callable[[Any], Any], client: ClientCore, until: float) -> Any:
+        unknown = None
+        while unknown is None or time.monotonic() < until:
+            try:
+                return await self.result(send(client))
+            except OutcomeUnknown as error:
+                unknown = error
+            except UNREACHED:
+                if unknown is None:
+                    raise
+                break
+        raise unknown
 
     async def note_unreached(self, error: Exception, began: float, commands: Sequence[Command]) -> None:
         """These commands have failed. If they have waited long, further calls to the silent shards do not wait."""

@@ -11,9 +11,18 @@ from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
 
 from ..errors import CommandFailed, DataError, LockError, LockLost, LockTimeout, OutcomeUnknown, ShmcacheError
-from ..limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_TTL_S_MIN, LOCK_WAIT_MS, PERMIT_TTL_S_MAX
+from ..limits import (
+    LEASE_REMOTE_MS,
+    LEASE_RENEW_MS,
+    LOCK_TTL_S_MIN,
+    LOCK_WAIT_MS,
+    PERMIT_CLUSTER_MS,
+    PERMIT_TTL_S_MAX,
+)
+from .acks import in_cluster
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
+from .cluster_holds import LockRenewal, PermitRenewal, confirm_lock
 from .drivers import Driver, run
 from .leases import LOAD, new_holder
 from .near import catch_up
@@ -55,7 +64,7 @@ class _Guard(ABC):
         """After these commands the holder neither waits nor holds."""
 
     @abstractmethod
-    async def _give_back(self, driver: Driver, holder: bytes) -> None: ...
+    async def _give_back(self, driver: Driver, hold: _Hold) -> None: ...
 
     def _own(self) -> _Hold:
         owner, holds = _owner(), self._holds[::-1]
@@ -91,6 +100,8 @@ class _Guard(ABC):
             hold = _Hold(holder, *taken, _owner(), os.getpid())
             self._holds.append(hold)
             self._state.renewals.add(hold.renewal)
+            # The new holder reads what the former one has written.
+            await driver.catch_up()
             catch_up()
         except BaseException as error:
             if isinstance(error, CommandFailed) and any(text in error.message for text in ("syntax error", "unknown command")):
@@ -122,7 +133,7 @@ class _Guard(ABC):
             if hold.pid != os.getpid():
                 return
             self._state.renewals.remove(hold.renewal)
-            await self._give_back(driver, hold.holder)
+            await self._give_back(driver, hold)
         except ShmcacheError:
             # The block's own exception says more.
             if error is None:
@@ -185,19 +196,25 @@ class Lock(_Guard):
 
     async def _try(self, driver: Driver, holder: bytes, wait_ms: int) -> tuple[int, Renewal] | None:
         take = ("SET", self.name, holder, "NX", "PX", self._ttl_ms, "WAIT", wait_ms)
+        renew = ("SET", self.name, holder, "IFEQ", holder, "PX", self._ttl_ms)
         # The key itself tells whether it was taken, also if a worker has died meanwhile.
+        may_hold = True
         with contextlib.suppress(OutcomeUnknown):
-            await driver.call(*take, wait_ms=wait_ms, needed=True)
+            may_hold = await driver.call(*take, wait_ms=wait_ms, needed=True)
+        if in_cluster(driver.client):
+            token = await confirm_lock(driver, renew, self._ttl_ms) if may_hold else None
+            return None if token is None else (token, LockRenewal(renew, self._ttl_ms))
         found = await driver.call("GETSTAMP", self.name, needed=True)
         if found is None or found[0] != holder:
             return None
-        return found[1], Renewal([("SET", self.name, holder, "IFEQ", holder, "PX", self._ttl_ms)], self._ttl_ms / 3000)
+        return found[1], Renewal([renew], self._ttl_ms / 3000)
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder), ("DELEX", self.name, "IFEQ", holder)]
 
-    async def _give_back(self, driver: Driver, holder: bytes) -> None:
-        if not await driver.call("DELEX", self.name, "IFEQ", holder, needed=True):
+    async def _give_back(self, driver: Driver, hold: _Hold) -> None:
+        (was_held,), is_repeated = await driver.persevere([("DELEX", self.name, "IFEQ", hold.holder)], needed=True)
+        if not was_held and not is_repeated:
             raise LockLost(f"{self.name!r:.80} expired or was deleted before it was released", self.name)
 
 
@@ -215,7 +232,8 @@ class Semaphore(_Guard):
         if not driver.client.writes_by_line:
             await driver.open(needed=True)
         is_direct = driver.client.writes_by_line
-        hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (LEASE_REMOTE_MS, LEASE_RENEW_MS)
+        remote_ms = PERMIT_CLUSTER_MS if in_cluster(driver.client) else LEASE_REMOTE_MS
+        hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (remote_ms, LEASE_RENEW_MS)
         if self._ttl_ms is not None:
             hold_ms, every_ms = self._ttl_ms, self._ttl_ms // 3
         lease, began = ("LEASE", self.name, holder, hold_ms), time.monotonic()
@@ -223,14 +241,20 @@ class Semaphore(_Guard):
         if word == LOAD and (time.monotonic() - began) * 1000 > every_ms:
             # The grant may be old, if this process was stopped or its event loop was blocked.
             word, *rest = await driver.call(*lease, "RENEW", rest[0], needed=True)
+        if word == LOAD and in_cluster(driver.client):
+            return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms)
         return (rest[0], Renewal([(*lease, "RENEW", rest[0])], every_ms / 1000)) if word == LOAD else None
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder)]
 
-    async def _give_back(self, driver: Driver, holder: bytes) -> None:
-        (was_held,) = await driver.batch(self._withdrawal(holder), needed=True)
-        if not was_held and self._ttl_ms is not None:
+    async def _give_back(self, driver: Driver, hold: _Hold) -> None:
+        if isinstance(hold.renewal, PermitRenewal):
+            is_lost = not await hold.renewal.release(driver)
+        else:
+            (was_held,) = await driver.batch(self._withdrawal(hold.holder), needed=True)
+            is_lost = not was_held and self._ttl_ms is not None
+        if is_lost:
             raise LockLost(f"a permit of {self.name!r:.80} expired before it was released", self.name)
 
 

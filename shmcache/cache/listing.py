@@ -9,6 +9,7 @@ from .._engine import MAX_ENVELOPE_BYTES
 from ..errors import WrongType
 from .arguments import Key
 from .outage import UNREACHED
+from .scans import Scan
 from .store import Entry, Store, now_ms
 from .values import Envelope, envelope_of
 
@@ -41,10 +42,15 @@ async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> d
     }
 
 
-async def next_keys(store: Store, cursor: int) -> tuple[int, list[bytes]]:
-    """One step of a scan: the next cursor, 0 at the end, and keys with a value, without the prefix."""
-    cursor, names = await store.scan(cursor, "TYPE", "string")
-    return cursor, [name[len(store.state.prefix) :] for name in await _envelopes(store, names, needed=True)]
+def key_scan(store: Store) -> Scan:
+    return Scan(store.driver, "TYPE", "string")
+
+
+async def next_keys(store: Store, scan: Scan) -> list[bytes]:
+    """One step of a `key_scan`: keys with a value, without the prefix."""
+    return [
+        name[len(store.state.prefix) :] for name in await _envelopes(store, await scan.step(), needed=True)
+    ]
 
 
 async def remaining_ttl(store: Store, key: Key) -> float | None:

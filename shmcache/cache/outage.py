@@ -7,12 +7,13 @@ from typing import Any, Final, NamedTuple
 
 from ..client.blocking import Client
 from ..client.core import ClientCore
-from ..errors import CacheTimeout, InstanceNotFound, NotAuthorized, StartFailed, Unavailable
+from ..errors import CacheTimeout, InstanceNotFound, NotAuthorized, StartFailed, TooStale, Unavailable
 from ..limits import OUTAGE_PROBE_S, OUTAGE_PROBE_TIMEOUT_S, OUTAGE_QUIET_S
 from ..protocol.commands import SINGLE_KEY, SlotMap, slot_of_key
+from .acks import without_ack
 from .background import Command, start_thread
 
-UNREACHED: Final = (Unavailable, CacheTimeout, InstanceNotFound)
+UNREACHED: Final = (Unavailable, CacheTimeout, InstanceNotFound, TooStale)
 
 
 def is_outage(error: object) -> bool:
@@ -31,7 +32,7 @@ def slots_of(client: ClientCore) -> SlotMap | None:
 
 def probe(client: Any, slots: SlotMap, shards: Iterable[int], timeout: float) -> Any:
     """Send each shard a write that changes nothing. Returns what `execute` of a pipeline returns."""
-    pipeline, number = client.pipeline(), 0
+    pipeline, number = without_ack(client).pipeline(), 0
     for shard in shards:
         # A shard without slots has no key; the shard that stands in for it answers.
         owner = slots.shard_of[slots.slot_of[shard]]

@@ -13,10 +13,12 @@ from .._engine import Fetcher, Reader
 from ..client.blocking import Client
 from ..client.core import ClientCore
 from ..client.url import parse
-from ..errors import ConfigError, DataError
-from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX
+from ..errors import ConfigError, DataError, TooStale
+from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
+from ..protocol.needs import Ack
 from ..protocol.search import own_instance
 from . import packing, pickles
+from .acks import in_cluster, request_options, without_ack
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool, Renewals
 from .dropped import DroppedWrites, dropped_at
@@ -52,11 +54,23 @@ def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = Fa
     return pipeline
 
 
-def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> None:
-    """A shard that is down must not delay the renewals of other shards."""
-    if outage.down is not None and outage.error_for(None) is None:
-        commands = [command for command in commands if outage.error_for(key_of(command)) is None]
-    pipeline_of(client, commands).execute(raise_on_error=False)
+def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> list[Any]:
+    """The result or the error of each. A shard that is down must not delay the renewals of other shards."""
+    is_partial = outage.down is not None and outage.error_for(None) is None
+    errors = [outage.error_for(key_of(command)) if is_partial else None for command in commands]
+    pipeline = pipeline_of(without_ack(client), [command for command, error in zip(commands, errors, strict=True) if error is None])
+    is_forwarded = client.attachment is not None and in_cluster(client) and not client.writes_by_line
+    results = iter(pipeline.execute(raise_on_error=False, timeout=RENEWAL_FORWARDED_S_MAX if is_forwarded else None))
+    return [error or next(results) for error in errors]
+
+
+def _if_fresh(client: ClientCore, read: _Read, *arguments: Any) -> Any:
+    """The driver knows what to answer while the node is further behind than `max_staleness`."""
+    try:
+        client._check_fresh()
+    except TooStale:
+        return UNSURE
+    return read(*arguments)
 
 
 def _guarded(dropped: DroppedWrites, prefix: bytes, read: _Read, key: Any, *rest: Any) -> Any:
@@ -84,6 +98,8 @@ class State:
         options: dict[str, Any],
         near: int = 0,
         checks_pickles: bool = True,
+        ack: Ack | None = None,
+        max_staleness: Seconds | None = None,
     ) -> None:
         if when_down not in ("load", "raise"):
             raise ConfigError(f'when_down must be "load" or "raise", not {when_down!r:.40}')
@@ -98,7 +114,10 @@ class State:
         self.url = url
         self.is_shared_by_projects = url in (None, f"shm://{own_instance()}") or bool(options.get("start"))
         """Unrelated programs of a user meet in an auto-started instance without knowing of each other."""
-        self.client_options: dict[str, Any] = {"timeout": self.timeout, **options}
+        if near and max_staleness is not None:
+            raise ConfigError("near cannot be combined with max_staleness: a near cache has its own staleness bound")
+        self._checks_age = max_staleness is not None
+        self.client_options: dict[str, Any] = {"timeout": self.timeout, "options": request_options(ack, max_staleness, self.timeout), **options}
         self.client = Client(url, **self.client_options)
         self.raises_when_down = when_down == "raise"
         self._new_codec = partial(Codec, pickles.secret_keys(pickle), checks_pickles=checks_pickles)
@@ -157,7 +176,8 @@ class State:
             self.codec = codec = self._new_codec(attachment.is_private)
             hints_paths = [f"/dev/shm{shard.hints_name}" for shard in attachment.snapshot.shards]
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, hints_paths)
-            self._readers = fetcher.fetch, fetcher.fetch_matching, fetcher.view
+            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view
+            self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if self._checks_age else readers
             self._expose_readers()
             self._reader = attachment.reader
 

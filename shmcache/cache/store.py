@@ -3,21 +3,21 @@
 import contextlib
 import math
 import os
-import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from .._engine import is_interrupt
-from ..errors import CommandFailed, DataError, ShmcacheError
-from ..limits import CACHE_SCAN_KEYS, FUNCTION_TAG_S
+from ..errors import CommandFailed, DataError, OutcomeUnknown, ShmcacheError
+from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
 from .drivers import Driver, failed_at, run
 from .near import note_sent
 from .outage import UNREACHED, is_outage
 from .repair import delete_unchanged
+from .scans import Scan
 from .state import MISSING, UNSURE
 from .values import Envelope, Generations, envelope_of
 
@@ -150,7 +150,7 @@ class Store:
         new = [(tag, os.urandom(_GENERATION_BYTES)) for tag in tags]
         commands = [("SET", *pair, "NX", "GET", *expiry(self._with_margin(life_ms))) for pair in new]
         long_ms = None if life_ms is None else life_ms + FUNCTION_TAG_S * 1000
-        found = await self.driver.batch(commands + [self.outlast(tag, long_ms if tag == lasting else life_ms) for tag in tags])
+        found, _ = await self.driver.persevere(commands + [self.outlast(tag, long_ms if tag == lasting else life_ms) for tag in tags])
         generations = [(tag, own if old is None else old) for (tag, own), old in zip(new, found, strict=False)]
         for tag, generation in generations:
             if len(generation) != _GENERATION_BYTES:
@@ -240,14 +240,18 @@ class Store:
             data = await self.encode(name, value, 0, await self.generations(keys, life_ms))
             entry = Entry()
             # A value that `get` would not return is replaced.
-            while not await self.driver.call("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms)):
+            while True:
+                (is_stored,), is_repeated = await self.driver.persevere([("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms))])
+                if is_stored:
+                    return True
                 (entry,) = await self.read([name])
+                if entry.is_usable() and is_repeated:
+                    raise OutcomeUnknown(f"add of {key!r:.80} met a failover; the key's value may be this caller's or another's")
                 if entry.is_usable():
                     return False
         except UNREACHED as error:
             state.tolerate(error)
             return False
-        return True
 
     async def touch(self, key: Key, ttl: Ttl) -> bool:
         name, life_ms, call = self.state.name(key), ttl_ms(ttl, self.state.ttl_ms), self.driver.call
@@ -330,17 +334,11 @@ class Store:
         if not self.state.prefix:
             await self.driver.call("FLUSHDB", needed=True)
             return
-        with contextlib.suppress(CommandFailed):
-            # Keys that are being loaded are not found by SCAN. An older server has neither leases nor this command.
-            await self.driver.call("UNLEASE", self.state.prefix, needed=True)
-        cursor = 0
-        while True:
-            cursor, names = await self.scan(cursor)
-            await self.driver.batch([("DEL", name) for name in names], needed=True)
-            if not cursor:
-                return
-
-    async def scan(self, cursor: int, *options: str) -> Any:
-        """One step through the keys with the prefix."""
-        pattern = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", self.state.prefix) + b"*"
-        return await self.driver.call("SCAN", cursor, "MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, *options, needed=True)
+        scan = Scan(self.driver)
+        while not scan.is_done:
+            if scan.is_at_start:
+                with contextlib.suppress(CommandFailed):
+                    # Keys that are being loaded are not found by SCAN. An older server has neither leases nor this command.
+                    await self.driver.call("UNLEASE", self.state.prefix, needed=True)
+                await self.driver.catch_up()
+            await self.driver.batch([("DEL", name) for name in await scan.step()], needed=True)

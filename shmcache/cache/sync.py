@@ -11,7 +11,7 @@ from .base import BaseCache
 from .drivers import run
 from .holds import BlockingLock, BlockingSemaphore
 from .keys import key_from
-from .listing import next_keys, remaining_ttl
+from .listing import key_scan, next_keys, remaining_ttl
 from .loads import compute, compute_many
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result
 from .signatures import KeyOption
@@ -127,18 +127,18 @@ class Cache(BaseCache):
 
     def keys(self) -> Iterator[Any]:
         """Iterate over the keys that have a value, without the prefix, using SCAN. Int keys come
-        back as str.
+        back as str. After a failover the scan starts again, and repeats keys.
         """
-        cursor = 0
-        while True:
-            cursor, names = run(next_keys(self._threads, cursor))
-            yield from map(key_from, names)
-            if not cursor:
-                return
+        scan = key_scan(self._threads)
+        while not scan.is_done:
+            yield from map(key_from, run(next_keys(self._threads, scan)))
 
     def count(self) -> int:
         """Return the number of keys, like `len`. It scans the instance."""
-        return sum(1 for _ in self.keys())
+        scan, total = key_scan(self._threads), 0
+        while not scan.is_done:
+            total = (0 if scan.is_at_start else total) + len(run(next_keys(self._threads, scan)))
+        return total
 
     def delete(self, key: Key) -> bool:
         """Delete a key and return whether it existed. A load of it that is in progress will not be stored."""

@@ -77,11 +77,18 @@ class Word(IntEnum):
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
     UPSTREAM_COORDINATES = 12
     """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
+    STANDBY_LIBRARIES = 13
+    """Of a cluster's primary: `digest_word` of the function libraries that all its standbys have; 0: not known."""
 
 
 IN_CLUSTER: Final = 1 << 62
 STANDBY_ABSENT: Final = 1 << 61
 """A standby has no row: nothing counts as acknowledged."""
+
+
+def digest_word(digest: str) -> int:
+    """The start of a hexadecimal digest; 0 for an empty one."""
+    return int(digest[:16] or "0", 16)
 
 
 @dataclass(frozen=True, slots=True)

@@ -95,9 +95,10 @@ def test_a_cancelled_request_that_arrives_after_its_withdrawal_leaves_no_lock(in
     send = cache._state.renewals._send
 
     def overtake(commands):
-        send(commands)
+        results = send(commands)
         if delayed:
             arrived.append(client.execute_command(*delayed.pop()))
+        return results
 
     monkeypatch.setattr(cache.client, "execute_command", lambda *command, **_: delayed.append(command) or asyncio.Future())
     monkeypatch.setattr(cache._state.renewals, "_send", overtake)

@@ -86,7 +86,7 @@ def test_a_tuple_without_a_stable_form_is_refused(local, key):
 
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_iteration_and_len_agree_with_get(instance, client, prefix, way, monkeypatch):
-    monkeypatch.setattr("shmcache.cache.store.CACHE_SCAN_KEYS", 5)
+    monkeypatch.setattr("shmcache.cache.scans.CACHE_SCAN_KEYS", 5)
 
     async def listed():
         async with shmcache.aio.Cache(getattr(instance, way), prefix=prefix) as cache:

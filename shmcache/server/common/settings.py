@@ -162,6 +162,7 @@ class HubSettings(Settings):
     notify: str
     upstream: tuple[str, ...]
     security: dict[str, str]
+    in_cluster: bool = False
 
     @property
     def endpoints(self) -> tuple[str, ...]:

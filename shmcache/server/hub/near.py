@@ -17,6 +17,7 @@ from ...limits import (
     NEAR_SESSIONS_MAX,
     NEAR_WAIT_MS_MAX,
 )
+from ...protocol.cluster import ClusterRegion, Word
 from ...protocol.directory import Directory
 from .near_logs import LostTrack, NearLogs
 
@@ -60,8 +61,10 @@ def _names(names: list[Any]) -> list[bytes]:
 class NearSessions:
     """It reads the logs only while there is a session."""
 
-    def __init__(self, directory: Directory, log: Any) -> None:
-        self._directory, self._log = directory, log
+    def __init__(self, directory: Directory, log: Any, cluster: ClusterRegion | None = None) -> None:
+        self._directory, self._log, self._cluster = directory, log, cluster
+        self._epoch = 0
+        """Of the primary lease under which the sessions began."""
         self._logs: NearLogs | None = None
         self._sessions: dict[int, _Session] = {}
         self._dependents: dict[bytes, set[_Copy]] = {}
@@ -104,7 +107,18 @@ class NearSessions:
             self._answer(session, kept)
         return None
 
+    def _lease_epoch(self) -> int:
+        """0 at a cluster node without the primary lease. Another node may take writes that this hub never sees."""
+        if self._cluster is None:
+            return 1
+        epoch = self._cluster.word(Word.LEASE_EPOCH)
+        return epoch if self._cluster.lease_left_us() > 0 else 0
+
     def _open(self) -> int:
+        if not (epoch := self._lease_epoch()):
+            raise LimitExceeded("near: in a cluster only the primary serves near caches")
+        if self._logs is None:
+            self._epoch = epoch
         if len(self._sessions) >= NEAR_SESSIONS_MAX:
             raise LimitExceeded(f"near: the hub serves at most {NEAR_SESSIONS_MAX} near caches")
         try:
@@ -157,6 +171,8 @@ class NearSessions:
             return
         concerned = set()
         try:
+            if self._lease_epoch() != self._epoch:
+                raise LostTrack("the primary lease has ended")
             for key, stays_until_ms in self._logs.changes(self._dependents):
                 for copy in [copy for copy in self._dependents.get(key, ()) if copy.ends_ms > stays_until_ms]:
                     self._unlink(copy)

@@ -20,6 +20,7 @@ from ...limits import (
     SOCKETS_MAX,
 )
 from ...protocol.channels import CHANNEL, PROBE, probed_topic
+from ...protocol.cluster import ClusterRegion
 from ...protocol.directory import Directory
 from ...protocol.security import Security
 from ...protocol.streams import stream_path
@@ -71,7 +72,7 @@ class Hub:
         self._link = UpstreamLink(
             self._context, self._selector, self.core, self._security, settings.message_bytes, log
         )
-        self._near = NearSessions(self._directory, log)
+        self._near = NearSessions(self._directory, log, ClusterRegion.open(settings.instance) if settings.in_cluster else None)
         self._requests = Requests(
             self.core, settings.message_bytes, self._link.forward, self.set_upstreams, self._figures, self.notify,
             self._flush, self._near,

@@ -63,6 +63,8 @@ class RelayCalls:
                     self._shard(arguments), arguments["slots"], int(arguments["now_ms"]), int(arguments["most"]), bool(arguments.get("keys_only"))
                 )
                 return {"entries": [list(entry) for entry in found]}
+            case "libraries" if self._steering is not None:
+                return self._steering.library_acks.answer(str(arguments.get("replica", "")), str(arguments["known"]))
             case "libraries":
                 return relay.libraries.answer(str(arguments["known"]))
             case "arrivals":

@@ -152,7 +152,7 @@ class RelayProcess:
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
         self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, self._log)
         if settings.in_cluster:
-            self.steering = Steering(self.relay, ClusterRegion.open(name))
+            self.steering = Steering(self.relay, ClusterRegion.open(name), self.request)
         self._calls = RelayCalls(self.relay, self._directory, self.steering)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
@@ -340,6 +340,8 @@ class RelayProcess:
         if call == "stopping" and self.steering is not None:
             for link in self.relay.links.values():
                 link.fail(f"the relay of {link.address} is stopping")
+        elif call == "libraries_changed":
+            self.relay.libraries.ask_soon()
         elif call == "promote" and self.steering is None:
 
             def promoted(error: Exception | None) -> None:

@@ -97,6 +97,10 @@ def keys_of_all(commands: list[list[Any]]) -> list[bytes] | None:
     return found
 
 
+class MayChangeLibraries(Exception):
+    """A batch has a FUNCTION command, and nothing of it was executed."""
+
+
 class Told:
     """What a script has called, for those who monitor, or cache what it reads: as much of it as is shown."""
 
@@ -131,6 +135,8 @@ class Scripts:
         self._bytes = 0
         self.texts = SharedTexts(settings.folder, settings.instance, settings.shard, settings.shards)
         self._flushes = owner.script_flushes
+        self.library_changes = 0
+        """Counts the FUNCTION commands that may have changed the libraries."""
         self._in_batch = self._is_part = self._may_write = False
         self._caller: Caller | None = None
         """For whom the script runs that runs now; None: somebody who may do everything."""
@@ -176,12 +182,14 @@ class Scripts:
         }
 
     # --- batches ------------------------------------------------------------------------------------
-    def execute(self, payload: bytes, flags: int, prepares: tuple[int, int] | None = None) -> bytes:
+    def execute(self, payload: bytes, flags: int, prepares: tuple[int, int] | None = None, *, keeps_libraries: bool = False) -> bytes:
         """Run a batch with the flag SCRIPTS: its reply. `prepares`: (token, decider) of a transaction that is to be prepared, not committed.
 
-        Raises ProtocolError, LimitExceeded.
+        Raises ProtocolError, LimitExceeded, and with `keeps_libraries` MayChangeLibraries.
         """
         commands = codec.decode_commands(payload)
+        if keeps_libraries and any(type(command[0]) in (str, bytes) and command[0].upper() in ("FUNCTION", b"FUNCTION") for command in commands):
+            raise MayChangeLibraries
         self._in_batch = bool(flags & frames.TRANSACTION)
         most = _engine.MAX_TRANSACTION_COMMANDS if self._in_batch else _engine.MAX_BATCH_COMMANDS
         if len(commands) > most:
@@ -328,6 +336,7 @@ class Scripts:
                 if args[1].upper() in CHANGING and self._owner.stats()["replica"]:
                     # Refused by the engine as any write is, with the primary's address.
                     self._engine("PERSIST", [b"PERSIST", b""])
+                self.library_changes += args[1].upper() in CHANGING
                 return self.functions.command(self.lua, args)
         keys, argv = split_keys(args, "Bad number of keys provided")
         function = self.functions.find(self.lua, args[1].decode("latin-1"))

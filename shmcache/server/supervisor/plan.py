@@ -269,6 +269,7 @@ def hub_settings(config: Config, plan: Plan) -> HubSettings:
         replay_bytes=channels.channel_replay_bytes,
         notify=channels.notify,
         upstream=tuple(channels.channels_upstream),
+        in_cluster=bool(config.cluster.cluster),
         security=security_settings(config),
         gid=plan.gid,
         log_level=config.log.log_level,

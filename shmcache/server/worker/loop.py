@@ -34,10 +34,11 @@ from ..common.histograms import latency_histograms
 from ..common.role import StopFlag
 from ..common.settings import WorkerSettings
 from ..common.stats import worker_stats
-from ..scripting.scripts import Scripts
+from ..scripting.scripts import MayChangeLibraries, Scripts
 from . import refused_writes
 from .administration import Administration
 from .held_queues import HeldQueues
+from .library_waits import LibraryWaits
 from .listener import Doors, Message
 from .peers import PeerCalls, join
 from .prepared_parts import CALLS as TRANSACTION_CALLS
@@ -79,6 +80,7 @@ class Service:
         self._replicating = Replicating(owner, settings, self._doors.watch, log)
         self._queues = HeldQueues(self._doors, self._replicating)
         self._scripts = Scripts(owner, settings, log)
+        self._library_waits = LibraryWaits(settings, self._replicating)
         self._doors.run_scripts = self._run_scripts
         self._preparing = Preparing(owner, self._scripts, self._replicating, settings, log)
         self._administration = Administration(settings, self._doors.watch, log)
@@ -145,12 +147,14 @@ class Service:
     @property
     def _holds(self) -> bool:
         """Whether replies wait for replicas or the disk."""
-        return bool(self._replicating.holding or self._doors.holds)
+        return bool(self._replicating.holding or self._doors.holds or self._library_waits.waiting)
 
     def _review(self) -> None:
         """Let the replies go that have waited long enough."""
         self._replicating.is_rung = False
-        if self._is_fenced():
+        is_fenced = self._is_fenced()
+        self._library_waits.review(math.inf if is_fenced else time.monotonic())
+        if is_fenced:
             for message in self._queues.take_all():
                 self._refuse_late(message, frames.unpack_header(message[-2]))
             return self._replicating.review(math.inf)
@@ -197,8 +201,8 @@ class Service:
     def _run_scripts(self, payload: bytes, flags: int) -> bytes | None:
         """The reply to a batch for which nobody waits but its sender; None if `_answer` has to say what is wrong with it."""
         try:
-            return self._scripts.execute(payload, flags)
-        except (ProtocolError, LimitExceeded):
+            return self._scripts.execute(payload, flags, keeps_libraries=self._settings.in_cluster)
+        except (ProtocolError, LimitExceeded, MayChangeLibraries):
             return None
 
     def _supersede(self, old: Message, new: Message) -> None:
@@ -245,6 +249,7 @@ class Service:
         except ProtocolError as error:
             return self._refuse(message[:-2], header, "PROTOCOL", str(error))
         before = self._owner.log_position if watched else 0
+        library_changes = self._scripts.library_changes
         self._owner.request = request_id
         try:
             if flags & frames.SCRIPTS:
@@ -264,6 +269,9 @@ class Service:
         rests = self._owner.take_rests()
         if needs_lease and self._owner.lease_epoch() != lease:
             return self._refuse_late(message, header)
+        if needs_lease and self._scripts.library_changes != library_changes:
+            release = partial(self._release_library_change, message, header, ack, options, rests)
+            return self._library_waits.add(options.get("ack_timeout_ms"), release)
         if rests and (ack != 0 or replicating.disk.holds):
             return self._hold_across(message, header, ack, options, rests)
         # Also a write that found nothing to do: why there was nothing to do may still be on its way. (A DEL that is sent again finds
@@ -275,6 +283,14 @@ class Service:
                 self._queues.learn(asked[: len(asked) - len(payload)], options, ack)
             return self._hold(message, header, ack, options)
         self._doors.send(message)
+
+    def _release_library_change(
+        self, message: Message, header: frames.Header, ack: Ack, options: dict[str, Any], rests: list[int], is_at_standby: bool
+    ) -> None:
+        """The batch may also have writes that wait for replicas or the disk."""
+        if is_at_standby and (ack != 0 or self._replicating.disk.holds):
+            return self._hold_across(message, header, ack, options, rests or [])
+        self._release(message, header, int(is_at_standby), 1, True)
 
     def _answer_reads(self, message: Message, header: frames.Header, batch: bytes, refusal: Refusal) -> None:
         """Refuse a batch, unless only writes are refused and it does not write. Its reply waits for no replica or disk."""

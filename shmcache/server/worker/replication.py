@@ -11,7 +11,7 @@ from ...protocol import codec, frames
 from ...protocol.directory import SLOTS
 from ...protocol.doorbell import Doorbell, Ringer
 from ...protocol.needs import Ack, needed, parse_ack
-from ...protocol.replication import ReplicationRegion, Word
+from ...protocol.replication import ReplicationRegion, Word, digest_word
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 from .durability import Disk
@@ -143,9 +143,11 @@ class Replicating:
         if "ack" not in options:
             return self.ack
         try:
-            return parse_ack(options["ack"])
+            ack = parse_ack(options["ack"])
         except Exception as error:
             raise ProtocolError(str(error)) from None
+        # `Cache` asks for the standby by default, which must not weaken the instance's own setting.
+        return self.ack or ack if ack == "standby" else ack
 
     def hold(self, ack: Ack, options: dict[str, Any], release: Callable[[int, int, bool], None], *, durable: bool = False) -> None:
         """Hold a reply until everything in the log up to now is acknowledged, and on the disk if `durable`."""
@@ -188,6 +190,13 @@ class Replicating:
         # Only the standby can take over, so no write counts as acknowledged before the standby has it.
         standby = region.standby_position(self._shard)
         return Acks([min(position, standby) for position in positions] if standby else [], replicas, standby is not None)
+
+    def standby_has_libraries(self, digest: str) -> bool:
+        """True also if there is no standby."""
+        region = self._region
+        if region is None or region.standby_position(self._shard) is None:
+            return True
+        return region.word(Word.STANDBY_LIBRARIES) == digest_word(digest)
 
     # --- the relay's calls --------------------------------------------------------------------------
     def call(self, name: str, arguments: dict[str, Any]) -> Any:

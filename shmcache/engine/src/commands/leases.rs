@@ -84,6 +84,7 @@ struct Options<'a> {
     detail: bool,
     renew: Option<u64>,
     permits: Option<u64>,
+    reclaim: bool,
 }
 
 impl<'a> Options<'a> {
@@ -99,6 +100,7 @@ impl<'a> Options<'a> {
                 b"DETAIL" => options.detail = true,
                 b"RENEW" if args.len() == 2 => options.renew = Some(value("a token", ANY)?),
                 b"PERMITS" => options.permits = Some(value("PERMITS", 1..=MAX_LEASES as u64)?),
+                b"RECLAIM" if args.len() == 3 && options.permits.is_some() => options.reclaim = true,
                 b"UNTIL" => options.until = Some(Condition::parse(&mut words.by_ref().copied())?),
                 _ => return Err(Fail::syntax()),
             }
@@ -147,6 +149,9 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
             owner.leases.grant(claim, 1, hold_ms, 0);
         }
         say_token((is_held || is_released).then_some(token), "VOID", out);
+    } else if options.reclaim {
+        let most = owner.reclaim_ms().and(options.permits).unwrap_or(0);
+        say_token(owner.leases.reclaim(claim, most as usize, hold_ms), "VOID", out);
     } else if let Some(dismissal) = owner.leases.dismissal() {
         match dismissal {
             Dismissal::Withdrawn => say("BUSY", 0, out),
@@ -155,6 +160,9 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
     } else if let Some(condition) = &options.until {
         let is_ready = condition.take_turn(owner, claim, hold_ms, options.wait_ms);
         say(if is_ready { "READY" } else { "BUSY" }, 0, out);
+    } else if let Some(left_ms) = reserved_ms(owner, claim) {
+        owner.leases.wait(claim, options.wait_ms, Some(left_ms));
+        say("BUSY", 0, out);
     } else if claim.want == Want::Permit || !say_loaded(owner, claim.key, &options, out)? {
         let stamp = next_stamp(owner.last_stamp(), owner.now_us);
         let token = owner
@@ -168,6 +176,12 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         say_token(token, "BUSY", out);
     }
     Ok(())
+}
+
+/// How long a request for a new permit has to wait, because holders from before a failover may have all of them.
+fn reserved_ms(owner: &Owner, claim: Claim) -> Option<u64> {
+    let is_new = claim.want == Want::Permit && owner.leases.token_of(claim).is_none();
+    is_new.then(|| owner.reclaim_ms()).flatten()
 }
 
 /// Reply with the key's new value or remembered failure. False if it has neither.

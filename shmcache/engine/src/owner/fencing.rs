@@ -13,6 +13,8 @@ pub const LEASE_UNTIL_AT: u64 = 64;
 pub const LEASE_EPOCH_AT: u64 = 72;
 /// The epoch of a shard that is in no cluster.
 const UNFENCED: u64 = 1;
+/// How long a shard that resumes writing grants permits only to their former holders.
+const RECLAIM_US: u64 = 2_000_000;
 
 #[derive(Default)]
 pub struct Fence {
@@ -21,6 +23,10 @@ pub struct Fence {
     checked_us: u64,
     /// The result of the latest check. It does not change within a batch.
     pub is_closed: bool,
+    /// The epoch at the latest check; 0 if the shard was fenced.
+    epoch: u64,
+    /// When the shard last resumed writing.
+    resumed_us: u64,
 }
 
 impl Fence {
@@ -30,11 +36,23 @@ impl Fence {
         self.checked_us = now_us(self.checked_us);
         let epoch = region.word(LEASE_EPOCH_AT);
         self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT);
-        if self.is_closed {
-            0
-        } else {
-            epoch
+        let epoch = if self.is_closed { 0 } else { epoch };
+        if epoch != self.epoch {
+            (self.epoch, self.resumed_us) = (epoch, self.checked_us);
         }
+        epoch
+    }
+
+    /// The shard leaves replica mode. A paused primary is in that mode, and keeps its lease.
+    pub fn note_promotion(&mut self) {
+        self.resumed_us = boot_us();
+    }
+
+    /// The time that is left for holders to reclaim permits which this shard does not know. None outside of a cluster.
+    pub fn reclaim_ms(&self) -> Option<u64> {
+        self.region.as_ref()?;
+        let left_us = (self.resumed_us + RECLAIM_US).saturating_sub(boot_us());
+        (left_us > 0).then(|| left_us.div_ceil(1000))
     }
 }
 
@@ -55,6 +73,11 @@ impl Owner {
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
         self.fence.epoch_at(|checked_us| checked_us)
+    }
+
+    /// See `Fence::reclaim_ms`.
+    pub fn reclaim_ms(&self) -> Option<u64> {
+        self.fence.reclaim_ms()
     }
 
     /// The shard takes part in a batch that another shard has admitted.

@@ -244,6 +244,21 @@ impl LeaseTable {
         self.issue(claim, hold_ms, stamp)
     }
 
+    /// Renew the holder's permit. If it has none, it gets one ahead of all waiters while fewer than `most` are out.
+    pub fn reclaim(&mut self, claim: Claim, most: usize, hold_ms: u64) -> Option<u64> {
+        let Some(token) = self.token_of(claim) else {
+            let given = self.queue(claim.want, claim.key).map_or(0, |queue| queue.tokens.len());
+            return if given < most { self.issue(claim, hold_ms, 0) } else { None };
+        };
+        if self.leases[&token].line & SHARED_LINE != 0 {
+            // The holder's node may have become the primary: from now on the permit ends with the holder's line.
+            self.hold(claim, token, hold_ms);
+        } else {
+            self.renew(token, hold_ms);
+        }
+        Some(token)
+    }
+
     /// Whether the claim's holder gets its group's turn. The turn ends with the next write to the key, or after `hold_ms`.
     pub fn take_turn(&mut self, claim: Claim, hold_ms: u64) -> bool {
         let turn = Claim {

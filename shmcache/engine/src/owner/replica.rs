@@ -21,6 +21,7 @@ impl Owner {
             self.leases.end_all();
         }
         if is_promoted {
+            self.fence.note_promotion();
             self.evict_excess_gradually();
             if self.node == 0 {
                 // A promotion ends the full sync, so its walks no longer keep the index from shrinking.

@@ -1,0 +1,71 @@
+"""Which of a cache's commands wait for replicas (docs/internals/cluster.md). No I/O."""
+
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from ..client.core import ClientCore
+from ..client.options import NO_OPTIONS, RequestOptions
+from ..client.routes import LocalRoute
+from ..errors import ConfigError, DataError
+from ..protocol.needs import Ack
+from ..protocol.replication import Word
+from .arguments import Seconds, milliseconds
+from .background import Command
+
+_Client = TypeVar("_Client", bound=ClientCore)
+_DELETIONS: Final = frozenset({"DEL", "DELEX", "GETDEL", "FLUSHDB", "UNLEASE"})
+_ACK_SHARE: Final = 0.8
+"""Of the cache's timeout. The rest is for NotReplicated to arrive."""
+
+
+def request_options(ack: Ack | None, max_staleness: Seconds | None, timeout: float) -> RequestOptions:
+    """The options of a cache's client. Raises ConfigError."""
+    if ack is None and max_staleness is None:
+        return NO_OPTIONS
+    try:
+        most_s = None if max_staleness is None else milliseconds(max_staleness, "max_staleness", 0.001) / 1000
+    except DataError as error:
+        raise ConfigError(str(error)) from None
+    return RequestOptions(ack=ack, ack_timeout=timeout * _ACK_SHARE if ack else None, max_staleness=most_s)
+
+
+def in_cluster(client: ClientCore) -> bool:
+    """False also if the client has not reached its server yet."""
+    route = client._route
+    region = route._replication_region() if isinstance(route, LocalRoute) else None
+    return region is not None and bool(region.word(Word.STANDBY_ROWS))
+
+
+def node_of(client: ClientCore) -> object:
+    """It changes with the primary, and with the node that answers the client's reads."""
+    route = client._route
+    region = route._replication_region() if isinstance(route, LocalRoute) and in_cluster(client) else None
+    return region and region.word(Word.EPOCH)
+
+
+def is_critical(command: Command) -> bool:
+    """Whether losing it in a failover would bring back a deleted value, or give a key to a second caller."""
+    if command[0] == "SET":
+        return command[3:4] in (("IFSTAMP",), ("IFEQ",))
+    return command[0] in _DELETIONS or (command[0] == "PEXPIRE" and command[2] == 0)
+
+
+def _is_transient(command: Command) -> bool:
+    """Leases are not replicated."""
+    return command[0] in ("LEASE", "LEAVE")
+
+
+def without_ack(client: _Client) -> _Client:
+    return client.with_options(ack=0) if client._options.ack or in_cluster(client) else client
+
+
+def client_for(client: _Client, commands: Sequence[Command]) -> _Client:
+    """The client with the `ack` that these commands need."""
+    if not commands or not (client._options.ack or in_cluster(client)):
+        return client
+    if all(map(_is_transient, commands)):
+        return client.with_options(ack=0)
+    if client._options.ack is None and any(map(is_critical, commands)):
+        # The call times out first, so a silent standby counts as an outage.
+        return client.with_options(ack="standby", ack_timeout=client.timeout / _ACK_SHARE)
+    return client

@@ -1,0 +1,38 @@
+"""A scan of the keys that have a cache's prefix."""
+
+import re
+
+from ..errors import Unavailable
+from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
+from .acks import node_of
+from .drivers import Driver
+
+
+class Scan:
+    """In a cluster it starts again after a failover, because a cursor belongs to one node."""
+
+    def __init__(self, driver: Driver, *options: str) -> None:
+        self.driver = driver
+        pattern = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", driver.state.prefix) + b"*"
+        self._options = ("MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, *options)
+        self._cursor = self._restarts = 0
+        self._node: object = None
+        self.is_done = False
+
+    @property
+    def is_at_start(self) -> bool:
+        return not self._cursor
+
+    async def step(self) -> list[bytes]:
+        """The next keys. Raises Unavailable after too many failovers."""
+        if self.is_at_start:
+            await self.driver.open(needed=True)
+            self._node = node_of(self.driver.client)
+        cursor, names = await self.driver.call("SCAN", self._cursor, *self._options, needed=True)
+        if node_of(self.driver.client) == self._node:
+            self._cursor, self.is_done = cursor, not cursor
+            return list(names)
+        self._cursor, self._restarts = 0, self._restarts + 1
+        if self._restarts > CACHE_SCAN_RESTARTS_MAX:
+            raise Unavailable(f"a scan of the cache's keys was interrupted by {self._restarts} failovers")
+        return []
