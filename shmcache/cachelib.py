@@ -7,6 +7,7 @@ from typing import Any
 from cachelib import BaseCache
 
 from .cache.backend import BackendCache, namespace, pickle_errors
+from .client.url import Url
 from .limits import CACHE_TTL_S_MAX
 
 __all__ = ["ShmCache"]
@@ -25,7 +26,7 @@ class ShmCache(BaseCache):
 
     def __init__(
         self,
-        url: str | None = None,
+        url: Url | None = None,
         default_timeout: int | timedelta = 300,
         key_prefix: str | None = None,
         ignore_delete_many_errors: bool = True,

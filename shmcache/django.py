@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .cache.backend import BackendCache, namespace, pickle_errors, seal_keys
 from .cache.state import MISSING, UNSURE
+from .client.url import Url
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 
@@ -43,8 +44,8 @@ def _test_worker() -> int:
 
 
 def _cache_of(location: object, key_prefix: str, options: Mapping[str, Any]) -> BackendCache:
-    if not isinstance(location, str | None):
-        raise ImproperlyConfigured("shmcache: LOCATION must be one address, shm://NAME or tcp://HOST:PORT")
+    if not isinstance(location, str | list | tuple | None):
+        raise ImproperlyConfigured("shmcache: LOCATION must be shm://NAME, tcp://HOST:PORT, or a list of a cluster's tcp:// addresses")
     secrets = _secrets()
     worker = _test_worker()
     identity = repr((location, key_prefix, options, secrets, worker))
@@ -88,13 +89,14 @@ os.register_at_fork(after_in_child=_CacheAfterFork.forget)
 class Cache(BaseCache):  # type: ignore[misc]
     """A Django cache backend: `"BACKEND": "shmcache.django.Cache"`.
 
-    `LOCATION` is the address, and `OPTIONS` holds other arguments of `shmcache.Cache`. `close`, which Django
-    calls after each request, does nothing: the process keeps its connections.
+    `LOCATION` is the address, or a list of a cluster's nodes. `OPTIONS` holds other arguments of
+    `shmcache.Cache`. `close`, which Django calls after each request, does nothing: the process keeps its
+    connections.
     """
 
     _cache = _CacheAfterFork()
 
-    def __init__(self, location: str | None, params: Mapping[str, Any]) -> None:
+    def __init__(self, location: Url | None, params: Mapping[str, Any]) -> None:
         super().__init__(params)
         self._settings = (location, str(self.key_prefix), params.get("OPTIONS", {}))
         self.__dict__["_cache"] = _cache_of(*self._settings)

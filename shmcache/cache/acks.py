@@ -5,10 +5,9 @@ from typing import Final, TypeVar
 
 from ..client.core import ClientCore
 from ..client.options import NO_OPTIONS, RequestOptions
-from ..client.routes import LocalRoute
+from ..client.routes import RouterRoute
 from ..errors import ConfigError, DataError
 from ..protocol.needs import Ack
-from ..protocol.replication import Word
 from .arguments import Seconds, milliseconds
 from .background import Command
 
@@ -31,16 +30,14 @@ def request_options(ack: Ack | None, max_staleness: Seconds | None, timeout: flo
 
 def in_cluster(client: ClientCore) -> bool:
     """False also if the client has not reached its server yet."""
-    route = client._route
-    region = route._replication_region() if isinstance(route, LocalRoute) else None
-    return region is not None and bool(region.word(Word.STANDBY_ROWS))
+    return client._route.set_epoch is not None
 
 
 def node_of(client: ClientCore) -> object:
     """It changes with the primary, and with the node that answers the client's reads."""
     route = client._route
-    region = route._replication_region() if isinstance(route, LocalRoute) and in_cluster(client) else None
-    return region and region.word(Word.EPOCH)
+    current = route.nodes.current if isinstance(route, RouterRoute) and route.nodes else None
+    return route.set_epoch, current and current[0]
 
 
 def is_critical(command: Command) -> bool:

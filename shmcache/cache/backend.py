@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, cast
 from urllib.parse import quote
 
+from ..client.url import Url
 from ..errors import (
     ConfigError,
     DataError,
@@ -38,7 +39,7 @@ def seal_keys(secrets: Iterable[object]) -> list[bytes]:
     return [hmac.digest(secret, _SEAL_PURPOSE, "sha256") for secret in given]
 
 
-def namespace(framework: str, key_prefix: str | None, url: str | None = None, home: str = "") -> str:
+def namespace(framework: str, key_prefix: str | None, url: Url | None = None, home: str = "") -> str:
     """The prefix of a backend's keys. No prefix begins with another, so `clear` stays within it.
 
     Applications that name neither an instance nor a prefix meet in the user's own instance without knowing of
@@ -87,7 +88,7 @@ class ProjectCache(BackendCache):
     functions of `__main__` also the script.
     """
 
-    def __init__(self, url: str | None = None, **options: Any) -> None:
+    def __init__(self, url: Url | None = None, **options: Any) -> None:
         super().__init__(url, **options)
         self._of_script = self._threads
         if self._state.is_shared_by_projects:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, Unpack, overload
 
-from ..client.url import OPTIONS, given_url
+from ..client.url import OPTIONS, Url, given_url
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl
@@ -21,7 +21,7 @@ class BaseCache:
 
     def __init__(
         self,
-        url: str | None = None,
+        url: Url | None = None,
         *,
         prefix: str | bytes = "",
         ttl: Seconds | None = None,

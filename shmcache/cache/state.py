@@ -126,7 +126,7 @@ class State:
         self._warned_at: dict[str, float] = {}
         address = parse(url)
         self._is_local = not address.endpoint
-        self.dropped = dropped_at(f"{address.instance} {address.endpoint}" if url else "")
+        self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
         self.closings = 0
         self.plain_leases_until = 0.0
         """Until then (monotonic) the server is taken for one without the lease options KEEP and DETAIL."""

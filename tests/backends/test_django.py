@@ -139,6 +139,6 @@ def test_a_site_goes_on_without_a_server(instance):
 
 def test_bad_settings_are_named(instance):
     with pytest.raises(ImproperlyConfigured, match="LOCATION"):
-        Cache([instance.url], {})
+        Cache({"url": instance.url}, {})
     with pytest.raises(ImproperlyConfigured, match="pool_class"):
         Cache(instance.url, {"OPTIONS": {"pool_class": "x"}})

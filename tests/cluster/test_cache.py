@@ -12,8 +12,10 @@ import pytest
 
 import shmcache
 import shmcache.aio
+from shmcache.cache import near, scans
 from shmcache.errors import (
     ConfigError,
+    LimitExceeded,
     LockLost,
     NotReplicated,
     TooStale,
@@ -235,3 +237,40 @@ def test_channels_join_all_nodes_also_after_a_failover(nodes):
                     wait_until(partial(receives, subscriber, write, event), SETTLE_S, "a notification")
             if not turn:
                 hand_over(nodes)
+
+
+@pytest.mark.parametrize("method", ["clear", "count"])
+def test_a_scan_starts_again_at_the_new_primary(nodes, connect, monkeypatch, method):
+    cache, steps, step = connect([node.tcp for node in nodes.settle()]), [], scans.Scan.step
+    cache.set_many(dict.fromkeys(range(600), 0))
+
+    async def interrupted(scan):
+        steps.append(scan)
+        if len(steps) == 5:
+            hand_over(nodes)
+            # A refused write makes the client move.
+            cache.delete("other")
+        return await step(scan)
+
+    monkeypatch.setattr(scans, "CACHE_SCAN_KEYS", 20)
+    monkeypatch.setattr(scans.Scan, "step", interrupted)
+    found = getattr(cache, method)()
+    assert len(steps) > 5
+    assert (found, cache.count()) == ((None, 0) if method == "clear" else (600, 600))
+
+
+def test_only_the_primary_serves_near_caches(nodes, connect):
+    primary, standby = nodes.settle()
+    cache = connect([standby.tcp, primary.tcp], near=10)
+    cache.set("key", "old")
+    with (
+        shmcache.connect(f"{standby.tcp}?direct=true") as client,
+        pytest.raises(LimitExceeded, match="only the primary"),
+    ):
+        near._ask(client)
+    wait_until(lambda: cache.get("key") and cache.stats()["near_hits"], SETTLE_S, "a near hit")
+    hand_over(nodes)
+    wait_until(lambda: not cache.stats()["near_entries"], SETTLE_S, "an empty near cache")
+    connect(standby.url).set("key", "new")
+    hits = cache.stats()["near_hits"]
+    wait_until(lambda: cache.get("key") == "new" and cache.stats()["near_hits"] > hits, SETTLE_S, "a new hit")
