@@ -165,70 +165,34 @@ def _options_for(endpoint: str, url: str | None) -> dict[str, str]:
 
 
 class ControlChannel:
-    """Control calls over one DEALER per endpoint, one call at a time."""
+    """The command line's control calls, with the keys that a URL names."""
 
     def __init__(self, timeout: float, url: str | None = None) -> None:
         """`url`: of the router, for the keys that it may need. Raises ConfigError."""
-        import zmq
+        from shmcache.protocol.control import Caller
 
-        self._zmq = zmq
-        self._context = zmq.Context()
-        self._sockets: dict[str, Any] = {}
-        self._watches: dict[str, Any] = {}
+        self._caller = Caller(self._prepare, is_interactive=True)
         self._url = url
         self._timeout = timeout
-        self._request_id = 0
 
     def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0) -> Any:
         """Result of one control call. Raises Unavailable, NotAuthorized, CacheTimeout, ResponseError, ProtocolError."""
-        from shmcache.errors import CacheTimeout
-        from shmcache.limits import CLIENT_POLL_MS
-        from shmcache.protocol import codec, frames
+        from shmcache.protocol.control import Call
 
-        socket = self._sockets.get(endpoint) or self._connect(endpoint)
-        self._request_id += 1
-        deadline = time.monotonic() + self._timeout
-        flag, deadline_us = frames.deadline_at(deadline, endpoint)
-        header = frames.pack_header(frames.CONTROL | flag, slot, 0, self._request_id, deadline_us)
-        socket.send_multipart([header, codec.encode_control(name, arguments or {})])
-        while (left := deadline - time.monotonic()) > 0:
-            if not socket.poll(min(int(left * 1000) + 1, CLIENT_POLL_MS)):
-                if endpoint in self._watches and (refusal := self._watches[endpoint].refusal()) is not None:
-                    raise refusal
-                continue
-            head, payload = socket.recv_multipart()
-            reply = frames.unpack_header(head)
-            if reply.request_id != self._request_id:
-                continue
-            if reply.flags & frames.ERROR:
-                raise codec.decode_error(payload)
-            result = codec.decode_results(payload)[0]
-            if isinstance(result, Exception):
-                raise result
-            return result
-        raise CacheTimeout(f"{endpoint} did not answer within {self._timeout:g} s")
+        return self._caller.call(Call(endpoint, name, arguments or {}, slot), self._timeout)
 
-    def _connect(self, endpoint: str) -> Any:
-        socket = self._context.socket(self._zmq.DEALER)
-        socket.linger = 0
+    def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):
             from shmcache.client.access import find_access
             from shmcache.protocol.families import choose_family
-            from shmcache.protocol.handshake import HandshakeWatch
 
             choose_family(socket, endpoint)
             access = find_access(endpoint, _options_for(endpoint, self._url), {})
             if access is not None:
                 access.secure(socket)
-            self._watches[endpoint] = HandshakeWatch(socket, endpoint, access is not None)
-        socket.connect(endpoint)
-        self._sockets[endpoint] = socket
-        return socket
 
     def close(self) -> None:
-        for watch in self._watches.values():
-            watch.close()
-        self._context.destroy(linger=0)
+        self._caller.close()
 
     def __enter__(self) -> "ControlChannel":
         return self

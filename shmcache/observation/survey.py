@@ -9,13 +9,12 @@ from contextlib import closing, suppress
 from operator import itemgetter
 from typing import Any, Final
 
-import zmq
-
 from .._engine import SURVEY_STRETCHES, Busy, Retired, Survey
-from ..errors import ConfigError, Unavailable
+from ..errors import ConfigError, ShmcacheError, Unavailable
 from ..limits import SURVEY_GLOBS_MAX, SURVEY_IDS_MAX, SURVEY_PATTERNS_MAX, SURVEY_SAMPLE_ENTRIES
-from ..protocol import codec, databases, frames
+from ..protocol import databases
 from ..protocol.attach import open_reader
+from ..protocol.control import Call, Caller
 from ..protocol.directory import Directory, ShardRecord
 
 SPANS: Final = ("under_1m", "under_1h", "under_1d", "longer")
@@ -53,13 +52,13 @@ def survey(
     entries = sum(header["keys"] + header["parts"] + header["tombstones"] for header in headers)
     step = max(1, round(entries / sample)) if sample else 1
     counter, shards, ranked = Survey(reader, list(globs), largest), [], []
-    with zmq.Context() as context:
+    with closing(Caller()) as caller:
         for record in snapshot.shards:
-            with context.socket(zmq.DEALER) as socket:
-                shards.append(shard := _Shard(counter, record, socket, timeout))
-                for number in range(SURVEY_STRETCHES):
-                    shard.count(number, *_stretch(number * step + chance.randrange(step), step))
-                ranked += shard.largest(largest, step)
+            shards.append(shard := _Shard(counter, record, caller, timeout))
+            for number in range(SURVEY_STRETCHES):
+                shard.count(number, *_stretch(number * step + chance.randrange(step), step))
+            ranked += shard.largest(largest, step)
+            caller.disconnect(shard.endpoint)
     found = counter.finish()
     groups = found["shapes"] + [(database, globs[number], tally) for database, number, tally in found["matched"]]
     # A pattern that was asked for keeps its row, however small it is.
@@ -123,25 +122,19 @@ def _key(stored: bytes, kind: str, size: int, elements: int | None) -> dict[str,
 class _Shard:
     """The walk of one shard. Only its worker knows the keys of large collections and the times of the clock's ticks."""
 
-    def __init__(self, counter: Survey, record: ShardRecord, socket: "zmq.Socket[bytes]", timeout: float) -> None:
-        self._counter, self._socket, self._timeout = counter, socket, timeout
+    def __init__(self, counter: Survey, record: ShardRecord, caller: Caller, timeout: float) -> None:
+        self._counter, self._caller, self._timeout = counter, caller, timeout
         self.number, self._ticks_until = record.shard, 0.0
         self.ticks_ms: list[int] = []
         self.is_silent = record.state != "serving" or not record.endpoints
-        socket.linger = 0
-        if not self.is_silent:
-            socket.connect(record.endpoints[0])
+        self.endpoint = "" if self.is_silent else record.endpoints[0]
 
     def _ask(self, call: str, **arguments: Any) -> Any:
         """None if the worker is down, hangs, is starting or is of an older release. It is not asked again then."""
         answer = None
         if not self.is_silent:
-            header = frames.pack_header(frames.CONTROL, 0, 0, 1, 0)
-            self._socket.send_multipart([header, codec.encode_control(call, arguments)])
-            if self._socket.poll(math.ceil(min(self._timeout, 3600) * 1000)):
-                header, payload = self._socket.recv_multipart()
-                if not frames.unpack_header(header).flags & frames.ERROR:
-                    answer = codec.decode_results(payload)[0]
+            with suppress(ShmcacheError):
+                answer = self._caller.call(Call(self.endpoint, call, arguments), self._timeout)
         self.is_silent = answer is None
         return answer
 

@@ -16,24 +16,20 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-import zmq
-
 from ... import _engine
-from ...errors import InstanceNotFound, ProtocolError, ShmcacheError
+from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import METRICS_ANSWERS_S_MAX, METRICS_CACHE_S
 from ...observation.cluster_status import read_status
-from ...protocol import codec, frames
+from ...protocol.control import Call, Caller
 from ...protocol.directory import Directory, DirectorySnapshot
 from ...protocol.persistence import PersistenceRegion
 from ...protocol.regions import opened
 from ...protocol.replication import ReplicationRegion, Word
 from .paths import figures_path, ipc_endpoint, socket_folder
-from .sockets import send_now
 
 Process = tuple[str, str]
 """Its part in the instance, and its number ("" for all but workers and gateways)."""
 
-_QUEUE_MESSAGES: Final = 8
 _ANSWER_BYTES: Final = 65_536
 _LEAST_WAIT_S: Final = 0.001
 """For answers that are there already."""
@@ -72,9 +68,7 @@ class Gatherer:
         self._directory = Directory.open(instance)
         self._folder = folder or str(socket_folder(self._directory.snapshot()))
         self._is_node = False
-        self._context = zmq.Context()
-        self._sockets: dict[str, zmq.Socket[bytes]] = {}
-        self._numbers = count(1)
+        self._caller = Caller()
         self._region: ReplicationRegion | None = None
         self._lock = threading.Lock()
         self._last: Figures | None = None
@@ -168,45 +162,10 @@ class Gatherer:
         region.close()
         return state
 
-    def _ask(self, calls: dict[Process, tuple[str, str, dict[str, Any]]], until: float) -> dict[Process, dict[str, Any]]:
+    def _ask(self, calls: dict[Process, tuple[str, str, dict[str, Any]]], until: float) -> dict[Process, Any]:
         """All at once; those that have answered by then."""
-        waiting: dict[int, Process] = {}
-        answers: dict[Process, dict[str, Any]] = {}
-        poller = zmq.Poller()
-        for who, (endpoint, call, arguments) in calls.items():
-            socket = self._socket(endpoint)
-            number = next(self._numbers)
-            head = frames.pack_header(frames.CONTROL, 0, 0, number, 0)
-            with suppress(zmq.Again):
-                send_now(socket, [head, codec.encode_control(call, arguments)])
-                waiting[number] = who
-                poller.register(socket, zmq.POLLIN)
-        while waiting and (left_s := until - time.monotonic()) > 0:
-            for socket, _ in poller.poll(int(left_s * 1000) + 1):
-                self._take(socket.recv_multipart(), waiting, answers)
-        for who in waiting.values():
-            # Whoever comes in its place is asked over a new connection, and answers no old question.
-            self._sockets.pop(calls[who][0]).close(linger=0)
-        return answers
-
-    def _take(self, message: list[bytes], waiting: dict[int, Process], answers: dict[Process, Any]) -> None:
-        try:
-            head = frames.unpack_header(message[0])
-            who = waiting.pop(head.request_id, None)
-            result = None if head.flags & frames.ERROR else codec.decode_results(message[-1])[0]
-        except (ProtocolError, IndexError):
-            return
-        if who is not None and isinstance(result, dict | list):
-            answers[who] = result
-
-    def _socket(self, endpoint: str) -> "zmq.Socket[bytes]":
-        socket = self._sockets.get(endpoint)
-        if socket is None:
-            socket = self._sockets[endpoint] = self._context.socket(zmq.DEALER)
-            socket.linger = 0
-            socket.sndhwm = socket.rcvhwm = _QUEUE_MESSAGES
-            socket.connect(endpoint)
-        return socket
+        results = self._caller.call_all({who: Call(*call) for who, call in calls.items()}, until - time.monotonic())
+        return {who: result for who, result in results.items() if isinstance(result, dict | list)}
 
     def _replication(self) -> ReplicationRegion | None:
         if self._region is None:
@@ -224,7 +183,7 @@ class Gatherer:
 
     def close(self) -> None:
         with self._lock:
-            self._context.destroy(linger=0)
+            self._caller.close()
             self._directory.close()
             if self._region is not None:
                 self._region.close()

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...errors import (
-    CacheTimeout,
     CommandFailed,
     ConfigError,
     LimitExceeded,
@@ -22,7 +21,6 @@ from ...errors import (
     Unavailable,
 )
 from ...limits import ADMINISTRATION_CALLS_MAX, ADMINISTRATION_S, ADMINISTRATION_SAVE_S
-from ...protocol import codec, frames
 from ...protocol.channels import compile_glob
 from ...protocol.directory import Directory
 from ...protocol.numbers import integer
@@ -43,23 +41,12 @@ class Instance:
     def __init__(self, settings: WorkerSettings) -> None:
         self._folder, self._name = settings.folder, settings.instance
 
-    def ask(self, endpoint: str, call: str, arguments: dict[str, Any], *, slot: int = 0, timeout: float = ADMINISTRATION_S) -> Any:
+    def ask(self, endpoint: str, call: str, arguments: dict[str, Any], *, timeout: float = ADMINISTRATION_S) -> Any:
         """The result of a control call."""
-        import zmq
+        # Imported late, so that a worker starts without ZeroMQ.
+        from ...protocol import control
 
-        with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
-            socket.linger = 0
-            socket.connect(endpoint)
-            socket.send_multipart([frames.pack_header(frames.CONTROL, slot, 0, 1), codec.encode_control(call, arguments)])
-            if not socket.poll(int(timeout * 1000)):
-                raise CacheTimeout(f"{endpoint} did not answer within {timeout:g} s")
-            head, payload = socket.recv_multipart()
-        if frames.unpack_header(head).flags & frames.ERROR:
-            raise codec.decode_error(payload)
-        result = codec.decode_results(payload)[0]
-        if isinstance(result, ShmcacheError):
-            raise result
-        return result
+        return control.call(endpoint, call, arguments, timeout)
 
     def workers(self, call: str, per_shard: list[dict[str, Any]] | None = None, **arguments: Any) -> list[Any]:
         """The results of all of them."""
