@@ -11,6 +11,7 @@ from ..protocol.databases import bare
 from ..protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from .arguments import plain
 from .exchange import Deadline, Step
+from .legacy import flush_steps
 from .options import RequestOptions
 from .routes import LocalRoute, RouterRoute
 from .session import command_steps
@@ -79,15 +80,16 @@ def all_keys_steps(
     yield from route.prepare(deadline)
     if name == "FLUSHDB" and route.write_slots.sweeps:
         return (yield from command_steps(route, (name, SWEEP, database), deadline, options))
+    if name == "FLUSHDB":
+        yield from flush_steps(route, database, lambda: deadline, options)
+        return "OK"
     cursor, found = 0, set()
     while True:
         scan = ("SCAN", cursor, "MATCH", DATABASE_PREFIXES[database] + b"*", "COUNT", _STEP_KEYS)
         cursor, keys = yield from command_steps(route, scan, deadline, options)
         if name == "RANDOMKEY" and keys:
             return bare(random.choice(keys))
-        if name == "FLUSHDB" and keys:
-            yield from command_steps(route, ("UNLINK", *keys), deadline, options)
         if name == "DBSIZE":
             found.update(keys)
         if int(cursor) == 0:
-            return {"DBSIZE": len(found), "FLUSHDB": "OK"}.get(name)
+            return len(found) if name == "DBSIZE" else None

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import psutil
 import pytest
+import redis
 
 import shmcache
 from tests.replication.pairs import primary, replica
+from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
 from tests.support.releases import BUILD_S_MAX, RELEASES, release_python, served_by
 
@@ -84,6 +86,25 @@ def test_replication_between_the_releases(old: str, old_is_primary: bool):
                 client.hset("h", "late", 1)
             wait_until(lambda: copy.hget("h", "late"), 60, "the last write")
             assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26, 2001, b"2")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("old_is_primary", [True, False])
+def test_forwarding_between_the_releases(old: str, old_is_primary: bool):
+    """Either client reads its own writes. SWAPDB and FLUSHDB go key by key to an old primary."""
+    first, second = (served_by(old), []) if old_is_primary else ([], served_by(old))
+    names = [f"k{n}" for n in range(20)]
+    program = f"import sys, shmcache; c = shmcache.connect(sys.argv[1], timeout=30); c.mset(dict.fromkeys({names}, sys.argv[2])); print(set(c.mget({names})))"
+    with primary(workers=2, prefix=first) as one, replica(one, workers=3, prefix=second, forward_writes=True, resp="127.0.0.1:0") as two:
+        wait_forwarding(two)
+        for number, (client, url) in enumerate((client, url) for client in (old, sys.executable) for url in (two.url, two.tcp)):
+            assert output(client, program, url, str(number)) == f"{{b'{number}'}}\n"
+        if old_is_primary:
+            with redis.Redis(port=two.resp_port, protocol=2) as zero, redis.Redis(port=two.resp_port, db=1, protocol=2) as other:
+                assert other.set("k0", "other") and zero.swapdb(0, 1)
+                assert (zero.mget("k0", "k1"), other.mget(names)) == ([b"other", None], [b"3"] * 20)
+                assert other.flushdb()
+                assert (zero.dbsize(), other.dbsize()) == (1, 0)
 
 
 @pytest.mark.parametrize("cold", [False, True])

@@ -9,8 +9,11 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
 from ..._engine import DATABASE_PREFIXES, EngineError
+from ...client.exchange import Patience
+from ...client.legacy import flush_steps
 from ...client.local import read
 from ...errors import CommandFailed, ResponseError
+from ...limits import RESP_TIMEOUT_S
 from ...protocol import database_keys
 from ...protocol.commands import READ_ONLY, SWEEP
 from ...protocol.databases import COUNT, bare
@@ -112,9 +115,8 @@ async def _flushdb(gateway: Any, database: int, args: list[Any]) -> str:
         except ResponseError as error:
             if error.code != "DATABASES":
                 raise
-    async for keys in keys_of(gateway, database):
-        if keys:
-            await gateway.ask("UNLINK", *keys)
+    await gateway.lanes.run(flush_steps(gateway.route, database, lambda: Patience.after(RESP_TIMEOUT_S)))
+    await gateway.settled()
     return "OK"
 
 

@@ -7,8 +7,9 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from ...client.exchange import Deadline
+from ...client.legacy import Divided, over_shards
 from ...client.session import Batch
-from ...client.transactions import Divided, divide, over_shards
+from ...client.transactions import divide
 from ...errors import CommandFailed, OutOfMemory, ResponseError, ShardFull, ShmcacheError
 from ...limits import RESP_QUEUED_COMMANDS_MAX, RESP_TIMEOUT_S
 from ...protocol import frames
