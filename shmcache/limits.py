@@ -956,6 +956,10 @@ CLUSTER_LEASE_WAIT_S: Final = 30.0
 RECOVERY_EPOCHS: Final = 1_000
 RECOVERY_VERSIONS: Final = 1_000_000_000
 """`cluster recover` skips so many, so that its state is newer than one that only stopped nodes know."""
+KUBERNETES_NAME_CHARS_MAX: Final = 47
+"""Of a cluster. A StatefulSet's name has at most 52 characters, and the longest ends in `-etcd`."""
+KUBERNETES_FILE_BYTES_MAX: Final = 96 << 10
+"""Of each file in a Secret, which holds 1 MB."""
 FAILOVER_AFTER_MS: Final = 1_500
 FAILOVER_AFTER_MS_MIN: Final = 500
 FAILOVER_AFTER_MS_MAX: Final = 60_000

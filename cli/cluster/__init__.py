@@ -7,4 +7,6 @@ survey.py      what they answered
 status.py      that as a report
 handover.py    planned failovers, which the primary's agent performs
 repairs.py     the changes that a command makes in etcd itself (no I/O)
+probes.py      liveness and readiness
+manifests.py   the command that prints kubernetes.py's objects with yaml_text.py
 """

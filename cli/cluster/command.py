@@ -1,4 +1,4 @@
-"""`shmcache cluster status | failover | leave | forget | recover | upgrade`."""
+"""`shmcache cluster status | failover | leave | forget | recover | upgrade | probe | manifests`."""
 
 import contextlib
 import functools
@@ -7,6 +7,7 @@ import json
 import secrets
 import sys
 from collections.abc import Callable
+from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -16,6 +17,7 @@ from shmcache.protocol.shown import shown
 
 from ..instance import Choice
 from ..options import ClientKey, Json, ServerKey, finite
+from .manifests import manifests
 
 if TYPE_CHECKING:
     from .access import Access
@@ -27,6 +29,11 @@ _Timeout = Annotated[
     float, typer.Option("--timeout", help="Seconds to wait for each answer.", min=0.001, callback=finite)
 ]
 _TIMEOUT_S: Final = 2.0
+
+
+class Probe(StrEnum):
+    LIVE = "live"
+    READY = "ready"
 
 
 def _text(flag: str, meaning: str) -> Any:
@@ -51,7 +58,7 @@ _ACCESS: Final[dict[str, tuple[Any, Any]]] = {
 
 def register(app: typer.Typer) -> None:
     group = typer.Typer(no_args_is_help=True, help="Inspect and operate a cluster with automatic failover.")
-    for command in (status, failover, leave, forget, recover, upgrade):
+    for command in (status, failover, leave, forget, recover, upgrade, probe, manifests):
         group.command(command.__name__)(command)
     app.add_typer(group, name="cluster")
 
@@ -225,3 +232,21 @@ def upgrade(access: "Access") -> None:
     else:
         access.apply(change)
         print(f"cluster {access.cluster} now has format {LOG_VERSION}, raised from {before}")
+
+
+def probe(
+    kind: Annotated[
+        Probe,
+        typer.Argument(
+            metavar="live|ready",
+            help="live: the supervisor answers. ready: the node takes writes, or could be the standby.",
+        ),
+    ],
+    instance: _Node = None,
+    timeout: _Timeout = 4.0,
+) -> None:
+    """Exit with 0 if this host's node is live, or ready. It does not ask etcd."""
+    from .local import local_node
+    from .probes import check_live, check_ready
+
+    print((check_live if kind is Probe.LIVE else check_ready)(instance or local_node(), timeout))

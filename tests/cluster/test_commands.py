@@ -108,6 +108,8 @@ def test_a_node_that_has_left_takes_no_role_until_that_is_cancelled(cluster, nod
     here = "--name", primary.name
     assert cluster("leave", *here).returncode == 0
     assert memory_of(primary).role == "replica"
+    refused(cluster("probe", "ready", *here), "leaving")
+    assert cluster("probe", "live", *here).stdout == b"live\n"
     assert nodes.primary() is standby
     done = cluster("status", *here)
     assert (done.returncode, b"NO STANDBY" in done.stdout) == (3, True)
@@ -116,6 +118,8 @@ def test_a_node_that_has_left_takes_no_role_until_that_is_cancelled(cluster, nod
     for node in (standby, primary):
         assert cluster("leave", "--cancel", "--name", node.name).returncode == 0
     assert nodes.settle() == [standby, primary]
+    wait_until(lambda: cluster("probe", "ready", *here).stdout == b"ready: replica\n", SETTLE_S)
+    wait_until(lambda: cluster("probe", "ready", "--name", standby.name).returncode == 0, SETTLE_S)
 
 
 def test_upgrade_waits_for_an_old_node_until_it_is_forgotten(cluster, nodes, stored):

@@ -37,7 +37,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         if given := sorted(name for name in options.model_fields_set if getattr(options, name)):
             raise ConfigError(f"{given[0]}: this option needs --cluster NAME")
         return []
-    _check_options(config)
+    check_options(config)
     settings = AgentSettings(
         instance=plan.instance,
         endpoint=ipc_endpoint(plan.folder, plan.instance, "agent"),
@@ -61,7 +61,7 @@ def _absolute(path: str) -> str:
     return path and os.path.abspath(path)
 
 
-def _check_options(config: Config) -> None:
+def check_options(config: Config) -> None:
     options, replication = config.cluster, config.replication
     needed = {"etcd": options.etcd, "replica-set": options.replica_set, "listen": config.network.listen}
     if missing := [f"--{name}" for name, value in needed.items() if not value]:
