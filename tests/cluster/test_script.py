@@ -1,0 +1,148 @@
+"""`scripts/cluster`, in a copy of the clone whose `scripts/setup` does nothing."""
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import uuid
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import psutil
+import pytest
+import redis
+
+import shmcache
+from tests.support.instance import remove_objects, wait_until
+from tests.support.ports import free_port
+from tests.support.replica_set import SETTLE_S
+from tests.support.words import environment
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def write_program(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
+class Clone:
+    def __init__(self, root, temporary):
+        self.root, self.name, self.output = root, f"t{uuid.uuid4().hex[:10]}", root / "output"
+        write_program(root / "scripts/setup", "true")
+        write_program(root / ".venv/bin/python", f"exec '{sys.executable}' \"$@\"")
+        for name in ("cluster", "local_cluster.py"):
+            shutil.copy(ROOT / "scripts" / name, root / "scripts")
+        while (ports := [free_port() for _ in range(8)]) != list(range(ports[0], ports[0] + 8)):
+            pass
+        self.port, self.temporary = ports[0], temporary
+
+    @contextlib.contextmanager
+    def run(self, *words, **variables):
+        command = ["scripts/cluster", "--name", self.name, "--port", str(self.port), *words]
+        variables = environment(TMPDIR=str(self.temporary), **variables)
+        with (
+            open(self.output, "w") as output,
+            subprocess.Popen(command, cwd=self.root, env=variables, stdout=output, stderr=output) as script,
+        ):
+            try:
+                yield script
+            finally:
+                script.terminate()
+                print(self.output.read_text())
+
+    def failure(self, *words, **variables):
+        with self.run(*words, **variables) as script:
+            assert script.wait(SETTLE_S) == 1
+        return self.output.read_text()
+
+    def printed(self, pattern, count=1):
+        """The latest match, once there are so many."""
+        return wait_until(lambda: re.findall(pattern, self.output.read_text())[count - 1 :], 120, pattern)[-1]
+
+    def leftovers(self):
+        return [*Path("/dev/shm").glob(f"shmcache.{self.name}-*"), *self.temporary.iterdir()]
+
+
+@pytest.fixture
+def clone(tmp_path):
+    # Socket paths must be short.
+    temporary = Path("/tmp", f"shmc-{uuid.uuid4().hex[:6]}")
+    temporary.mkdir()
+    found = Clone(tmp_path, temporary)
+    yield found
+    shutil.rmtree(temporary)
+    for node in "abc":
+        remove_objects(f"{found.name}-{node}")
+
+
+def greeting_of(master):
+    with contextlib.suppress(redis.RedisError):
+        return master.get("greeting")
+    return None
+
+
+def has_ended(process):
+    with contextlib.suppress(psutil.Error):
+        return process.status() == psutil.STATUS_ZOMBIE
+    return True
+
+
+@pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.long)])
+def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
+    with clone.run() as script:
+        first, pid = clone.printed(r"node (\w) is the primary. To kill it: kill -9 (\d+)\n")
+        names = {"shmcache": SimpleNamespace(connect=partial(shmcache.connect, timeout=30)), "redis": redis}
+        native = eval(clone.printed(r"any host +(.*)"), names)
+        local = eval(clone.printed(r"shared memory +(.*\))"), names)
+        with native, local:
+            assert native.with_options(ack="standby", ack_timeout=20).set("greeting", "hello")
+            wait_until(lambda: local.get("greeting") == b"hello", SETTLE_S)
+        processes = psutil.Process(script.pid).children(recursive=True)
+        os.kill(int(pid), signal.SIGKILL)
+        clone.printed(rf"node [^{first}] is the primary")
+        assert int(clone.printed(r"To bring it back: kill -USR1 (\d+)\n")) == script.pid
+        with eval(clone.printed(r"Redis clients +(.*)"), names) as master:
+            assert wait_until(lambda: greeting_of(master), SETTLE_S, "a master") == b"hello"
+        if ending == signal.SIGTERM:
+            script.send_signal(signal.SIGUSR1)
+            status = shlex.split(clone.printed(r"status +(.*)"))
+
+            def replicas():
+                done = subprocess.run(status, cwd=clone.root, capture_output=True, text=True, check=False)
+                return len(re.findall(r"^  \w +(?:standby|replica) ", done.stdout, re.MULTILINE))
+
+            wait_until(lambda: replicas() == 2, SETTLE_S, "the node is back")
+            processes += psutil.Process(script.pid).children(recursive=True)
+        script.send_signal(ending)
+        assert script.wait(SETTLE_S) == 0
+    wait_until(lambda: all(map(has_ended, processes)), SETTLE_S, "all processes have ended")
+    assert not clone.leftovers()
+
+
+def test_an_existing_instance_is_left_alone(clone):
+    kept = Path(f"/dev/shm/shmcache.{clone.name}-b.cluster")
+    kept.touch(0o600)
+    assert "give another --name" in clone.failure()
+    assert clone.leftovers() == [kept]
+
+
+@pytest.mark.long
+def test_a_failed_start_names_its_cause_and_leaves_nothing(clone):
+    with socket.create_server(("127.0.0.1", clone.port + 4)):
+        assert f"port {clone.port + 4}: Address already in use" in clone.failure()
+    assert "this script sets --listen" in clone.failure("--listen", "tcp://127.0.0.1:0")
+    assert "memory: expected a size" in clone.failure("--memory", "much")
+    programs = clone.root / "bin"
+    programs.mkdir()
+    for name in ("bash", "dirname"):
+        (programs / name).symlink_to(shutil.which(name))
+    assert "could not get etcd" in clone.failure(PATH=str(programs))
+    assert not clone.leftovers()
