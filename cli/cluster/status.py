@@ -77,7 +77,7 @@ def _describe_node(survey: Survey, node: NodeRecord, state: SetState) -> dict[st
         "lease_left_ms": answer.lease_left_ms if answer and not is_endless else None,
         "lag_ms": lag_ms,
         "lag_bytes": lag_bytes,
-        "lost_writes": answer.relay.lost_writes if answer and answer.relay else None,
+        "lost_writes": answer.memory.lost_writes if answer else None,
         "release": node.release,
         "zone": node.zone,
         "router": node.router,

@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -45,12 +45,15 @@ def node_checks(instance: str, status: Status) -> Iterator[Check]:
         advice = "check whether the agent crashed"
         yield Check(f"agent of {instance}", "warn", finding, advice, command_for(instance, "history"))
         return
-    etcd, nodes = EtcdSettings.from_json(settings["etcd"]), memory.members()
+    etcd = EtcdSettings.from_json(settings["etcd"])
+    nodes = [node for node in memory.members() if node.name != memory.node.name]
     with ThreadPoolExecutor(len(etcd.urls) + len(nodes)) as pool:
         members = pool.map(lambda url: ask_etcd(replace(etcd, urls=(url,)), memory), etcd.urls)
-        peers = list(pool.map(lambda node: ask_node(node, memory, settings["security"]), nodes))
+        others = pool.map(lambda node: ask_node(node, memory, settings["security"]), nodes)
+        own = _ask_own_node(instance, memory.node)
+    peers = [own, *others]
     yield checks.check_etcd(instance, list(members))
-    yield from (checks.check_peer(instance, peer) for peer in peers if peer.name != memory.node.name)
+    yield from (checks.check_peer(instance, peer) for peer in peers if peer is not own or own.unresolved)
     yield checks.check_settings(instance, peers)
     yield checks.check_hosts(instance, status, peers)
 
@@ -67,13 +70,29 @@ def ask_etcd(settings: EtcdSettings, memory: Memory) -> EtcdMember:
     return EtcdMember(url, version)
 
 
-def ask_node(node: NodeRecord, memory: Memory, security: dict[str, Any]) -> Peer:
+def _peer_of(node: NodeRecord) -> Peer:
     peer = Peer(node.name, node.is_stopped, settings={"release": node.release})
     host = host_of(node.router).strip("[]")
     try:
         _resolve(host)
     except (OSError, UnicodeError) as error:
         peer.unresolved = f"{host} ({_reason(error)})"
+    return peer
+
+
+def _ask_own_node(instance: str, node: NodeRecord) -> Peer:
+    """Through its unix socket: a node need not authorize its own key."""
+    peer = _peer_of(node)
+    with suppress(*_FAULTS):
+        _note_overview(
+            peer, control.call(process_endpoint(instance, "router"), "overview", {}, CLUSTER_DOCTOR_S)
+        )
+    return peer
+
+
+def ask_node(node: NodeRecord, memory: Memory, security: dict[str, Any]) -> Peer:
+    peer = _peer_of(node)
+    if peer.unresolved:
         return peer
 
     def call(endpoint: str, name: str, *, is_sealed: bool = False) -> Any:

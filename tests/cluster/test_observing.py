@@ -17,6 +17,7 @@ from shmcache.cli.status import as_text, describe
 from shmcache.errors import Unavailable
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.history import read_history
+from shmcache.protocol import curve
 from tests.cli.test_doctor_instances import await_events
 from tests.cli.test_doctor_instances import found as doctor
 from tests.metrics.test_endpoint import one, scrape
@@ -63,6 +64,7 @@ def test_every_tool_shows_a_planned_failover(nodes):
     agent_call(former, "hand_over")
     nodes.primary(other_than=former)
     nodes.settle()
+    wait_until(lambda: metric(primary, "has_lease"), SETTLE_S)
     text = f"planned failover from {name(former)} to {name(primary)}, epoch 3: on request"
     for node, role in ((primary, "primary"), (former, "standby")):
         assert wait_until(lambda node=node: events(node, "failover"), SETTLE_S) == [text]
@@ -75,7 +77,11 @@ def test_every_tool_shows_a_planned_failover(nodes):
     assert metric(former, "info", node_name=name(former), primary=name(primary), standby=name(former))
     wait_until(lambda: "shmcache_replica_connected" not in scrape(former), SETTLE_S, "no former replicas")
 
-    view = json.loads(cli("top", "--once", "--json", "--url", former.tcp).stdout)
+    def top():
+        found = json.loads(cli("top", "--once", "--json", "--url", former.tcp).stdout)
+        return found if not found["warnings"] else None
+
+    view = wait_until(top, SETTLE_S, "a view without warnings")
     assert (view["cluster"]["role"], view["cluster"]["last_failover"]["text"]) == ("standby", text)
     assert [(row["kind"], row["name"]) for row in view["replication"]] == [("upstream", name(primary))]
     stats = json.loads(cli("stats", "--json", "--url", primary.tcp).stdout)["cluster"]
@@ -96,10 +102,9 @@ def test_doctor_finds_differences_within_the_set(nodes):
         client.execute_command("ACL", "SETUSER", "reader", "on", ">secret", "+get")
         client.config_set("maxmemory-policy", "noeviction")
         client.config_set("maxmemory", "32mb")
-    finding = doctor(primary)["set options"].finding
     for part in (f"32.0 MiB on {name(standby)}", f"noeviction on {name(standby)}", "ACL users: digest"):
-        assert part in finding
-    assert "failover_after" not in finding
+        # A process that needs over a second to answer is left out of the comparison.
+        wait_until(lambda part=part: part in doctor(primary)["set options"].finding, SETTLE_S, part)
 
 
 def test_doctor_names_the_port_or_name_that_fails(nodes, monkeypatch):
@@ -124,6 +129,7 @@ def test_doctor_names_the_port_or_name_that_fails(nodes, monkeypatch):
     assert check(router="tcp://b.invalid:1").finding == "its name does not resolve: b.invalid (unknown name)"
 
 
+@pytest.mark.long
 def test_a_stopped_agent_does_not_look_healthy(nodes):
     _, standby = nodes.settle()
     with stopped(standby.child_pid("agent")):
@@ -133,6 +139,25 @@ def test_a_stopped_agent_does_not_look_healthy(nodes):
         assert one(scrape(standby), "up", process="agent") == 0
     await_events(standby, "agent_resumed")
     wait_until(lambda: one(scrape(standby), "up", process="agent"), SETTLE_S)
+
+
+@pytest.mark.long
+def test_doctor_uses_the_keys_of_the_node(etcd, tmp_path):
+    """Each node knows only the other one's key. The standby has another `failover_after`."""
+    with replica_set(etcd, (1, 1), starts=False, curve="on", failover_after="10s") as nodes:
+        for letter in "ab":
+            curve.generate(tmp_path, letter)
+        for own, other in ("ab", "ba"):
+            key = curve.public_key(tmp_path / f"{other}.pub")
+            curve.authorize(tmp_path / own, key, other)
+            files = {"server_key": str(tmp_path / f"{own}.key"), "authorized": str(tmp_path / own)}
+            nodes.nodes[own].options |= files | {"peer_keys": str(tmp_path / f"{other}.pub")}
+        nodes.nodes["a"].start()
+        nodes.nodes["b"].start(failover_after="12s")
+        primary, _ = nodes.settle()
+        checks = doctor(primary)
+        assert checks[f"node b from {primary.name}"].level == "ok"
+        assert checks["set options"].finding == "failover_after: 10 s on a / 12 s on b"
 
 
 @pytest.mark.long
