@@ -19,7 +19,7 @@ from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PR
 from ..protocol.commands import slot_of_key
 from ..protocol.plain_sockets import is_monkey_patched
 from . import exits
-from .acks import client_for, in_cluster, is_critical
+from .acks import client_for, in_cluster, is_critical, node_of
 from .arguments import tag_key
 from .background import Command, start_thread
 from .flights import Flight
@@ -88,6 +88,9 @@ class Driver(ABC):
 
         `close` and the end of the program wait for it, at most `until` (monotonic).
         """
+
+    def node(self) -> object:
+        return node_of(self.client)
 
     def begin_wait(self, wait_ms: int) -> int:
         """How much of this time the next command may wait at the server."""
@@ -181,7 +184,7 @@ class Driver(ABC):
                 answers[at] = None
             else:
                 try:
-                    await repair_key(self.send, dropped, key)
+                    await repair_key(self.send, dropped, key, self.node)
                 except ShmcacheError as failure:
                     if self.state.raises_when_down:
                         raise
@@ -329,9 +332,9 @@ class ThreadDriver(Driver):
         outage.check()
         for name in dropped.versions.copy():
             if outage.error_for(name) is None:
-                await repair_key(self.send, dropped, name)
+                await repair_key(self.send, dropped, name, self.node)
         if dropped.overflow_version and outage.down is None:
-            await repair_overflow(self.send, dropped)
+            await repair_overflow(self.send, dropped, self.node)
 
 
 class LoopDriver(Driver):

@@ -5,7 +5,7 @@ was listed is older than that write, and a deletion that is conditional on the s
 """
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from ..errors import CommandFailed, ResponseError
@@ -14,6 +14,8 @@ from .background import Command
 from .dropped import DroppedWrites
 
 _CONDITIONAL_TRIES: Final = 3
+Node = Callable[[], object]
+"""Its result changes with a failover, after which a cursor is invalid."""
 
 
 class Send(Protocol):
@@ -42,24 +44,28 @@ async def _delete(send: Send, dropped: DroppedWrites, name: bytes) -> None:
     await send(("DEL", name))
 
 
-async def repair_key(send: Send, dropped: DroppedWrites, name: bytes) -> None:
+async def repair_key(send: Send, dropped: DroppedWrites, name: bytes, node: Node = int) -> None:
     if (version := dropped.versions.get(name)) is not None:
         await _delete(send, dropped, name)
         dropped.forget(name, version)
     if dropped.overflow_has(name):
-        await repair_overflow(send, dropped)
+        await repair_overflow(send, dropped, node)
 
 
-async def repair_overflow(send: Send, dropped: DroppedWrites) -> None:
+async def repair_overflow(send: Send, dropped: DroppedWrites, node: Node) -> None:
     """Scan for the keys that are in the Bloom filter."""
     version, cursor = dropped.overflow_version, 0
     with contextlib.suppress(CommandFailed):
         # SCAN does not find keys that are being loaded. An older server has no leases.
         await send(("UNLEASE", b""))
+    scanned = node()
     while dropped.overflow_version:
         step = await send(("SCAN", cursor, "COUNT", CACHE_SCAN_KEYS, "TYPE", "string"))
         assert isinstance(step, Sequence)
         cursor, names = step
+        if node() != scanned:
+            cursor, scanned = 0, node()
+            continue
         for name in filter(dropped.overflow_has, names):
             await _delete(send, dropped, name)
         if not cursor:

@@ -4,7 +4,6 @@ import re
 
 from ..errors import Unavailable
 from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
-from .acks import node_of
 from .drivers import Driver
 
 
@@ -12,7 +11,7 @@ class Scan:
     """In a cluster it starts again after a failover, because a cursor belongs to one node."""
 
     def __init__(self, driver: Driver, *options: str) -> None:
-        self.driver = driver
+        self._driver = driver
         pattern = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", driver.state.prefix) + b"*"
         self._options = ("MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, *options)
         self._cursor = self._restarts = 0
@@ -26,10 +25,10 @@ class Scan:
     async def step(self) -> list[bytes]:
         """The next keys. Raises Unavailable after too many failovers."""
         if self.is_at_start:
-            await self.driver.open(needed=True)
-            self._node = node_of(self.driver.client)
-        cursor, names = await self.driver.call("SCAN", self._cursor, *self._options, needed=True)
-        if node_of(self.driver.client) == self._node:
+            await self._driver.open(needed=True)
+            self._node = self._driver.node()
+        cursor, names = await self._driver.call("SCAN", self._cursor, *self._options, needed=True)
+        if self._driver.node() == self._node:
             self._cursor, self.is_done = cursor, not cursor
             return list(names)
         self._cursor, self._restarts = 0, self._restarts + 1

@@ -168,7 +168,7 @@ class Cache(BaseCache):
         """Return a semaphore: like `lock`, for up to `most` holders. A permit ends with its process.
 
         With `ttl`, a permit also expires that long after its holder is paused; releasing it then raises
-        LockLost.
+        LockLost. In a cluster, any permit that was lost raises it.
         """
         return BlockingSemaphore(self._threads.driver, self._loop_driver, name, most, ttl, timeout)
 

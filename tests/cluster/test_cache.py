@@ -5,14 +5,18 @@ import contextlib
 import os
 import signal
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 
 import pytest
+import redis
 
 import shmcache
 import shmcache.aio
 from shmcache.cache import near, scans
+from shmcache.cache.drivers import run
+from shmcache.cache.dropped import DroppedWrites
+from shmcache.cache.repair import repair_overflow
 from shmcache.errors import (
     ConfigError,
     LimitExceeded,
@@ -20,6 +24,7 @@ from shmcache.errors import (
     NotReplicated,
     TooStale,
 )
+from shmcache.limits import DROPPED_KEY_BYTES_MAX
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
 
@@ -28,7 +33,9 @@ TIMEOUT_S = 30
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
-    with replica_set(etcd, (2, 3), failover_after="5s", channels=True, notify="KA") as found:
+    with replica_set(
+        etcd, (2, 3), failover_after="5s", channels=True, notify="KA", resp="127.0.0.1:0"
+    ) as found:
         yield found
 
 
@@ -62,6 +69,11 @@ def stopped(node, role):
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+def load_by_redis(node, code):
+    with redis.Redis(port=node.resp_port, host="127.0.0.1", socket_timeout=TIMEOUT_S) as client:
+        client.function_load(code)
 
 
 def library(name):
@@ -116,15 +128,22 @@ def test_callers_on_all_nodes_share_one_load(nodes, connect):
 
 
 def test_a_holder_at_a_replica_reads_what_the_former_holder_wrote(nodes, connect):
-    def count(cache):
-        for _ in range(15):
-            with cache.lock("lock"):
-                cache.set_many({key: cache.get(key, 0) + 1 for key in "abcd"})
+    _, standby = both = nodes.settle()
+    there, here = (connect(node.url) for node in both)
 
-    caches = [connect(node.url) for node in nodes.settle()]
-    with ThreadPoolExecutor(2) as pool:
-        list(pool.map(count, caches))
-    assert caches[0].get_many(list("abcd")) == dict.fromkeys("abcd", 30)
+    def read(name):
+        with here.semaphore(name, 1):
+            return here.get("key")
+
+    # Most of these names are in another shard than the key.
+    names = range(6)
+    assert list(map(read, names)) == [None] * 6
+    with ThreadPoolExecutor(6) as pool:
+        with stopped(standby, "relay"):
+            there.set("key", 1)
+            readers = [pool.submit(read, name) for name in names]
+            wait(readers, timeout=0.3)
+        assert [reader.result() for reader in readers] == [1] * 6
 
 
 def test_what_waits_for_the_standby(nodes, connect):
@@ -142,6 +161,7 @@ def test_what_waits_for_the_standby(nodes, connect):
         "clear": connect(primary.url, prefix="cleared:").clear,
         "lock": lambda: cache.lock("lock", 60).__enter__().release(),
         "function": lambda: cache.client.with_options(ack_timeout=TIMEOUT_S).function_load(library("held")),
+        "function at the Redis port": partial(load_by_redis, primary, library("resp")),
     }
     with ThreadPoolExecutor(len(calls)) as pool:
         with stopped(standby, "relay"):
@@ -274,3 +294,17 @@ def test_only_the_primary_serves_near_caches(nodes, connect):
     connect(standby.url).set("key", "new")
     hits = cache.stats()["near_hits"]
     wait_until(lambda: cache.get("key") == "new" and cache.stats()["near_hits"] > hits, SETTLE_S, "a new hit")
+
+
+def test_the_repair_of_many_dropped_writes_starts_again_after_a_failover():
+    dropped, cursors = DroppedWrites(), []
+    dropped.add([b"k" * (DROPPED_KEY_BYTES_MAX + 1)])
+
+    async def send(command):
+        if command[0] == "SCAN":
+            cursors.append(command[1])
+            return (command[1] + 1) % 3, []
+
+    run(repair_overflow(send, dropped, lambda: len(cursors) >= 2))
+    assert cursors == [0, 1, 0, 1, 2]
+    assert not dropped.is_pending

@@ -103,6 +103,13 @@ def test_what_a_cache_keeps_across_an_unplanned_failover(etcd, kind):
                     "loaded": "new",
                 }
                 assert cache.client.fcall("kept", 0) == 1
+            with caches[1].client.pubsub(ignore_subscribe_messages=True) as subscriber:
+                subscriber.subscribe("news")
+                wait_until(
+                    lambda: [caches[2].client.publish("news", 1), subscriber.get_message(timeout=0.1)][1],
+                    SETTLE_S,
+                    "a message from the new primary",
+                )
             for hold in locks + permits:
                 hold.release()
             assert fourth_holder.result()
