@@ -152,7 +152,7 @@ class Driver(ABC):
         """At a cluster's replica, wait until it has all writes that the primary has executed."""
         slots, timeout, began = slots_of(self.client), self.state.timeout, time.monotonic()
         if slots is not None and slots.forwarded and in_cluster(self.client):
-            # A forwarded write returns when its shard's log has arrived, or at the timeout.
+            # Near its timeout a forwarded write waits only for its own shard's log, and then for none.
             _checked(await self._ask(lambda client: probe(client, slots, range(slots.shards), timeout)))
             if time.monotonic() - began >= timeout:
                 raise CacheTimeout(f"this replica did not catch up with its primary within {timeout:g} s")

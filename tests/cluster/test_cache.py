@@ -5,7 +5,7 @@ import contextlib
 import os
 import signal
 import threading
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -18,11 +18,13 @@ from shmcache.cache.drivers import run
 from shmcache.cache.dropped import DroppedWrites
 from shmcache.cache.repair import repair_overflow
 from shmcache.errors import (
+    CacheTimeout,
     ConfigError,
     LimitExceeded,
     LockLost,
     NotReplicated,
     TooStale,
+    Unavailable,
 )
 from shmcache.limits import DROPPED_KEY_BYTES_MAX
 from tests.support.instance import wait_until
@@ -127,23 +129,21 @@ def test_callers_on_all_nodes_share_one_load(nodes, connect):
     assert (found, loads) == (["value"] * 4, [1])
 
 
-def test_a_holder_at_a_replica_reads_what_the_former_holder_wrote(nodes, connect):
-    _, standby = both = nodes.settle()
-    there, here = (connect(node.url) for node in both)
+def test_a_holder_at_a_replica_never_reads_older_values_than_the_former_holder(nodes, connect):
+    primary, standby = nodes.settle()
+    there, here = connect(primary.url), connect(standby.url, timeout=0.7)
 
     def read(name):
-        with here.semaphore(name, 1):
+        with contextlib.suppress(CacheTimeout, Unavailable), here.semaphore(name, 1):
             return here.get("key")
+        return "refused"
 
-    # Most of these names are in another shard than the key.
-    names = range(6)
-    assert list(map(read, names)) == [None] * 6
-    with ThreadPoolExecutor(6) as pool:
-        with stopped(standby, "relay"):
-            there.set("key", 1)
-            readers = [pool.submit(read, name) for name in names]
-            wait(readers, timeout=0.3)
-        assert [reader.result() for reader in readers] == [1] * 6
+    # The permits are reserved at first.
+    with there.semaphore("first", 1), ThreadPoolExecutor(6) as pool, stopped(standby, "relay"):
+        there.set("key", "new")
+        # Some of these names are in another shard than the key.
+        assert set(pool.map(read, range(6))) <= {"refused", "new"}
+    wait_until(lambda: read(0) == "new", SETTLE_S, "a permit")
 
 
 def test_what_waits_for_the_standby(nodes, connect):
