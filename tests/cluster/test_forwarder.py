@@ -1,6 +1,9 @@
 """What a replica's router does with writes when its primary changes or falls silent. No processes."""
 
+import socket
 from types import SimpleNamespace
+
+import zmq
 
 from shmcache.errors import OutcomeUnknown, StalePlan, Unavailable
 from shmcache.limits import FORWARD_DRAIN_MS_MAX
@@ -8,14 +11,18 @@ from shmcache.protocol import codec, envelopes, frames
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.directory import new_snapshot
 from shmcache.protocol.plans import plan_tag
+from shmcache.protocol.security import Security
+from shmcache.server.common.poller import Selector
 from shmcache.server.router.forwarder import Primary
 from shmcache.server.router.routing import Routing
+from shmcache.server.router.upstream_sockets import UpstreamSockets
+from tests.support.instance import wait_until
 
 MS = 1000
 AHEAD_US = 1_000_000 * MS
 """How far the primary's clock is ahead."""
 A, B = (Primary(f"tcp://{name}:1", name.encode(), 1500 * MS) for name in "ab")
-SETTINGS = SimpleNamespace(outstanding_per_client=9, outstanding_per_shard=9, unavailable_wait_ms=5000)
+SETTINGS = SimpleNamespace(outstanding_per_client=9, outstanding_per_shard=99, unavailable_wait_ms=5000)
 
 
 class FakeWire:
@@ -205,3 +212,45 @@ def test_a_replica_passes_on_writes_from_outside_of_its_cluster_only():
     assert [reply[1:3] for reply in replica.replies] == [
         [client, envelopes.for_reply([5, 7])] for client in (b"one", b"two")
     ]
+
+
+def test_the_primary_answers_for_a_worker_that_exits():
+    replies, positions = [], iter((10, 20))
+    routing = Routing(
+        new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: next(positions), cluster=object()
+    )
+    routing.flush(0)
+    for number in (1, 2):
+        routing.request([b"node", b"client", envelopes.MARK, frames.pack_header(request_id=number), b"\x90"])
+    routing.lost(0, taken=10)
+    errors = {frames.request_id_of(reply[-2]): type(codec.decode_error(reply[-1])) for reply in replies}
+    assert (len(replies), errors, routing.outstanding) == (2, {1: OutcomeUnknown, 2: Unavailable}, 0)
+
+
+def test_the_limit_for_one_client_does_not_apply_to_a_whole_node():
+    replies = []
+    routing = Routing(new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: 1, cluster=object())
+    for number in range(10):
+        header = frames.pack_header(request_id=number)
+        routing.request([b"node", b"client", envelopes.MARK, header, b"\x90"])
+        routing.request([b"client", header, b"\x90"])
+    assert [reply[0] for reply in replies] == [b"client"]
+
+
+def test_a_new_connection_resolves_the_name_again(monkeypatch):
+    selector, port = Selector(), "*"
+    with zmq.Context() as context:
+        sockets = UpstreamSockets(context, selector, Security("off", "", "", "", log=None), None)
+        for ip in ("127.0.0.1", "127.0.0.2"):
+            monkeypatch.setattr(socket, "getaddrinfo", lambda *_, ip=ip, **__: [(0, 0, 0, "", (ip, 0))])
+            with context.socket(zmq.ROUTER) as router:
+                router.linger = 0
+                router.bind(f"tcp://{ip}:{port}")
+                port = router.last_endpoint.decode().rpartition(":")[2]
+                wire = sockets.connect(Primary(f"tcp://primary.invalid:{port}", b"term"), print)
+                wait_until(lambda: not sockets._resolver.is_running, 30, "the address")
+                wait_until(lambda wire=wire: wire.send([b"hello"]), 30, "a connection")
+                assert router.poll(30_000)
+            wait_until(lambda wire=wire: (selector.run(10), wire.is_broken)[1], 30, "the disconnect")
+            wire.close()
+    selector.close()

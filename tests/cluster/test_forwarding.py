@@ -66,7 +66,12 @@ def test_a_planned_failover_fails_no_command_and_repeats_none(nodes):
 
         wait_until(lambda: all(map(has_progressed, clients)), SETTLE_S, "writes on every node")
 
-    with ThreadPoolExecutor(4) as pool:
+    def pop(url):
+        with shmcache.connect(url, timeout=60) as client:
+            return client.blpop(f"jobs:{url}", SETTLE_S)
+
+    with ThreadPoolExecutor(6) as pool:
+        waiters = {node.url: pool.submit(pop, node.url) for node in (primary, standby)}
         clients = {
             url: pool.submit(count, url) for node in (primary, standby) for url in (node.url, node.tcp)
         }
@@ -77,6 +82,10 @@ def test_a_planned_failover_fails_no_command_and_repeats_none(nodes):
             wait_for_progress()
         finally:
             is_done.set()
+            with shmcache.connect(primary.url, timeout=60) as pusher:
+                for url in waiters:
+                    pusher.rpush(f"jobs:{url}", "job")
+    assert [waiter.result()[1] for waiter in waiters.values()] == [b"job"] * 2
     for client in clients.values():
         client.result()
 

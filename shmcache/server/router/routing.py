@@ -225,7 +225,9 @@ class Routing:
         waits = is_waiting(header.flags, message[-1]) and len(self._waiters) < WAITERS_MAX
         if shard == self.upstream and self._cluster is not None and not waits and self._is_repeated(message, header):
             return None
-        if not waits and self._per_client[client] >= self._per_client_max:
+        # Another node's router speaks for many clients, and has applied the limit to each.
+        is_node = self._cluster is not None and message[-3] == envelopes.MARK and not self._forwards
+        if not waits and not is_node and self._per_client[client] >= self._per_client_max:
             text = f"{self._per_client_max} requests of this client are outstanding (outstanding_per_client)"
             return self._refuse(message[:-2], header, "LIMIT", text)
         lane = self._lanes[shard]

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 import zmq
@@ -12,6 +13,8 @@ from ..common.poller import Selector, receive
 from ..common.resolver import Resolver
 from ..common.sockets import keep_alive, limit_router, send_now
 from .forwarder import Message, Primary
+
+_numbers = count()
 
 
 class UpstreamSockets:
@@ -56,7 +59,9 @@ class UpstreamSocket:
             self._socket.close()
             raise
         self._is_used = False
-        self._monitor = self._socket.get_monitor_socket(zmq.EVENT_DISCONNECTED)
+        self._monitor = self._socket.get_monitor_socket(
+            zmq.EVENT_DISCONNECTED, f"inproc://upstream.{next(_numbers)}"
+        )
         self._selector.add(self._monitor, self._note_disconnect)
         self._selector.add(self._socket, take)
         if resolver is None:
