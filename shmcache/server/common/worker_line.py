@@ -11,9 +11,9 @@ Take = Callable[[list[bytes]], None]
 class WorkerLine:
     """Messages [header][payload] to one worker, and its answers. It ends with the worker: the directory tells who comes after it."""
 
-    def __init__(self, endpoint: str, take: Take) -> None:
+    def __init__(self, endpoint: str | Opening, take: Take) -> None:
         """`take` is given each answer, in `heard`. Raises OSError, EngineError: nobody listens; the worker is too busy to take a line."""
-        opening = Opening(endpoint, waits=False, is_large=True)
+        opening = Opening(endpoint, waits=False, is_large=True) if isinstance(endpoint, str) else endpoint
         line = opening.line()
         if line is None:
             opening.close()

@@ -397,7 +397,7 @@ class Service:
             # No reply is held from one epoch into the next.
             self._review()
         result = self._replicating.call(call, arguments)
-        return result | {"holds": self._holds} if call == "nothing" else result
+        return result | {"holds": self._holds or self._peers.is_waiting} if call == "nothing" else result
 
     def _reply(self, message: Message, header: frames.Header, result: Any) -> None:
         self._doors.send(self._answered(message, header, result))

@@ -73,6 +73,8 @@ class PeerCalls:
     def __init__(self, directory: Directory, watch: Callable[[int, Callable[[], None]], None], unwatch: Callable[[int], None]) -> None:
         self._directory, self._watch, self._unwatch = directory, watch, unwatch
         self._lines: dict[int, WorkerLine] = {}
+        self._unsent: dict[int, list[list[bytes]]] = {}
+        """By shard: calls that wait until its worker accepts the line."""
         self._settled: dict[int, tuple[int, Settled]] = {}
         """By number of the call: its shard, and who hears of it."""
         self._last = 0
@@ -82,17 +84,34 @@ class PeerCalls:
         self._last += 1
         self._settled[self._last] = shard, settled
         header = frames.pack_header(frames.CONTROL, 0, 0, self._last)
+        message = [header, codec.encode_control("settle", wishes)]
+        line = self._lines.get(shard)
         try:
-            self._line(shard).send([header, codec.encode_control("settle", wishes)])
+            if line is not None and not line.is_gone:
+                return line.send(message)
+            if shard not in self._unsent:
+                # A busy worker accepts late, which says nothing about its replicas or its disk.
+                opening = Opening(endpoint_of(self._directory, shard), waits=False, is_large=True)
+                self._watch(opening.fileno(), lambda: self._open(shard, opening))
+            self._unsent.setdefault(shard, []).append(message)
         except (OSError, _engine.EngineError):
             self._lose(shard)
 
-    def _line(self, shard: int) -> WorkerLine:
-        line = self._lines.get(shard)
-        if line is None or line.is_gone:
-            line = self._lines[shard] = WorkerLine(endpoint_of(self._directory, shard), self._take)
+    @property
+    def is_waiting(self) -> bool:
+        return bool(self._settled)
+
+    def _open(self, shard: int, opening: Opening) -> None:
+        self._unwatch(opening.fileno())
+        messages = self._unsent.pop(shard)
+        try:
+            line = self._lines[shard] = WorkerLine(opening, self._take)
             self._watch(line.fileno(), lambda: self._hear(shard, line))
-        return line
+            for message in messages:
+                line.send(message)
+        except (OSError, _engine.EngineError):
+            opening.close()
+            self._lose(shard)
 
     def _hear(self, shard: int, line: WorkerLine) -> None:
         fd = line.fileno()

@@ -1,0 +1,30 @@
+"""A worker's calls to other workers, on which the reply to a cross-shard write waits."""
+
+import socket
+from types import SimpleNamespace
+
+from shmcache import _engine
+from shmcache.protocol.lines import SCHEME, accept_line
+from shmcache.server.worker.peers import PeerCalls
+
+
+def test_a_worker_that_accepts_late_has_not_lost_the_write(tmp_path):
+    snapshot = SimpleNamespace(shards=[SimpleNamespace(endpoints=[f"{SCHEME}{tmp_path}/w"])])
+    watched, results = {}, []
+    calls = PeerCalls(SimpleNamespace(snapshot=lambda: snapshot), watched.__setitem__, watched.pop)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{tmp_path}/w")
+        listener.listen()
+        for _ in range(2):
+            calls.settle(0, {"ack": 1}, lambda *result: results.append(result))
+        assert (results, calls.is_waiting) == ([], True)
+        lines = _engine.Lines(1 << 20)
+        assert accept_line(listener, lines, 1) is not None
+        (accepted,) = watched.values()
+        accepted()
+        assert results == []
+        # The worker exits.
+        del lines
+        (heard,) = watched.values()
+        heard()
+    assert (results, calls.is_waiting, watched) == ([(0, 1, False)] * 2, False, {})
