@@ -160,6 +160,7 @@ def test_a_former_primary_that_lives_still_answers():
     replica = Replica()
     replica.write(1)
     replica.write(2)
+    replica.follow(Primary("", term=b"none"))
     replica.follow(B)
     replica.run(1000)
     replica.wires[0].answer(0, stamps=(5, 7))

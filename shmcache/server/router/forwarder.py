@@ -162,10 +162,13 @@ class Forwarder:
 
     def follow(self, primary: Primary | None) -> None:
         """Send later writes to another primary, or to none."""
-        self._close_retired()
-        self._retired, self._current, self.primary = self._current, None, primary
-        if self._retired is not None:
-            self._retired.retired_us = self._clock()
+        former, self._current, self.primary = self._current, None, primary
+        # A role change takes several steps, and only the first leaves requests behind.
+        if former is not None and former.pending:
+            self._close_retired()
+            self._retired, former.retired_us = former, self._clock()
+        elif former is not None:
+            former.wire.close()
         # Stamps of the former primary say nothing about the logs of the next.
         self._release_all()
         self._open()
