@@ -52,12 +52,12 @@ CLIENT_GLANCE_MS: Final = 20
 """A client that uses a forwarding node waits this long for the primary's reply to a probe."""
 CLIENT_HOLD_MS: Final = 250
 """A client sends no more requests to a node that has answered no probe for this long."""
-CLIENT_LOST_MS: Final = 1_000
-"""After a failover, a write ends as OutcomeUnknown once its node has been silent for this long."""
+CLIENT_LOST_TIMEOUTS: Final = 2 / 3
+"""After a failover, a write ends as OutcomeUnknown once its node has been silent for this share of `failover_after`."""
 CLIENT_PRIMARY_WAIT_MS: Final = 250
 """A client waits this long for a newly named primary before it uses a node that forwards."""
-CLIENT_DETOUR_MS: Final = 3_000
-"""A client leaves a silent node for one that forwards after this long without a failover."""
+CLIENT_DETOUR_TIMEOUTS: Final = 2
+"""A client leaves a silent node for one that forwards after this many times `failover_after` without a failover."""
 CLIENT_RECHECK_S: Final = 10.0
 """Interval at which a client that writes through a forwarding node tries to reach the primary."""
 CLIENT_ANSWER_AGE_MS_MAX: Final = 2_000
@@ -68,7 +68,7 @@ CLIENT_OUTSTANDING_MAX: Final = 4096
 """Messages that one channel queues per endpoint before a send is refused."""
 
 assert CLIENT_RETRY_DELAY_MS <= CLIENT_RETRY_DELAY_MAX_MS <= CLIENT_POLL_MS * 2
-assert CLIENT_SEARCH_MS < CLIENT_OVERDUE_MS < CLIENT_HOLD_MS < CLIENT_LOST_MS < CLIENT_DETOUR_MS < CLIENT_TIMEOUT_S * 1000
+assert CLIENT_SEARCH_MS < CLIENT_OVERDUE_MS < CLIENT_HOLD_MS < CLIENT_ANSWER_AGE_MS_MAX
 assert REQUEST_BYTES_SOFT_MAX < MESSAGE_BYTES_MAX
 
 # --- a server that a client starts ------------------------------------------------------------------

@@ -105,6 +105,13 @@ class Client(ClientCore):
         # Behind the block, so that an error does not name the detour as its context.
         return self._run_on(args, self.timeout if timeout is None else timeout, sent)
 
+    def _run_scan(self, args: tuple[Any, ...], timeout: float | None) -> Any:
+        route = self._route
+        if isinstance(route, LocalRoute) or (route.nodes is None and route.ready):
+            return self._run(args, timeout)
+        # The native dispatcher would not mark the cursor.
+        return self._drive(self._steps(plain(args), timeout))
+
     def _run_on(self, args: tuple[Any, ...], timeout: float, sent: tuple[Any, ...]) -> Any:
         """Run a command that is no usual one, or go on with one that was `sent` and not answered as usual."""
         args = plain(args)

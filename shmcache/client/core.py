@@ -7,6 +7,7 @@ import weakref
 from abc import abstractmethod
 from collections.abc import Callable, Generator
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from typing import Any, Self
 
@@ -18,6 +19,7 @@ from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.needs import Ack
 from .access import Access, find_access, settings_of
+from .cursors import CURSOR_AT, scan_steps
 from .databases import DatabaseReader, all_keys_steps, entered
 from .exchange import Deadline, Step
 from .hub import ChannelMethods, HubRoute, publisher
@@ -111,7 +113,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             self._route = RouterRoute(
                 address.endpoint,
                 secured=self._access is not None,
-                seeds={endpoint: access and access.server_key for endpoint, access in accesses.items()},
+                seeds={endpoint: access.server_key if access else None for endpoint, access in accesses.items()},
                 is_direct=address.is_direct,
                 only_loopback=self._access is None and settings_of(address.options, keys)["curve"] != "off",
                 changed=_after_move,
@@ -221,6 +223,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             return self._about_itself(args)
         deadline = self._deadline(timeout)
         route = self._route
+        if args[0] in CURSOR_AT and isinstance(route, RouterRoute):
+            return (yield from scan_steps(route, args, deadline, partial(self._remote_steps, deadline)))
         if self._database and args[0] in OF_ALL_KEYS:
             result = yield from all_keys_steps(route, args[0], self._database, deadline, self._options)
             return self._finished(args, result)
@@ -236,6 +240,11 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
                     raise
                 # Other databases have keys, which FLUSHDB must leave alone.
                 result = yield from all_keys_steps(route, args[0], self._database, deadline, self._options)
+        self._use_reader()
+        return self._finished(args, result)
+
+    def _remote_steps(self, deadline: Deadline, args: tuple[Any, ...]) -> Generator[Step, Any, Any]:
+        result = yield from command_steps(self._route, self._entered(args), deadline, self._options)
         self._use_reader()
         return self._finished(args, result)
 

@@ -10,6 +10,7 @@ from ..protocol.database_keys import OF_ALL_KEYS, enter
 from ..protocol.databases import bare
 from ..protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from .arguments import plain
+from .cursors import scan_steps
 from .exchange import Deadline, Step
 from .legacy import flush_steps
 from .options import RequestOptions
@@ -86,7 +87,7 @@ def all_keys_steps(
     cursor, found = 0, set()
     while True:
         scan = ("SCAN", cursor, "MATCH", DATABASE_PREFIXES[database] + b"*", "COUNT", _STEP_KEYS)
-        cursor, keys = yield from command_steps(route, scan, deadline, options)
+        cursor, keys = yield from scan_steps(route, scan, deadline, lambda args: command_steps(route, args, deadline, options))
         if name == "RANDOMKEY" and keys:
             return bare(random.choice(keys))
         if name == "DBSIZE":

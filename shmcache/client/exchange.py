@@ -194,7 +194,7 @@ class Request:
         if target.epoch is None:
             return self.header(route, at, target.endpoint)
         number = self.number = self.number or next_request_id()
-        flag, deadline_us = frames.deadline_at(at, target.endpoint, target.node and target.node.clock)
+        flag, deadline_us = frames.deadline_at(at, target.endpoint, target.node.clock if target.node else None)
         return frames.pack_header(self.flags | flag, self.slot, with_epoch(self.plan, target.epoch), number, deadline_us)
 
     def shorten_wait(self, now: float) -> None:
@@ -307,8 +307,10 @@ def exchange(
                 if search is not None:
                     until = min(until, (yield from _watch_nodes(route, search, idle, waiting)))
                 reply = yield Receive(until)
-            if reply is None or (search is not None and search.take(reply)):
-                reply = None
+            while search is not None and search.take(reply):
+                # A node counts as silent only when no reply is left unread.
+                reply = yield Receive(_clock())
+            if reply is None:
                 _review(route, waiting, idle, deadline)
             elif (request := waiting.pop(frames.request_id_of(reply.header), None)) is not None:
                 _take(route, request, reply, idle, deadline)
@@ -499,7 +501,7 @@ def _review(route: Route, waiting: dict[int, Request], idle: list[Request], dead
         assert sent_to is not None
         is_replaced = (route.sees_workers or sent_to.epoch is not None) and route.replaced(sent_to, request.slot, request.flags)
         # After a failover the former primary may still reply, but it can no longer execute the request.
-        is_void = sent_to.epoch not in (None, route.set_epoch) and now - request.sent_at >= _OVERDUE_S and request.repeatable
+        is_void = sent_to.node is not None and sent_to.epoch != route.set_epoch and now - request.sent_at >= _OVERDUE_S and request.repeatable
         if not is_replaced and deadline.is_renewed(sent_to):
             continue
         resend = _resend_at(route, request)

@@ -30,6 +30,9 @@ class HashMethods:
     @abstractmethod
     def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
+    @abstractmethod
+    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any: ...
+
     def hget(self, name: Key, key: Key, *, timeout: Timeout = None) -> Any:
         """Return the value of a field, or None."""
         return self._run(("HGET", name, key), timeout)
@@ -115,7 +118,7 @@ class HashMethods:
     ) -> Any:
         """Return `(next cursor, dict)`, or `(next cursor, fields)` with `no_values`. See `scan`."""
         options = [*scan_options(match, count), *flags(novalues=bool(no_values))]
-        return self._run(("HSCAN", name, cursor, *options), timeout)
+        return self._run_scan(("HSCAN", name, cursor, *options), timeout)
 
     # --- deadlines of fields ----------------------------------------------------------------------
     def hexpire(

@@ -130,6 +130,12 @@ class HubRoute:
         yield from self._route.revive(deadline)
         yield from self.prepare(deadline)
 
+    def recheck(self, deadline: Deadline) -> Generator[Step, Any, None]:
+        """In a cluster: look for a failover, which a subscriber's connection does not show."""
+        assert isinstance(self._route, RouterRoute)
+        yield from self._route.find(deadline)
+        yield from self.prepare(deadline)
+
     def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
         """Find the hub. Raises Unavailable if the instance has none."""
         route = self._route

@@ -11,7 +11,7 @@ from collections.abc import Generator
 from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
 
-from ..errors import LockError, LockNotOwnedError, ResponseError
+from ..errors import LockError, LockNotOwnedError, NotReplicated, OutcomeUnknown, ResponseError, ShmcacheError
 from .arguments import Key
 from .readiness import Readiness
 
@@ -45,15 +45,49 @@ class LockCore:
     def _token(self) -> bytes | None:
         return getattr(self.local, "token", None)
 
+    def _writer(self) -> Calls:
+        """The client for writes. In a cluster they wait for the standby, so that a failover keeps them."""
+        client = self.client
+        if client._route.known is None:
+            yield client._drive(client._open_steps())
+        is_plain = client._route.set_epoch is None or client._options.ack is not None
+        return client if is_plain else client.with_options(ack="standby")
+
+    def _may_repeat(self, began: float) -> bool:
+        """After a write whose outcome is open. The token tells what became of it."""
+        return self.client._route.set_epoch is not None and time.monotonic() < began + self.client.timeout
+
+    def _try(self, writer: Any, mine: bytes) -> Calls:
+        """One attempt to take the lock."""
+        expiry = None if self.timeout is None else max(1, int(self.timeout * _MS))
+        began, is_repeated = time.monotonic(), False
+        while True:
+            try:
+                if not is_repeated:
+                    return bool((yield writer.set(self.name, mine, nx=True, px=expiry)))
+                holder = yield writer.set(self.name, mine, nx=True, px=expiry, get=True)
+                break
+            except (OutcomeUnknown, NotReplicated):
+                if not self._may_repeat(began):
+                    raise
+                is_repeated = True
+        if holder not in (mine, mine.decode("utf-8", "replace")):
+            return holder is None
+        try:
+            # The first attempt took the lock, and the pause has used up part of its time.
+            return expiry is None or (yield from self._change("PEXPIRE", expiry, token=mine))
+        except LockNotOwnedError:
+            return False
+
     def _acquire(self, sleep: float | None, blocking: bool | None, blocking_timeout: float | None, token: str | bytes | None) -> Calls:
         mine = uuid.uuid1().hex.encode() if token is None else token.encode() if isinstance(token, str) else token
         pause = self.sleep if sleep is None else sleep
         most = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         until = math.inf if most is None else time.monotonic() + most
         readiness = None
+        writer = yield from self._writer()
         while True:
-            expiry = None if self.timeout is None else max(1, int(self.timeout * _MS))
-            if (yield self.client.set(self.name, mine, nx=True, px=expiry)):
+            if (yield from self._try(writer, mine)):
                 self.local.token = mine
                 return True
             left = until - time.monotonic()
@@ -62,25 +96,33 @@ class LockCore:
             readiness = readiness or Readiness(self.client._route, self.client._database, [(self.name, "MISSING")], pause)
             yield self.client._drive(readiness.wait(left))
 
-    def _change(self, command: str, milliseconds: int | None = None, *, is_added: bool = False) -> Calls:
+    def _change(self, command: str, milliseconds: int | None = None, *, is_added: bool = False, token: bytes | None = None) -> Calls:
         """Run a command on the key if it is still this lock's. Raises LockError, LockNotOwnedError."""
-        token = self._token
+        token = self._token if token is None else token
         if token is None:
             raise LockError("Cannot change a lock that is not held", self.name)
+        writer = yield from self._writer()
+        began, may_be_done = time.monotonic(), False
+        words: list[Any] = []
         while True:
             found = yield self.client.get_stamped(self.name)
             if found is None or found[0] not in (token, token.decode("utf-8", "replace")):
+                if may_be_done and command == "DEL":
+                    return True
                 raise LockNotOwnedError("The lock is no longer held: it expired, or was removed", self.name)
-            words: list[Any] = [command, self.name]
-            if milliseconds is not None:
+            if not may_be_done:
                 left = (yield self.client.pttl(self.name)) if is_added else 0
-                words.append(milliseconds + max(0, left))
-            steps = self.client.pipeline(transaction=True)
+                words = [command, self.name] if milliseconds is None else [command, self.name, milliseconds + max(0, left)]
+            # In a cluster also an ABORTED may answer the second copy of a transaction.
+            may_be_done = self.client._route.set_epoch is not None
+            steps = writer.pipeline(transaction=True)
             steps.execute_command("CHECKSTAMP", self.name, found[1])
             steps.execute_command(*words)
             guard, done = yield steps.execute(raise_on_error=False)
             if isinstance(guard, ResponseError) and guard.code == "ABORTED":
                 # Written in between: whose it is now is looked up again.
+                continue
+            if isinstance(done, OutcomeUnknown | NotReplicated) and self._may_repeat(began):
                 continue
             if isinstance(done, Exception):
                 raise done
@@ -168,13 +210,17 @@ class AsyncLock(LockCore):
     """A `Lock` of the asyncio client. All its methods are awaited."""
 
     async def _run(self, calls: Calls) -> Any:
-        result = None
-        while True:
-            try:
-                call = calls.send(result)
-            except StopIteration as end:
-                return end.value
-            result = await call
+        try:
+            call = next(calls)
+            while True:
+                try:
+                    result = await call
+                except ShmcacheError as error:
+                    call = calls.throw(error)
+                else:
+                    call = calls.send(result)
+        except StopIteration as end:
+            return end.value
 
     async def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None

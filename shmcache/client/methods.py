@@ -291,6 +291,10 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         """Return the key's type, such as `string` or `hash`, or `none` for a missing key."""
         return self._run(("TYPE", name), timeout)
 
+    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any:
+        """Run a command that has a cursor (cursors.py)."""
+        return self._run(args, timeout)
+
     def scan(
         self,
         cursor: int = 0,
@@ -304,7 +308,7 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
 
         A key that exists during the whole scan is returned at least once.
         """
-        return self._run(scan_args(cursor, match, count, _type), timeout)
+        return self._run_scan(scan_args(cursor, match, count, _type), timeout)
 
     def keys(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
         """Return a list of all keys that match a glob pattern."""

@@ -12,8 +12,9 @@ from typing import Any, Final, Self
 from ..errors import ConfigError, NotAuthorized, ProtocolError, ShmcacheError
 from ..limits import (
     CLIENT_ANSWER_AGE_MS_MAX,
-    CLIENT_DETOUR_MS,
+    CLIENT_DETOUR_TIMEOUTS,
     CLIENT_HOLD_MS,
+    CLIENT_LOST_TIMEOUTS,
     CLIENT_NODES_MAX,
     CLIENT_PRIMARY_WAIT_MS,
 )
@@ -35,6 +36,7 @@ class Answer:
     topology: dict[str, Any]
     cluster_id: str
     epoch: int
+    failover_ms: int
     role: str
     takes_writes: bool
     """It has the primary lease, and its router sends writes to its own workers."""
@@ -56,8 +58,9 @@ class Answer:
             takes_writes = cluster["has_lease"] and "write_slots" not in topology
             identity = f"{cluster['id']}/{name}"
             hub = tuple(map(str, cluster["hub"]))
+            epoch, failover_ms = int(state["epoch"]), int(cluster["failover_ms"])
             return cls(
-                now, topology, identity, int(state["epoch"]), cluster["role"], takes_writes, hub, members
+                now, topology, identity, epoch, failover_ms, cluster["role"], takes_writes, hub, members
             )
         except (AttributeError, KeyError, StopIteration, TypeError, ValueError):
             raise ProtocolError("malformed topology reply") from None
@@ -71,6 +74,7 @@ class Node:
     server_key: bytes | None = None
     is_seed: bool = False
     """The application gave this address."""
+    name: str = ""
     clock: RemoteClock = field(default_factory=RemoteClock)
     answer: Answer | None = None
     error: ShmcacheError | None = None
@@ -88,7 +92,7 @@ class Node:
     def heard(self) -> None:
         self.silent_since = math.inf
 
-    def is_silent(self, now: float, for_ms: int) -> bool:
+    def is_silent(self, now: float, for_ms: float) -> bool:
         return now - self.silent_since >= for_ms / 1000 and now - self.asked_at <= _AGE_S_MAX
 
 
@@ -143,7 +147,7 @@ class Nodes:
             node.answer, node.error = None, error
             return
         node.clock.learn(int(reply["clock_us"]))
-        node.answer, node.error = answer, None
+        node.name, node.answer, node.error = str(reply["cluster"].get("node")), answer, None
         if not self._is_direct and (self.current is None or answer.cluster_id == self.current[1].cluster_id):
             self._learn(answer)
         self.decide(now, node)
@@ -205,6 +209,13 @@ class Nodes:
         self.current, self.is_held = choice, False
         self.confirmations += 1
 
+    def has_lost(self, node: Node, now: float) -> bool:
+        """Whether to expect no more replies from a node that was used before a failover."""
+        return self._is_gone(node, now, CLIENT_LOST_TIMEOUTS)
+
+    def _is_gone(self, node: Node, now: float, timeouts: float) -> bool:
+        return self.current is not None and node.is_silent(now, timeouts * self.current[1].failover_ms)
+
     def _is_failing(self, node: Node, now: float) -> bool:
         return node.error is not None or node.is_silent(now, CLIENT_HOLD_MS)
 
@@ -228,7 +239,7 @@ class Nodes:
             return best
         if self.current is not None and self.current[1].epoch == epoch:
             # A failover is likelier than a broken path to the primary, and a forwarded write could be lost.
-            may_leave = self.current[0].error or self.current[0].is_silent(now, CLIENT_DETOUR_MS)
+            may_leave = self.current[0].error or self._is_gone(self.current[0], now, CLIENT_DETOUR_TIMEOUTS)
             return best if best[0] is node or may_leave else None
         return best if now - self._newest[1] >= CLIENT_PRIMARY_WAIT_MS / 1000 else None
 
@@ -238,7 +249,7 @@ class Nodes:
             node, identity = self.current[0], self.current[1].cluster_id
             same = [one for one in found if one[1].cluster_id == identity]
             is_replaced = node.error or (node.answer and node.answer.cluster_id != identity)
-            if same or not (is_replaced or node.is_silent(now, CLIENT_DETOUR_MS)):
+            if same or not (is_replaced or self._is_gone(node, now, CLIENT_DETOUR_TIMEOUTS)):
                 return same
         first = next((answer.cluster_id for node, answer in found if node.is_seed), None)
         return [one for one in found if one[1].cluster_id == first]

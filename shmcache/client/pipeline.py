@@ -6,12 +6,13 @@ from itertools import chain, groupby
 from typing import Any, Final, Self
 
 from .._engine import EngineError
-from ..errors import DataError, ResponseError, WatchError
+from ..errors import DataError, ResponseError
 from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import bare
 from .arguments import Key, Value, all_plain
 from .core import ClientCore
+from .cursors import for_server
 from .databases import all_keys_steps
 from .exchange import Deadline, Step
 from .hub import PUBLISHING, publish_command, publisher, publishing_steps
@@ -22,6 +23,7 @@ from .routes import LocalRoute
 from .session import pipeline_steps
 from .transactions import transaction_steps
 from .unsupported import explain_missing
+from .watching import guarded_steps
 
 
 class PipelineCore(CommandMethods):
@@ -35,6 +37,8 @@ class PipelineCore(CommandMethods):
         """Watched keys, and what tells whether they were changed."""
         self._is_guarded = False
         """Whether what is being executed begins with a look at them."""
+        self._epoch: int | None = None
+        """Of the replica set, when the first of them was watched."""
 
     def __len__(self) -> int:
         return len(self._commands)
@@ -49,6 +53,11 @@ class PipelineCore(CommandMethods):
             return self._client._run(args)  # type: ignore[no-any-return]
         self._commands.append(args)
         return self
+
+    def _run_scan(self, args: tuple[Any, ...], timeout: float | None) -> Self:
+        if self._runs_at_once and timeout is None:
+            return self._client._run_scan(args, None)  # type: ignore[no-any-return]
+        return self._run(tuple(for_server(self._client._route, args)), timeout)
 
     # GET and SET are shorter than the inherited way, because pipelines are used where speed counts.
     def get(self, name: Key, *, timeout: float | None = None) -> Self:
@@ -90,6 +99,8 @@ class PipelineCore(CommandMethods):
     def _watched(self, stamps: dict[Any, int]) -> None:
         if self._commands:
             raise DataError("Cannot issue a WATCH after a MULTI")
+        if not self._stamps:
+            self._epoch = self._client._route.set_epoch
         self._stamps |= stamps
         # The short ways do not look whether commands run at once; only a pipeline that watches pays for that.
         self.__dict__.update(get=partial(CommandMethods.get, self), set=partial(CommandMethods.set, self))
@@ -150,6 +161,10 @@ class PipelineCore(CommandMethods):
             return None
 
     def _steps(self, commands: Sequence[Args], names: Set[str], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+        steps = self._unguarded_steps(commands, names, deadline)
+        return guarded_steps(self._client._route, self._epoch, deadline, steps) if self._is_guarded else steps
+
+    def _unguarded_steps(self, commands: Sequence[Args], names: Set[str], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
         if not names.isdisjoint(PUBLISHING):
             return self._steps_with_messages(commands, deadline)
         if self._counts_keys(names):
@@ -190,10 +205,8 @@ class PipelineCore(CommandMethods):
     def _finish(
         self, commands: Sequence[Args], names: Set[str], results: list[Any], raise_on_error: bool
     ) -> list[Any]:
-        """The callers' results; raises the first error if wished, and WatchError if a watched key was changed."""
+        """The callers' results; raises the first error if wished."""
         if self._is_guarded:
-            if isinstance(results[0], ResponseError) and results[0].code == "ABORTED":
-                raise WatchError("Watched variable changed.")
             commands, results = commands[1:], results[1:]
         if self._client._database:
             results = [leave(command[0], result) for command, result in zip(commands, results, strict=True)]

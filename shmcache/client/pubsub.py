@@ -206,6 +206,8 @@ class PubSubCore:
                 raise CacheTimeout(
                     f"{self._hub.where} did not confirm a subscription within {deadline.timeout:g} s"
                 )
+            if wait_s > CHANNEL_PROBE_S and self._hub.set_epoch is not None:
+                yield Call(self._hub.recheck(deadline))
             socket = self._connect()
             for topic in open_topics:
                 socket.subscribe(self._state.probe(topic))
@@ -295,12 +297,14 @@ class PubSubCore:
         """
         self._checked_at = now
         self._silent_checks += 1
-        if self._socket is None or self._silent_checks > _SILENT_CHECKS_MAX or self._pid != os.getpid():
+        in_cluster = self._hub.set_epoch is not None
+        if in_cluster or self._socket is None or self._silent_checks > _SILENT_CHECKS_MAX or self._pid != os.getpid():
             if self._silent_checks > _SILENT_CHECKS_MAX:
                 self._hub.forget()
             self._silent_checks = 0
             try:
-                yield Call(self._hub.prepare_subscriber(Deadline.after(CHANNEL_CHECK_S)))
+                look_up = self._hub.recheck if in_cluster else self._hub.prepare_subscriber
+                yield Call(look_up(Deadline.after(CHANNEL_CHECK_S)))
                 self._connect()
             except ShmcacheError:
                 return

@@ -48,6 +48,8 @@ class Readiness:
         self._poll_s_max = CLIENT_POLL_LAST_S if poll_s is None else poll_s
         self.is_read_only: bool | None = None
         """Whether the instance refused the last wait as a replica; None until it has answered one."""
+        self.is_in_vain = False
+        """Whether the workers answered the last wait, and no key was ready."""
 
     def wait(self, seconds: float) -> Steps:
         """Return when a condition holds or after `seconds`, and possibly sooner."""
@@ -66,6 +68,7 @@ class Readiness:
     def _ask(self, wait_ms: int) -> Steps:
         """Wait at the worker of each key until one answers. Returns whether a key is ready."""
         deadline = Deadline.after(wait_ms / 1000 + CLIENT_WAIT_S_MAX)
+        self.is_in_vain = False
         try:
             yield from self._route.prepare(deadline)
         except ShmcacheError:
@@ -75,7 +78,9 @@ class Readiness:
         yield from exchange(self._route, requests, deadline, until_first=wait_ms > 0)
         if parked := [one for one in requests if one.outcome is None and one.sent_to and one.number]:
             yield from self._withdraw(parked)
-        return any([self._is_ready(one) for one in requests if one.outcome is not None])
+        answers = [self._is_ready(one) for one in requests if one.outcome is not None]
+        self.is_in_vain = set(answers) == {False}
+        return any(answers)
 
     def _withdraw(self, parked: list[Request]) -> Steps:
         """End waits, so that they take no turn from other clients, and collect their replies."""
@@ -91,12 +96,13 @@ class Readiness:
         slot = slot_of_key(args[1])
         return one_request(self._route.slots.shard_of[slot], slot, args, _UNREPLICATED)
 
-    def _is_ready(self, request: Request) -> bool:
+    def _is_ready(self, request: Request) -> bool | None:
+        """None if the wait failed."""
         try:
             reply = sole_result(request)
         except ShmcacheError as error:
             if isinstance(error, ReadOnly) or isinstance(request.outcome, bytes):
                 self.is_read_only = isinstance(error, ReadOnly)
-            return False
+            return None
         self.is_read_only = False
         return bool(reply[0] == "READY")

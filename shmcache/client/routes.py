@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._engine import Pages, Reader
 from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable
-from ..limits import CLIENT_LOST_MS, CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
+from ..limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
 from ..protocol import frames
 from ..protocol.attach import open_reader
 from ..protocol.clocks import RemoteClock
@@ -259,11 +259,15 @@ class LocalRoute:
         return Unavailable(f"{self.where} stopped and did not come back in time: {error}")
 
     def replica_age(self) -> float | None:
-        """Seconds that this replica is behind its primary; None if it is no replica."""
+        """Seconds that this replica is behind its primary; None if it is no replica.
+
+        A cluster node is also current until the end of its primary lease, and no longer.
+        """
         region = self._replication_region()
-        if region is None or not region.word(Word.IS_REPLICA):
+        if region is None or not (self._node or region.word(Word.IS_REPLICA)):
             return None
-        return time.time() - region.word(Word.CURRENT_AS_OF_MS) / 1000
+        age = time.time() - region.word(Word.CURRENT_AS_OF_MS) / 1000
+        return age if self._node is None else min(age, self._node.region.lease_age_us() / 1e6)
 
     @property
     def takes_writes(self) -> bool:
@@ -314,8 +318,9 @@ class LocalRoute:
         """A change of roles sends later writes elsewhere; a worker that lives still answers what it has, one that ends in order as well."""
         if self._needs_server():
             return True
-        if target.epoch is not None and self._node is not None:
-            return self._node.has_lost(target.epoch)
+        if target.epoch is not None:
+            # A cluster node's router answers all that it has forwarded, also after a failover.
+            return False
         # To a router: it forgets what it has forwarded when the role changes.
         now = self.target(slot, flags if target.worker == (0, 0) else flags | frames.READ_ONLY)
         if now is not None:
@@ -495,8 +500,8 @@ class RouterRoute:
 
     def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
         """Seen only in a cluster: there was a failover, and the former node does not answer."""
-        node = target.node
-        return node is not None and target.epoch != self.set_epoch and node.is_silent(time.monotonic(), CLIENT_LOST_MS)
+        nodes, node = self.nodes, target.node
+        return bool(nodes and node and target.epoch != self.set_epoch and nodes.has_lost(node, time.monotonic()))
 
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         """Nothing is started on other hosts."""

@@ -53,7 +53,8 @@ class Search:
             asked += [node] if node and is_healthy else nodes.known.values()
         for one in asked:
             yield from self._probe(one, now, pause_s)
-        nodes.decide(now)
+        if nodes.searcher[0] is self:
+            nodes.decide(now)
         return now + (CLIENT_OVERDUE_MS / 1000 if is_healthy and not is_urgent else _STEP_S)
 
     def _probe(self, node: Node, now: float, pause_s: float) -> Generator[Step, Any, None]:

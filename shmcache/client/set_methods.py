@@ -17,6 +17,9 @@ class SetMethods:
     @abstractmethod
     def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
+    @abstractmethod
+    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any: ...
+
     def sadd(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:
         """Add members and return the number of new ones."""
         return self._run(("SADD", name, *values), timeout)
@@ -57,7 +60,7 @@ class SetMethods:
         self, name: Key, cursor: int = 0, match: Key | None = None, count: int | None = None, *, timeout: Timeout = None
     ) -> Any:
         """Return `(next cursor, members)`. See `scan`."""
-        return self._run(("SSCAN", name, cursor, *scan_options(match, count)), timeout)
+        return self._run_scan(("SSCAN", name, cursor, *scan_options(match, count)), timeout)
 
     def sinter(self, keys: Any, *args: Key, timeout: Timeout = None) -> Any:
         """Return the intersection as a set."""

@@ -43,6 +43,11 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int) ->
                 yield readiness.wait(0)
             took_writes = args[0] not in READ_ONLY or readiness.is_read_only is False
         yield readiness.wait(max(0, until - time.monotonic()))
+        while readiness.is_in_vain and route.set_epoch is not None and time.monotonic() < until:
+            # If the primary died during a needless attempt, the caller would get OutcomeUnknown.
+            yield readiness.wait(max(0, until - time.monotonic()))
+        if readiness.is_in_vain and route.set_epoch is not None:
+            return result
         if args[0] in READ_ONLY and took_writes and readiness.is_read_only:
             raise Unblocked.by_demotion()
         took_writes = took_writes or readiness.is_read_only is False

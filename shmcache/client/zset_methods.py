@@ -25,6 +25,9 @@ class ZsetMethods:
     def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     @abstractmethod
+    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any: ...
+
+    @abstractmethod
     def _run_waiting(self, args: tuple[Any, ...]) -> Any: ...
 
     # --- single members ---------------------------------------------------------------------------
@@ -178,7 +181,7 @@ class ZsetMethods:
 
         A member whose score stays is returned at least once.
         """
-        return self._run(("ZSCAN", name, cursor, *scan_options(match, count)), timeout)
+        return self._run_scan(("ZSCAN", name, cursor, *scan_options(match, count)), timeout)
 
     # --- several sorted sets ----------------------------------------------------------------------
     def zunion(self, keys: Any, aggregate: str | None = None, withscores: bool = False, *, timeout: Timeout = None) -> Any:

@@ -57,6 +57,8 @@ class Word(IntEnum):
     """When the primary last renewed its lease with this node."""
     AGENT_RAN_US = 13
     """When the agent last made a decision."""
+    LEASE_ENDED_US = 16
+    """When the latest lease ended, if `LEASE_UNTIL_US` no longer says so."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +179,15 @@ class ClusterRegion:
         """Negative if the lease has ended."""
         return self.word(Word.LEASE_UNTIL_US) - boot_us()
 
+    def lease_age_us(self) -> int:
+        """For how long another node may have taken writes: 0 with a lease, FOREVER_US before the first."""
+        ended_us = max(self.word(Word.LEASE_UNTIL_US), self.word(Word.LEASE_ENDED_US))
+        return max(0, boot_us() - ended_us) if ended_us else FOREVER_US
+
     def store_lease(self, epoch: int, until_us: int) -> None:
+        before_us = self.word(Word.LEASE_UNTIL_US)
+        if before_us and (until_us < before_us or epoch != self.word(Word.LEASE_EPOCH)):
+            self.store(Word.LEASE_ENDED_US, min(before_us, boot_us()))
         if epoch != self.word(Word.LEASE_EPOCH):
             self.store(Word.LEASE_UNTIL_US, 0)
             self.store(Word.LEASE_EPOCH, epoch)

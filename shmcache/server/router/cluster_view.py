@@ -24,6 +24,7 @@ def describe(memory: Memory) -> dict[str, Any]:
     return {
         "id": memory.cluster_id,
         "version": state.version,
+        "failover_ms": state.failover_ms,
         "sets": {memory.set: {"epoch": state.epoch, "primary": name_of(state.primary), "standby": standby}},
         "node": memory.node.name,
         "role": memory.role,

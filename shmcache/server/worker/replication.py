@@ -8,6 +8,7 @@ from ... import _engine
 from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
 from ...limits import DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol import codec, frames
+from ...protocol.cluster import ClusterRegion
 from ...protocol.directory import SLOTS
 from ...protocol.doorbell import Doorbell, Ringer
 from ...protocol.needs import Ack, needed, parse_ack
@@ -39,6 +40,7 @@ class Replicating:
         self._bell: Doorbell | None = None
         self._watch = watch
         self._region: ReplicationRegion | None = None
+        self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self.holding = Holding()
         self.paused = False
         self._grace_until = 0.0
@@ -112,13 +114,15 @@ class Replicating:
         if staleness_ms is None and after is None:
             return None
         region = self._region
-        if region is None or not region.word(Word.IS_REPLICA):
+        if region is None or not (region.word(Word.IS_REPLICA) or self._cluster):
             return None
         if staleness_ms is not None:
             age_ms = time.time_ns() // 1_000_000 - region.word(Word.CURRENT_AS_OF_MS)
+            if self._cluster is not None:
+                age_ms = min(age_ms, self._cluster.lease_age_us() // 1000)
             if age_ms > staleness_ms:
                 return "STALE", f"this replica is {age_ms} ms behind; max_staleness allows {staleness_ms} ms"
-        if after is not None:
+        if after is not None and region.word(Word.IS_REPLICA):
             shards = region.word(Word.UPSTREAM_SHARDS)
             if shards == 0 or region.stamp(slot * shards // SLOTS) < after:
                 return "UNAVAILABLE", "the write has not arrived at this replica yet"

@@ -1,0 +1,245 @@
+"""What applications of the native client see during failovers of nodes with different worker counts."""
+
+import asyncio
+import contextlib
+import itertools
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import shmcache
+import shmcache.aio
+from shmcache.client.pubsub import Missed
+from shmcache.errors import OutcomeUnknown, TooStale, WatchError
+from tests.cluster.applications import (
+    CALLS,
+    FEW_CALLS,
+    OPTIONS,
+    Applications,
+    frozen,
+    hand_over,
+    stopped,
+    url_of,
+)
+from tests.support.instance import wait_until
+from tests.support.replica_set import SETTLE_S, has_lease, replica_set
+
+KEYS = {f"scan:{number}".encode(): b"1" for number in range(600)}
+WITH_CALLS = pytest.mark.parametrize(
+    "calls", [FEW_CALLS, pytest.param(tuple(CALLS), marks=pytest.mark.long)], ids=["few", "all"]
+)
+
+
+@pytest.fixture(scope="module")
+def pair(etcd):
+    """Only planned failovers."""
+    with replica_set(etcd, workers=(3, 2), failover_after="10s", channels=True) as nodes:
+        yield nodes
+
+
+@pytest.fixture(scope="module")
+def trio(etcd):
+    with replica_set(etcd, workers=(2, 1, 3), failover_after="2s", channels=True) as nodes:
+        yield nodes
+
+
+@WITH_CALLS
+def test_planned_failovers_fail_no_command(pair, calls):
+    first, second = pair.settle()
+    with Applications(url_of(pair), first.url, f"{second.tcp}?direct=true", calls=calls) as applications:
+        applications.progress()
+        for _ in range(2):
+            hand_over(pair)
+            applications.progress()
+    assert not applications.errors
+    applications.check(pair.primary())
+
+
+def test_watches_fail_and_scans_start_again_after_a_failover(pair):
+    primary, standby = pair.settle()
+    clients = [shmcache.connect(url, **OPTIONS) for url in (url_of(pair), primary.url, standby.url)]
+    remote = clients[0]
+    remote.mset(KEYS)
+    remote.sadd("members", *KEYS)
+    watching = [client.pipeline() for client in clients]
+    for pipeline in watching:
+        pipeline.watch("watched")
+        pipeline.multi()
+        pipeline.set("watched", "late")
+    scans = [remote.scan_iter("scan:*", 20), remote.sscan_iter("members", count=20)]
+    seen = [set(itertools.islice(scan, 450)) for scan in scans]
+    cursor, keys = remote.scan(0, "scan:*", 200)
+
+    hand_over(pair)
+
+    for pipeline in watching:
+        with pytest.raises(WatchError, match="primary changed"):
+            pipeline.execute()
+    assert remote.get("watched") is None
+    assert [early | set(scan) for early, scan in zip(seen, scans, strict=True)] == [set(KEYS)] * 2
+
+    async def scan_on(cursor):
+        """Cursors also pass between processes."""
+        async with shmcache.aio.connect(url_of(pair), timeout=SETTLE_S) as client:
+            while cursor:
+                cursor, more = await client.scan(str(cursor), "scan:*", 200)
+                keys.extend(more)
+
+    asyncio.run(scan_on(cursor))
+    assert set(keys) == set(KEYS)
+    for client in clients:
+        assert client.transaction(lambda pipeline: pipeline.multi() or pipeline.incr("watched"), "watched")
+        client.close()
+
+
+@WITH_CALLS
+def test_a_frozen_primary_is_a_pause(trio, calls):
+    primary, standby, third = trio.settle()
+    with (
+        shmcache.connect(url_of(trio), **OPTIONS) as client,
+        shmcache.connect(url_of(trio), **OPTIONS) as idle,
+        shmcache.connect(primary.tcp, **OPTIONS) as locker,
+        shmcache.connect(url_of(trio), **OPTIONS) as listener,
+        listener.pubsub(ignore_subscribe_messages=True) as subscriber,
+        ThreadPoolExecutor() as pool,
+        Applications(url_of(trio), standby.url, third.url, calls=calls) as applications,
+    ):
+        subscriber.subscribe("news")
+        held, lock = client.lock("held", 600), locker.lock("taken", 600, thread_local=False)
+        assert held.acquire()
+        popped = pool.submit(client.blpop, "jobs", SETTLE_S)
+        applications.progress()
+        # A busy machine may have failed over meanwhile.
+        primary = trio.settle()[0]
+        idle.set("idle", 0)
+        locker.set("idle", 0)
+        with frozen(primary):
+            acquired = pool.submit(lock.acquire)
+            # It fails unless the client had left that node already.
+            with contextlib.suppress(OutcomeUnknown):
+                idle.incr("idle")
+            count = idle.incr("idle")
+            if primary not in (standby, third):
+                applications.progress()
+            client.rpush("jobs", "one")
+            assert popped.result() == (b"jobs", b"one")
+            assert acquired.result()
+            lock.release()
+            assert held.owned()
+            held.release()
+            assert isinstance(subscriber.get_message(timeout=SETTLE_S), Missed)
+
+            def hears():
+                with contextlib.suppress(OutcomeUnknown):
+                    client.publish("news", "after")
+                return (subscriber.get_message(timeout=2) or {}).get("data") == b"after"
+
+            wait_until(hears, SETTLE_S, "a message from the new primary")
+        # The former primary now reads the requests that were waiting for it.
+        trio.settle()
+        applications.progress()
+        assert int(idle.get("idle")) == count
+    applications.check(trio.primary())
+
+
+@pytest.mark.long
+def test_staleness_counts_from_the_end_of_the_lease(etcd):
+    with replica_set(etcd, workers=(1, 1)) as nodes:
+        primary, standby = nodes.settle()
+        with shmcache.connect(primary.url, **OPTIONS) as client:
+            client.xadd("stream", {"a": 1})
+            client.set("key", 1)
+            strict, lenient = (client.with_options(max_staleness=seconds) for seconds in (0.5, 600))
+            assert strict.get("key") == b"1"
+            agent = primary.child_pid("agent")
+            with frozen(standby), stopped(agent):
+                wait_until(lambda: not has_lease(primary), SETTLE_S, "the end of the lease")
+                time.sleep(0.6)
+                for read in (lambda one: one.get("key"), lambda one: one.dump("key")):
+                    with pytest.raises(TooStale):
+                        read(strict)
+                    assert read(lenient)
+                    assert read(client)
+
+
+@pytest.mark.long
+def test_graceful_restarts_fail_no_command(etcd):
+    with replica_set(etcd, workers=(2, 1, 3), failover_after="10s") as nodes:
+        nodes.settle()
+        url = url_of(nodes)
+        with (
+            Applications(url, ack=None) as applications,
+            shmcache.connect(url, timeout=SETTLE_S) as idle,
+            asyncio.Runner() as runner,
+        ):
+            idle_async = shmcache.aio.connect(url, timeout=SETTLE_S)
+
+            async def count():
+                return await idle_async.incr("idle")
+
+            for number, role in enumerate((0, 1, 2, 0)):
+                assert (idle.incr("idle"), runner.run(count())) == (4 * number + 1, 4 * number + 2)
+                node = nodes.settle()[role]
+                node.stop()
+                assert (idle.incr("idle"), runner.run(count())) == (4 * number + 3, 4 * number + 4)
+                applications.progress()
+                node.start()
+                nodes.settle()
+            runner.run(idle_async.close())
+        assert not applications.errors
+        applications.check(nodes.primary())
+
+
+@pytest.mark.long
+def test_a_killed_primary_is_a_pause(trio):
+    primary, standby, third = trio.settle()
+    with Applications(url_of(trio), f"{third.tcp}?direct=true", standby.url, third.url) as applications:
+        applications.progress()
+        trio.kill_host(primary)
+        applications.progress()
+        primary.start()
+        trio.settle()
+        applications.progress()
+    applications.check(trio.primary())
+
+
+FORKED = """
+import os, sys
+{patch}
+import shmcache
+client = shmcache.connect(sys.argv[1], timeout=60)
+client.set("forked", 0)
+child = os.fork()
+if child:
+    print("ready", flush=True)
+os.read(0, 1)
+{run}
+if child:
+    assert os.waitpid(child, 0)[1] == 0
+"""
+WRITE = "client.set(f'forked:{os.getpid()}', 1)"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("patch", "run"),
+    [
+        ("", WRITE),
+        (
+            "import gevent.monkey; gevent.monkey.patch_all()",
+            f"gevent.joinall([gevent.spawn(lambda: {WRITE}) for _ in range(20)], raise_error=True)",
+        ),
+    ],
+    ids=["plain", "gevent"],
+)
+def test_a_forked_child_and_its_parent_find_the_new_primary(trio, patch, run):
+    primary = trio.settle()[0]
+    program = [sys.executable, "-c", FORKED.format(patch=patch, run=run), url_of(trio)]
+    with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout.readline() == "ready\n"
+        with frozen(primary):
+            process.communicate("go", timeout=2 * SETTLE_S)
+    assert process.returncode == 0
