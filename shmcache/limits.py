@@ -981,6 +981,7 @@ ETCD_SILENCE_S: Final = 5.0
 """After so long without an answer, an agent reports etcd as lost."""
 ETCD_REPLY_BYTES_MAX: Final = 1 << 20
 AGENT_TICK_MS: Final = 50
+AGENT_HEALTHY_TICK_MS: Final = 125
 AGENT_STALL_S: Final = 2.0
 """Observers distrust the roles in the cluster region if the agent has not run for so long."""
 AGENT_CALL_BYTES_MAX: Final = 1 << 19

@@ -39,7 +39,7 @@ class Decision:
 
 
 def decide(view: View, now_us: int) -> Decision:
-    """Called every 50 ms and after each event. It updates `view.memory`, with the orders for the relay."""
+    """Called at each tick and after each event. It updates `view.memory`, with the orders for the relay."""
     if now_us - view.ran_us > view.timing.renew:
         view.woke_us = now_us
     view.ran_us = now_us

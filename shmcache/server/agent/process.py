@@ -18,6 +18,7 @@ from ...cluster.view import Handover
 from ...errors import ConfigError, ResponseError, ShmcacheError
 from ...limits import (
     AGENT_CALL_BYTES_MAX,
+    AGENT_HEALTHY_TICK_MS,
     AGENT_READY_S_MAX,
     AGENT_RELAY_BUSY_MS,
     AGENT_SIGN_OFF_S,
@@ -141,10 +142,18 @@ class Agent:
         )
         wants_stamp = not view.is_primary and now_us >= view.promise_us
         self._relay.poll(now_us, memory.orders.serial, is_urgent=is_urgent, wants_stamp=wants_stamp)
-        wait_ms: float = AGENT_RELAY_BUSY_MS if is_urgent else min(AGENT_TICK_MS, view.timing.renew / 5000)
-        if view.promise_us > now_us:
-            wait_ms = min(wait_ms, (view.promise_us - now_us) / 1000)
-        self._selector.run(wait_ms)
+        self._selector.run(AGENT_RELAY_BUSY_MS if is_urgent else self._idle_ms(decision.lease_until_us))
+
+    def _idle_ms(self, lease_until_us: int) -> float:
+        """Until the next step. Waking up is most of an agent's cost, so a healthy node does it less often."""
+        view, now_us = self._view, self._view.ran_us
+        is_healthy = max(lease_until_us, view.promise_us) > now_us and view.reaches_etcd
+        if is_healthy and view.memory.pending is None and view.handover is None:
+            idle_us = min(view.timing.renew // 2, AGENT_HEALTHY_TICK_MS * 1000)
+        else:
+            idle_us = min(view.timing.renew // 5, AGENT_TICK_MS * 1000)
+        due = (at_us - now_us for at_us in (view.promise_us, view.renew_at_us) if at_us > now_us)
+        return min([idle_us, *due]) / 1000
 
     def _addressed(self, report: Report) -> dict[str, Any]:
         memory = self._view.memory
