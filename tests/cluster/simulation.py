@@ -16,7 +16,8 @@ from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetSta
 
 STEP = 20
 FAILOVER_MS = 1_500
-FAULTS = ("host", "agent", "pause", "stall", "slow", "forget", "busy", "planned", "isolate", "cut", "etcd")
+SHORT_FAULTS = "host agent pause stall slow forget busy lag planned isolate cut etcd"
+FAULTS = (*SHORT_FAULTS.split() * 8, "doubt", "alone")
 
 
 class Violation(AssertionError):
@@ -187,6 +188,9 @@ class World:
         if state.epoch > self.state.epoch and state.primary != self.state.standby:
             # The primary was lost without a standby, or with it: acknowledged writes may be lost.
             self.acked = 0, 0
+        elif state.epoch > self.state.epoch and state.is_planned and self.primary.log:
+            # A planned failover loses no write at all.
+            self.acked = max(self.acked, (len(self.primary.log), self.primary.log[-1]))
         self.state = state
 
     def step(self):
@@ -297,9 +301,19 @@ class World:
         self.pause(self.primary, 1_800)
         self.etcd_slow_until = self.t + 3_000
         self.cut([self.primary.name], ["etcd"], 5_000)
-        if self.random.random() < 0.3:
-            self.heal_at = self.quiet_until = self.t + 70_000
-            self.later(1_700, self.cuts.add, ("etcd", self.standby.name))
+
+    def fault_doubt(self):
+        """The standby's put succeeds unseen, and then it reaches only the former primary for long."""
+        pair = {self.primary.name, self.standby.name}
+        self.fault_slow()
+        self.later(1_800, self.cut, pair, {*self.nodes, "etcd"} - pair, 75_000)
+        self.quiet_until = self.t + 80_000
+
+    def fault_alone(self):
+        """The primary loses its replicas, and later etcd, for long."""
+        self.cut([self.primary.name], self.nodes, 5_000)
+        self.later(3_000, self.cut, [self.primary.name], [*self.nodes, "etcd"], 75_000)
+        self.quiet_until = self.t + 80_000
 
     def fault_forget(self):
         """A put that replaces the standby is late; the primary's agent dies, and the pair is cut off."""
@@ -319,6 +333,15 @@ class World:
         if node is not self.standby and self.random.random() < 0.5:
             self.pause(self.standby, 5_000)
             self.later(self.random.choice((900, 1_500)), self.pause, primary, 5_000)
+
+    def fault_lag(self):
+        """A replica that has just fallen behind is to become the standby; then the primary is cut off."""
+        primary, node = self.primary, self.any_node()
+        node.synced_at = self.t + 5_000
+        if primary.view is not None and node not in (primary, self.standby):
+            handover = Handover(node.id, primary.clock() + 10_000_000)
+            self.later(400, setattr, primary.view, "handover", handover)
+            self.later(700, self.cut, [primary.name], [*self.nodes, "etcd"], 4_000)
 
     def fault_planned(self):
         if (view := self.primary.view) is not None:
@@ -348,7 +371,7 @@ def history(nodes, seed, ms=20_000, faults=FAULTS):
     world = World(nodes, seed, faults)
     world.run(ms)
     world.faults = ()
-    world.run(max(world.heal_at, world.etcd_down_until, world.t) - world.t + 6_000)
+    world.run(max(world.heal_at, world.quiet_until, world.etcd_down_until, world.t) - world.t + 6_000)
     # Without a standby, a takeover waits 60 s on a clock that may be slow.
     world.run_until_healthy(80_000)
     return world

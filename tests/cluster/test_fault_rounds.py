@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from shmcache.errors import ShmcacheError
-from tests.cluster.clients import Workload
+from tests.cluster.clients import Workload, start_remote
 from tests.cluster.network import ETCD_HOST, host_of, network
 from tests.replication.pairs import wait_equal
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of
@@ -31,12 +31,13 @@ class Rounds:
         self.pick, self.nodes, self.wires, self.etcd = random.Random(seed), nodes, wires, etcd
         self.clocks, self.folder = clocks, folder
         self.story, self.counts, self.paused, self.has_lost_memory = [], Counter(), [], False
-        self.roles = nodes.settle()
+        url = ",".join(node.options["listen"] for node in nodes.nodes.values()) + "?curve=off"
+        self.roles, self.remote = nodes.settle(), start_remote(wires[ETCD_HOST], url, folder)
 
     def run(self, number, faults):
         self.story, self.has_lost_memory = [f"round {number} at {time.time():.3f}:"], False
         epoch = memory_of(self.roles[0]).state.epoch
-        with Workload(self.nodes.nodes, self.folder, number) as workload:
+        with Workload(self.nodes.nodes, self.remote, self.folder, number) as workload:
             time.sleep(0.1)
             try:
                 for name in faults:
@@ -50,8 +51,7 @@ class Rounds:
         self.nodes.settle()
         wait_equal(*self.nodes.running(), seconds=SETTLE_S)
         self.roles = self.nodes.settle()
-        workload.check(self.roles[0], has_lost_memory=self.has_lost_memory)
-        self.counts.update(workload.counts)
+        self.counts.update(workload.check(self.roles[0], has_lost_memory=self.has_lost_memory))
         self.counts.update(rounds=1, failovers=memory_of(self.roles[0]).state.epoch - epoch)
 
     def heal(self):
@@ -175,6 +175,7 @@ def rounds(seed, folder, keys):
             error.add_note(f"seed {seed}, {' '.join(found.story)}; the whole logs are in {folder}")
             raise
         finally:
+            found.remote.close()
             print(f"seed {seed}: {dict(found.counts)}")
 
 

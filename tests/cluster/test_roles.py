@@ -66,7 +66,7 @@ OMISSIONS = {
         "[]",
         "forget",
     ),
-    "a candidate catches up": (roles, "_lead", "(obeyed and wanted in obeyed.reached)", "True", "busy"),
+    "a candidate catches up": (roles, "_lead", "(obeyed and wanted in obeyed.reached)", "True", "lag"),
     "both standbys acknowledge": (
         roles,
         "_orders_to_lead",
@@ -74,8 +74,8 @@ OMISSIONS = {
         "view.candidate",
         "forget",
     ),
-    "a standby in doubt stops renewing": (View, "answer", " and not self._may_lead(now_us)", "", "slow"),
-    "a lone primary needs heartbeats": (Timing, "of", "30_000", "900_000", "slow"),
+    "a standby in doubt stops renewing": (View, "answer", " and not self._may_lead(now_us)", "", "doubt"),
+    "a lone primary needs heartbeats": (Timing, "of", "30_000", "900_000", "alone"),
     "a primary stops before it hands over": (roles, "_lead", " and obeyed.is_drained", "", "planned"),
 }
 
@@ -87,8 +87,8 @@ def test_each_rule_is_needed(rule, monkeypatch):
     *omission, fault = OMISSIONS[rule]
     rewrite(monkeypatch, *omission)
     with pytest.raises(Violation):
-        for seed in range(300):
-            history(3, seed, faults=(fault, fault, "isolate"))
+        for seed in range(100):
+            history(3, seed, faults=(fault, fault, fault, "isolate"))
 
 
 def test_the_standby_writes_within_the_target():

@@ -3,7 +3,6 @@
 With `-s`, the tests print the longest write pause of each step.
 """
 
-
 import pytest
 
 import shmcache
