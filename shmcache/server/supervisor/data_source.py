@@ -33,6 +33,7 @@ from ...protocol.regions import opened, unlink_region
 from ...protocol.replication import Followed, ReplicationRegion, new_identity
 from ..common.function_libraries import NONE, LibrariesFile
 from ..common.settings import RestoreSettings, WorkerSettings
+from .node_names import restore_url
 from .plan import Plan
 from .regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
 from .resharding import reshard, undo_half_set_aside
@@ -135,7 +136,7 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
 
 def _fetch(config: Config, folder: Path, log: Any) -> bool:
     """Fill an empty data folder from the archive, if one is given; whether it did. Raises ArchiveError, ConfigError, DamagedFile, OSError."""
-    url = config.persistence.restore
+    url = restore_url(config)
     if not url and not (folder / FETCHING).exists():
         return False
     # Most starts need neither this nor the library behind it.

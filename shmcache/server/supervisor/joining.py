@@ -3,7 +3,6 @@
 import contextlib
 import hashlib
 import os
-import socket
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...cluster.settings import EtcdSettings
-from ...cluster_options import ClusterConfig, check_name
+from ...cluster_options import ClusterConfig
 from ...config import Config
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
 from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
@@ -25,6 +24,7 @@ from ...protocol.security import Security, security_settings
 from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings
 from ..common.versions import OWN_VERSION
+from .node_names import node_name
 from .plan import Plan
 
 _WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
@@ -53,7 +53,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         log_format=config.log.log_format,
     )
     Security(**settings.security).check([settings.listen])
-    _node_name(config)
+    node_name(config)
     return [settings]
 
 
@@ -125,14 +125,6 @@ def _agent_address(config: Config) -> str:
     return f"{host or config.network.listen[0].rpartition(':')[0]}:0"
 
 
-def _node_name(config: Config) -> str:
-    name = config.cluster.node_name or socket.gethostname()
-    try:
-        return check_name(name)
-    except ValueError as error:
-        raise ConfigError(f"node_name: the host name {name!r} cannot name a node: {error}") from None
-
-
 def _place(instance: str) -> str:
     boot_id = Path("/proc/sys/kernel/random/boot_id").read_text()
     # Device numbers of unmounted file systems are reused, but not while a server still maps one.
@@ -142,7 +134,7 @@ def _place(instance: str) -> str:
 def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
     """What the agent starts with: `former`, unless that is of other data or another node."""
     options, security = config.cluster, config.security
-    node_id = f"{_node_name(config)}.{replica_id}"
+    node_id = f"{node_name(config)}.{replica_id}"
     memory = Memory(cluster=options.cluster, set=options.replica_set)
     if former and (former.cluster, former.set, former.node.id) == (memory.cluster, memory.set, node_id):
         memory = former

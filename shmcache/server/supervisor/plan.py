@@ -25,6 +25,7 @@ from ..common.settings import (
     TlsSettings,
     WorkerSettings,
 )
+from .node_names import archive_url
 from .sizing import Sizes, choose_sizes
 
 
@@ -172,7 +173,7 @@ def keeper_settings(config: Config, plan: Plan) -> KeeperSettings:
         snapshot_keep=options.snapshot_keep,
         snapshot_level=options.snapshot_compression,
         data_key_file=_absolute(options.data_key_file),
-        archive=options.archive,
+        archive=archive_url(config),
         archive_every_ms=options.archive_every,
         archive_keep=options.archive_keep,
         archive_verify=options.archive_verify,
