@@ -38,6 +38,7 @@ from ..common.settings import AgentSettings
 from ..common.sockets import keep_alive, limit_router, listen, send_now
 from ..common.stats import process_stats
 from ..common.versions import OWN_VERSION
+from .callers import KeyedRouter
 from .etcd_thread import EtcdThread
 from .node import Node
 from .peers import Peers
@@ -68,7 +69,7 @@ class Agent:
     def bind(self) -> str:
         """Returns the endpoint for other nodes. Raises zmq.ZMQError, ConfigError."""
         settings = self._settings
-        admin, public = self._context.socket(zmq.ROUTER), self._context.socket(zmq.ROUTER)
+        admin, public = (self._context.socket(zmq.ROUTER, KeyedRouter) for _ in range(2))
         for socket in (admin, public):
             limit_router(socket, AGENT_CALL_BYTES_MAX)
             self._selector.add(socket, partial(self._on_call, socket, socket is admin))
@@ -83,9 +84,16 @@ class Agent:
         return listen(public, settings.listen if int(port) else f"{host}:*", -1)
 
     def announce(self, endpoint: str, stop: StopFlag) -> None:
-        """Complete the node's record, once the router has its port."""
-        while not (routers := self._directory.snapshot().router_endpoints) and not stop.set:
+        """Complete the node's record, once the router has its port and the workers have loaded their data.
+
+        A registration makes the node's former id gone, and the others then wait only so long for its stamp.
+        """
+        while True:
+            snapshot = self._directory.snapshot()
+            if stop.set or (snapshot.router_endpoints and snapshot.state != "starting"):
+                break
             time.sleep(0.005)
+        routers = snapshot.router_endpoints
 
         def advertised(bound: str) -> str:
             return f"{self._settings.advertise}:{bound.rpartition(':')[2]}"
@@ -204,7 +212,7 @@ class Agent:
             return
         result: Any
         try:
-            result = self._call(*codec.decode_control(inner[2]), is_local=is_local)
+            result = self._call(*codec.decode_control(inner[2]), is_local=is_local, key=socket.key)
         except ShmcacheError as error:
             result = error
         except _MALFORMED as error:
@@ -212,10 +220,17 @@ class Agent:
         reply = [inner[0], *control.reply(result, frames.request_id_of(inner[1]))]
         self._replies.append((socket, reply if is_local else control.seal(reply)))
 
-    def _call(self, name: str, arguments: dict[str, Any], *, is_local: bool) -> dict[str, Any]:
+    def _call(self, name: str, arguments: dict[str, Any], *, is_local: bool, key: str) -> dict[str, Any]:
         view = self._view
         if name == "renew":
-            return self._addressed(view.answer(self._report_in(arguments), boot_us()))
+            call = self._report_in(arguments)
+            # Clients' keys are authorized, too. The registered ones are in the region, so this needs no etcd.
+            if key and all(key != node.key for node in view.others()):
+                self._node.read_soon()
+                raise ResponseError(
+                    "DENIED", "the other nodes of this set are not registered with this CURVE key"
+                )
+            return self._addressed(view.answer(call, boot_us()))
         if name == "stats" and is_local:
             return process_stats()
         if name == "hand_over":
