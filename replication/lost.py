@@ -6,9 +6,12 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from shmcache._engine import Overtaken, decode_records
+from shmcache._engine import PART_PREFIX, Overtaken, decode_records
 
 from .shipping import OwnLogs
+
+_TRANSACTION_MARK = PART_PREFIX + b"x"
+"""The key of a record that only ties a transaction's parts together (engine/src/log/mark.rs)."""
 
 
 class Loss(NamedTuple):
@@ -36,6 +39,8 @@ def save_lost(logs: OwnLogs, lost: dict[int, int], folder: str, instance: str) -
         try:
             while data := tailer.poll(1 << 20):
                 for record in decode_records(data):
+                    if record.key == _TRANSACTION_MARK:
+                        continue
                     count += 1
                     if folder:
                         fields = {"shard": shard} | record._asdict()
