@@ -48,7 +48,7 @@ class UpstreamSocket:
         """Without `resolver`, ZeroMQ resolves the address. Raises ConfigError."""
         self._selector, self._resolver, self._take = sockets.selector, resolver, take
         self._socket: zmq.Socket[bytes] = sockets.context.socket(zmq.DEALER)
-        self._is_dialed = self.is_broken = False
+        self._dialed, self.is_broken = "", False
         limit_router(self._socket, -1)
         keep_alive(self._socket)
         # Without a connection a message is refused at once, and is not sent to whichever server comes later.
@@ -68,7 +68,7 @@ class UpstreamSocket:
             self._dial(address)
 
     def _dial(self, endpoint: str) -> None:
-        self._is_dialed = True
+        self._dialed = endpoint
         self._socket.connect(endpoint)
 
     def _note_disconnect(self, _event: Message) -> None:
@@ -77,10 +77,12 @@ class UpstreamSocket:
 
     def send(self, message: Message) -> bool:
         resolver = self._resolver
-        if not self._is_dialed and resolver is not None and resolver.resolved is not None:
+        if not self._dialed and resolver is not None and resolver.resolved is not None:
             # The last known address serves at once. If it is outdated, the next connection has the new one.
             self._socket.set(zmq.IPV6, int("[" in resolver.resolved))
             self._dial(resolver.resolved)
+        elif self._dialed and resolver is not None and resolver.resolved != self._dialed:
+            self.is_broken = self.is_broken or not self._is_used
         try:
             send_now(self._socket, message)
         except zmq.Again:
