@@ -241,9 +241,13 @@ def _may_take_over(view: View, now_us: int) -> bool:
         return not view.relay.is_syncing
     timeout_us = Timing.of(state.failover_ms).heartbeat_timeout
     is_overdue = state.standby == NO_STANDBY and now_us - view.changed_us > timeout_us
-    if not is_overdue and not _is_abandoned(view):
+    if _is_abandoned(view):
+        view.abandoned_us = view.abandoned_us or now_us
+    elif not is_overdue:
         return False
-    return _has_newest_data(view, now_us, waits=now_us - max(view.changed_us, view.promise_us) < timeout_us)
+    # The node that registers last has not answered yet, however long this one has been waiting for it.
+    since_us = max(view.changed_us, view.promise_us, view.abandoned_us)
+    return _has_newest_data(view, now_us, waits=now_us - since_us < timeout_us)
 
 
 def _is_abandoned(view: View) -> bool:

@@ -43,6 +43,8 @@ class View:
     """The end of the agent's latest pause. Silence before that is not the other nodes' fault."""
     changed_us: int = field(init=False)
     """When it learned the current state."""
+    abandoned_us: int = 0
+    """When it learned that the primary and the standby of that state are both gone."""
     heard_us: int = 0
     """When any node last answered."""
     primary_heard_us: int = 0
@@ -106,6 +108,7 @@ class View:
                 memory.heartbeat_us = memory.pending.sent_us
             memory.pending = None
         memory.state, self.changed_us, self.is_etcd_behind = state, now_us, False
+        self.abandoned_us = 0
         if self.is_primary or old.primary == self.id:
             # The others learn it at once.
             self.renew_at_us = 0

@@ -6,10 +6,14 @@ With `-s`, the tests print the longest write pause of each step.
 import pytest
 
 import shmcache
+from shmcache.errors import NotReplicated
+from shmcache.protocol.membership import NO_STANDBY
 from shmcache.server.common.supervisor_requests import ask_supervisor
-from tests.cluster.load import Load, syncs
+from tests.cluster.load import Load, assert_same, syncs
+from tests.replication.pairs import pair, replica, status
 from tests.support.collections import fill_collections
 from tests.support.instance import wait_until
+from tests.support.releases import BUILD_S_MAX, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
 
@@ -73,3 +77,49 @@ def test_each_node_stops_and_starts_with_its_memory(nodes, load):
         node.start()
         nodes.settle()
         print("start", load.wait())
+
+
+@pytest.mark.long
+def test_a_successor_that_cannot_be_imported_ends_no_process(etcd, tmp_path):
+    with replica_set(etcd, (1,), environment={"PYTHONPATH": str(tmp_path)}) as nodes:
+        node = nodes.primary()
+        pids = node.child_pids()
+        (tmp_path / "setproctitle.py").write_text("raise ImportError('a broken installation')")
+        assert "the successor of worker 0 cannot start" in roll(node)
+        assert node.child_pids() == pids
+
+
+@pytest.mark.long
+@pytest.mark.timeout(BUILD_S_MAX)
+def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd):
+    old = {"prefix": served_by(release_python("2663ed6")), "ephemeral": False, "log_level": "info"}
+    with pair(old | {"workers": 2}, old) as (one, two):
+        with shmcache.connect(one.url, timeout=30, ack=1, ack_timeout=30) as client:
+            fill_collections(client)
+        copies = [status(two)["links"][0]["copies"]]
+        for name, node in (("a", one), ("b", two)):
+            assert node.stop() == 0
+            node.prefix = []
+            node.options.pop("replica_of", None)
+            node.start(cluster=one.name, replica_set="s0", etcd=etcd.option, node_name=name)
+            with shmcache.connect(one.url, timeout=30) as client:
+                client.rpush("list-large", name)
+            assert assert_same(one, two)[b"list-large"][1][-1] == name.encode()
+            copies.append(status(two)["links"][0]["copies"])
+        wait_until(lambda: memory_of(one).state.has_standby, SETTLE_S, "a standby")
+        # The old relay has counted its first full sync; the new one starts at 0.
+        assert copies == [2, 2, 0]
+
+
+@pytest.mark.long
+def test_an_outside_replica_is_never_the_standby(etcd):
+    with replica_set(etcd, (2, 1)) as nodes:
+        primary, standby = nodes.settle()
+        with replica(primary) as outside, shmcache.connect(primary.url, timeout=30) as client:
+            nodes.kill_host(standby)
+            assert client.with_options(ack="standby", ack_timeout=30).set("key", 1)
+            assert assert_same(primary, outside) == {b"key": b"1"}
+            with pytest.raises(NotReplicated):
+                client.with_options(ack=1, ack_timeout=2).set("key", 2)
+            assert agent_call(primary, "state")["relay"]["close"] == []
+            assert memory_of(primary).state.standby == NO_STANDBY

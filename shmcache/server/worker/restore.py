@@ -58,5 +58,8 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
 
     cipher = open_cipher(settings.data_key_file)
     loaded = load(restore, settings.shard, settings.shards, slots, owner.apply, cipher, say)
+    if settings.in_cluster and snapshot is not None:
+        # The node with the newest stamp becomes the primary, and a deletion leaves no entry with its stamp.
+        owner.raise_stamp(max((shard.last_stamp for shard in snapshot.shards), default=0))
     log.info("read from disk", seconds=round(time.monotonic() - began, 3), keys=owner.stats()["keys"], **asdict(loaded))
     return loaded
