@@ -31,7 +31,7 @@ CONFIG = {"options", "cluster_options", "option_values", "collection_options", "
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
 FOR_WORKERS = {"scripting"}
 """Folders of the server that belong to a process and are not in its own."""
-ENTRIES = {"__init__", "__main__", "child", "layouts"}
+ENTRIES = {"__init__", "__main__", "child", "successor", "layouts"}
 """Modules beside the folders of the server: users and other releases start it by them."""
 EXCEPTIONS = {
     ("supervisor/resp_address.py", "gateway"): "it checks certificates and users before a gateway starts, with the gateway's own code",
