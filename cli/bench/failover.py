@@ -33,7 +33,7 @@ def failover(
     rounds: Annotated[int, typer.Option("--rounds", help="Failovers of each kind.", min=1, max=10_000)] = 10,
     as_json: Json = False,
 ) -> None:
-    """Compare the pause after a primary's death with Redis Sentinel; measure planned failovers. Needs etcd."""
+    """Compare failover pauses with Redis Sentinel, and measure the cost of a cluster. Needs etcd."""
     from .peers import PeerMissing
 
     runs = {"death": _deaths, "planned": _planned, "rolling": _rolling, "cost": _cost}

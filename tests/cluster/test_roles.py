@@ -87,7 +87,7 @@ def test_each_rule_is_needed(rule, monkeypatch):
     *omission, fault = OMISSIONS[rule]
     rewrite(monkeypatch, *omission)
     with pytest.raises(Violation):
-        for seed in range(100):
+        for seed in range(400):
             history(3, seed, faults=(fault, fault, fault, "isolate"))
 
 
