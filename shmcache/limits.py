@@ -603,6 +603,8 @@ RESP_TIMEOUT_S: Final = 5.0
 """For one message to a worker, retries included."""
 RESP_FAILOVER_HOLD_MS: Final = 3_000
 """A cluster node holds commands for this long during a failover, or for twice `failover_after` if that is longer."""
+RESP_DRAIN_MS: Final = 3_000
+"""For this long a former primary closes each Redis connection after a command, so that its client looks for the new one."""
 RESP_ROLE_POLL_MS: Final = 50
 """A gateway in a cluster reads its node's role and lease this often, and after each packet."""
 RESP_HELD_POLL_MS: Final = 5

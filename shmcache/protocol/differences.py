@@ -279,7 +279,13 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "REPLICAOF, SLAVEOF",
         "The address is the `--listen` address of another shmcache instance, not a Redis port. "
-        "The command is refused inside MULTI.",
+        "The command is refused inside MULTI, and in a cluster.",
+    ),
+    (
+        "SENTINEL",
+        "Every node of a [cluster](../operations/cluster.md) answers it at its Redis port, with that port's "
+        "users and passwords. The master's name is the replica set's. The only event is `+switch-master`. "
+        "Ping times and offsets are 0. Outside a cluster the command is unknown.",
     ),
     ("WAITAOF", "`numreplicas` must be 0."),
     (

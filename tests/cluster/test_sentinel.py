@@ -3,6 +3,8 @@
 import contextlib
 import shutil
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -139,8 +141,9 @@ def test_a_planned_failover_holds_writes_and_moves_the_clients(nodes, connect):
         writer.send("INCR count")
         watcher.wait_blocked(2)
         assert reader.ask("GET k") == b"1"
-    for wire in (writer, blocked):
-        assert wire.reply().startswith("-READONLY")
+    # The write is forwarded, because some clients would retry it at the same address.
+    assert writer.reply() == 1
+    assert blocked.reply().startswith("-READONLY")
     assert [wire.reply() for wire in (writer, blocked, reader, subscriber)] == [None] * 4
     switch = f"s0 localhost {primary.resp_port} localhost {standby.resp_port}".encode()
     assert [wire.reply()[-2:] for wire in listeners] == [[b"+switch-master", switch]] * 2
@@ -148,7 +151,8 @@ def test_a_planned_failover_holds_writes_and_moves_the_clients(nodes, connect):
     assert stale.reply() == [b"invalidate", "_"]
     stale.send("MULTI", "GET k", "EXEC")
     assert [stale.reply() for _ in range(3)] == ["+OK", "+QUEUED", "_"]
-    assert (stays.ask("INCR count"), stays.ask("GET last")) == (1, b"1")
+    assert (stays.ask("INCR count"), stays.ask("GET last")) == (2, b"1")
+    assert connect(primary).ask("INCR count").startswith("-READONLY")
 
 
 @pytest.mark.long
@@ -166,6 +170,58 @@ def test_a_failover_that_fails_executes_the_held_writes_of_clients_that_waited(n
         watcher.wait_blocked(1)
         assert [waits.reply(), waits.reply()] == [1, b"1"]
     assert watcher.ask("GET count") == b"1"
+
+
+@pytest.mark.long
+def test_planned_failovers_under_load_answer_exactly_the_writes_that_they_execute(nodes, connect):
+    """A connection that is closed without a reply has executed nothing."""
+    works = {
+        "plain": ["INCR plain"],
+        "script": ["EVAL redis.call('del','a2','b2');return(redis.call('incr',KEYS[1])) 1 script"],
+        "mset": ["MSET a3 1 b3 1", "INCR mset"],
+        "whole": ["MULTI", "INCR whole", "EXEC"],
+        "across": ["MULTI", "INCR across", "INCR a", "INCR b", "EXEC"],
+    }
+    counts, done = dict.fromkeys(works, 0), threading.Event()
+
+    def write(key):
+        sentinel = Raw(nodes.running()[0].resp_port)
+        while not done.is_set():
+            port = int(sentinel.ask("SENTINEL get-master-addr-by-name s0")[1])
+            with Raw(port) as wire, contextlib.suppress(ConnectionError):
+                while not done.is_set():
+                    wire.send(*works[key])
+                    *first, reply = [wire.reply() for _ in works[key]]
+                    assert not any(str(one).startswith("-") and "READONLY" not in one for one in first), first
+                    if reply is None or str(reply).startswith(("-READONLY", "-EXECABORT")):
+                        break
+                    counts[key] += 1
+                    assert (reply[0] if isinstance(reply, list) else reply) == counts[key]
+        sentinel.socket.close()
+
+    connect(nodes.settle()[0], "DEL a b")
+    with ThreadPoolExecutor(len(works)) as pool:
+        writers = [pool.submit(write, key) for key in works]
+
+        def wait_for_writes():
+            before = dict(counts)
+
+            def have_written():
+                assert not any(writer.done() and not writer.result() for writer in writers)
+                return all(counts[key] > before[key] + 100 for key in works)
+
+            wait_until(have_written, SETTLE_S, "writes")
+
+        try:
+            for _ in range(6):
+                wait_for_writes()
+                fail_over(nodes)
+            wait_for_writes()
+        finally:
+            done.set()
+    assert [writer.result() for writer in writers] == [None] * len(works)
+    found = connect(nodes.settle()[0]).ask(f"MGET {' '.join(works)} a b")
+    assert list(map(int, found)) == [*counts.values(), counts["across"], counts["across"]]
 
 
 @pytest.mark.long

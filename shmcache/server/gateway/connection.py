@@ -135,6 +135,8 @@ class Connection(asyncio.Protocol):
         self._disturbed_since = 0.0
         """When it first met keys that are being written, at the read that comes next."""
         self._is_paused = self.is_closing = False
+        self._is_leaving = False
+        """See `close_when_idle`."""
         self._has_ended = False
         """The client sends nothing more."""
         self._complaint = ""
@@ -441,7 +443,7 @@ class Connection(asyncio.Protocol):
             if error is not None:
                 out_or_pending(self, error)
                 return True
-        if gateway.node is not None and row is not None and (error := gateway.node.refusal(self, row, args)) is not None:
+        if gateway.node is not None and row is not None and (error := gateway.node.admit(self, row, args)) is not None:
             out_or_pending(self, gateway.refuses(row, args, error))
             return True
         if gateway.is_careful and row is not None:
@@ -590,7 +592,7 @@ class Connection(asyncio.Protocol):
         return (
             self.may_go_short
             and not (self.pending or self.out or self.busy or self.has_more or self.is_stalled or self._is_paused or self._has_ended)
-            and not (self._complaint or self.is_closing or self.watched)
+            and not (self._complaint or self.is_closing or self._is_leaving or self.watched)
             and self.tracking is None
             and self.subscriber is None
             and self.requests.is_clean
@@ -624,7 +626,7 @@ class Connection(asyncio.Protocol):
         if (
             len(pending) != 1
             or pending[0] is not entry
-            or self.busy or self.has_more or self.out or self.is_stalled or self._is_paused or self._has_ended or self._complaint or self.is_closing
+            or self.busy or self.has_more or self.out or self.is_stalled or self._is_paused or self._has_ended or self._complaint or self.is_closing or self._is_leaving
         ):  # fmt: skip
             return False
         pending.clear()
@@ -698,7 +700,7 @@ class Connection(asyncio.Protocol):
         """Send the replies that are there."""
         if self.out and not self.transport.is_closing():
             data = self.out[0] if len(self.out) == 1 else b"".join(self.out)
-            if self.is_closing:
+            if self.is_closing or self._is_leaving:
                 # The last reply and the end go out together: in between, a pool of connections would take this one for a living one.
                 self._cork(1)
             self.transport.write(data)
@@ -715,6 +717,8 @@ class Connection(asyncio.Protocol):
         if not self.pending and not self.busy:
             self.owed_bytes = 0
             if not self.has_more:
+                if self._is_leaving and self.transaction is None and self.requests.is_clean and not self.requests.waiting_bytes:
+                    self.is_closing = True
                 if self._complaint and not self.is_closing:
                     self.transport.write(b"-ERR Protocol error: %b\r\n" % self._complaint.encode())
                     self.is_closing = True
@@ -736,6 +740,10 @@ class Connection(asyncio.Protocol):
     def close_after_reply(self) -> None:
         """QUIT: what comes after it is not looked at any more."""
         self.is_closing = True
+
+    def close_when_idle(self) -> None:
+        """Close it at the first `flush` after all that has arrived is answered, but not within a request or a transaction."""
+        self._is_leaving, self.wrote_last = True, False
 
     def _close(self) -> None:
         """End it behind what is written."""

@@ -127,6 +127,7 @@ class Gateway:
         self.waiters = Waiters(self)
         self.demotion = Demotion(self)
         self.lanes.settle = self.settle
+        self.lanes.reroute = None if self.node is None else self.node.reroute
         self.tracking: Any = None
         """Who is told of keys that are changed (`tracking.Table`)."""
 

@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol
 
 from ...client.exchange import (
@@ -106,6 +106,8 @@ class Lanes:
         """For replies of workers, all messages together."""
         self.settle: Callable[[], asyncio.Future[None] | None] = lambda: None
         """Asked before replies go out: when it is done they may."""
+        self.reroute: Callable[[Sequence[Any], list[Any]], Awaitable[list[Any]]] | None = None
+        """In a cluster: given a batch and its results, some of which may still say MOVED, it returns the final ones."""
 
     def add(self, shard: int, slot: int, commands: list[Any], sink: Sink, side: int = 0) -> None:
         """Send commands with what else goes to that shard in this turn of the loop. At most BATCH_COMMANDS_MAX. `side`: the connection's."""
@@ -481,7 +483,8 @@ class _Lane:
     def _goes_again(self, group: Group, result: Any) -> bool:
         """A transaction for which the shards could not be held: nothing of it was done. The first shard can have all; others may be free soon."""
         lanes = self.lanes
-        if type(result) is Wider and self.shard:
+        # A lane of the first shard may reach another one if a failover has changed the slot map.
+        if type(result) is Wider and (self.shard or group.slot):
             assert isinstance(lanes.route, LocalRoute), "the hub has no slots"
             group.slot = lanes.route.write_slots.slot_of[0]
             lanes.add_group(0, group)
@@ -509,6 +512,8 @@ class _Lane:
         try:
             steps = moved_steps(route, request.commands, results, Patience.after(RESP_TIMEOUT_S), by_shard=True)
             results = await self.lanes.run(steps)
+            if self.lanes.reroute is not None:
+                results = await self.lanes.reroute(request.commands, results)
         except ShmcacheError as error:
             results = [error] * len(results)
         _distribute(self.items, results)  # type: ignore[arg-type]

@@ -23,24 +23,21 @@ class PrimaryAgent:
         self._survey_of = (0, 0.0)
         """The version of the set's state, and the loop's time."""
 
-    async def call(self, standing: Standing, name: str, timeout_s: float) -> dict[str, Any]:
+    async def call(self, standing: Standing, name: str, timeout_s: float) -> Any:
         """Raises ShmcacheError."""
-        found: dict[str, Any]
         if standing.is_primary:
-            found = await asking.call_process(self._gateway, "agent", name, timeout_s)
-            return found
+            return await asking.call_process(self._gateway, "agent", name, timeout_s)
         primary = standing.memory.record_of(standing.memory.state.primary)
         if primary is None:
             raise Unavailable("the set has no primary")
         settings = await asking.call_process(self._gateway, "agent", "settings", timeout_s)
         prepare = Security(**settings["security"]).client
         try:
-            found = await asyncio.to_thread(
+            return await asyncio.to_thread(
                 control.call, primary.agent, name, {}, timeout_s, prepare=prepare, is_sealed=True
             )
         except zmq.ZMQError as error:
             raise Unavailable(f"cannot connect to node {primary.name}: {error}") from None
-        return found
 
     async def close_replicas(self, standing: Standing, timeout_s: float) -> frozenset[str] | None:
         """The ids of the replicas that have the data and keep up; None if the primary does not say."""

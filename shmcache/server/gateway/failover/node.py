@@ -1,18 +1,20 @@
 """Holds, refuses and disconnects Redis clients as the node's role and lease change."""
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ...._engine import Pages
 from ....cluster.timing import Timing
 from ....errors import ResponseError, ShmcacheError
-from ....limits import RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, RESP_ROLE_POLL_MS
+from ....limits import RESP_DRAIN_MS, RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, RESP_ROLE_POLL_MS
 from ....protocol.cluster import ClusterRegion, Word, boot_us
 from ....protocol.membership import name_of
 from ....protocol.scripts import RUN_SCRIPTS
 from .. import pausing, watching
 from ..replies import NO_REPLY, NotPrimary
 from ..rows import Row
+from .rerouting import reroute
 from .route import NodeRoute
 from .sentinel import Sentinel
 from .standing import Phase, Standing
@@ -57,6 +59,7 @@ class Node:
         self._body = -1
         self.route = NodeRoute(gateway.instance, self._write_error, forwards=self._forwards)
         self.sentinel = Sentinel(gateway)
+        self.reroute = partial(reroute, gateway.command_steps)
         self.standing = self._read()
         self._phase = self.standing.phase
         self._since_us = self.standing.now_us
@@ -65,8 +68,13 @@ class Node:
         """The same by the loop's clock, at the latest SUCCEEDING."""
         self._is_overdue = False
         """The phase has lasted longer than commands are held."""
-        self._unfollowed_us = 0
-        """When the node was last seen as primary or without a role; 0 once its clients are disconnected."""
+        self._led_us = 0
+        """When the node was last seen as the primary; 0 once it has begun to drain."""
+        self._has_handed_over = False
+        """Its latest demotion was a planned failover."""
+        self._drain_until_us = 0
+        self._drain_since_s = 0.0
+        """Clients that connected earlier chose a replica, and stay."""
         self._held: dict[int, asyncio.Event] = {}
         """By client id."""
         self._leaving: set[Connection] = set()
@@ -77,12 +85,16 @@ class Node:
 
     @property
     def is_changing(self) -> bool:
-        """Whether `holds` and `refusal` must see every command."""
+        """Whether `holds` and `admit` must see every command."""
         return self._phase not in (Phase.LEADING, Phase.FOLLOWING)
 
     @property
+    def _is_undecided(self) -> bool:
+        return self.is_changing and self._phase is not Phase.DRAINING and not self._is_overdue
+
+    @property
     def is_read_only(self) -> bool:
-        return self._phase is Phase.FOLLOWING and not self._forwards
+        return self._phase in (Phase.FOLLOWING, Phase.DRAINING) and not self.route.may_forward
 
     def fast_path_terms(self) -> tuple[tuple[Pages, int, int], Pages | None, bool]:
         """For a new `FastPath`: a guard, `lease` and `is_read_only`."""
@@ -104,23 +116,54 @@ class Node:
         self.standing, phase, now_us = standing, standing.phase, standing.now_us
         if standing.memory.state.epoch != before.memory.state.epoch:
             self._invalidate()
-        if standing.memory.orders.role != "replica":
-            self._unfollowed_us = now_us
-        elif self._unfollowed_us:
-            # Clients leave once the new primary has called all nodes, so that none sends them back here.
-            is_awaited = now_us - self._unfollowed_us < RESP_FAILOVER_HOLD_MS * 1000
-            if is_awaited and standing.contact_us < self._unfollowed_us:
-                phase = Phase.FENCED
-            else:
-                self._unfollowed_us = 0
-                if not self._forwards:
-                    self._disconnect()
+        if standing.is_primary:
+            self._led_us, self._drain_until_us = now_us, 0
+        elif phase is not Phase.FENCED:
+            phase = self._follow(before, phase)
+        is_passing_on = self._has_handed_over and phase in (Phase.FENCED, Phase.DRAINING)
+        self._has_handed_over = is_passing_on and standing.memory.orders.role == "replica"
+        # Before the workers become replicas, so that no blocked client is ended for it.
+        self.route.may_forward = self._forwards or self._has_handed_over or standing.memory.orders.is_paused
         if phase is not self._phase:
             self._enter(phase)
         elif phase in (Phase.PAUSED, Phase.FENCED) and now_us - self._since_us >= standing.hold_us:
             self._end_hold()
         self.sentinel.announce(standing)
         return standing
+
+    def _follow(self, before: Standing, phase: Phase) -> Phase:
+        """The phase of a replica, whose clients may take it for the primary."""
+        standing, now_us = self.standing, self.standing.now_us
+        if before.is_primary:
+            state = standing.memory.state
+            self._has_handed_over = state.is_planned and state.epoch == before.memory.state.epoch + 1
+        if self._led_us:
+            # Clients leave once the new primary has called all nodes, so that none sends them back here.
+            is_ready = standing.contact_us >= self._led_us
+            if self._has_handed_over:
+                # Forwarded writes are split by the new primary's shards, which its handshake tells.
+                is_ready = is_ready and self.route.attachment is not None and self.route.write_slots.forwarded
+            if not is_ready and now_us - self._led_us < RESP_FAILOVER_HOLD_MS * 1000:
+                return Phase.FENCED
+            self._led_us = 0
+            self._drain(0.0)
+        elif self._phase is Phase.SUCCEEDING and phase is Phase.FOLLOWING:
+            self._drain(self._began_s)
+        elif not before.memory.orders.role and not self._forwards:
+            # This may be a primary that has restarted empty.
+            self._disconnect()
+        if self._drain_until_us and now_us >= self._drain_until_us:
+            for client in self._leaving:
+                client.close_after_reply()
+            # Writes that were forwarded get their replies first.
+            if not self._leaving:
+                self._drain_until_us = 0
+        return Phase.DRAINING if self._drain_until_us and phase is Phase.FOLLOWING else phase
+
+    def _drain(self, since_s: float) -> None:
+        if not self._forwards:
+            self._drain_until_us, self._drain_since_s = self.standing.now_us + RESP_DRAIN_MS * 1000, since_s
+            self._disconnect(since_s, is_gentle=self._has_handed_over)
 
     def _read(self) -> Standing:
         region, now_us = self._region, boot_us()
@@ -131,16 +174,12 @@ class Node:
         return Standing(self._memory, self._timing, now_us, *words)
 
     def _poll(self) -> None:
-        is_urgent = (self.is_changing and not self._is_overdue) or self._leaving
-        wait_ms = RESP_HELD_POLL_MS if is_urgent and self._gateway.clients else RESP_ROLE_POLL_MS
+        wait_ms = RESP_HELD_POLL_MS if self._is_undecided and self._gateway.clients else RESP_ROLE_POLL_MS
         self._timer = self._gateway.loop.call_later(wait_ms / 1000, self._poll)
         self.look()
         self._close_leaving()
 
     def _enter(self, phase: Phase) -> None:
-        if self._phase is Phase.SUCCEEDING and phase is Phase.FOLLOWING and not self._forwards:
-            # These clients may take this node for the primary. One that only reads would never notice.
-            self._disconnect(since_s=self._began_s)
         self._phase, self._since_us, self._is_overdue = phase, self.standing.now_us, False
         if phase is Phase.SUCCEEDING:
             # A new client has connected before its first packet makes the gateway notice the phase.
@@ -167,14 +206,15 @@ class Node:
     # --- commands ---
     def holds(self, client: "Connection", row: Row, args: list[Any]) -> bool:
         """Whether a command has to wait for the outcome of a failover."""
-        if not self.is_changing or self._is_overdue or not _runs_now(client, row, args):
+        if not self._is_undecided or not _runs_now(client, row, args):
             return False
         if _writes(client, row, args):
             return True
         if self._phase is Phase.SUCCEEDING:
             # Earlier clients chose a replica. Some Sentinel clients verify the address with ROLE.
             return client.created >= self._began_s and (_reads(client, row) or row.name == "ROLE")
-        return self._phase is Phase.FENCED and _reads(client, row)
+        is_demoted = self.standing.memory.orders.role == "replica"
+        return self._phase is Phase.FENCED and (_reads(client, row) or (is_demoted and row.name == "ROLE"))
 
     def is_holding(self, client: "Connection") -> bool:
         return client.id in self._held
@@ -205,12 +245,18 @@ class Node:
     def held_clients(self) -> int:
         return len(self._held)
 
-    def refusal(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
-        """The error for a command that is no longer held. It ends the transaction of an EXEC."""
-        if not self._is_overdue or not _runs_now(client, row, args):
+    def admit(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
+        """For a command that is not held: None, or its error, which ends the transaction of an EXEC."""
+        if not (self._is_overdue or self._phase is Phase.DRAINING) or not _runs_now(client, row, args):
             return None
         error: ShmcacheError
-        if _writes(client, row, args):
+        writes = _writes(client, row, args)
+        is_draining = self._phase is Phase.DRAINING and self.standing.now_us < self._drain_until_us
+        if is_draining and (writes or _reads(client, row)) and self._must_move(client, self._drain_since_s):
+            client.close_when_idle()
+            self._leaving.add(client)
+            return None
+        if writes and not self.is_read_only:
             error = self.not_primary()
         elif self._phase is Phase.FENCED and _reads(client, row):
             error = ResponseError("MASTERDOWN", _STALE)
@@ -242,11 +288,18 @@ class Node:
         return self.not_primary() if self._is_overdue or self.is_read_only else None
 
     # --- connections ---
-    def _disconnect(self, since_s: float = 0.0) -> None:
-        """Have clients ask for the primary again. Commands that were begun are answered first."""
+    def _must_move(self, client: "Connection", since_s: float) -> bool:
+        return client.created >= since_s and not client.reads_stale and not self.sentinel.serves(client)
+
+    def _disconnect(self, since_s: float = 0.0, *, is_gentle: bool = False) -> None:
+        """Have clients ask for the primary again. Commands that were begun are answered first.
+
+        `is_gentle`: held and blocked commands go on, too.
+        """
         for client in self._gateway.clients.values():
-            if client.created >= since_s and not client.reads_stale and not self.sentinel.serves(client):
-                client.is_closing, client.wrote_last = True, False
+            if self._must_move(client, since_s):
+                client.close_when_idle()
+                client.is_closing |= not is_gentle
                 self._leaving.add(client)
         self._wake_held()
         # Not at once: a connection may be in the middle of a packet.
@@ -260,7 +313,7 @@ class Node:
                 client.path.remove(client.id)
             elif not client.busy:
                 client.flush()
-            elif not self._gateway.demotion.unblock(client):
+            elif client.is_closing and not self._gateway.demotion.unblock(client):
                 self._gateway.unblock(client, with_error=True)
 
     def forget(self, client: "Connection") -> None:

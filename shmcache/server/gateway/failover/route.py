@@ -15,14 +15,16 @@ class NodeRoute(LocalRoute):
     def __init__(self, instance: str, write_error: Callable[[], ShmcacheError | None], *, forwards: bool):
         """`write_error` says why writes are refused, or None while a retry may succeed."""
         super().__init__(instance, False)
-        self._write_error, self._may_forward = write_error, forwards
+        self._write_error = write_error
+        self.may_forward = forwards
+        """It is also set for a moment after a planned failover: see `Phase.DRAINING`."""
 
     @property
     def takes_writes(self) -> bool:
-        return self._may_forward or self.replica_age() is None
+        return self.may_forward or self.replica_age() is None
 
     def _forwards(self, attachment: Attachment) -> bool:
-        return self._may_forward and super()._forwards(attachment)
+        return self.may_forward and super()._forwards(attachment)
 
     def final_error(self, request: Request, refusal: ShmcacheError) -> ShmcacheError | None:
         """See `exchange.Arbiter`."""

@@ -16,6 +16,12 @@ class Phase(Enum):
     """The same during a planned failover: writes are held."""
     FENCED = auto()
     """A primary without a lease, or a node without a role: reads and writes are held."""
+    DRAINING = auto()
+    """A replica that clients may still take for the primary: it closes each connection after a command.
+
+    redis-py asks Sentinel only between commands, and retries a failed one at the same address. So after a
+    planned failover these last commands are forwarded to the new primary.
+    """
     FOLLOWING = auto()
     """A replica."""
     SUCCEEDING = auto()
@@ -52,6 +58,7 @@ class Standing:
 
     @property
     def phase(self) -> Phase:
+        """Never DRAINING, which depends on what came before."""
         orders = self.memory.orders
         if not orders.role or (self.is_primary and self.now_us >= self.lease_until_us):
             return Phase.FENCED
