@@ -6,8 +6,10 @@ import json
 import pytest
 
 from shmcache.cli.cluster import local
+from shmcache.cli.cluster.probes import check_ready
 from shmcache.cluster.registry import prefix_of
 from shmcache.errors import ConfigError, InstanceNotFound
+from shmcache.protocol import control
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.membership import canonical
 from tests.cluster.test_failover import fill, has_keys
@@ -147,3 +149,18 @@ def test_replication_commands_name_the_cluster_command(capsys, nodes):
         (["replicate", primary.tcp], "without --cluster"),
     ):
         refused(in_process(capsys, *words, "--name", standby.name), advice)
+
+
+def test_a_replica_is_not_ready_before_it_has_the_data(nodes, monkeypatch):
+    """Its agent cannot tell: no full sync has begun yet."""
+    _, standby = nodes.settle()
+    call = control.call
+    for link, cause in (({"state": "greeting"}, "connecting"), ({"lag_bytes": 1 << 30}, "bytes behind")):
+
+        def changed(endpoint, name, *rest, link=link):
+            found = call(endpoint, name, *rest)
+            return {"links": [found["links"][0] | link]} if name == "replicas" else found
+
+        monkeypatch.setattr(control, "call", changed)
+        with pytest.raises(ConfigError, match=cause):
+            check_ready(standby.name, 20)

@@ -135,6 +135,7 @@ def test_primary_and_standby_both_die(etcd):
         done = cluster("status", *here)
         assert (done.returncode, b"--accept-loss" in done.stdout) == (1, True)
         words.refused(cluster("failover", *here), "--accept-loss", code=2)
+        words.refused(cluster("probe", "ready", *here), "hears no primary")
         words.refused(cluster("forget", primary.options["node_name"], *here), "is the primary")
         done = cluster("failover", "--accept-loss", *here, typed="yes")
         assert (done.returncode, b"not confirmed" in done.stderr) == (1, True)

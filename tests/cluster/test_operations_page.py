@@ -1,0 +1,75 @@
+"""The steps of "Three hosts" in docs/operations/cluster.md work. Only addresses and paths change."""
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.pods import MOUNTS
+from tests.support import netns
+from tests.support.hosts import hosts
+from tests.support.instance import wait_until
+from tests.support.markdown import code_in, shell_lines
+from tests.support.words import environment
+
+PAGE = Path(__file__).resolve().parents[2] / "docs/operations/cluster.md"
+START_S = 180
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_three_hosts(tmp_path):
+    variables = environment(
+        PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        XDG_STATE_HOME="/var/lib",
+        XDG_RUNTIME_DIR="",
+    )
+    lines = [line.replace("/etc/shmcache", str(tmp_path)) for line in shell_lines(PAGE)]
+    *keys, etcd, serve, status, failover = (line.replace("10.0.0.", "10.77.0.") for line in lines[:6])
+    for line in keys:
+        subprocess.run(shlex.split(line), env=variables, check=True)
+    with hosts(3) as machines:
+        prefixes = []
+        for host in machines:
+            private = [
+                "unshare",
+                "--mount",
+                "--propagation",
+                "private",
+                "sh",
+                "-ec",
+                MOUNTS,
+                "sh",
+                "/etc/hosts",
+            ]
+            sandbox = host.run(*private, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            assert sandbox.stdout.readline() == b"mounted\n"
+            prefixes.append(["nsenter", f"--target={sandbox.pid}", "--net", "--mount", "--"])
+
+        def start(host, line, end):
+            """The words before `end` get the host's own name and address."""
+            own, _, rest = line.partition(end)
+            own = own.replace("10.77.0.1", host.address).replace("name a", f"name {'abc'[host.number]}")
+            host.run(*prefixes[host.number], *shlex.split(own + end + rest), env=variables)
+
+        def succeeds(*words, prefix=prefixes[2]):
+            return subprocess.run([*prefix, *words], env=variables, cwd=tmp_path / "keys").returncode == 0
+
+        for host in machines:
+            start(host, etcd, "--initial-cluster")
+        health = "etcdctl", "--endpoints=http://10.77.0.1:2379", "endpoint", "health"
+        wait_until(lambda: succeeds(*health), START_S, "etcd")
+        for host in machines:
+            start(host, serve, "--cluster")
+        for prefix in prefixes:
+            probe = "shmcache", "cluster", "probe", "ready"
+            wait_until(lambda prefix=prefix, probe=probe: succeeds(*probe, prefix=prefix), START_S, "a node")
+        wait_until(lambda: succeeds(*shlex.split(status)), START_S, "a standby")
+        assert succeeds(*shlex.split(failover))
+        program = code_in(PAGE, "python").replace("10.0.0.", "10.77.0.")
+        program = f"import shmcache\n{program}\ncache.set('a', 1)\nassert cache.get('a') == 1"
+        assert succeeds("python", "-c", program, prefix=netns.command_prefix(machines[0].namespace))
+        assert succeeds("shmcache", "set", "b", "2", "--url", "shm://default")
