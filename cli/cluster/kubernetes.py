@@ -206,6 +206,7 @@ def _pod_name() -> Object:
 
 
 def _probe(kind: str, period_s: int, failures: int) -> Object:
+    """Each run starts an interpreter, so the periods are long. Failovers do not depend on probes."""
     command = ["shmcache", "cluster", "probe", kind, "--name", "default"]
     return {
         "exec": {"command": command},
@@ -232,8 +233,8 @@ def _node_pod(deployment: Deployment, options: Mapping[str, str], demand: Demand
         # No CPU limit: a throttled primary would lose its lease.
         resources={"requests": {"cpu": demand.workers, "memory": memory}, "limits": {"memory": memory}},
         startupProbe=_probe("live", 2, _START_S // 2),
-        livenessProbe=_probe("live", 20, 3),
-        readinessProbe=_probe("ready", 5, 3),
+        livenessProbe=_probe("live", 30, 3),
+        readinessProbe=_probe("ready", 10, 2),
         lifecycle={"preStop": {"exec": {"command": leave}}},
     )
     # A Secret's files belong to root and are readable by the group, which `serve` refuses.
