@@ -63,6 +63,8 @@ def lease_until(view: View, now_us: int) -> int:
     memory, timing = view.memory, view.timing
     if not view.is_primary or now_us < view.promise_us or memory.ready_epoch != memory.state.epoch:
         return 0
+    if memory.state.epoch < memory.epoch_min:
+        return 0
     possible = [Pending(memory.state, memory.heartbeat_us), *([memory.pending] if memory.pending else [])]
     ends = []
     for one in possible:

@@ -88,6 +88,8 @@ class Memory:
     """When the latest successful put of this node was first sent."""
     ready_epoch: int = 0
     """The epoch in which all workers are known to be primaries."""
+    epoch_min: int = 0
+    """The epoch in etcd when the server started. An operator may have replaced this node meanwhile."""
     orders: Orders = field(default_factory=Orders)
     is_superseded: bool = False
     """Another server has registered under this node's name. This one takes no further part."""

@@ -5,6 +5,7 @@ import json
 import shutil
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -13,6 +14,8 @@ from shmcache.cli.cluster import repairs
 from shmcache.cli.cluster.access import Access
 from shmcache.cli.cluster.survey import Answer, Survey, take_survey
 from shmcache.cluster.registry import Registry, prefix_of
+from shmcache.cluster.roles import decide
+from shmcache.cluster.view import View
 from shmcache.errors import ConfigError
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.membership import NodeRecord, Report, SetState, canonical
@@ -106,6 +109,13 @@ def test_primary_and_standby_are_not_forgotten_even_with_a_new_id():
     assert (change.new, change.old["set/s0"]) == ({"node/c": ""}, STATE.text)
 
 
+def test_a_replaced_primary_that_restarts_does_not_resume_its_lease():
+    state = STATE.successor("a.1/2", standby="*")
+    memory = replace(running("a", state=state).memory, heartbeat_us=1, ready_epoch=2, epoch_min=2)
+    assert decide(View(memory, 0, 1500, 2), 2).lease_until_us > 2
+    assert decide(View(replace(memory, epoch_min=3), 0, 1500, 2), 2).lease_until_us == 0
+
+
 def cluster(*arguments, typed=""):
     return words.shmcache("cluster", *arguments, "--timeout", 20, stdin=f"{typed}\n".encode())
 
@@ -148,6 +158,7 @@ def test_primary_and_standby_both_die(etcd):
         assert len(json.loads(cluster("status", "--json", *here).stdout)["sets"][0]["nodes"]) == 2
         # Both return with their memory and their former roles.
         nodes.start()
+        assert memory_of(primary).epoch_min == before.epoch + 1
         assert nodes.settle()[0] is third
         with shmcache.connect(primary.url, timeout=30) as client:
             wait_until(lambda: client.get("written"), SETTLE_S)

@@ -162,8 +162,11 @@ def _former_memory(config: Config) -> Memory | None:
     return None
 
 
-def check_cluster(config: Config, settings: AgentSettings, log: Any) -> None:
-    """Whether this node may join. It changes nothing, here or in etcd. Raises ConfigError, Unavailable."""
+def check_cluster(config: Config, settings: AgentSettings, log: Any) -> int:
+    """Whether this node may join. It changes nothing, here or in etcd. Raises ConfigError, Unavailable.
+
+    Returns the set's epoch in etcd; 0 if that is not known.
+    """
     # Most instances need neither these nor the HTTP library.
     from ...cluster.etcd import Etcd
     from ...cluster.registry import Registry, prefix_of
@@ -181,13 +184,14 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> None:
             except Unavailable as error:
                 if memory.state.version:
                     log.warning("starting without etcd, in the previous role", reason=str(error))
-                    return
+                    return 0
                 if time.monotonic() >= until:
                     raise
                 time.sleep(0.2)
     registry.check(memory)
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
         _check_unused(found, memory, settings)
+    return registry.state_of(memory.set).epoch
 
 
 def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
@@ -203,7 +207,7 @@ def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) ->
         )
 
 
-def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool) -> None:
+def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, epoch: int) -> None:
     """Before any process starts, so that the workers are fenced from their first request.
 
     `is_complete`: every shard has kept its memory. Otherwise the node gets a new id, and so does not count as
@@ -224,6 +228,8 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool) -> Non
             identity = replace(new_identity(), epoch=identity.epoch, syncing=identity.syncing)
             replication.store_identity(identity)
         memory = _memory(config, former, identity.replica_id)
+        if memory.state.version:
+            memory.epoch_min = max(memory.epoch_min, epoch)
         region.store_lease(0, 0)
         if memory is not former:
             # The promises of a former server in this place are not known.
