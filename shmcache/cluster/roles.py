@@ -109,7 +109,8 @@ def _put(view: View, now_us: int, *, has_lease: bool) -> Put | None:
 def _renewal(view: View, now_us: int) -> Report | None:
     """The primary renews its lease. Other nodes exchange their state while they hear no primary."""
     is_news = not view.renew_at_us
-    if now_us < view.renew_at_us or not (view.is_primary or is_news or now_us >= view.promise_us):
+    has_no_primary = now_us >= view.promise_us or not view.memory.state.version
+    if now_us < view.renew_at_us or not (view.is_primary or is_news or has_no_primary):
         return None
     view.renew_at_us = now_us + view.timing.renew
     # A primary that is heard but hears no answers must not keep the others from taking over.
@@ -235,7 +236,9 @@ def _may_take_over(view: View, now_us: int) -> bool:
     if view.relay is None or not _can_put(view):
         return False
     if not state.version:
-        return not view.relay.is_replica
+        # If etcd has lost the set's state, a registered node knows it.
+        has_heard_all = all(view.peer(node.id).heard_us for node in view.others())
+        return not view.relay.is_replica and (has_heard_all or now_us - view.changed_us > timing.deaf)
     # After a pause of its own, renewals may be waiting in the socket.
     if now_us < max(view.promise_us, view.woke_us + timing.renew * 6 // 5):
         return False

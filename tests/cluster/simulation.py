@@ -16,8 +16,8 @@ from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetSta
 
 STEP = 20
 FAILOVER_MS = 1_500
-SHORT_FAULTS = "host agent pause stall slow forget busy lag planned isolate cut etcd"
-FAULTS = (*SHORT_FAULTS.split() * 8, "doubt", "alone")
+SHORT_FAULTS = tuple("host agent pause stall slow forget busy lag planned isolate cut etcd".split())
+FAULTS = (*SHORT_FAULTS * 8, "doubt", "alone")
 
 
 class Violation(AssertionError):

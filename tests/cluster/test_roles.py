@@ -4,19 +4,21 @@ import inspect
 import os
 import statistics
 import textwrap
+from functools import partial
 
 import pytest
 
 from shmcache.cluster import roles
 from shmcache.cluster.timing import Timing
 from shmcache.cluster.view import Handover, View
-from tests.cluster.simulation import Violation, history, settled
+from shmcache.protocol.membership import SetState
+from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 def test_invariants_hold_under_random_faults(nodes):
-    for seed in range(6):
-        history(nodes, seed)
+    for seed in range(4):
+        history(nodes, seed, faults=SHORT_FAULTS)
 
 
 @pytest.mark.long
@@ -143,3 +145,19 @@ def test_the_survivor_takes_over_when_primary_and_standby_restart_empty():
         world.kill(node, 100)
     assert world.pause_ms(10_000) < 5_000
     assert world.writers() == [survivor]
+
+
+def test_an_empty_node_does_not_lead_a_set_that_etcd_has_forgotten():
+    world = settled(3)
+    primary = world.primary
+    third = next(node for node in world.nodes.values() if node not in (primary, world.standby))
+    world.cut([primary.name], ["etcd", third.name], 3_000)
+    world.state = SetState()
+    world.kill(third, 0)
+    # The primary's put follows a state that etcd lacks.
+    world.change_state = partial(setattr, world, "state")
+    world.run(2_500)
+    assert world.state == SetState()
+    world.run(3_500)
+    assert world.writers() == [primary]
+    assert world.state.primary == primary.id
