@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 from shmcache.errors import ResponseError
 from shmcache.limits import ARRIVALS_ASK_MS, ARRIVALS_ASK_MS_MAX, ARRIVALS_PATIENCE_MS
 from shmcache.protocol.directory import SHARDS_MAX
-from shmcache.protocol.replication import Followed, ReplicationRegion, Word
+from shmcache.protocol.replication import IN_CLUSTER, Followed, ReplicationRegion, Word
 
 from .greeting import on_wire
 from .link import Link
@@ -77,7 +77,9 @@ class Arrivals:
 
     def note_age(self, link: Link) -> None:
         """To be called now and then, also if nothing comes."""
-        if not link.follows_replica:
+        # After a failover the data are as current as before, until the new primary's first heartbeat.
+        is_unchanged = not link.current_as_of_ms and not link.is_copying and self._region.word(Word.STANDBY_ROWS) & IN_CLUSTER
+        if not link.follows_replica and not is_unchanged:
             self._region.store(Word.CURRENT_AS_OF_MS, link.current_as_of_ms)
 
     def answer(self, source: Link | None = None) -> dict[str, Any]:

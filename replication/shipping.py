@@ -138,6 +138,8 @@ class Publisher:
         self._last_stamps = [0] * logs.shards
         self._told: dict[int, tuple[int, int]] = {}
         self._heartbeat_due = 0.0
+        self.age_us: Callable[[], int] = int
+        """For how long another primary may have taken writes. Heartbeats are dated back by it."""
         self._attended = self._awaited = False
         self._gathers_until = 0.0
         self.due_at = inf
@@ -228,7 +230,7 @@ class Publisher:
         return self._many
 
     def _heartbeat(self, history: int, epoch: int) -> None:
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = max(0, time.time_ns() // 1_000_000 - self.age_us() // 1000)
         for shard, tailer in enumerate(self._tailers):
             at = tailer.position
             position, stamp = self._told.get(shard, (0, 0))

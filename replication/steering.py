@@ -32,6 +32,7 @@ class Steering:
         self._stamp = -1
         self._is_asking = False
         relay.objection = self._objection
+        relay.publisher.age_us = region.lease_age_us
 
     def follow(self) -> None:
         """Act on new orders."""

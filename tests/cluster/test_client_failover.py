@@ -147,22 +147,29 @@ def test_a_frozen_primary_is_a_pause(trio, calls):
 
 @pytest.mark.long
 def test_staleness_counts_from_the_end_of_the_lease(etcd):
-    with replica_set(etcd, workers=(1, 1)) as nodes:
-        primary, standby = nodes.settle()
-        with shmcache.connect(primary.url, **OPTIONS) as client:
-            client.xadd("stream", {"a": 1})
+    with replica_set(etcd, workers=(1, 2, 1), failover_after="3s") as nodes, contextlib.ExitStack() as stack:
+        nodes.settle()
+        clients = {
+            node: stack.enter_context(shmcache.connect(node.url, **OPTIONS)) for node in nodes.running()
+        }
+        for client in clients.values():
             client.set("key", 1)
-            strict, lenient = (client.with_options(max_staleness=seconds) for seconds in (0.5, 600))
-            assert strict.get("key") == b"1"
-            agent = primary.child_pid("agent")
-            with frozen(standby), stopped(agent):
-                wait_until(lambda: not has_lease(primary), SETTLE_S, "the end of the lease")
-                time.sleep(0.6)
-                for read in (lambda one: one.get("key"), lambda one: one.dump("key")):
-                    with pytest.raises(TooStale):
-                        read(strict)
-                    assert read(lenient)
-                    assert read(client)
+        with ThreadPoolExecutor() as pool:
+            handing_over = pool.submit(hand_over, nodes)
+            while not handing_over.done():
+                assert all(client.with_options(max_staleness=600).get("key") for client in clients.values())
+                time.sleep(0.002)
+            handing_over.result()
+        primary, standby, third = nodes.settle()
+        with frozen(standby), stopped(primary.child_pid("agent")):
+            wait_until(lambda: not has_lease(primary), SETTLE_S, "the end of the lease")
+            time.sleep(1.1)
+            # GET reads shared memory, DUMP asks the worker.
+            for node, command in itertools.product((primary, third), ("GET", "DUMP")):
+                with pytest.raises(TooStale):
+                    clients[node].with_options(max_staleness=1).execute_command(command, "key")
+                assert clients[node].with_options(max_staleness=600).execute_command(command, "key")
+                assert clients[node].execute_command(command, "key")
 
 
 @pytest.mark.long
