@@ -318,7 +318,7 @@ def exchange(
                 break
             if search is not None and idle and search.has_moved():
                 for request in idle:
-                    request.not_before = 0.0
+                    request.not_before, request.attempts = 0.0, 0
             pause = POLL_S if reply is not None or idle else _pause(route, waiting)
             reply = None
     finally:

@@ -189,3 +189,13 @@ def test_readonly_is_retried_only_if_a_replica_said_it():
     assert network.command("INCR", "a") == 1
     with pytest.raises(ReadOnly):
         network.command("EVAL", "", 0)
+
+
+def test_a_single_address_keeps_working_when_its_instance_leaves_the_cluster():
+    plain = {name: value for name, value in topology("primary").items() if name != "cluster"}
+    network = Network(lambda _, header: network.topologies[A] if header.flags & frames.CONTROL else [1])
+    network.route = RouterRoute(A)
+    assert (network.command("INCR", "a"), network.route.set_epoch) == (1, 1)
+    network.topologies = {A: plain}
+    network.route.forget()
+    assert (network.command("INCR", "a", timeout=10), network.route.set_epoch) == (1, None)
