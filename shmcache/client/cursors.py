@@ -4,10 +4,10 @@ So a tcp client stores a mark of the node and epoch above the server's 64 bits. 
 another mark starts again, which is correct because a scan may return an element more than once.
 """
 
-import zlib
 from collections.abc import Callable
 from typing import Any, Final
 
+from .._engine import crc32c
 from ..errors import ResponseError
 from ..protocol.commands import Args
 from .exchange import Deadline, Steps, Target
@@ -21,7 +21,7 @@ _DIGITS_MAX: Final = 30
 def _mark(target: Target | None) -> int:
     if target is None or target.node is None:
         return 0
-    return 1 + zlib.crc32(f"{target.epoch} {target.node.name}".encode())
+    return 1 + crc32c(f"{target.epoch} {target.node.name}".encode())
 
 
 def for_server(route: LocalRoute | RouterRoute, args: Args) -> Args:
