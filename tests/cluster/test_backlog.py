@@ -97,7 +97,7 @@ def fill(nodes):
 
 
 def test_a_replica_that_was_behind_fetches_the_backlog(etcd):
-    with replica_set(etcd, ephemeral=False) as nodes:
+    with replica_set(etcd, ephemeral=False, failover_after="3s") as nodes:
         fill(nodes)
         with Load(nodes) as load:
             primary, standby, third = nodes.settle()

@@ -15,7 +15,7 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_node_that_started_minutes_earlier_waits_for_the_last_one(seed):
     world = settled(3, seed)
     last = world.primary

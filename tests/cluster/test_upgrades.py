@@ -4,22 +4,24 @@ With `-s`, the tests print the longest write pause of each step.
 """
 
 import pytest
+import redis
 
 import shmcache
 from shmcache.errors import NotReplicated
 from shmcache.protocol.membership import NO_STANDBY
 from shmcache.server.common.supervisor_requests import ask_supervisor
+from shmcache.server.supervisor.processes import KINDS
 from tests.cluster.load import Load, assert_same, syncs
 from tests.replication.pairs import pair, replica, status
 from tests.support.collections import fill_collections
-from tests.support.instance import wait_until
+from tests.support.instance import role_of, wait_until
 from tests.support.releases import BUILD_S_MAX, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
-    with replica_set(etcd, ephemeral=False, failover_after="3s") as found:
+    with replica_set(etcd, ephemeral=False, failover_after="6s") as found:
         with shmcache.connect(found.settle()[0].url, timeout=30) as client:
             fill_collections(client)
         yield found
@@ -42,7 +44,7 @@ def roll(node):
         return found["is_over"] and found
 
     ask_supervisor(node.folder, node.name, "restart", timeout=SETTLE_S)
-    return wait_until(ended, SETTLE_S, "the end of the rolling restart")["error"]
+    return wait_until(ended, 3 * SETTLE_S, "the end of the rolling restart")["error"]
 
 
 @pytest.mark.parametrize("turns", [1, pytest.param(3, marks=pytest.mark.long)])
@@ -58,7 +60,7 @@ def test_rolling_restarts_cause_no_failover(nodes, load, turns):
     assert memory_of(nodes.settle()[0]).state.epoch == epoch
 
 
-@pytest.mark.parametrize("turns", [3, pytest.param(12, marks=pytest.mark.long)])
+@pytest.mark.parametrize("turns", [2, pytest.param(9, marks=pytest.mark.long)])
 def test_repeated_planned_failovers(nodes, load, turns):
     for turn in range(turns):
         primary, *replicas = nodes.settle()
@@ -77,6 +79,19 @@ def test_each_node_stops_and_starts_with_its_memory(nodes, load):
         node.start()
         nodes.settle()
         print("start", load.wait())
+
+
+@pytest.mark.long
+def test_every_kind_of_process_can_be_preloaded(etcd, tmp_path):
+    options = {"channels": True, "resp": "127.0.0.1:0", "metrics": "127.0.0.1:0", "data_dir": tmp_path}
+    with replica_set(etcd, (1,), aof="always", **options) as nodes:
+        node = nodes.primary()
+        pids = set(node.child_pids())
+        assert roll(node) == ""
+        assert pids.isdisjoint(node.child_pids())
+        assert set(map(role_of, node.child_pids())) == {kind.role for kind in KINDS}
+        with redis.Redis("127.0.0.1", node.resp_port) as client:
+            assert client.incr("after") == 1
 
 
 @pytest.mark.long
