@@ -25,7 +25,7 @@ class Demotion:
             self._schedule()
 
     def unblock(self, client: Any) -> bool:
-        """End the client's blocking command as at a demotion. False if it has none that began on a primary."""
+        """End a blocking command as at a demotion. False if the client has none that began on a primary."""
         if (unblock := self._unblock.get(client.id)) is not None:
             unblock()
         return unblock is not None
