@@ -19,7 +19,7 @@ from .suite import Row, chosen_rows, emit, missing
 if TYPE_CHECKING:
     from .failover_servers import Node
 
-ROWS: Final = ("death", "planned", "rolling", "cost")
+ROWS: Final = ("death", "etcd", "planned", "rolling", "cost")
 _VALUE: Final = bytes(64)
 _KEYS: Final = [f"key:{number:012}" for number in range(500)]
 _BATCH: Final = 20
@@ -36,7 +36,7 @@ def failover(
     """Compare failover pauses with Redis Sentinel, and measure the cost of a cluster. Needs etcd."""
     from .peers import PeerMissing
 
-    runs = {"death": _deaths, "planned": _planned, "rolling": _rolling, "cost": _cost}
+    runs = dict(zip(ROWS, (_deaths, _deaths_with_etcd, _planned, _rolling, _cost), strict=True))
     found: list[Row] = []
     for name in chosen_rows(rows, ROWS):
         try:
@@ -111,23 +111,44 @@ def _writing(nodes: "list[Node]", *, increments: bool) -> Iterator[_Writer]:
             yield writer
 
 
-def _deaths(rounds: int) -> list[Row]:
-    from .failover_servers import settled, shmcache_set
-    from .peers import PeerMissing
+def _death_pauses(rounds: int, *, with_etcd_leader: bool) -> tuple[list[float], str]:
+    """The pauses and a note. The dead node returns empty before the next round."""
+    from .failover_servers import etcd_leader, settled, shmcache_set
 
     pauses = []
-    with shmcache_set() as nodes:
+    with shmcache_set() as (nodes, members):
         settled(nodes)
         with _writing(nodes, increments=False) as writer:
             for _ in range(rounds):
                 primary = settled(nodes)
+                leaders = [etcd_leader(members)] if with_etcd_leader else []
                 # At any point between two renewals.
                 time.sleep(random.uniform(0.25, 0.5))
-                primary.freeze()
+                for server in (*leaders, primary):
+                    server.freeze()
                 pauses.append(writer.await_write(time.monotonic()))
+                for leader in leaders:
+                    leader.end()
+                    leader.start()
                 primary.remove()
                 primary.start()
-    rows, note = [], f"{len(writer.failures)} failed calls"
+    return pauses, f"{len(writer.failures)} failed calls"
+
+
+def _deaths_with_etcd(rounds: int) -> list[Row]:
+    pauses, note = _death_pauses(rounds, with_etcd_leader=True)
+    work = "first write after the death of the primary and etcd's leader"
+    return [
+        Row(f"{work}, median", statistics.median(pauses), "s"),
+        Row(f"{work}, slowest", max(pauses), "s", note=note),
+    ]
+
+
+def _deaths(rounds: int) -> list[Row]:
+    from .peers import PeerMissing
+
+    rows: list[Row] = []
+    pauses, note = _death_pauses(rounds, with_etcd_leader=False)
     for name in ("redis-server", "valkey-server"):
         try:
             theirs = [_sentinel_death(name) for _ in range(min(rounds, _SENTINEL_ROUNDS_MAX))]
@@ -164,10 +185,10 @@ def _under_load(work: str, rounds: int, change: "Callable[[list[Node]], None]") 
     from .failover_servers import settled, shmcache_set
 
     def full_syncs() -> int:
-        return sum(node.log.read_text().count("full sync started") for node in nodes)
+        return sum(node.log.read_text().count("sync started") for node in nodes)
 
     pauses = []
-    with shmcache_set() as nodes:
+    with shmcache_set() as (nodes, _):
         settled(nodes)
         before = full_syncs()
         with _writing(nodes, increments=True) as writer:
@@ -177,7 +198,7 @@ def _under_load(work: str, rounds: int, change: "Callable[[list[Node]], None]") 
                 settled(nodes)
                 writer.await_write(time.monotonic())
                 pauses.append(writer.longest_pause(began))
-        note = f"{len(writer.failures)} failed calls, {full_syncs() - before} full syncs"
+        note = f"{len(writer.failures)} failed calls, {full_syncs() - before} syncs"
     note += "".join(f"; first: {error!r}" for error in writer.failures[:1])
     return [
         Row(f"{work}: longest pause, median", statistics.median(pauses), "s"),
@@ -231,7 +252,7 @@ def _cost_once() -> dict[str, tuple[float, float]]:
 
     from .failover_servers import Node, settled, shmcache_set, wait_for
 
-    with shmcache_set(2) as nodes, contextlib.ExitStack() as stack:
+    with shmcache_set(2) as (nodes, _), contextlib.ExitStack() as stack:
         folder = nodes[0].log.parent
         plain = Node(folder, "p", "--relay-listen=tcp://127.0.0.1:0")
         for node in (plain, Node(folder, "q", f"--replica-of=tcp://{plain.address}")):

@@ -12,13 +12,14 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import psutil
+import urllib3
 
 from shmcache.errors import ShmcacheError, Unavailable
 from shmcache.limits import FAILOVER_AFTER_MS
 from shmcache.protocol import control
 from shmcache.protocol.cluster import ClusterRegion, Memory
 from shmcache.server.common.paths import ipc_endpoint
-from shmcache.server.supervisor.regions import purge
+from shmcache.server.supervisor.regions import purge, supervisor_alive
 
 from .peers import free_port, program
 
@@ -95,6 +96,8 @@ class Node(Server):
     def remove(self) -> None:
         """End it, and discard its data."""
         self.end()
+        # A child that was being forked holds the supervisor's lock a moment longer.
+        wait_for("a node to end", lambda: not supervisor_alive(self.name))
         purge(self.name)
 
 
@@ -114,28 +117,53 @@ def settled(nodes: list[Node]) -> Node:
     return wait_for("a primary with a standby", find)
 
 
+class EtcdMember(Server):
+    def __init__(self, folder: Path, number: int, peers: list[str]) -> None:
+        self.url, peer = f"http://{HOST}:{free_port(HOST)}", peers[number]
+        members = ",".join(f"e{other}={url}" for other, url in enumerate(peers))
+        words = [f"--name=e{number}", f"--data-dir={folder}/e{number}", f"--initial-cluster={members}"]
+        words += [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
+        words += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
+        # As in docs/operations/cluster.md.
+        words += ["--heartbeat-interval=50", "--election-timeout=500"]
+        super().__init__([program("etcd"), *words], folder / f"e{number}.log")
+
+    def role(self) -> str:
+        """Either "leader" or "follower"; empty while it knows no leader."""
+        with contextlib.suppress(urllib3.exceptions.HTTPError, ValueError, KeyError):
+            url = f"{self.url}/v3/maintenance/status"
+            found = urllib3.request("POST", url, body=b"{}", timeout=1.0, retries=False).json()
+            return "leader" if found["leader"] == found["header"]["member_id"] else "follower"
+        return ""
+
+
+def etcd_leader(members: list[EtcdMember]) -> EtcdMember:
+    """Waits until all members know one."""
+
+    def find() -> EtcdMember | None:
+        roles = [member.role() for member in members]
+        return members[roles.index("leader")] if all(roles) and "leader" in roles else None
+
+    return wait_for("etcd", find)
+
+
 @contextlib.contextmanager
-def shmcache_set(count: int = 3) -> Iterator[list[Node]]:
+def shmcache_set(count: int = 3) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
     """Nodes with default options, and three etcd members. Raises PeerMissing, Unavailable."""
-    etcd = program("etcd")
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmcache-bench-")))
-        clients, peers = ([f"http://{HOST}:{free_port(HOST)}" for _ in range(3)] for _ in range(2))
-        members = ",".join(f"e{number}={url}" for number, url in enumerate(peers))
-        for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-            words = [f"--name=e{number}", f"--data-dir={folder}/e{number}", f"--initial-cluster={members}"]
-            words += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
-            words += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
-            member = Server([etcd, *words], folder / f"e{number}.log")
+        peers = [f"http://{HOST}:{free_port(HOST)}" for _ in range(3)]
+        members = [EtcdMember(folder, number, peers) for number in range(3)]
+        for member in members:
             stack.callback(member.end)
             member.start()
-        wait_for("etcd", lambda: "ready to serve client requests" in member.log.read_text())
-        words = ["--cluster=bench", "--replica-set=s0", f"--etcd={','.join(clients)}"]
+        etcd_leader(members)
+        words = ["--cluster=bench", "--replica-set=s0", f"--etcd={','.join(one.url for one in members)}"]
         nodes = [Node(folder, letter, f"--node-name={letter}", *words) for letter in "abc"[:count]]
         for node in nodes:
             stack.callback(node.remove)
             node.start()
-        yield nodes
+        yield nodes, members
 
 
 @contextlib.contextmanager

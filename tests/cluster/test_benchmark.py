@@ -1,0 +1,22 @@
+"""`shmcache bench failover` measures every row, and leaves nothing behind."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_every_row_is_measured(redis_server_program):
+    command = [sys.executable, "-m", "shmcache.cli", "bench", "failover", "--rounds", "1", "--json"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        rows = {row["work"]: row for row in json.load(process.stdout)["rows"] if row["value"]}
+    assert process.returncode == 0
+    assert rows["first write after the primary's death, median"]["peer_value"] > 0
+    for work in ("planned failover", "restart of each node in turn"):
+        assert rows[f"{work}: longest pause, slowest"]["note"] == "0 failed calls, 0 syncs"
+    assert {"local GET", "local SET", "the primary's agent"} <= rows.keys()
+    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}-*"))
