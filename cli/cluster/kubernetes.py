@@ -30,7 +30,7 @@ _ETCD_MEMBERS: Final = 3
 _USER: Final = 10001
 _STATE: Final = "/var/lib/shmcache"
 _LEAVE_S: Final = 30
-_STOP_S: Final = 100
+_STOP_S: Final = 110
 _START_S: Final = 1800
 """For loading the data from a volume."""
 _OTHER_PROCESSES: Final = 12

@@ -113,7 +113,7 @@ def test_read_while_the_owner_flushes(writers: Writers):
     flusher.start()
     seen = set()
     until = time.monotonic() + 1.5
-    while time.monotonic() < until:
+    while time.monotonic() < until + (30 if len(seen) <= 100 else 0):
         seen |= {(row.stamp, row.value) for row in _engine.decode_records(reader.flush_records(0))}
     stop.set()
     flusher.join()

@@ -20,7 +20,7 @@ from shmcache.server.common.settings import (
     WorkerSettings,
 )
 from shmcache.server.supervisor.plan import make_plan, needs_keeper
-from shmcache.server.supervisor.processes import KINDS, RELAY, WORKER
+from shmcache.server.supervisor.processes import AGENT, KINDS, RELAY, WORKER
 
 OF_0_1_0 = json.loads((Path(__file__).resolve().parents[1] / "fixtures/settings-0.1.0.json").read_text())
 """By module under `shmcache.server`: what the supervisor of commit fa4f0f5 gives."""
@@ -49,10 +49,12 @@ def test_all_settings_survive_json() -> None:
     )  # fmt: skip
     plan = make_plan(config, {0, 1}, Path("/tmp/x"), -1, 1)
     made = {kind: kind.settings(config, plan) for kind in KINDS}
-    assert [len(made[kind]) for kind in KINDS] == [2, 1, 1, 1, 1, 2, 1]
+    node = load({"cluster": "c", "replica_set": "s", "etcd": "http://127.0.0.1:2379", "listen": "tcp://127.0.0.1:7"}, environ={})
+    made[AGENT] = AGENT.settings(node, make_plan(node, {0}, Path("/tmp/x"), -1, 1))
+    assert [len(made[kind]) for kind in KINDS] == [2, 1, 1, 1, 1, 1, 2, 1]
     made[WORKER] = [replace(made[WORKER][0], restore=RestoreSettings(snapshot=2, segments=(3, 4), until_ms=0))]
     for kind in KINDS:
-        assert kind.module.removeprefix("shmcache.server.") in TYPES
+        assert kind is AGENT or kind.module.removeprefix("shmcache.server.") in TYPES
         for settings in made[kind]:
             assert type(settings).from_json(json.loads(json.dumps(settings.to_json())) | {"of another release": 1}) == settings
 
