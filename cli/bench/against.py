@@ -115,11 +115,11 @@ def _probe(python: str | None) -> Iterator[_Probe]:
         command = [*prefix, python, str(Path(__file__).with_name("against_probe.py")), f"shm://{name}"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             probe = _Probe(process)
-            _pin(process.pid, name)
+            pin(process.pid, name)
             yield probe
 
 
-def _pin(client_pid: int, instance: str) -> None:
+def pin(client_pid: int, instance: str) -> None:
     """A SET takes several times as long when the scheduler puts client and worker on one core."""
     from shmcache.protocol.directory import Directory
 

@@ -1,6 +1,7 @@
 """`shmcache bench failover`: the pause when a primary dies or hands over, and the cost of a cluster."""
 
 import contextlib
+import os
 import random
 import signal
 import statistics
@@ -232,7 +233,7 @@ def _rolling(rounds: int) -> list[Row]:
 
 
 def _cost(rounds: int) -> list[Row]:
-    """Against a primary and replica without a cluster. Each round has new servers, whose speeds differ."""
+    """Each round has new servers, whose speeds differ."""
     from .against import interval
 
     found = [_cost_once() for _ in range(max(2, rounds))]
@@ -243,35 +244,50 @@ def _cost(rounds: int) -> list[Row]:
         note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
         value, peer = statistics.median(ours), statistics.median(theirs)
         rows.append(Row(f"local {call}", value, "us", "", "no cluster", peer, round(1 / mean, 3), note=note))
-    share, megabytes = (statistics.median(one["agent"][side] for one in found) for side in (0, 1))
-    return [*rows, Row("the primary's agent", share, "% of a core", note=f"{megabytes:.0f} MB resident")]
+    return [*rows, _agent_cost(rounds)]
 
 
 def _cost_once() -> dict[str, tuple[float, float]]:
+    """A set of one node against a primary without replicas. Its worker checks the lease like any other.
+
+    Replicas on this host would compete for the cores, and hide a difference of a few percent.
+    """
     import shmcache
 
-    from .failover_servers import Node, settled, shmcache_set, wait_for
+    from .against import pin
+    from .failover_servers import Node, shmcache_set, wait_for
 
-    with shmcache_set(2) as (nodes, _), contextlib.ExitStack() as stack:
-        folder = nodes[0].log.parent
-        plain = Node(folder, "p", "--relay-listen=tcp://127.0.0.1:0")
-        for node in (plain, Node(folder, "q", f"--replica-of=tcp://{plain.address}")):
-            stack.callback(node.remove)
-            node.start()
+    with shmcache_set(1, "--workers=1") as ((member,), _), contextlib.ExitStack() as stack:
+        plain = Node(member.log.parent, "p", "--workers=1", "--relay-listen=tcp://127.0.0.1:0")
+        stack.callback(plain.remove)
+        plain.start()
+        clients, cores = [], os.sched_getaffinity(0)
+        stack.callback(os.sched_setaffinity, 0, cores)
+        for node in (member, plain):
             wait_for("a start", lambda: "is ready" in node.log.read_text())  # noqa: B023
-        primary = settled(nodes)
-        agent = next(one for one in primary.processes() if "agent" in " ".join(one.cmdline()))
-        began, used = time.monotonic(), sum(agent.cpu_times()[:2])
-        clients = [stack.enter_context(shmcache.connect(f"shm://{one.name}")) for one in (primary, plain)]
-        found = {
+            clients.append(stack.enter_context(shmcache.connect(f"shm://{node.name}")))
+            os.sched_setaffinity(0, cores)
+            pin(0, node.name)
+        return {
             "SET": _in_turns([(client.set, _KEYS, repeat(_VALUE)) for client in clients]),
             "GET": _in_turns([(client.get, _KEYS) for client in clients]),
         }
-        share = 100 * (sum(agent.cpu_times()[:2]) - used) / (time.monotonic() - began)
-        return found | {"agent": (share, agent.memory_info().rss / (1 << 20))}
 
 
-def _in_turns(calls: list[tuple[Any, ...]], seconds: float = 2.0) -> tuple[float, float]:
+def _agent_cost(seconds: float) -> Row:
+    """Of the primary of three nodes, under load."""
+    from .failover_servers import settled, shmcache_set
+
+    with shmcache_set() as (nodes, _):
+        agent = next(one for one in settled(nodes).processes() if "agent" in " ".join(one.cmdline()))
+        with _writing(nodes, increments=False):
+            began, used = time.monotonic(), sum(agent.cpu_times()[:2])
+            time.sleep(seconds)
+            share = 100 * (sum(agent.cpu_times()[:2]) - used) / (time.monotonic() - began)
+        return Row("the primary's agent", share, "% of a core", note=f"{agent.memory_info().rss >> 20} MB")
+
+
+def _in_turns(calls: list[tuple[Any, ...]], seconds: float = 1.0) -> tuple[float, float]:
     """Median microseconds per call of each side."""
     times: tuple[list[float], list[float]] = [], []
     until = time.monotonic() + seconds

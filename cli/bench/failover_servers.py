@@ -148,7 +148,7 @@ def etcd_leader(members: list[EtcdMember]) -> EtcdMember:
 
 
 @contextlib.contextmanager
-def shmcache_set(count: int = 3) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
+def shmcache_set(count: int = 3, *options: str) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
     """Nodes with default options, and three etcd members. Raises PeerMissing, Unavailable."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmcache-bench-")))
@@ -159,7 +159,7 @@ def shmcache_set(count: int = 3) -> Iterator[tuple[list[Node], list[EtcdMember]]
             member.start()
         etcd_leader(members)
         words = ["--cluster=bench", "--replica-set=s0", f"--etcd={','.join(one.url for one in members)}"]
-        nodes = [Node(folder, letter, f"--node-name={letter}", *words) for letter in "abc"[:count]]
+        nodes = [Node(folder, letter, f"--node-name={letter}", *words, *options) for letter in "abc"[:count]]
         for node in nodes:
             stack.callback(node.remove)
             node.start()

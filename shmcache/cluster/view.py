@@ -79,7 +79,8 @@ class View:
         return self.memory.state.primary == self.id and not self.memory.is_superseded
 
     def others(self) -> list[NodeRecord]:
-        return [node for node in self.memory.members() if node.name != self.memory.node.name]
+        own = self.memory.node.name
+        return [node for node in self.memory.members() if node.name != own]
 
     def peer(self, node_id: str) -> Peer:
         return self.peers.get(node_id) or Peer()

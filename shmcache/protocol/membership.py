@@ -4,7 +4,8 @@ A node's id is `NAME.REPLICA_ID`. A node that has lost its memory has another on
 """
 
 import json
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, fields, replace
+from functools import cached_property
 from typing import Any, Final, Literal, Self
 
 SCHEMA: Final = 1
@@ -45,7 +46,7 @@ class Record:
         return cls(**values)
 
     def to_json(self) -> dict[str, Any]:
-        return asdict(self)
+        return {name: getattr(self, name) for name in self.__dataclass_fields__}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,7 +114,7 @@ class NodeRecord(Record):
     ended: tuple[str, ...] = ()
     """Former ids of this name that are known to run no longer."""
 
-    @property
+    @cached_property
     def name(self) -> str:
         return name_of(self.id)
 

@@ -141,7 +141,10 @@ class Node:
         # If etcd has lost data, the nodes that the lease depends on must stay reachable.
         needed = (memory.state.primary, memory.state.standby)
         known = (node for node in view.others() if is_old or node.id in needed)
-        memory.nodes = registry.nodes | {node.name: node for node in known if _is_newer(node, registry)}
+        nodes = registry.nodes | {node.name: node for node in known if _is_newer(node, registry)}
+        if nodes != memory.nodes:
+            # Each step compares the memory with the stored one, which is quick for the same objects.
+            memory.nodes = nodes
         memory.is_superseded |= registry.supersedes(memory.node)
         own = registry.nodes.get(memory.node.name)
         if own is not None and own.id == memory.node.id:

@@ -101,7 +101,8 @@ class Selector:
                     self._unread[socket] = None
             is_woken = bool(events)
             if timeout_ms and not events:
-                self._unread.update(dict.fromkeys(self._takes))
+                for socket in self._takes:
+                    self.used(socket)
         if not self._unread:
             return is_woken
         unread, self._unread = self._unread, {}
