@@ -68,11 +68,14 @@ class PermitRenewal(Renewal):
 
     async def release(self, driver: Driver) -> bool:
         """Whether the permit was held until now."""
-        self._is_released = True
-        if self._is_lost:
-            return False
-        # LEAVE cannot tell: it finds nothing at a new primary, or when it is sent again.
-        word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
+        try:
+            if self._is_lost:
+                return False
+            # LEAVE cannot tell: it finds nothing at a new primary, or when it is sent again.
+            word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
+        finally:
+            # Not earlier: `note` would withdraw the permit, and that LEAVE could overtake the check.
+            self._is_released = True
         if word == LOAD:
             await driver.call(*self._leave, needed=True)
         return bool(word == LOAD)

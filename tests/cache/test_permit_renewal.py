@@ -1,0 +1,28 @@
+"""The release of a cluster's permit while the renewal thread waits for an answer."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from shmcache.cache.cluster_holds import PermitRenewal
+from shmcache.cache.drivers import run
+from shmcache.cache.leases import LOAD
+
+
+@pytest.mark.parametrize(("answered_during", "withdrawals"), [("LEASE", 0), ("LEAVE", 1)])
+def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_permit(
+    answered_during: str, withdrawals: int
+) -> None:
+    withdrawn: list[object] = []
+    state: Any = SimpleNamespace(renewals=SimpleNamespace(withdraw=withdrawn.append))
+    renewal = PermitRenewal(state, b"limit:a", b"holder", 1, None)
+
+    async def call(command: str, *_: object, needed: bool) -> list[object]:
+        if command == answered_during:
+            renewal.note([[LOAD, 1]])
+        return [None] if withdrawn else [LOAD, 1]
+
+    driver: Any = SimpleNamespace(call=call)
+    assert run(renewal.release(driver))
+    assert len(withdrawn) == withdrawals
