@@ -153,7 +153,8 @@ class ClusterRegion:
     @classmethod
     def open(cls, instance: str) -> Self:
         """Read-only. Raises InstanceNotFound if the instance is not in a cluster, LayoutMismatch."""
-        absent = f"instance {instance!r} is not in a cluster: it was started without --cluster"
+        reason = "it does not exist, or it was started without --cluster"
+        absent = f"instance {instance!r} is not in a cluster: {reason}"
         with opened(cluster_name(instance), absent) as fd:
             return cls(instance, fd)
 
