@@ -224,7 +224,10 @@ def check(name: str, port: int, options: list[str]) -> None:
     if not 0 < port <= 65536 - PORTS:
         raise ConfigError(f"--port must be between 1 and {65536 - PORTS}")
     for instance in (check_instance_name(f"{name}-{node}") for node in NODES):
-        if regions.list_objects(instance):
+        objects = regions.list_objects(instance)
+        if any(item.in_use for item in objects):
+            raise ConfigError(f"the instance {instance} is running: give another --name and --port")
+        if objects:
             advice = f"give another --name, or remove it with `shmcache stop {instance} --purge`"
             raise ConfigError(f"the instance {instance} exists: {advice}")
     for number in range(port, port + PORTS):
