@@ -59,7 +59,7 @@ class Access:
             return call_agent(self.instance, "settings", self.timeout_s) if self.instance else {}
         except (InstanceNotFound, Unavailable, CacheTimeout) as error:
             if is_needed:
-                raise Unavailable(f"{error}. Without its agent, give --name and --etcd") from None
+                raise Unavailable(f"{error}. Without its agent, the command needs --etcd, too") from None
             return {}
 
     def local_memory(self) -> Memory | None:

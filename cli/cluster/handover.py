@@ -64,12 +64,20 @@ def await_lease(access: Access, node: NodeRecord, epoch: int, failover_ms: int) 
 
 
 def leave(instance: str, wait_s: float, timeout_s: float) -> str:
-    """Returns the news once the set no longer depends on the node. Raises ShmcacheError."""
-    until = time.monotonic() + wait_s
+    """Returns the news once the set no longer depends on the node. Ctrl-C undoes it. Raises ShmcacheError."""
     memory = Answer.from_json(call_agent(instance, "state", timeout_s)).memory
     name = memory.node.name
     if memory.role == "primary" and len(memory.members()) < 2:
         raise ConfigError(f"node {name} is the only one of set {memory.set}: no other can take its role")
+    try:
+        return _await_leaving(instance, name, wait_s, timeout_s)
+    except KeyboardInterrupt:
+        call_agent(instance, "stay", timeout_s)
+        raise
+
+
+def _await_leaving(instance: str, name: str, wait_s: float, timeout_s: float) -> str:
+    until = time.monotonic() + wait_s
     # Each call starts another attempt, if the previous one has timed out.
     while not (answer := Answer.from_json(call_agent(instance, "leave", timeout_s))).has_left:
         if time.monotonic() >= until:
@@ -80,4 +88,4 @@ def leave(instance: str, wait_s: float, timeout_s: float) -> str:
             )
         time.sleep(CLUSTER_COMMAND_POLL_S)
     primary = name_of(answer.memory.state.primary) or "not chosen yet"
-    return f"node {name} has no role in set {memory.set} and can be stopped; the primary is {primary}"
+    return f"node {name} has no role in set {answer.memory.set} and can be stopped; the primary is {primary}"

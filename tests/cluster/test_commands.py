@@ -2,10 +2,13 @@
 
 import contextlib
 import json
+import time
+from types import SimpleNamespace
+from unittest.mock import Mock, patch
 
 import pytest
 
-from shmcache.cli.cluster import local
+from shmcache.cli.cluster import handover, local
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.cluster.registry import prefix_of
 from shmcache.errors import ConfigError, InstanceNotFound
@@ -15,7 +18,7 @@ from shmcache.protocol.membership import canonical
 from tests.cluster.test_failover import fill, has_keys
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
-from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
 from tests.support.words import in_process, refused
 
 
@@ -117,8 +120,11 @@ def test_a_node_that_has_left_takes_no_role_until_that_is_cancelled(cluster, nod
     assert (done.returncode, b"NO STANDBY" in done.stdout) == (3, True)
     refused(cluster("failover", "--to", letter(primary), *here), "has left")
     refused(cluster("leave", "--wait", 0.2, "--name", standby.name), "still the primary")
-    for node in (standby, primary):
-        assert cluster("leave", "--cancel", "--name", node.name).returncode == 0
+    interrupted = SimpleNamespace(monotonic=time.monotonic, sleep=Mock(side_effect=KeyboardInterrupt))
+    with patch.object(handover, "time", interrupted), pytest.raises(KeyboardInterrupt):
+        handover.leave(standby.name, SETTLE_S, SETTLE_S)
+    assert not agent_call(standby, "state")["is_leaving"]
+    assert cluster("leave", "--cancel", *here).returncode == 0
     assert nodes.settle() == [standby, primary]
     wait_until(lambda: cluster("probe", "ready", *here).stdout == b"ready: replica\n", SETTLE_S)
     wait_until(lambda: cluster("probe", "ready", "--name", standby.name).returncode == 0, SETTLE_S)
