@@ -1,5 +1,6 @@
 """Marks of a full sync: what the primary does not confirm goes, the rest is served all the time."""
 
+import time
 from collections.abc import Callable
 
 import pytest
@@ -128,6 +129,9 @@ def test_writes_during_the_marking_are_not_swept(writers: Writers):
 def test_the_same_stamp_does_not_make_two_values_one(writers: Writers):
     """Two primaries gave it at once, one of them already replaced: the lost value must not pass as confirmed."""
     new_primary, old_primary = writers(), writers()
+    ahead = (time.time_ns() // 1_000_000 + 600_000) << 16
+    for writer in (new_primary, old_primary):
+        writer.owner.raise_stamp(ahead)
     equal = []
     for number in range(2000):
         key = b"k%d" % number
@@ -135,7 +139,7 @@ def test_the_same_stamp_does_not_make_two_values_one(writers: Writers):
         old_primary.command("SET", key, "lost")
         (kept,), (lost,) = new_primary.records(), old_primary.records()
         equal += [key] if kept.stamp == lost.stamp else []
-    assert equal, "both count from the same millisecond"
+    assert equal, "both count from the same stamp"
     reader, cursor = new_primary.regions.reader(), 0
     mark(old_primary)
     while True:

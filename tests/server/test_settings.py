@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from shmcache.cluster.settings import EtcdSettings
 from shmcache.config import load
 from shmcache.server.common.settings import (
     GatewaySettings,
@@ -50,7 +51,10 @@ def test_all_settings_survive_json() -> None:
     plan = make_plan(config, {0, 1}, Path("/tmp/x"), -1, 1)
     made = {kind: kind.settings(config, plan) for kind in KINDS}
     node = load({"cluster": "c", "replica_set": "s", "etcd": "http://127.0.0.1:2379", "listen": "tcp://127.0.0.1:7"}, environ={})
-    made[AGENT] = AGENT.settings(node, make_plan(node, {0}, Path("/tmp/x"), -1, 1))
+    (agent,) = AGENT.settings(node, make_plan(node, {0}, Path("/tmp/x"), -1, 1))
+    sent = json.loads(json.dumps(agent.etcd))
+    assert EtcdSettings.from_json(sent) == EtcdSettings(urls=("http://127.0.0.1:2379",))
+    made[AGENT] = [replace(agent, etcd=sent)]
     assert [len(made[kind]) for kind in KINDS] == [2, 1, 1, 1, 1, 1, 2, 1]
     made[WORKER] = [replace(made[WORKER][0], restore=RestoreSettings(snapshot=2, segments=(3, 4), until_ms=0))]
     for kind in KINDS:
