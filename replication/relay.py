@@ -392,12 +392,12 @@ class Relay:
         if self._barriers.is_full:
             raise LimitExceeded(f"{ROLE_CHANGES_MAX} role changes are already waiting for the workers (ROLE_CHANGES_MAX)")
 
-    def replicate(self, address: str, done: Callable[[], None] = _nothing, *, anew: bool = False) -> None:
+    def replicate(self, address: str, done: Callable[[], None] = _nothing, *, reconnect: bool = False) -> None:
         """Become a replica of `address`, which is known to be no replica of this instance. `done` is called when all workers know.
 
-        With `anew`, a link to that address is connected again.
+        With `reconnect`, a link to that address is connected again.
         """
-        if not anew and self.identity.role == "replica" and self.identity.upstream == address and self.links and not self._is_promoting:
+        if not reconnect and self.identity.role == "replica" and self.identity.upstream == address and self.links and not self._is_promoting:
             return self._tell_workers(done)
         self._log.info("becoming a replica", upstream=address)
         self._may_return = self._is_promoting = False
