@@ -37,6 +37,7 @@ pub mod packing;
 pub mod parts;
 pub mod patterns;
 pub mod pins;
+pub mod plan;
 pub mod presence;
 pub mod rdb;
 pub mod reader;

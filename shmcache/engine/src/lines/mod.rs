@@ -78,6 +78,7 @@ pub fn format(memory: BorrowedFd) -> io::Result<()> {
     let map = SharedMap::fixed(memory, object_bytes(memory)?)?;
     map.store(line::LAYOUT_VERSION, LAYOUT_VERSION);
     map.store(line::HAS_NO_LEASES, 1);
+    map.store(line::TAKES_UNITS, 1);
     map.store(line::MAGIC, MAGIC_LINE);
     Ok(())
 }
@@ -187,6 +188,11 @@ impl Line {
     /// Position behind what the other side has taken. A frame that ends behind it was never seen whole.
     pub fn taken(&self) -> u64 {
         self.writer.taken(&self.map)
+    }
+
+    /// Whether the worker takes MULTI units and PARK in batches.
+    pub fn takes_units(&self) -> bool {
+        self.map.load(line::TAKES_UNITS) == 1
     }
 
     /// Whether closing the line could end a lease.
