@@ -1092,6 +1092,15 @@ class NearTable:
     def hits(self) -> int: ...
 
 @final
+class Rights:
+    """The ACL matcher for one user."""
+
+    def __init__(self, packed: bytes) -> None:
+        """`packed` comes from server/common/acl/passing.py. Raises ValueError if it is malformed."""
+    def denial(self, args: list[bytes]) -> tuple[str, bytes] | None:
+        """None if the command is allowed; else "command", "key" or "channel", and the name that is denied."""
+    def allows_channel(self, name: bytes, is_pattern: bool) -> bool: ...
+
 class Fetcher:
     """Hits of one cache, from shared memory."""
 

@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 import redis
 
+from shmcache._engine import Rights
 from shmcache.errors import CommandFailed
-from shmcache.limits import ACL_PASSED_CACHED_BYTES_MAX
 from shmcache.protocol.commands import TABLE, key_positions
 from shmcache.protocol.scripts import ANYBODY, Requester, for_caller, is_told, split_caller
-from shmcache.server.common.acl.passing import packed, unpacked
-from shmcache.server.common.acl.permissions import first_denial
+from shmcache.server.common.acl.passing import packed
 from shmcache.server.gateway.acl.users import User
 from shmcache.server.gateway.catalogue import complete
 from tests.replication.pairs import primary, replica
@@ -233,33 +232,32 @@ def user_of(rules: str) -> User:
     return user
 
 
-@pytest.mark.parametrize("rules", ["+@all -@dangerous ~a* %R~b* %W~\udcff*", "+@read +object|freq +select|0 allkeys", "-@all", "+@all -get"])
-def test_the_worker_decides_as_the_gateway(rules: str):
-    user = user_of(rules)
-    passed = unpacked(user.for_scripts)
-    for name, spec in TABLE.items():
-        for key in (b"a", b"b", b"c", b"\xffx"):
-            args = [name.encode(), key, key, key]
-            assert (first_denial(passed, spec, args) is None) == (user.denial(spec, args) is None), (name, key)  # type: ignore[arg-type]
-
-
-def test_large_rights_are_not_kept():
-    user = user_of("+@all -flushall " + " ".join(f"~{n}{'x' * 1000}*" for n in range(100)))
-    assert len(user.for_scripts) > ACL_PASSED_CACHED_BYTES_MAX
-    assert unpacked(user.for_scripts) is not unpacked(user.for_scripts)
-    assert first_denial(unpacked(user.for_scripts), TABLE["GET"], [b"GET", b"7" + b"x" * 1001]) is None
-    assert first_denial(unpacked(user.for_scripts), TABLE["GET"], [b"GET", b"7"]) == ("key", "7")
+@pytest.mark.parametrize(
+    ("rules", "command", "denial"),
+    [
+        ("+@all -config|set", "config SET a b", ("command", b"config|set")),
+        ("+@all -config|set", "config get a", None),
+        ("-@all", "auth secret", None),
+        ("+select|0", "select 1", ("command", b"select")),
+        ("+@all ~a*", "sort a store b get store alpha", ("key", b"b")),
+        ("+@all ~a*", "sort a by w*", ("key", b"a")),
+        ("+@all ~a*", "migrate host 1 _ 0 5 auth keys keys a b", ("key", b"b")),
+        ("+@all %W~a*", "set a 1", None),
+        ("+@all %W~a*", "set a 1 get", ("key", b"a")),
+        ("+@all &a*", "psubscribe a* ab*", ("channel", b"ab*")),
+    ],
+)
+def test_packed_rights_cover_all_commands(rules: str, command: str, denial: tuple[str, bytes] | None):
+    assert Rights(user_of(rules).for_scripts).denial(command.encode().split()) == denial
 
 
 def test_what_cannot_be_read_allows_nothing():
     whole = packed([user_of("+@all ~a*").root])
-    for size in range(len(whole)):
-        with pytest.raises(CommandFailed):
-            unpacked(whole[:size])
-    # The first has no rules at all.
-    for data in (b"\x90", b"\x91\x01", b"\x91\x94\xc3\x90\x80\x91\x92\xa1a\x07", b"\xc0"):
-        with contextlib.suppress(CommandFailed):
-            assert first_denial(unpacked(data), TABLE["GET"], [b"GET", b"a"]) is not None
+    cut = [whole[:size] for size in range(len(whole))]
+    for data in (*cut, b"\x91\x01", b"\x91\x94\xc3\x90\x80\x91\x92\xa1a\x07", b"\xc0"):
+        with pytest.raises(ValueError, match="cannot be read"):
+            Rights(data)
+    assert Rights(b"\x90").denial([b"GET", b"a"]) == ("command", b"get")
 
 
 def test_a_map_at_the_end_is_no_key():

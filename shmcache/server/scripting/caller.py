@@ -2,13 +2,11 @@
 
 from typing import Final
 
-from ..._engine import OTHERS, CommandSpec
+from ..._engine import OTHERS, CommandSpec, Rights
 from ...errors import CommandFailed
 from ...protocol.commands import TABLE
 from ...protocol.scripts import ANSWERED_ELSEWHERE
 from ...protocol.subcommands import SUBCOMMANDS
-from ..common.acl.passing import unpacked
-from ..common.acl.permissions import first_denial
 
 _DENIED: Final = {
     "command": "The user executing the script can't run this command or subcommand",
@@ -28,18 +26,21 @@ class Caller:
 
     def __init__(self, rights: bytes) -> None:
         """Raises CommandFailed."""
-        self._permissions = unpacked(rights)
+        try:
+            self._permissions = Rights(rights)
+        except ValueError as error:
+            raise CommandFailed("ERR", str(error)) from None
 
     def check(self, spec: CommandSpec, args: list[bytes]) -> None:
         """Raises CommandFailed if a script of theirs may not call this."""
-        found = first_denial(self._permissions, spec, args)
+        found = self._permissions.denial([spec.name.encode(), *args[1:]])
         if found is not None:
             raise CommandFailed("ERR", _DENIED[found[0]])
 
     def may(self, name: str, args: list[bytes]) -> bool:
         """Whether `check` would pass; not for what no script can call."""
         spec = KEYLESS.get(name) or TABLE.get(name)
-        return spec is not None and first_denial(self._permissions, spec, args) is None
+        return spec is not None and self._permissions.denial([spec.name.encode(), *args[1:]]) is None
 
 
 def verdict(caller: Caller | None, args: list[bytes]) -> bool | None:

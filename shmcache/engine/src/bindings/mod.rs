@@ -1,5 +1,6 @@
 //! The border to Python: the only place where PyO3 appears. `_engine.pyi` is its documentation.
 
+mod acl;
 mod answers;
 mod calls;
 mod collections;
@@ -127,6 +128,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(key_slots, module)?)?;
     module.add_function(wrap_pyfunction!(checksum, module)?)?;
     module.add_function(wrap_pyfunction!(split_requests, module)?)?;
+    acl::register(module)?;
     calls::register(module)?;
     envelopes::register(module)?;
     errors::register(module)?;

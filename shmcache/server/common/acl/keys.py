@@ -62,12 +62,6 @@ def uses(row: CommandSpec, args: list[Any]) -> Iterator[tuple[bytes, Use]]:
     yield from ((args[at], OVERWRITES) for at in stored_at(row, args))
 
 
-def reads_by_content(row: CommandSpec, args: list[Any]) -> bool:
-    """Whether keys are read whose names nobody can know before (SORT ... BY, GET)."""
-    begin, _, words = row.named
-    return bool(words) and any(word.upper() in words and b"*" in other for word, other in itertools.pairwise(args[begin:]))
-
-
 def _uses_of_subcommand(name: str, args: list[Any]) -> Iterator[tuple[bytes, Use]]:
     if len(args) < 3:
         return

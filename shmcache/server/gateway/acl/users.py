@@ -6,9 +6,10 @@ import hmac
 import re
 from typing import Any, Final
 
+from ...._engine import Rights
 from ....limits import ACL_PASSWORDS_MAX, ACL_SELECTORS_MAX, ACL_USERS_MAX
 from ...common.acl.passing import packed
-from ...common.acl.permissions import Denial, first_denial, to_bytes
+from ...common.acl.permissions import Denial, to_bytes
 from ..rows import Row
 from .rules import SYNTAX, BadRule, Rules
 
@@ -124,12 +125,17 @@ class User:
         """What a worker that runs a script of this user has to know. The rules of a user that is in force do not change: a change makes another one."""
         return packed(self._effective)
 
+    @functools.cached_property
+    def _rights(self) -> Rights:
+        return Rights(self.for_scripts)
+
     def denial(self, row: Row, args: list[Any]) -> Denial | None:
-        """None if it may, else (kind, what), as `Permissions.denial`."""
-        return first_denial(self._effective, row, args)
+        """None if it may, else (kind, what)."""
+        found = self._rights.denial([row.name.encode(), *args[1:]])
+        return found and (found[0], found[1].decode("utf-8", "surrogateescape"))
 
     def allows_channel(self, name: bytes, is_pattern: bool) -> bool:
-        return any(one.allows_channel(name, is_pattern) for one in self._effective)
+        return self._rights.allows_channel(name, is_pattern)
 
 
 def _checked(text: str) -> str:
