@@ -26,6 +26,7 @@ pub mod failpoint;
 pub mod fast_path;
 pub mod heap;
 pub mod hints;
+pub mod hub;
 pub mod index;
 pub mod intents;
 pub mod layout;
