@@ -11,7 +11,7 @@ from ...protocol import codec
 from ...protocol.commands import READ_ONLY, SCRIPTED
 
 CODES: Final = frozenset({"NOREPLICAS", "NOTDURABLE"})
-_MAY_ONLY_READ: Final = READ_ONLY | SCRIPTED
+_MAY_ONLY_READ: Final = READ_ONLY | SCRIPTED | {"MULTI"}
 
 
 def may_only_read(batch: bytes) -> bool:

@@ -1,33 +1,31 @@
-//! A batch as it comes from the wire: msgpack array of commands in, msgpack array of results out.
+//! Execution of a batch, unit by unit. A unit is atomic: a command, `["MULTI", n]` with its n commands, or a whole frame flagged TRANSACTION.
 
+use super::decode::Batch;
 use super::latencies::Latencies;
-use super::reply::Sink;
+use super::reply::{Sink, ERROR_EXTENSION};
 use super::table::{self, Spec};
+use super::timing::Watch;
 use super::{resolve, Args, Fail};
+use crate::cross::WIDER;
 use crate::index::EXPECTED;
 use crate::owner::admission::Reserve;
 use crate::owner::lease_table::Caller;
-use crate::owner::Owner;
-use rmp::Marker;
-use smallvec::SmallVec;
-use std::time::Instant;
+use crate::owner::{Owner, Refused};
+use std::ops::Range;
+
+
 
 pub const FLAG_TRANSACTION: u32 = 1;
 pub const FLAG_READ_ONLY: u32 = 2;
-/// Commands of one kind that follow each other, and take no time, have one look at the clock together: each would take a tenth of what they do.
-const TIMED_TOGETHER: usize = 8;
 /// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
 const FULL_REPLY_BYTES: usize = 256 << 20;
 /// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
 const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
 const NOT_EXECUTED: &str = "not executed: the earlier replies already fill the message";
-const QUICK_NS: u64 = 2_000;
 /// One batch must not hold the shard for long: who has more to do sends several.
 pub const MAX_BATCH_COMMANDS: usize = 16_384;
 /// A transaction cannot be divided.
 pub const MAX_TRANSACTION_COMMANDS: usize = 1 << 20;
-/// Of one command. Each takes 24 bytes while it runs, however short it is.
-const MAX_ARGUMENTS: usize = 1 << 23;
 
 /// Why nothing of a batch is carried out.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,170 +37,93 @@ pub enum Unfit {
     Parked(u64),
 }
 
-use Unfit::Malformed;
-
-enum Argument {
-    /// Bytes of the payload.
-    Payload(usize, usize),
-    /// Bytes of the arena: numbers written out.
-    Arena(usize, usize),
+/// A batch in execution.
+pub struct Job<'a> {
+    pub(crate) batch: Batch<'a>,
+    flags: u32,
+    /// The first command that has no result yet.
+    pub(crate) next: usize,
+    /// The reply so far.
+    pub out: Vec<u8>,
 }
 
-impl Argument {
-    #[inline]
-    fn of<'a>(&self, payload: &'a [u8], arena: &'a [u8]) -> &'a [u8] {
-        match *self {
-            Argument::Payload(from, to) => &payload[from..to],
-            Argument::Arena(from, to) => &arena[from..to],
-        }
-    }
+#[derive(Clone)]
+pub(crate) struct Unit {
+    /// Its results: those of its commands, after that of MULTI if it has one.
+    pub results: Range<usize>,
+    pub commands: Range<usize>,
+    pub is_transaction: bool,
 }
 
-struct Decoder<'a> {
-    data: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Decoder<'a> {
+impl<'a> Job<'a> {
     #[inline]
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], Unfit> {
-        let end = self
-            .at
-            .checked_add(bytes)
-            .filter(|&end| end <= self.data.len())
-            .ok_or(Malformed("it ends in the middle"))?;
-        let taken = &self.data[self.at..end];
-        self.at = end;
-        Ok(taken)
+    pub fn new(payload: &'a [u8], flags: u32) -> Result<Job<'a>, Unfit> {
+        let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
+        let mut out = Vec::with_capacity(64 + batch.count() * 16);
+        out.array(batch.count());
+        Ok(Job { batch, flags, next: 0, out })
     }
 
     #[inline]
-    fn number(&mut self, bytes: usize) -> Result<u64, Unfit> {
-        Ok(self.take(bytes)?.iter().fold(0, |number, &byte| number << 8 | byte as u64))
+    pub fn is_done(&self) -> bool {
+        self.next == self.batch.count()
     }
 
+    /// The unit that begins with this command.
     #[inline]
-    fn marker(&mut self) -> Result<Marker, Unfit> {
-        Ok(Marker::from_u8(self.take(1)?[0]))
-    }
-
-    #[inline]
-    fn array(&mut self) -> Result<usize, Unfit> {
-        Ok(match self.marker()? {
-            Marker::FixArray(length) => length as usize,
-            Marker::Array16 => self.number(2)? as usize,
-            Marker::Array32 => self.number(4)? as usize,
-            _ => return Err(Malformed("an array was expected")),
-        })
-    }
-
-    #[inline]
-    fn argument(&mut self, arena: &mut Vec<u8>) -> Result<Argument, Unfit> {
-        let length = match self.marker()? {
-            Marker::FixStr(length) => length as usize,
-            Marker::Bin8 | Marker::Str8 => self.number(1)? as usize,
-            Marker::Bin16 | Marker::Str16 => self.number(2)? as usize,
-            Marker::Bin32 | Marker::Str32 => self.number(4)? as usize,
-            number => {
-                let start = arena.len();
-                let mut digits = itoa::Buffer::new();
-                let text = match number {
-                    Marker::FixPos(value) => digits.format(value),
-                    Marker::FixNeg(value) => digits.format(value),
-                    Marker::U8 => digits.format(self.number(1)?),
-                    Marker::U16 => digits.format(self.number(2)?),
-                    Marker::U32 => digits.format(self.number(4)?),
-                    Marker::U64 => digits.format(self.number(8)?),
-                    Marker::I8 => digits.format(self.number(1)? as i8),
-                    Marker::I16 => digits.format(self.number(2)? as i16),
-                    Marker::I32 => digits.format(self.number(4)? as i32),
-                    Marker::I64 => digits.format(self.number(8)? as i64),
-                    Marker::F64 => {
-                        let value = f64::from_bits(self.number(8)?);
-                        arena.extend_from_slice(super::number::format_float(value).as_bytes());
-                        ""
-                    }
-                    _ => return Err(Malformed("an argument must be bin, str, int or float")),
-                };
-                arena.extend_from_slice(text.as_bytes());
-                return Ok(Argument::Arena(start, arena.len()));
-            }
+    pub(crate) fn unit_at(&self, start: usize) -> Unit {
+        let (commands, is_transaction) = match self.flags & FLAG_TRANSACTION {
+            0 => match self.batch.multi_at(start) {
+                Some(count) => (start + 1..start + 1 + count, true),
+                None => (start..start + 1, false),
+            },
+            _ => (0..self.batch.count(), true),
         };
-        let start = self.at;
-        self.take(length)?;
-        Ok(Argument::Payload(start, self.at))
+        Unit { results: start..commands.end, commands, is_transaction }
+    }
+
+    /// Answer the commands up to `end` with an error.
+    fn fail_up_to(&mut self, end: usize, fail: &Fail) {
+        (self.next..end).for_each(|_| self.out.error(fail.code, &fail.message));
+        self.next = end;
+    }
+
+    /// The sender repeats a unit that was refused with UNAVAILABLE or WIDER, so no later unit may take effect before it.
+    #[inline]
+    pub(crate) fn keep_order(&mut self, result_at: usize) {
+        if error_code(&self.out[result_at..]).is_some_and(|code| code == "UNAVAILABLE" || code == WIDER) {
+            self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
+        }
     }
 }
 
-/// One command of a batch: the range of its arguments.
-type Parsed = (SmallVec<[Argument; 8]>, SmallVec<[usize; 4]>, Vec<u8>);
-
-/// Decode a whole batch before anything of it runs: a malformed one changes nothing.
-fn parse(payload: &[u8], flags: u32) -> Result<Parsed, Unfit> {
-    let mut decoder = Decoder { data: payload, at: 0 };
-    let commands = decoder.array()?;
-    let (name, most) = match flags & FLAG_TRANSACTION {
-        0 => ("batch", MAX_BATCH_COMMANDS),
-        _ => ("transaction", MAX_TRANSACTION_COMMANDS),
-    };
-    if commands > most {
-        return Err(Unfit::TooLarge(format!(
-            "a {name} can have at most {most} commands; this one has {commands}"
-        )));
-    }
-    let mut arguments = SmallVec::with_capacity((commands * 3).min(payload.len()));
-    let mut ends = SmallVec::with_capacity(commands.min(payload.len()));
-    let mut arena = Vec::new();
-    for _ in 0..commands {
-        let count = decoder.array()?;
-        if count == 0 {
-            return Err(Malformed("a command has no name"));
-        }
-        if count > MAX_ARGUMENTS {
-            return Err(Unfit::TooLarge(format!(
-                "a command can have at most {MAX_ARGUMENTS} arguments; this one has {count}"
-            )));
-        }
-        for _ in 0..count {
-            arguments.push(decoder.argument(&mut arena)?);
-        }
-        ends.push(arguments.len());
-    }
-    if decoder.at != payload.len() {
-        return Err(Malformed("something follows the batch"));
-    }
-    Ok((arguments, ends, arena))
-}
-
-/// The words of one command.
+/// The code of an encoded result that is an error.
 #[inline]
-fn words_of<'a>(arguments: &[Argument], payload: &'a [u8], arena: &'a [u8]) -> SmallVec<[&'a [u8]; 8]> {
-    arguments.iter().map(|argument| argument.of(payload, arena)).collect()
+pub(crate) fn error_code(mut result: &[u8]) -> Option<&str> {
+    if !matches!(result.first(), Some(0xc7..=0xc9 | 0xd4..=0xd8)) {
+        return None;
+    }
+    rmp::decode::read_ext_meta(&mut result).ok().filter(|meta| meta.typeid == ERROR_EXTENSION)?;
+    rmp::decode::read_array_len(&mut result).ok()?;
+    rmp::decode::read_str_from_slice(result).ok().map(|(code, _)| code)
 }
 
 /// Whether a batch contains a write command.
 pub fn has_write(payload: &[u8]) -> bool {
-    let Ok((arguments, ends, arena)) = parse(payload, FLAG_TRANSACTION) else {
-        return false;
-    };
-    let starts = std::iter::once(0).chain(ends.iter().copied()).take(ends.len());
-    starts
-        .filter_map(|start| table::find(arguments[start].of(payload, &arena)))
-        .any(|spec| spec.flags & table::WRITE != 0)
+    Batch::parse(payload, true).is_ok_and(|batch| {
+        let mut specs = (0..batch.count()).filter_map(|number| table::find(batch.arg(number, 0)));
+        specs.any(|spec| spec.flags & table::WRITE != 0)
+    })
 }
 
 /// Answer a batch of commands that only read: `read` writes a result, or says that it cannot. None: another one has to answer all of it.
 pub fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
-    let (arguments, ends, arena) = parse(payload, FLAG_READ_ONLY).ok()?;
-    let mut out = Vec::with_capacity(64 + ends.len() * 16);
-    out.array(ends.len());
-    let mut from = 0;
-    for to in ends {
-        let args = words_of(&arguments[from..to], payload, &arena);
-        if out.len() > FULL_REPLY_BYTES || !read(resolve(&args).ok()?, &args, &mut out) {
+    let Job { batch, mut out, .. } = Job::new(payload, FLAG_READ_ONLY).ok()?;
+    for number in 0..batch.count() {
+        let args = batch.args(number);
+        if out.len() > FULL_REPLY_BYTES || batch.requester(number).is_some() || !read(resolve(&args).ok()?, &args, &mut out) {
             return None;
         }
-        from = to;
     }
     Some(out)
 }
@@ -210,7 +131,20 @@ pub fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mu
 impl Owner {
     /// Run a batch. The reply's array has one result per command, in order.
     pub fn execute(&mut self, payload: &[u8], flags: u32, latencies: &mut Latencies) -> Result<Vec<u8>, Unfit> {
-        self.run_batch(payload, flags, latencies, None)
+        let mut job = Job::new(payload, flags)?;
+        if flags & FLAG_TRANSACTION != 0 || job.batch.count() > 1 {
+            self.leases.caller.ticket = 0;
+        }
+        self.set_time();
+        let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
+        self.advance(&mut job, &mut watch);
+        if let Some(former) = self.leases.parked.take() {
+            // The command is counted when it is answered.
+            return Err(Unfit::Parked(former));
+        }
+        self.time_up_to(&job, &mut watch);
+        self.count_batch(&job);
+        Ok(job.out)
     }
 
     /// As `execute`, for a caller that may hold leases by its line, and wait.
@@ -237,162 +171,188 @@ impl Owner {
         decider: u64,
         latencies: &mut Latencies,
     ) -> Result<Vec<u8>, Unfit> {
-        self.run_batch(payload, flags | FLAG_TRANSACTION, latencies, Some((token, decider)))
+        let mut job = Job::new(payload, flags | FLAG_TRANSACTION)?;
+        self.set_time();
+        let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
+        // The client sends each shard its own part.
+        self.is_asked = true;
+        let unit = job.unit_at(0);
+        self.transaction(&mut job, &unit, &mut watch, |owner| owner.prepare_group(token, decider, None));
+        self.is_asked = false;
+        self.count_batch(&job);
+        Ok(job.out)
     }
 
-    fn run_batch(
-        &mut self,
-        payload: &[u8],
-        flags: u32,
-        latencies: &mut Latencies,
-        prepares: Option<(u64, u64)>,
-    ) -> Result<Vec<u8>, Unfit> {
-        let (arguments, ends, arena) = parse(payload, flags)?;
-        self.set_time();
-        let mut out = Vec::with_capacity(64 + ends.len() * 16);
-        out.array(ends.len());
-        let transaction = flags & FLAG_TRANSACTION != 0;
-        if transaction {
-            self.open_transaction();
-        }
-        if transaction || ends.len() > 1 {
-            self.leases.caller.ticket = 0;
-        }
-        let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
-        // Commands up to this one ran together with others before them.
-        let mut done = 0;
-        let mut aborted = None;
-        let mut is_full = false;
-        let bytes_of = |argument: &Argument| argument.of(payload, &arena);
-        let arguments_of = |number: usize| &arguments[number.checked_sub(1).map_or(0, |before| ends[before])..ends[number]];
-        let args_of = |number: usize| -> SmallVec<[&[u8]; 8]> { arguments_of(number).iter().map(bytes_of).collect() };
-        // The same for what is seldom asked: the other one stays small enough to be put in its place.
-        let slow_args_of = |number: usize| arguments_of(number).iter().map(bytes_of).collect();
-        // Whoever has a transaction prepared by shards says everything to each of them.
-        self.is_asked = prepares.is_some();
-        if transaction && self.reaches() {
-            // What cannot be held is told at the commit.
-            let _ = self.hold_for((0..ends.len()).map(args_of));
-        }
-        for number in 0..ends.len() {
-            if ends.len() > 1 && number.is_multiple_of(EXPECTED) {
-                let heads = (number..ends.len()).take(EXPECTED).map(|number| {
-                    let args = arguments_of(number);
-                    std::array::from_fn(|at| args.get(at).map_or(&[][..], bytes_of))
-                });
-                self.expect_commands(heads);
-            }
-            if number < done {
-                continue;
-            }
-            let before = out.len();
-            is_full |= !transaction && before > FULL_REPLY_BYTES;
-            if is_full {
-                out.error("MOVED", NOT_EXECUTED);
-                continue;
-            }
-            let args = args_of(number);
-            let resolved = resolve(&args);
-            if let Some(slow) = watch.before(resolved.as_ref().ok().copied(), self.counters.errors) {
-                self.counters.slow += watch.note_slow(&slow, number, &slow_args_of);
-            }
-            match resolved {
-                Ok(spec) if flags & FLAG_READ_ONLY != 0 && spec.flags & table::WRITE != 0 => self.refuse(
-                    Fail::new("READONLY", format!("{} writes; the batch is flagged read-only", spec.name)),
-                    &mut out,
-                ),
-                result if transaction && number == 0 && is_check(&args) => {
-                    let checked = result.and_then(|spec| self.carry_out(spec, &args, &mut out));
-                    self.unpin();
-                    if let Err(fail) = checked {
-                        aborted = Some(fail);
-                        break;
-                    }
-                }
-                Ok(spec) => {
-                    if spec.keys.1 != 1 && args.len() > 3 {
-                        // MSET and its like touch many places.
-                        self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
-                    }
-                    let mut count = self.push_run(spec, &args, (number + 1..ends.len()).map(args_of), &mut out);
-                    if count == 0 {
-                        self.run(spec, &args, &mut out);
-                        count = 1;
-                    }
-                    done = number + count;
-                    watch.count += count;
-                    if out.len() > MAX_REPLY_BYTES && spec.flags & table::WRITE == 0 {
-                        out.truncate(before);
-                        is_full = !transaction && number > 0;
-                        if is_full {
-                            out.error("MOVED", NOT_EXECUTED);
-                        } else {
-                            self.refuse(
-                                Fail::new("ERR", "the reply is larger than 512 MB: request less at a time"),
-                                &mut out,
-                            );
-                        }
-                    }
-                }
-                Err(fail) => self.refuse(fail, &mut out),
-            }
-        }
-        if let Some(former) = self.leases.parked.take() {
-            // The command is counted when it is answered.
-            return Err(Unfit::Parked(former));
-        }
-        if let Some(slow) = watch.before(None, self.counters.errors) {
-            self.counters.slow += watch.note_slow(&slow, ends.len(), &slow_args_of);
-        }
-        if transaction {
-            if aborted.is_some() {
-                self.abandon_group();
-                self.counters.errors += 1;
-            } else {
-                let done = match prepares {
-                    None => self.commit_group(),
-                    Some((token, decider)) => self.prepare_group(token, decider, None),
-                };
-                aborted = done.err().map(Fail::from);
-            }
-            if let Some(fail) = aborted {
-                self.counters.out_of_memory += u64::from(fail.is_for_memory());
-                // Nothing of it was done: every command says so.
-                out.clear();
-                out.array(ends.len());
-                for _ in &ends {
-                    out.error(fail.code, &fail.message);
-                }
-            }
-        }
-        self.is_asked = false;
-        self.counters.commands += ends.len() as u64;
+    fn count_batch(&mut self, job: &Job) {
+        self.counters.commands += job.batch.count() as u64;
         self.counters.batches += 1;
         self.publish_gauges();
-        Ok(out)
+    }
+
+    /// Record the times of the commands that have run.
+    #[inline]
+    pub(crate) fn time_up_to(&mut self, job: &Job, watch: &mut Watch) {
+        if let Some(slow) = watch.before(None, self.counters.errors) {
+            self.counters.slow += watch.note_slow(&slow, job.next, &job.batch);
+        }
+    }
+
+    #[inline]
+    fn advance(&mut self, job: &mut Job, watch: &mut Watch) {
+        let count = job.batch.count();
+        while !job.is_done() {
+            let before = job.out.len();
+            if before > FULL_REPLY_BYTES {
+                self.time_up_to(job, watch);
+                return job.fail_up_to(count, &Fail::new("MOVED", NOT_EXECUTED));
+            }
+            let unit = job.unit_at(job.next);
+            if unit.is_transaction {
+                self.transaction(job, &unit, watch, Owner::commit_group);
+            } else {
+                self.run_command(job, count, watch);
+                if count > 1 && error_code(&job.out[before..]) == Some("MOVED") && self.is_for_higher_shard(&job.batch.args(job.next - 1)) {
+                    (watch.count, self.counters.errors) = (watch.count - 1, self.counters.errors - 1);
+                    job.out.truncate(before);
+                    job.next = unit.results.start;
+                    self.transaction(job, &unit, watch, Owner::commit_group);
+                }
+            }
+            if error_code(&job.out[before..]).is_some() && !job.is_done() {
+                self.time_up_to(job, watch);
+                job.keep_order(before);
+            }
+        }
+    }
+
+    fn is_for_higher_shard(&self, args: &Args) -> bool {
+        let is_higher = |spec: &Spec| spec.key_positions(args).map(|at| self.shard_of(args[at])).min() > Some(self.own_shard());
+        self.reaches() && resolve(args).is_ok_and(is_higher)
+    }
+
+    /// Run a unit in a group of its own, which `end` commits or prepares. If that fails, every result of the unit is the error.
+    fn transaction(&mut self, job: &mut Job, unit: &Unit, watch: &mut Watch, end: impl Fn(&mut Owner) -> Result<(), Refused>) {
+        let before = job.out.len();
+        for holds_all in [false, true] {
+            self.open_transaction();
+            if self.reaches() {
+                // The commit reports a failure to lock.
+                let _ = match holds_all {
+                    true => self.hold_all(),
+                    false => self.hold_for(unit.commands.clone().map(|number| job.batch.args(number))),
+                };
+            }
+            let ran = self.run_unit(job, unit, watch);
+            if ran.is_err() {
+                self.abandon_group();
+            }
+            let Err(fail) = ran.and_then(|()| Ok(end(self)?)) else { return };
+            job.out.truncate(before);
+            job.next = unit.results.start;
+            if holds_all || fail.code != WIDER || self.own_shard() != 0 {
+                self.counters.out_of_memory += u64::from(fail.is_for_memory());
+                return job.fail_up_to(unit.results.end, &fail);
+            }
+        }
+    }
+
+    /// Run a unit's commands in the open group. After an error the group must be abandoned.
+    fn run_unit(&mut self, job: &mut Job, unit: &Unit, watch: &mut Watch) -> Result<(), Fail> {
+        self.time_up_to(job, watch);
+        if unit.commands.start > job.next {
+            job.out.ok();
+            job.next += 1;
+        }
+        if job.next < unit.commands.end && is_check(&job.batch.args(job.next)) {
+            let args = job.batch.args(job.next);
+            let checked = resolve(&args).and_then(|spec| self.carry_out(spec, &args, &mut job.out));
+            self.unpin();
+            checked.inspect_err(|_| self.counters.errors += 1)?;
+            job.next += 1;
+        }
+        while job.next < unit.commands.end {
+            let before = job.out.len();
+            self.run_command(job, unit.commands.end, watch);
+            if !self.in_group() {
+                // The command has abandoned the group, as a script does at its time limit. Its result says why.
+                self.time_up_to(job, watch);
+                return Err(crate::cross::failure_in(&job.out[before..]));
+            }
+        }
+        self.time_up_to(job, watch);
+        Ok(())
+    }
+
+    /// The one place where a command of a batch runs, in a group or not. Pushes that follow it before `end` may run with it.
+    #[inline]
+    pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
+        let Job { batch, flags, next, out } = job;
+        let (number, before) = (*next, out.len());
+        *next += 1;
+        if end > 1 && number.is_multiple_of(EXPECTED) {
+            let coming = (number..batch.count()).take(EXPECTED);
+            self.expect_commands(coming.map(|number| std::array::from_fn(|at| batch.arg(number, at))));
+        }
+        let args = batch.args(number);
+        let requester = match batch.requester(number).transpose() {
+            Ok(requester) => requester,
+            Err(fail) => return self.refuse(fail, out),
+        };
+        let resolved = match requester {
+            Some(_) => Err(Fail::err("only script commands can be executed on behalf of a user")),
+            None => resolve(&args),
+        };
+        if let Some(slow) = watch.before(resolved.as_ref().ok().copied(), self.counters.errors) {
+            self.counters.slow += watch.note_slow(&slow, number, batch);
+        }
+        let spec = match resolved {
+            Ok(spec) => spec,
+            Err(fail) => return self.refuse(fail, out),
+        };
+        let writes = spec.flags & table::WRITE != 0;
+        if writes && *flags & FLAG_READ_ONLY != 0 {
+            return self.refuse(Fail::new("READONLY", format!("{} writes; the batch is flagged read-only", spec.name)), out);
+        }
+        if spec.keys.1 != 1 && args.len() > 3 {
+            // MSET and its like touch many places.
+            self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
+        }
+        let mut count = self.push_run(spec, &args, (number + 1..end).map(|number| batch.args(number)), out);
+        if count == 0 {
+            self.run(spec, &args, out);
+            count = 1;
+        }
+        *next = number + count;
+        watch.count += count;
+        if out.len() > MAX_REPLY_BYTES && !writes {
+            out.truncate(before);
+            if number == 0 || self.in_group() {
+                return self.refuse(Fail::new("ERR", "the reply is larger than 512 MB: request less at a time"), out);
+            }
+            drop(args);
+            self.time_up_to(job, watch);
+            job.next = number;
+            job.fail_up_to(end, &Fail::new("MOVED", NOT_EXECUTED));
+        }
     }
 
     /// Run commands within the open group of another worker's transaction; their results. `event`: what their changes are called, 0: as they say.
     /// `reserve`: that of the command of which they are parts.
     pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve) -> Result<Vec<u8>, Unfit> {
-        let (arguments, ends, arena) = parse(payload, FLAG_TRANSACTION)?;
+        let Job { batch, mut out, .. } = Job::new(payload, FLAG_TRANSACTION)?;
         let outer = std::mem::replace(&mut self.admission.reserve, reserve);
-        let mut out = Vec::with_capacity(64);
-        out.array(ends.len());
-        let mut from = 0;
-        for to in ends {
-            let args = words_of(&arguments[from..to], payload, &arena);
+        for number in 0..batch.count() {
+            let args = batch.args(number);
             match resolve(&args) {
                 Ok(spec) => self.run_as(spec, &args, if event == 0 { spec.event } else { event }, &mut out),
                 Err(fail) => self.refuse(fail, &mut out),
             }
-            from = to;
         }
         self.end_admission(outer);
         Ok(out)
     }
 
-    pub(super) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {
+    pub(crate) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {
         self.counters.errors += 1;
         self.counters.out_of_memory += u64::from(fail.is_for_memory());
         self.note_failure(&fail);
@@ -400,142 +360,7 @@ impl Owner {
     }
 }
 
-/// Times the commands of a batch.
-struct Watch<'a> {
-    latencies: &'a mut Latencies,
-    begun: Instant,
-    spec: Option<&'static Spec>,
-    count: usize,
-    errors: u64,
-    /// So were the last ones.
-    is_quick: bool,
-}
-
-/// Commands that were timed together, one of which took long.
-struct Slow {
-    count: usize,
-    ns: u64,
-    is_fast: bool,
-}
-
-impl Slow {
-    /// What that one took, at the least: many quick ones together take their time, too.
-    #[inline]
-    fn own_ns(count: usize, ns: u64) -> u64 {
-        ns.saturating_sub(QUICK_NS * (count as u64 - 1))
-    }
-}
-
-impl Watch<'_> {
-    fn begin(latencies: &mut Latencies, begun: Instant, errors: u64) -> Watch<'_> {
-        latencies.ended = begun;
-        latencies.begun.get_or_insert(begun);
-        Watch {
-            latencies,
-            begun,
-            spec: None,
-            count: 0,
-            errors,
-            is_quick: false,
-        }
-    }
-
-    /// Something else follows, or nothing: note what was done since the last look. The result is for `note_slow`.
-    #[inline(always)]
-    fn before(&mut self, next: Option<&'static Spec>, errors: u64) -> Option<Slow> {
-        let is_same = next.is_some_and(|next| self.spec.is_some_and(|spec| std::ptr::eq(next, spec)));
-        if is_same && self.is_quick && self.count < TIMED_TOGETHER {
-            return None;
-        }
-        self.look(next, is_same, errors)
-    }
-
-    fn look(&mut self, next: Option<&'static Spec>, is_same: bool, errors: u64) -> Option<Slow> {
-        let mut slow = None;
-        if let Some(spec) = self.spec {
-            let now = Instant::now();
-            if self.count > 0 {
-                let ns = (now - self.begun).as_nanos() as u64;
-                self.latencies.record(spec, self.count as u32, ns, errors - self.errors);
-                self.is_quick = ns < QUICK_NS * self.count as u64 && self.latencies.slow.allows_groups();
-                if Slow::own_ns(self.count, ns) >= self.latencies.notable_ns() {
-                    slow = Some(Slow {
-                        count: self.count,
-                        ns,
-                        is_fast: spec.flags & table::FAST != 0,
-                    });
-                }
-            }
-            self.begun = now;
-            self.latencies.ended = now;
-            self.is_quick &= is_same;
-        }
-        (self.spec, self.count, self.errors) = (next, 0, errors);
-        slow
-    }
-
-    /// Put them into the slow log, and among the latency spikes. `end`: the number of the command behind them. How many took long.
-    #[cold]
-    fn note_slow<'a>(&mut self, slow: &Slow, end: usize, args_of: &dyn Fn(usize) -> Vec<&'a [u8]>) -> u64 {
-        let own_ns = Slow::own_ns(slow.count, slow.ns);
-        self.latencies.spikes.note(slow.is_fast as usize, own_ns);
-        let (log, first) = (&mut self.latencies.slow, end - slow.count);
-        if own_ns < log.threshold_ns() {
-            return 0;
-        }
-        if is_inner(&args_of(first)) {
-            return 0;
-        }
-        if log.allows_groups() {
-            log.note(&args_of(first), slow.ns, first, slow.count);
-            return 1;
-        }
-        for number in first..end {
-            log.note(&args_of(number), slow.ns / slow.count as u64, number, 1);
-        }
-        slow.count as u64
-    }
-}
-
-/// What clients of ours add to their users' commands.
-fn is_inner(args: &[&[u8]]) -> bool {
-    is_check(args) || args[0].eq_ignore_ascii_case(b"KEYSTAMP")
-}
-
 /// A check at the head of a transaction decides about all of it.
-fn is_check(args: &[&[u8]]) -> bool {
+pub(crate) fn is_check(args: &Args) -> bool {
     args[0].eq_ignore_ascii_case(b"CHECKSTAMP")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_transaction_may_be_longer_than_a_batch() {
-        let payload = |count: usize| [&[0xdd][..], &(count as u32).to_be_bytes(), &b"\x91\xa4PING".repeat(count)].concat();
-        let is_too_large = |count, flags| matches!(parse(&payload(count), flags), Err(Unfit::TooLarge(_)));
-        assert!(!is_too_large(MAX_BATCH_COMMANDS, 0));
-        assert!(is_too_large(MAX_BATCH_COMMANDS + 1, 0));
-        assert!(!is_too_large(MAX_TRANSACTION_COMMANDS, FLAG_TRANSACTION));
-        assert!(is_too_large(MAX_TRANSACTION_COMMANDS + 1, FLAG_TRANSACTION));
-    }
-
-    #[test]
-    fn malformed_batches_are_refused_whole() {
-        for payload in [
-            &b""[..],
-            b"\x91",
-            b"\x91\x90",
-            b"\xc0",
-            b"\x91\x91\xc0",
-            b"\x91\x91\xc4\x05ab",
-            b"\x90\x00",
-            b"\xdd\xff\xff\xff\xff",
-            b"\x91\xdd\xff\xff\xff\xff",
-        ] {
-            assert!(parse(payload, 0).is_err(), "{payload:?}");
-        }
-        assert!(parse(b"\x90", 0).is_ok());
-    }
 }

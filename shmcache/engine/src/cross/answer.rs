@@ -86,6 +86,12 @@ impl Answer {
     }
 }
 
+/// The error that an encoded result is.
+pub fn failure_in(result: &[u8]) -> Fail {
+    let answer = Decoder { data: result }.answer(0).map_err(Fail::from);
+    answer.and_then(Answer::checked).err().unwrap_or_else(|| Fail::err("the transaction was aborted"))
+}
+
 struct Decoder<'a> {
     data: &'a [u8],
 }

@@ -15,7 +15,7 @@ pub mod peers;
 mod sweep;
 mod workers;
 
-pub use answer::Answer;
+pub use answer::{failure_in, Answer};
 pub use asked::{refuse, serve, Ended};
 pub use peers::Peers;
 pub use workers::Workers;
