@@ -330,6 +330,28 @@ LARGE_LINE_BYTES: Final[int]
 def format_line(memory_fd: int) -> None:
     """Make a new object of LINE_BYTES or LARGE_LINE_BYTES zeros a line: two rings between a client on the host and a worker. It must not be able to shrink."""
 
+PARKED_MAX: Final[int]
+"""Blocked commands of one shard."""
+PARKED_BYTES_MAX: Final[int]
+"""Their memory."""
+PEERS_SERVED: Final[int]
+"""As PEERS_RESTING, for a blocked command: the request's options precede the reply, and their length replaces the queue."""
+
+def is_park(batch: bytes) -> bool:
+    """Whether the batch is `[["PARK"], command]`."""
+
+def park(owner: Owner, line: int, header: bytes, options: bytes, batch: bytes) -> bytes | None:
+    """Run such a batch. Return its reply, or None if it waits: `Lines.serve` answers it then."""
+
+def unblock_writers(owner: Owner) -> None:
+    """End the blocked commands that write with UNBLOCKED."""
+
+def drain_parked(owner: Owner) -> None:
+    """End all blocked commands with UNAVAILABLE, and park no more."""
+
+def parked_counts(owner: Owner) -> tuple[int, int]:
+    """The numbers of blocked commands, and of this shard's keys that are waited for."""
+
 class LineGone(EngineError):
     """The other side of a line has ended, or does not keep to the protocol."""
 

@@ -36,6 +36,7 @@ pub mod memory;
 pub mod name_sets;
 pub mod owner;
 pub mod packing;
+pub mod parked;
 pub mod parts;
 pub mod patterns;
 pub mod pins;

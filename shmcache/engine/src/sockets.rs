@@ -44,6 +44,15 @@ impl Events {
     }
 }
 
+/// Add a descriptor to an epoll, edge-triggered.
+pub fn watch(epoll: BorrowedFd, fd: RawFd, token: u64) -> io::Result<()> {
+    let events = (libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLET) as u32;
+    let mut event = libc::epoll_event { events, u64: token };
+    // SAFETY: the call reads the one structure that it is given.
+    let result = unsafe { libc::epoll_ctl(epoll.as_raw_fd(), libc::EPOLL_CTL_ADD, fd, &mut event) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
 /// Tells of each change once (edge-triggered).
 pub struct Epoll(OwnedFd);
 
@@ -54,11 +63,7 @@ impl Epoll {
     }
 
     pub fn add(&self, fd: &impl AsRawFd, token: u64) -> io::Result<()> {
-        let events = (libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLET) as u32;
-        let mut event = libc::epoll_event { events, u64: token };
-        // SAFETY: the call reads the one structure that it is given.
-        let result = unsafe { libc::epoll_ctl(self.0.as_raw_fd(), libc::EPOLL_CTL_ADD, fd.as_raw_fd(), &mut event) };
-        if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        watch(std::os::fd::AsFd::as_fd(&self.0), fd.as_raw_fd(), token)
     }
 
     /// To be called before a descriptor is closed of which there are copies: it would be told of for ever.

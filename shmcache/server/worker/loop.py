@@ -178,6 +178,7 @@ class Service:
 
     def _drain(self) -> None:
         """Answer what was sent before the directory said that this worker ends, and let held replies go."""
+        _engine.drain_parked(self._owner)
         now = time.monotonic()
         until, quiet_until = now + WORKER_DRAIN_S_MAX, now + WORKER_DRAIN_QUIET_MS / 1000
         while now < until and (now < quiet_until or self._holds):
@@ -318,15 +319,25 @@ class Service:
     def _across(self, message: Message) -> None:
         """What the engine says of them: another worker has left this shard's part prepared, or a reply may have to wait for several logs."""
         marked, payload = message[-2], message[-1]
-        if marked[1] != _engine.PEERS_RESTING:
+        if marked[1] not in (_engine.PEERS_RESTING, _engine.PEERS_SERVED):
             self._preparing.adopt(*struct.unpack("<QQ", payload))
             return self._hold_shard()
         queue, count = struct.unpack_from("<HH", payload)
         shards = list(struct.unpack_from(f"<{count}H", payload, 4))
         header = frames.unpack_header(bytes([frames.VERSION, 0]) + marked[2:])
-        ack, patience_s = self._queues.wishes(queue)
         message[-2:] = [frames.pack_header(0, header.slot, self._epoch, header.request_id, header.deadline_us), payload[4 + 2 * count :]]
+        if marked[1] == _engine.PEERS_SERVED:
+            return self._hold_served(message, header, queue, shards)
+        ack, patience_s = self._queues.wishes(queue)
         return self._hold_across(message, header, ack, {"ack_timeout_ms": int(patience_s * 1000)}, shards)
+
+    def _hold_served(self, message: Message, header: frames.Header, options_bytes: int, shards: list[int]) -> None:
+        """Hold the reply to a blocked command that has written. Its request's options stand in front of it."""
+        options, message[-1] = split_options(message[-1]) if options_bytes else ({}, message[-1])
+        ack = self._replicating.ack_of(options)
+        if ack == 0 and not self._replicating.disk.holds:
+            return self._doors.send(message)
+        return self._hold_across(message, header, ack, options, shards)
 
     def _hold_across(self, message: Message, header: frames.Header, ack: Ack, options: dict[str, Any], shards: list[int]) -> None:
         """As `_hold`; the reply rests on the logs of other shards, too."""
@@ -481,6 +492,7 @@ class Service:
             self._tell()
             histograms = latency_histograms(self._scripts.calls.told(self._owner.command_calls()))
             more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
+            more["blocked_commands"], more["blocked_keys"] = _engine.parked_counts(self._owner)
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._fenced_writes
             return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more

@@ -221,6 +221,8 @@ class Replicating:
                 self._pause(is_paused=bool(arguments["paused"]), is_replica=bool(arguments["replica"]))
                 # Paused means no effects at all, not even expiry: the successor must end at the same place.
                 self._owner.configure(replica=bool(arguments["replica"]) or self.paused, epoch=int(arguments["epoch"]))
+                if arguments["replica"]:
+                    _engine.unblock_writers(self._owner)
                 self._owner.raise_stamp(int(arguments.get("stamp", 0)))
                 self._owner.set_primary(str(arguments["primary"]))
                 self._log.info("role", **arguments)

@@ -7,7 +7,7 @@ use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use crate::lines::{self, has_scripts_alone, reply_header, Bell, Gone, Header, Line, Lines, Link, Mode, Passed as Frames, Rule, Wire};
 use crate::owner::fencing;
 use crate::owner::lease_table::SHARED_LINE;
-use crate::sockets::{Events, ENDED};
+use crate::sockets::{watch, Events, ENDED};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::collections::HashMap;
@@ -336,7 +336,9 @@ impl PyLines {
                 *until = (*until).min(began + BUSY);
             }
             self.lines.end_leases(owner);
-            if let Some(due_in) = owner.leases.due_in().filter(|_| mode != Mode::Held) {
+            owner.parked.prepare_sleep(|fd| watch(bells, fd, fd as u64).is_ok());
+            let due_in = owner.leases.due_in().into_iter().chain(owner.parked.due_in()).min();
+            if let Some(due_in) = due_in.filter(|_| mode != Mode::Held) {
                 *until = (*until).min(began + due_in);
             }
             // Their sender may have more.
@@ -357,7 +359,9 @@ impl PyLines {
                     owner.work.wait(self.listened - began);
                 }
                 for (fd, heard) in events.iter() {
-                    self.hear(fd as i32, heard, &mut others);
+                    if !owner.parked.hear(fd as i32) {
+                        self.hear(fd as i32, heard, &mut others);
+                    }
                 }
                 self.lines.end_leases(owner);
                 is_over |= events.is_empty() || !others.is_empty();

@@ -21,6 +21,7 @@ mod near;
 mod owner;
 mod packing;
 mod pages;
+mod parked;
 mod quick_scripts;
 mod reader;
 mod regions;
@@ -144,6 +145,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     owner::register(module)?;
     packing::register(module)?;
     pages::register(module)?;
+    parked::register(module)?;
     reader::register(module)?;
     results::register(module)?;
     rows::register(module)?;

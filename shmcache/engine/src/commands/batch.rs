@@ -138,6 +138,7 @@ impl Owner {
         self.set_time();
         let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
         self.advance(&mut job, &mut watch);
+        self.serve_ready();
         if let Some(former) = self.leases.parked.take() {
             // The command is counted when it is answered.
             return Err(Unfit::Parked(former));
@@ -201,6 +202,7 @@ impl Owner {
     fn advance(&mut self, job: &mut Job, watch: &mut Watch) {
         let count = job.batch.count();
         while !job.is_done() {
+            self.serve_ready();
             let before = job.out.len();
             if before > FULL_REPLY_BYTES {
                 self.time_up_to(job, watch);
@@ -307,6 +309,7 @@ impl Owner {
         }
         let spec = match resolved {
             Ok(spec) => spec,
+            Err(_) if args.len() == 2 && args[0] == b"UNPARK" => return self.unpark(self.leases.caller.line, args[1], out),
             Err(fail) => return self.refuse(fail, out),
         };
         let writes = spec.flags & table::WRITE != 0;

@@ -1,6 +1,6 @@
 //! Commands that take from a list to give it to another, or that look for the first of several lists with an element; and those that wait for one.
 //!
-//! Those that wait are tried once here: nil says that there is nothing yet. Who serves the client asks again.
+//! Those that wait are tried once here: nil says that there is nothing yet. `crate::parked` runs them again.
 
 use super::events::event;
 use super::list_changes::{peek, pop, push, rotate};
@@ -66,15 +66,15 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     }
 }
 
-/// Seconds that a client wants to wait. Only whether there are any such is checked here.
-pub(super) fn check_timeout(text: &[u8]) -> Result<(), Fail> {
+/// The milliseconds of a timeout that is given in seconds.
+pub fn check_timeout(text: &[u8]) -> Result<u64, Fail> {
     let seconds = float_of(text).ok_or_else(|| Fail::err("timeout is not a float or out of range"))?;
     // Those that no clock can count are negative in Redis as well.
     let milliseconds = (seconds * 1000.0).ceil();
     if milliseconds < 0.0 || milliseconds >= i64::MAX as f64 {
         return Err(Fail::err("timeout is negative"));
     }
-    Ok(())
+    Ok(milliseconds as u64)
 }
 
 fn end_arg(text: &[u8]) -> Result<End, Fail> {
@@ -114,7 +114,7 @@ fn move_element(owner: &mut Owner, from: &[u8], to: &[u8], from_end: End, to_end
 
 /// The keys of a command whose argument number `at` says how many there are, and the arguments behind them.
 #[allow(clippy::type_complexity)]
-pub(super) fn keys_by_number<'a, 'b>(args: &'a Args<'b>, at: usize) -> Result<(&'a [&'b [u8]], &'a [&'b [u8]]), Fail> {
+pub fn keys_by_number<'a, 'b>(args: &'a Args<'b>, at: usize) -> Result<(&'a [&'b [u8]], &'a [&'b [u8]]), Fail> {
     let count = range_arg(args[at], 1, Some("numkeys should be greater than 0"))? as usize;
     let rest = &args[at + 1..];
     if count >= rest.len() {

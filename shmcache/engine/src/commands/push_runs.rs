@@ -42,7 +42,7 @@ impl Owner {
             _ => None,
         });
         let elements: SmallVec<[&[u8]; COMMANDS]> = std::iter::once(element).chain(alike.take(COMMANDS - 1)).collect();
-        if elements.len() == 1 || self.admit(spec, args).is_err() {
+        if elements.len() == 1 || self.parked.is_awaited(key) || self.admit(spec, args).is_err() {
             return 0;
         }
         let Ok(Opened::Large(large)) = self.open(key, Kind::List) else {

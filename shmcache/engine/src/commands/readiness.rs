@@ -61,7 +61,7 @@ impl<'a> Condition<'a> {
     }
 
     /// Also true if the client's command would fail: the client then gets the error from that command.
-    fn holds(&self, owner: &mut Owner, key: &[u8]) -> bool {
+    pub fn holds(&self, owner: &mut Owner, key: &[u8]) -> bool {
         let (large, last) = match *self {
             Condition::Exists => return owner.lookup(key).is_some(),
             Condition::Missing => return owner.lookup(key).is_none(),

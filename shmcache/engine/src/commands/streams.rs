@@ -316,6 +316,7 @@ fn range(owner: &mut Owner, args: &Args, backward: bool, out: &mut impl Sink) ->
 pub struct Reads<'a> {
     pub most: usize,
     pub no_ack: bool,
+    pub block_ms: Option<u64>,
     /// Group and consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub keys: &'a [&'a [u8]],
@@ -328,6 +329,7 @@ impl<'a> Reads<'a> {
         let mut reads = Reads {
             most: usize::MAX,
             no_ack: false,
+            block_ms: None,
             group: None,
             keys: &[],
             ids: &[],
@@ -338,11 +340,8 @@ impl<'a> Reads<'a> {
             match args[at].to_ascii_lowercase().as_slice() {
                 b"block" if more > 0 => {
                     at += 1;
-                    if super::number::parse_int(args[at]).ok_or_else(|| Fail::err("timeout is not an integer or out of range"))?
-                        < 0
-                    {
-                        return Err(Fail::err("timeout is negative"));
-                    }
+                    let ms = super::number::parse_int(args[at]).ok_or_else(|| Fail::err("timeout is not an integer or out of range"))?;
+                    reads.block_ms = Some(ms.try_into().map_err(|_| Fail::err("timeout is negative"))?);
                 }
                 b"count" if more > 0 => {
                     at += 1;

@@ -90,6 +90,7 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
             COMMIT => {
                 owner.commit_prepared(&[]);
                 pass(FailPoint::CommittedForAnother);
+                owner.serve_ready();
                 // Whoever hears of it may count the keys.
                 owner.publish_gauges();
                 return reply(line, owner, &message, DONE, &[]);

@@ -168,6 +168,11 @@ impl Owner {
         self.peers.as_mut().expect("there are other shards")
     }
 
+    /// A new line to another shard's worker, for the caller's own use.
+    pub fn open_line(&mut self, shard: u16) -> Option<crate::lines::Line> {
+        self.peers().workers.open(shard)
+    }
+
     pub fn own_shard(&self) -> u16 {
         self.peers.as_ref().map_or(0, |peers| peers.own())
     }

@@ -119,7 +119,7 @@ pub struct Peers {
     /// Slot -> shard.
     slots: Vec<u16>,
     lines: Vec<Option<Line>>,
-    workers: Box<dyn Workers>,
+    pub(super) workers: Box<dyn Workers>,
     /// By shard. An unresponsive one has no line.
     is_unresponsive: Vec<bool>,
     /// For the next requests, as in `Message`.

@@ -14,6 +14,7 @@ use crate::cross;
 use crate::owner::collections::IdHasher;
 use crate::owner::lease_table::{Caller, TICKET_LATER};
 use crate::owner::Owner;
+use crate::parked;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::time::{Duration, Instant};
@@ -68,7 +69,7 @@ pub struct Lines {
     ended: Vec<u64>,
     /// Lines that are marked as holding leases because their last reply came by `reply`.
     unchecked: Vec<u64>,
-    held: HeldReplies,
+    pub(super) held: HeldReplies,
     patience: Patience,
 }
 
@@ -123,6 +124,7 @@ impl Lines {
     pub fn end_leases(&mut self, owner: &mut Owner) {
         while let Some(number) = self.ended.pop() {
             owner.leases.end_line(number);
+            owner.parked.end_line(number);
         }
         while let Some(number) = self.unchecked.pop().or_else(|| owner.leases.next_released_line()) {
             if let Some(line) = self.lines.get(&number) {
@@ -197,9 +199,11 @@ impl Lines {
         let mut spin = self.patience.begin();
         latencies.begun = None;
         owner.lease_epoch();
+        self.serve_parked(owner, rule, &mut turn);
         while !self.awake.is_empty() {
             let before = turn.served;
             self.look(owner, latencies, rule, &mut turn);
+            self.serve_parked(owner, rule, &mut turn);
             if let (Some(began), Some(came)) = (spin.waited_from(), latencies.begun.take()) {
                 owner.work.wait(came - began);
             }
@@ -296,7 +300,15 @@ fn answer(
             line: number,
             ticket: TICKET_LATER,
         };
-        if let Ok(reply) = owner.execute_for(caller, batch, flags, latencies) {
+        let executed = match parked::command_of(batch) {
+            None => owner.execute_for(caller, batch, flags, latencies),
+            Some(command) => {
+                let origin = parked::Origin::new(number, header, &payload[..payload.len() - batch.len()]);
+                let Some(executed) = owner.park(origin, command, latencies).transpose() else { return Ok(Answered::Done) };
+                executed
+            }
+        };
+        if let Ok(reply) = executed {
             let answer = reply_header(header, owner, rule);
             let waits = queue != 0 || rule.mode == Mode::Holds && owner.log_position() > rule.durable;
             // Also a write that found nothing to do: why there was nothing to do may still be on its way. A refusal promises nothing.

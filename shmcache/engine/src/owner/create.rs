@@ -202,6 +202,7 @@ impl Owner {
             removed: Default::default(),
             hidden: Default::default(),
             leases: super::lease_table::LeaseTable::new(),
+            parked: Default::default(),
             scan_places: Default::default(),
             pinned: SmallVec::new(),
             kept: SmallVec::new(),

@@ -82,6 +82,7 @@ impl Owner {
     /// Log a flush and do it. `all_older`: it is known to be newer than everything here.
     fn flush_as(&mut self, origin: Origin, scope: &[u8], all_older: bool) {
         self.count_flush();
+        self.parked.touch_all();
         self.leases.void_where(|key| in_scope(scope, slot_of(key)));
         self.log.stage(Record {
             seq: 0,

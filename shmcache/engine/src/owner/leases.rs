@@ -9,6 +9,7 @@ impl Owner {
     /// To be called for each record of a key, and for a deletion that finds nothing.
     #[inline]
     pub(super) fn tell_leases(&mut self, key: &[u8], effect: Effect) {
+        self.parked.touch(key);
         if !self.leases.is_empty() {
             let is_harmless = self.leases.keeps_value || matches!(effect, Effect::Expired | Effect::Evicted | Effect::Deadline);
             // Among several writers FILL has its lease's stamp: at the peers it would lose to any record since.

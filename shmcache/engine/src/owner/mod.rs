@@ -214,6 +214,7 @@ pub struct Owner {
     kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
     lately: expecting::Lately,
     pub leases: lease_table::LeaseTable,
+    pub parked: crate::parked::Parked,
     pub compact_limits: CompactLimits,
     pub scan_places: scan_places::ScanPlaces,
     /// What the changes of the command under way are called in the log.
