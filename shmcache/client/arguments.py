@@ -85,6 +85,7 @@ def flags(**given: bool) -> list[str]:
     return [name.upper() for name, chosen in given.items() if chosen]
 
 
-def comparison(ifeq: Any, ifne: Any) -> list[Any]:
-    """The options IFEQ and IFNE."""
-    return [word for option in (("IFEQ", ifeq), ("IFNE", ifne)) if option[1] is not None for word in option]
+def comparison(ifeq: Any, ifne: Any, ifdeq: Any = None, ifdne: Any = None) -> list[Any]:
+    """The options IFEQ, IFNE, IFDEQ and IFDNE."""
+    options = (("IFEQ", ifeq), ("IFNE", ifne), ("IFDEQ", ifdeq), ("IFDNE", ifdne))
+    return [word for option in options if option[1] is not None for word in option]

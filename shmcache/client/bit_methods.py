@@ -47,7 +47,7 @@ class BitMethods:
         return self._run(("BITPOS", key, bit, *_given(start, end, mode)), timeout)
 
     def bitop(self, operation: str, dest: Key, *keys: Key, timeout: Timeout = None) -> Any:
-        """Store the AND, OR, XOR or NOT of the values in `dest`. Return its length in bytes."""
+        """Store the AND, OR, XOR, NOT, DIFF, DIFF1, ANDOR or ONE of the values in `dest`. Return its length."""
         return self._run(("BITOP", operation, dest, *keys), timeout)
 
     def bitfield(self, key: Key, default_overflow: str | None = None) -> "BitFieldOperation":

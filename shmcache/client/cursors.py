@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from .._engine import crc32c
 from ..errors import ResponseError
-from ..protocol.commands import Args
+from ..protocol.commands import Args, scan_rest
 from .exchange import Deadline, Steps, Target
 from .routes import LocalRoute, RouterRoute
 
@@ -43,6 +43,15 @@ def for_server(route: LocalRoute | RouterRoute, args: Args) -> Args:
     return (*args[:at], position if mark == _mark(route.target(0)) else 0, *args[at + 1 :])
 
 
+def _step(route: LocalRoute | RouterRoute, args: Args, run: Callable[[Args], Steps]) -> Steps:
+    """Run a scan command. SCAN continues into the next shards until it has used its COUNT."""
+    cursor, found = yield from run(args)
+    while args[0] == "SCAN" and (rest := scan_rest(args, int(cursor), len(found), route.slots.shards)):
+        cursor, more = yield from run(rest)
+        found += more
+    return [cursor, found]
+
+
 def scan_steps(
     route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, run: Callable[[Args], Steps]
 ) -> Steps:
@@ -50,10 +59,10 @@ def scan_steps(
     while True:
         yield from route.prepare(deadline)
         if not isinstance(route, RouterRoute) or route.nodes is None:
-            return (yield from run(args))
+            return (yield from _step(route, args, run))
         target = route.target(0)
         try:
-            cursor, found = yield from run(for_server(route, args))
+            cursor, found = yield from _step(route, for_server(route, args), run)
         except ResponseError:
             # A node with fewer shards refuses the cursor.
             if route.target(0) == target:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from .._engine import DATABASE_PREFIXES, Reader
 from ..protocol.commands import SINGLE_KEY, SWEEP, TABLE, has_arity
-from ..protocol.database_keys import OF_ALL_KEYS, enter
+from ..protocol.database_keys import OF_ALL_KEYS, RANDOM_CURSOR_BITS, enter
 from ..protocol.databases import bare
 from ..protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from .arguments import plain
@@ -84,13 +84,16 @@ def all_keys_steps(
     if name == "FLUSHDB":
         yield from flush_steps(route, database, lambda: deadline, options)
         return "OK"
-    cursor, found = 0, set()
+    # RANDOMKEY starts anywhere and wraps around once, so that every key can be chosen.
+    wraps = name == "RANDOMKEY"
+    cursor, found = random.getrandbits(RANDOM_CURSOR_BITS) if wraps else 0, set()
     while True:
         scan = ("SCAN", cursor, "MATCH", DATABASE_PREFIXES[database] + b"*", "COUNT", _STEP_KEYS)
         cursor, keys = yield from scan_steps(route, scan, deadline, lambda args: command_steps(route, args, deadline, options))
-        if name == "RANDOMKEY" and keys:
-            return bare(random.choice(keys))
-        if name == "DBSIZE":
-            found.update(keys)
-        if int(cursor) == 0:
+        found.update(keys)
+        if int(cursor) == 0 and wraps:
+            wraps = False
+        elif name == "RANDOMKEY" and found:
+            return bare(random.choice([*found]))
+        elif int(cursor) == 0:
             return len(found) if name == "DBSIZE" else None

@@ -211,6 +211,7 @@ class HashMethods:
         """Set fields with a TTL. Return 1 if they were set, else 0.
 
         `data_persist_option` is `FNX` (only if none of the fields exists) or `FXX` (only if all exist).
+        `NX` and `XX` test the key instead.
         """
         condition = [] if data_persist_option is None else [getattr(data_persist_option, "value", data_persist_option)]
         pairs = _pairs("hsetex", key, value, mapping, items)

@@ -14,6 +14,7 @@ from ..protocol.commands import (
     keys_in,
     lookup,
     pack_cursor,
+    scan_rest,
     slots_of_keys,
     unpack_cursor,
 )
@@ -41,7 +42,7 @@ def read(attachment: Attachment, args: Args) -> Any:
 
 
 def _scan(attachment: Attachment, args: Args) -> Any:
-    options = {str(name).upper(): value for name, value in zip(args[2::2], args[3::2], strict=False)}
+    options = {(name.decode("latin-1") if type(name) is bytes else str(name)).upper(): value for name, value in zip(args[2::2], args[3::2], strict=False)}
     if len(args) % 2 or not options.keys() <= {"MATCH", "COUNT", "TYPE"}:
         raise Busy("the owner knows what is wrong with it")
     match, kind = options.get("MATCH"), options.get("TYPE")
@@ -57,9 +58,13 @@ def _scan(attachment: Attachment, args: Args) -> Any:
         inner,
         match if match is None or isinstance(match, bytes) else str(match).encode(),
         count,
-        kind.decode() if isinstance(kind, bytes) else kind,
+        kind.decode(errors="replace") if isinstance(kind, bytes) else kind,
     )
-    return [pack_cursor(shard, inner, shards), keys]
+    cursor = pack_cursor(shard, inner, shards)
+    if rest := scan_rest(args, cursor, len(keys), shards):
+        cursor, more = _scan(attachment, rest)
+        keys += more
+    return [cursor, keys]
 
 
 def read_steps(

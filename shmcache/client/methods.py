@@ -81,22 +81,38 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         pxat: Moment | None = None,
         ifeq: Value | None = None,
         ifne: Value | None = None,
+        ifdeq: Value | None = None,
+        ifdne: Value | None = None,
         *,
         timeout: Timeout = None,
     ) -> Any:
-        """Set a value. Return True, or None if `nx`, `xx`, `ifeq` or `ifne` prevented it.
+        """Set a value. Return True, or None if a condition prevented it.
 
         With `get`, return the old value or None. `ex` and `px` are a TTL in seconds or milliseconds; `exat`
-        and `pxat` are Unix times.
+        and `pxat` are Unix times. `ifdeq` and `ifdne` compare with the result of `digest`.
         """
-        if ex is px is exat is pxat is ifeq is ifne is None and not (nx or xx or keepttl or get):
+        if ex is px is exat is pxat is ifeq is ifne is ifdeq is ifdne is None and not (nx or xx or keepttl or get):
             return self._run(("SET", name, value), timeout)
         options = expiry_options(ex, px, exat, pxat) + flags(nx=nx, xx=xx, keepttl=keepttl, get=get)
-        return self._run(("SET", name, value, *options, *comparison(ifeq, ifne)), timeout)
+        return self._run(("SET", name, value, *options, *comparison(ifeq, ifne, ifdeq, ifdne)), timeout)
 
-    def delex(self, name: Key, ifeq: Value | None = None, ifne: Value | None = None, *, timeout: Timeout = None) -> Any:
-        """Delete the key if its value equals `ifeq`, or differs from `ifne`. Return 1 or 0."""
-        return self._run(("DELEX", name, *comparison(ifeq, ifne)), timeout)
+    def delex(
+        self, name: Key, ifeq: Value | None = None, ifne: Value | None = None, ifdeq: Value | None = None, ifdne: Value | None = None,
+        *, timeout: Timeout = None,
+    ) -> Any:  # fmt: skip
+        """Delete the key if its value equals `ifeq`, or differs from `ifne`. Return 1 or 0.
+
+        `ifdeq` and `ifdne` compare with the result of `digest`.
+        """
+        return self._run(("DELEX", name, *comparison(ifeq, ifne, ifdeq, ifdne)), timeout)
+
+    def delifeq(self, name: Key, value: Value, *, timeout: Timeout = None) -> Any:
+        """Delete the key if it has this value. Return 1 or 0."""
+        return self._run(("DELIFEQ", name, value), timeout)
+
+    def digest(self, name: Key, *, timeout: Timeout = None) -> Any:
+        """Return the XXH3 hash of a value as 16 hexadecimal digits, or None."""
+        return self._run(("DIGEST", name), timeout)
 
     def setnx(self, name: Key, value: Value, *, timeout: Timeout = None) -> Any:
         """Set a value if the key does not exist. Return whether it was set."""
@@ -144,6 +160,18 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
     def msetnx(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:
         """Set several values atomically if none of the keys exists. Return whether they were set."""
         return self._run(("MSETNX", *_pairs(mapping)), timeout)
+
+    def msetex(
+        self, mapping: Mapping[Any, Value], data_persist_option: Any = None, ex: Seconds | None = None, px: Seconds | None = None,
+        exat: Moment | None = None, pxat: Moment | None = None, keepttl: bool = False, *, timeout: Timeout = None,
+    ) -> Any:  # fmt: skip
+        """Set several values atomically, with a TTL. Return 1 if they were set, else 0.
+
+        `data_persist_option` is `NX` (only if none of the keys exists) or `XX` (only if all exist).
+        """
+        condition = [] if data_persist_option is None else [getattr(data_persist_option, "value", data_persist_option)]
+        options = [*condition, *expiry_options(ex, px, exat, pxat), *flags(keepttl=keepttl)]
+        return self._run(("MSETEX", len(mapping), *_pairs(mapping), *options), timeout)
 
     def incr(self, name: Key, amount: int = 1, *, timeout: Timeout = None) -> Any:
         """Increment a counter and return its new value."""

@@ -28,17 +28,17 @@ class StreamMethods:
     # --- entries ----------------------------------------------------------------------------------
     def xadd(
         self, name: Key, fields: Mapping[Any, Value], id: Id = "*", maxlen: int | None = None, approximate: bool = True, nomkstream: bool = False,
-        minid: Id | None = None, limit: int | None = None, *, timeout: Timeout = None,
+        minid: Id | None = None, limit: int | None = None, ref_policy: str | None = None, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
         """Append an entry and return its ID, or None if `nomkstream` prevented it.
 
-        `maxlen` and `minid` trim as in `xtrim`. Raise DataError if `fields` is empty.
+        `maxlen`, `minid` and `ref_policy` trim as in `xtrim`. Raise DataError if `fields` is empty.
         """
         if not fields:
             raise DataError("xadd needs at least one field and value")
         trims = _trims(maxlen, minid, approximate, limit) if maxlen is not None or minid is not None else ()
         pairs = [part for pair in fields.items() for part in pair]
-        return self._run(("XADD", name, *flags(nomkstream=nomkstream), *trims, id, *pairs), timeout)
+        return self._run(("XADD", name, *flags(nomkstream=nomkstream), *_policy(ref_policy), *trims, id, *pairs), timeout)
 
     def xlen(self, name: Key, *, timeout: Timeout = None) -> Any:
         """Return the number of entries."""
@@ -58,15 +58,23 @@ class StreamMethods:
         """Delete entries and return how many existed."""
         return self._run(("XDEL", name, *ids), timeout)
 
+    def xdelex(self, name: Key, *ids: Id, ref_policy: str = "KEEPREF", timeout: Timeout = None) -> Any:
+        """Delete entries. Return for each 1 (deleted), 2 (kept for a group) or -1 (missing).
+
+        `DELREF` also removes them from the groups' pending lists. `ACKED` deletes only what all groups have acknowledged.
+        """
+        return self._run(("XDELEX", name, ref_policy, "IDS", len(ids), *ids), timeout)
+
     def xtrim(
         self, name: Key, maxlen: int | None = None, approximate: bool = True, minid: Id | None = None, limit: int | None = None,
-        *, timeout: Timeout = None,
+        ref_policy: str | None = None, *, timeout: Timeout = None,
     ) -> Any:  # fmt: skip
         """Delete the oldest entries, keeping `maxlen` or those from `minid` on. Return how many were deleted.
 
         `approximate` deletes in units of 100. Raise DataError unless exactly one of the two limits is given.
+        `ref_policy` is as in `xdelex`.
         """
-        return self._run(("XTRIM", name, *_trims(maxlen, minid, approximate, limit)), timeout)
+        return self._run(("XTRIM", name, *_trims(maxlen, minid, approximate, limit), *_policy(ref_policy)), timeout)
 
     def xread(self, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None) -> Any:
         """Return `[[name, entries], ...]` for the streams with newer entries.
@@ -99,18 +107,26 @@ class StreamMethods:
         return self._run(("XGROUP", "DELCONSUMER", name, groupname, consumername), timeout)
 
     def xreadgroup(
-        self, groupname: Key, consumername: Key, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None, noack: bool = False
-    ) -> Any:
+        self, groupname: Key, consumername: Key, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None, noack: bool = False,
+        claim_min_idle_time: int | None = None,
+    ) -> Any:  # fmt: skip
         """Like `xread`, for a consumer of a group.
 
         The ID `>` reads undelivered entries; any other ID reads this consumer's pending entries after it.
+        With `claim_min_idle_time` (ms), `>` first takes over idle pending entries, and each entry is
+        `(id, fields, idle ms, earlier deliveries)`.
         """
-        options = (*_count(count), *_block(block), *flags(noack=noack))
+        claim = () if claim_min_idle_time is None else ("CLAIM", claim_min_idle_time)
+        options = (*_count(count), *_block(block), *claim, *flags(noack=noack))
         return self._run_waiting(("XREADGROUP", "GROUP", groupname, consumername, *options, *_streams(streams)))
 
     def xack(self, name: Key, groupname: Key, *ids: Id, timeout: Timeout = None) -> Any:
         """Acknowledge entries and return how many were pending."""
         return self._run(("XACK", name, groupname, *ids), timeout)
+
+    def xackdel(self, name: Key, groupname: Key, *ids: Id, ref_policy: str = "KEEPREF", timeout: Timeout = None) -> Any:
+        """Acknowledge entries and delete them as `xdelex` does. An entry that is not pending gives -1."""
+        return self._run(("XACKDEL", name, groupname, ref_policy, "IDS", len(ids), *ids), timeout)
 
     def xpending(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
         """Return `{"pending": n, "min": id, "max": id, "consumers": [{"name": ..., "pending": n}, ...]}`."""
@@ -170,6 +186,10 @@ class StreamMethods:
 
 def _count(count: int | None) -> tuple[Any, ...]:
     return () if count is None else ("COUNT", count)
+
+
+def _policy(name: str | None) -> tuple[Any, ...]:
+    return () if name is None else (name,)
 
 
 def _block(ms: int | None) -> tuple[Any, ...]:

@@ -40,7 +40,7 @@ INSTEAD: Final[dict[str, str]] = {
     "function_kill": _SCRIPTS,
     "role": "`shmcache status` shows the role",
     **dict.fromkeys(("replicaof", "slaveof", "failover", "psync", "sync"), _FOLLOW),
-    **dict.fromkeys(("digest", "msetex", "xackdel", "xcfgset", "xdelex", "hotkeys_get", "hotkeys_reset", "hotkeys_start", "hotkeys_stop"), _NEWER),
+    **dict.fromkeys(("xcfgset", "hotkeys_get", "hotkeys_reset", "hotkeys_start", "hotkeys_stop"), _NEWER),
     **dict.fromkeys(
         (
             *("arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems"),

@@ -39,7 +39,7 @@ SINGLE_KEY: Final = frozenset(
 
 _CONDITIONS: Final = frozenset(
     spelling
-    for word in ("NX", "XX", "GET", "IFSTAMP", "IFEQ", "IFNE")
+    for word in ("NX", "XX", "GET", "IFSTAMP", "IFEQ", "IFNE", "IFDEQ", "IFDNE")
     for spelling in (word, word.encode(), word.lower().encode())
 )
 """Options of SET that make a repetition answer, or do, something else."""
@@ -121,10 +121,10 @@ def key_positions(spec: CommandSpec, args: Args) -> Sequence[int]:
     if not spec.numkeys:
         return fixed
     count = integer(args[spec.numkeys]) or 0 if len(args) > spec.numkeys else 0
-    first = spec.numkeys + 1
+    first, step = spec.numkeys + 1, max(1, spec.key_step)
     # A map at the end is no argument (scripts.py).
     end = len(args) - (type(args[-1]) is dict)
-    return [*fixed, *range(first, min(first + max(0, count), end))]
+    return [*fixed, *range(first, min(first + max(0, count) * step, end), step)]
 
 
 def options_of(spec: CommandSpec, args: Args, at: int = 1) -> Iterator[tuple[int, str]]:
@@ -356,6 +356,15 @@ def pack_cursor(shard: int, inner: int, shards: int) -> int:
     if inner == 0:
         return shard + 1 if shard + 1 < shards else 0
     return inner * shards + shard
+
+
+def scan_rest(args: Args, cursor: int, found: int, shards: int) -> Args | None:
+    """The SCAN that spends the rest of COUNT in the next shard, if the valid SCAN `args` stopped at a shard's end."""
+    if not 0 < cursor < shards:
+        return None
+    counts = [value for word, value in zip(args[2::2], args[3::2], strict=True) if word.upper() in ("COUNT", b"COUNT")]
+    left = int(counts[-1] if counts else 10) - found
+    return (args[0], cursor, *args[2:], "COUNT", left) if left > 0 else None
 
 
 def cursor_number(cursor: Any) -> int:

@@ -16,6 +16,8 @@ NAMING_KEYS: Final = _KEY_FIRST | STREAM_READS | {"KEYS", "SCAN"}
 """Commands whose replies have keys."""
 OF_ALL_KEYS: Final = frozenset({"DBSIZE", "FLUSHDB", "RANDOMKEY"})
 """Commands about a whole database, for which the engine knows database 0 only."""
+RANDOM_CURSOR_BITS: Final = 48
+"""Every number of this size is a valid SCAN cursor. RANDOMKEY in another database starts at a random one."""
 
 
 def stored_at(row: CommandSpec, args: list[Any]) -> list[int]:

@@ -26,8 +26,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "SET, DELEX",
-        "IFEQ and IFNE are those of Redis 8.4, without IFDEQ and IFDNE. For ACLs, they also read the key.",
+        "For ACLs, IFEQ, IFNE, IFDEQ and IFDNE also read the key.",
     ),
+    ("DELIFEQ", "It is a command of Valkey. For ACLs, it also reads the key."),
     (
         "INCRBYFLOAT",
         "Up to 10^20, the arithmetic is decimal and rounds to 17 places; Redis uses a long double. "
@@ -43,7 +44,6 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "A change rewrites the whole value, also in the write log; Redis changes it in place. "
         "A command that changes nothing writes nothing.",
     ),
-    ("BITOP", "DIFF, DIFF1, ANDOR and ONE of Redis 8 are not supported."),
     (
         "BITFIELD",
         "With OVERFLOW SAT, SET of a number near -2^63 into a shorter signed field stores the field's "
@@ -62,7 +62,10 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("PFADD", "If the client retries it after a lost reply, it may return 0 although it changed the key."),
     # Keys
     ("DEL", "If the client retries it after a lost reply, it may return 0 although it deleted the key."),
-    ("SCAN", "The cursor also encodes the shard."),
+    (
+        "SCAN",
+        "The cursor also encodes the shard. A step that reaches a shard's end continues in the next shard.",
+    ),
     ("RANDOMKEY", "Over TCP, the Python client picks a shard first, so keys are not equally likely."),
     (
         "RENAME",
@@ -110,6 +113,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "It counts an expired field until that is reclaimed, within about a second. Nothing else does.",
     ),
     (_FIELD_TTL, "Once a field has had a TTL, its hash stays in the large encoding."),
+    (_FIELD_TTL, "The notification `hexpired` is emitted only for the last field of a hash, before `del`."),
+    ("HSETEX", "NX and XX, which test the key, are Valkey's options."),
     ("HSET", "A field name in a large hash can have at most 65,522 bytes."),
     ("SADD", "A member of a large set can have at most 65,522 bytes."),
     # Lists
@@ -136,6 +141,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "ZSCAN",
+        "NOSCORES is Valkey's option. "
         "It may miss a member whose score changes during the iteration. A batch has about COUNT members, or "
         "all of a compact sorted set. A worker remembers its latest 256 cursors; an older cursor, or one "
         "from before a restart, starts the iteration again.",
@@ -161,8 +167,11 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "With `--node`, the sequence number of a generated ID includes the node number, so that "
         "active-active peers generate different IDs. IDMP and IDMPAUTO are not supported.",
     ),
-    ("XADD, XTRIM", "KEEPREF, DELREF and ACKED of Redis 8 are not supported."),
-    ("XREADGROUP", "CLAIM of Redis 8 is not supported."),
+    (
+        "XREADGROUP",
+        "CLAIM examines the group's whole pending list. With BLOCK, a pending entry that becomes idle does "
+        "not end the wait: the next call claims it, so use a finite timeout.",
+    ),
     ("XINFO STREAM", "`radix-tree-keys` and `radix-tree-nodes` are made up: there is no radix tree."),
     # Transactions and databases
     (
@@ -292,7 +301,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "ACL SETUSER",
         "Command rules keep their order, without those that later rules undo; Redis rewrites them in the "
         "shortest form. Rules for commands and categories that only Redis 8.8, Valkey 9.1 or modules have "
-        "(`+xackdel`, `+json.get`) are kept and logged, without effect; other unknown names are rejected. "
+        "(`+xnack`, `+json.get`) are kept and logged, without effect; other unknown names are rejected. "
         "Valkey's `db=...` and `resetdbs` are kept and logged, and make that user's rules or that selector "
         "allow nothing; `alldbs` is accepted. `%R` without a pattern is a syntax error.",
     ),

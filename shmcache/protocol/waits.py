@@ -23,7 +23,7 @@ def wait_at(name: str, args: Sequence[Any]) -> int:
     indexes = iter(range(_OPTIONS_FROM.get(name, len(args)), len(args) - 1))
     for at in indexes:
         word = args[at].decode("latin-1") if isinstance(args[at], bytes) else str(args[at])
-        if word.upper() in ("IFEQ", "IFNE"):
+        if word.upper() in ("IFEQ", "IFNE", "IFDEQ", "IFDNE"):
             next(indexes, None)
         elif word.upper() == "WAIT":
             found = at + 1

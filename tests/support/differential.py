@@ -10,6 +10,7 @@ answers is asked of a reader too.
 """
 
 import contextlib
+import re
 import shutil
 import socket
 import subprocess
@@ -82,6 +83,15 @@ def near(tolerance: float) -> Compare:
         return abs(one - other) <= tolerance if one >= 0 else one == other
 
     return compare
+
+
+def long_scores(reply: Any) -> Any:
+    """The reply with its numbers in the 17 digits of Redis 7.0. Later versions, and shmcache, write the shortest form."""
+    if isinstance(reply, list):
+        return [long_scores(part) for part in reply]
+    if isinstance(reply, bytes) and re.fullmatch(rb"-?\d+(\.\d+)?(e[-+]\d+)?", reply):
+        return b"%.17g" % float(reply)
+    return reply
 
 
 STATE: dict[str, tuple[tuple[Argument, ...], Compare]] = {
@@ -205,7 +215,8 @@ class Differential:
             self._hold(tuple(args), their, Refusal(our.code, our.message) if isinstance(our, ErrorReply) else our, by, "engine")
 
     def _hold(self, args: tuple[Argument, ...], theirs: Any, ours: Any, by: Compare, who: str) -> None:
-        if not by(theirs, ours):
+        has_scores = to_bytes(args[0]).upper().startswith((b"Z", b"BZ"))
+        if not by(theirs, ours) and not (has_scores and by(long_scores(theirs), long_scores(ours))):
             before = "\n  ".join(self.history)
             raise AssertionError(f"{brief(args)}: Redis {brief(theirs)}, {who} {brief(ours)}; after\n  {before}")
 

@@ -18,6 +18,8 @@ _LEFT_OUT: Final = {"OBJECT", "BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH", "BLMPOP"
 """Of scripts: Redis takes blocking commands there from 7.2 on, and OBJECT tells of the form in memory."""
 
 _DECIMALS: Final = re.compile(r",?-?\d+\.\d{10,}")
+_HUGE: Final = re.compile(r",?-?(\d{18,25}|\d(\.\d+)?e\+\d+)")
+"""Redis 7.0 writes such a score with 17 digits, shmcache in its shortest form."""
 
 Step = tuple[str, int, list[list[str]]]
 """How (`packet`, `waits`), whose, which commands."""
@@ -169,6 +171,8 @@ def unordered(reply: Any) -> Any:
     if isinstance(reply, list):
         return sorted(map(repr, map(unordered, reply)))
     text = reply.decode("latin-1") if isinstance(reply, bytes) else reply
+    if isinstance(text, str) and _HUGE.fullmatch(text):
+        return repr(float(text.strip(",")))
     return f"{float(text.strip(',')):.9f}" if isinstance(text, str) and _DECIMALS.fullmatch(text) else reply
 
 

@@ -18,6 +18,7 @@ SET new v; SET new longer; SET new v EX 99; SET new v KEEPTTL; SET new v NX; SET
 SETNX new v; SETRANGE new 1 v; SINTERSTORE new set; SMOVE set new m1; SORT list ALPHA STORE new
 SUNIONSTORE new set; XADD new 1 f v; XGROUP CREATE new g 0 MKSTREAM; ZADD new 1 m; ZDIFFSTORE new 1 zset
 ZINCRBY new 1 m; ZINTERSTORE new 1 zset; ZRANGESTORE new zset 0 -1; ZUNIONSTORE new 1 zset
+MSETEX 1 new v EX 99
 """
 _CHANGING = f"""
 BLMPOP 0.01 1 list LEFT; BLPOP list 0.01; BRPOP list 0.01; BZMPOP 0.01 1 zset MIN
@@ -34,7 +35,7 @@ XGROUP CREATECONSUMER stream g other; XGROUP DELCONSUMER stream g me; XGROUP DES
 XGROUP SETID stream g 0; XREADGROUP GROUP g other STREAMS stream >; XREADGROUP GROUP g me STREAMS stream 0
 XREADGROUP GROUP g me NOACK STREAMS stream >; XSETID stream 9999; XTRIM stream MAXLEN 1; ZMPOP 1 zset MAX
 ZPOPMAX zset; ZPOPMIN zset 2; ZREM zset m1; ZREMRANGEBYLEX zset [m1 [m1; ZREMRANGEBYRANK zset 0 1
-ZREMRANGEBYSCORE zset 0 1
+ZREMRANGEBYSCORE zset 0 1; DELIFEQ string v; XACKDEL stream g IDS 1 1; XDELEX stream DELREF IDS 2 1 3
 """
 
 

@@ -4,6 +4,7 @@ Their connections go the long way for each command; those of database 0 pay noth
 """
 
 import asyncio
+import contextlib
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
@@ -15,7 +16,7 @@ from ...client.local import read
 from ...errors import CommandFailed, ResponseError
 from ...limits import RESP_TIMEOUT_S
 from ...protocol import database_keys
-from ...protocol.commands import READ_ONLY, SWEEP
+from ...protocol.commands import READ_ONLY, SWEEP, Args, scan_rest
 from ...protocol.databases import COUNT, bare
 from ...protocol.scripts import RUN_SCRIPTS
 from .arguments import integer
@@ -64,16 +65,24 @@ def leaving(name: str, encode: Encoder) -> Encoder:
 
 
 # --- what concerns all keys of a database --------------------------------------------------------------
-async def keys_of(gateway: Any, database: int) -> AsyncIterator[list[bytes]]:
-    """All keys of a database, by their stored names, some at a time; a key may come twice."""
-    cursor, pattern = b"0", DATABASE_PREFIXES[database] + b"*"
+async def scan(gateway: Any, args: Args) -> list[Any]:
+    """The result of SCAN, from shared memory if possible. It continues into the next shards until it has used its COUNT."""
+    if (attachment := gateway.attachment()) is not None:
+        with contextlib.suppress(EngineError):
+            result: list[Any] = read(attachment, args)
+            return result
+    cursor, keys = await gateway.ask(*args)
+    while rest := scan_rest(args, cursor, len(keys), gateway.slots.shards):
+        cursor, more = await gateway.ask(*rest)
+        keys += more
+    return [cursor, keys]
+
+
+async def keys_of(gateway: Any, database: int, cursor: int = 0) -> AsyncIterator[list[bytes]]:
+    """The keys of a database from a cursor on, by their stored names, some at a time; a key may come twice."""
+    pattern = DATABASE_PREFIXES[database] + b"*"
     while True:
-        args = ["SCAN", cursor, "MATCH", pattern, "COUNT", _STEP_KEYS]
-        attachment = gateway.attachment()
-        try:
-            cursor, keys = read(attachment, args) if attachment is not None else await gateway.ask(*args)
-        except EngineError:
-            cursor, keys = await gateway.ask(*args)
+        cursor, keys = await scan(gateway, ["SCAN", cursor, "MATCH", pattern, "COUNT", _STEP_KEYS])
         yield keys
         if int(cursor) == 0:
             return
@@ -124,10 +133,16 @@ async def _randomkey(gateway: Any, database: int, args: list[Any]) -> bytes | No
     if not database:
         found: bytes | None = await gateway.ask(*args)
         return found
-    async for keys in keys_of(gateway, database):
-        if keys:
-            return bare(random.choice(keys))
-    return None
+    # One step from a random cursor and one from the start: together they cover a small database.
+    candidates: set[bytes] = set()
+    for cursor in (random.getrandbits(database_keys.RANDOM_CURSOR_BITS), 0):
+        async for keys in keys_of(gateway, database, cursor):
+            candidates.update(keys)
+            if candidates:
+                break
+        if len(candidates) >= _STEP_KEYS // 2:
+            break
+    return bare(random.choice([*candidates])) if candidates else None
 
 
 async def of_whole(gateway: Any, database: int, args: list[Any]) -> Any:

@@ -97,7 +97,7 @@ def _key_specs(row: Row, part: Subcommand | None) -> list[dict[bytes, Any]]:
         if alone and not row.numkeys:
             specs.append(_spec(rest, _at(row.first_key + 1), _range(_up_to(row, row.first_key + 1), row.key_step)))
     if row.numkeys:
-        counted = {b"type": b"keynum", b"spec": {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}}
+        counted = {b"type": b"keynum", b"spec": {b"keynumidx": 0, b"firstkey": 1, b"keystep": row.key_step or 1}}
         specs.append(_spec(rest, _at(row.numkeys), counted))
     if row.keys_after[0]:
         word, options = row.keys_after

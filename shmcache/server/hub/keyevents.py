@@ -28,23 +28,28 @@ _REMOVALS: Final = frozenset(
     ["hdel", "lpop", "rpop", "lrem", "ltrim", "srem", "spop", "zrem", "zpopmin", "zpopmax", "zremrangebyrank", "zremrangebyscore", "zremrangebylex"]
 )
 """Events of commands that take elements; when it was the last one, the key's deletion is an event of its own."""
+_RENAMES: Final = ("rename", "move")
 
 
 def _names(record: LogRecord) -> list[tuple[str, str]]:
     """(class letter, event) of each thing that a record says."""
+    if record.event == "hexpired":
+        return [("h", "hexpired"), ("g", "del")]
     if record.kind in _OF_EFFECTS:
         return [_OF_EFFECTS[record.kind]]
     event = record.event
     created = [("n", "new")] if record.created else []
     if record.kind == "delete":
-        if event == "rename":
-            return [("g", "rename_from")]
+        if event in _RENAMES:
+            return [("g", f"{event}_from")]
         taken = [(EVENTS[event], event)] if event in _REMOVALS else []
         return [*taken, ("g", "del")]
     if record.kind not in ("set", "set_ref", "changed"):
         return []
-    if event == "rename":
-        return [*created, ("g", "rename_to")]
+    if event in _RENAMES:
+        return [*created, ("g", f"{event}_to")]
+    if event == "hsetex":
+        return [*created, ("h", "hset"), ("h", "hexpire")]
     names = [*created, (EVENTS[event], event) if event else ("$", "set")]
     return names + [("g", "expire")] * bool(event == "set" and record.expiry_ms)
 
@@ -79,7 +84,7 @@ def messages_of(records: list[LogRecord], letters: str) -> list[tuple[bytes, byt
     renamed: list[tuple[bytes, bytes]] = []
     for record in records:
         found = events_of(record, letters)
-        if record.event == "rename" and record.kind != "delete" and found:
+        if record.event in _RENAMES and record.kind != "delete" and found:
             renamed = found
             continue
         messages += found

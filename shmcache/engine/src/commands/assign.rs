@@ -1,15 +1,16 @@
-//! SET and the commands that set a value or a deadline as its options do: SETEX, PSETEX, GETEX.
+//! SET and the commands that set a value or a deadline as its options do: SETEX, PSETEX, MSETEX, GETEX.
 //!
 //! Options are read first, their numbers after: a wrong option is told before a wrong number. An option may be repeated (the last one
 //! counts), but not contradicted.
 
+use super::conditions::Comparison;
 use super::events::event;
 use super::number::{int_arg, parse_int};
 use super::reply::Sink;
 use super::write::{invalid_expire, string_entry, write_option};
 use super::{expect_string, leases, Args, Fail};
 use crate::layout::Kind;
-use crate::owner::Owner;
+use crate::owner::{Entry, Owner};
 
 const DEL: u8 = event("del");
 const PERSIST: u8 = event("persist");
@@ -20,8 +21,7 @@ enum Condition {
     Absent,
     Present,
     Stamp(u64),
-    Equal,
-    Unequal,
+    Compared(Comparison),
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -143,15 +143,10 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
             at += matches!(more, Lifetime::Given(..)) as usize;
         } else if let Some(&value) = args.get(at + 1) {
             at += 1;
-            match () {
-                _ if option.eq_ignore_ascii_case(b"ifeq") => {
-                    (condition, compared) = (choose(condition, Condition::Equal)?, value)
-                }
-                _ if option.eq_ignore_ascii_case(b"ifne") => {
-                    (condition, compared) = (choose(condition, Condition::Unequal)?, value)
-                }
-                _ if option.eq_ignore_ascii_case(b"wait") => wait = Some(value),
-                _ => return Err(Fail::syntax()),
+            match Comparison::named(option) {
+                Some(comparison) => (condition, compared) = (choose(condition, Condition::Compared(comparison))?, value),
+                None if option.eq_ignore_ascii_case(b"wait") => wait = Some(value),
+                None => return Err(Fail::syntax()),
             }
         } else {
             return Err(Fail::syntax());
@@ -169,7 +164,7 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         }
         return Ok(());
     }
-    let entry = if get || matches!(condition, Condition::Equal | Condition::Unequal) {
+    let entry = if get || matches!(condition, Condition::Compared(_)) {
         string_entry(owner, args[1])?
     } else {
         owner.lookup(args[1])
@@ -183,25 +178,12 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         Condition::Always => true,
         Condition::Absent => entry.is_none(),
         Condition::Present => entry.is_some(),
-        Condition::Equal => entry.is_some_and(|entry| owner.value(&entry) == compared),
-        Condition::Unequal => entry.is_none_or(|entry| owner.value(&entry) != compared),
+        Condition::Compared(comparison) => comparison.holds(entry.map(|entry| owner.value(&entry)), compared)?,
         Condition::Stamp(stamp) => entry.is_some_and(|entry| owner.stamp(&entry) == stamp),
     };
     if met {
-        let deadline = match lifetime {
-            Lifetime::Word => entry.map_or(0, |entry| owner.deadline(&entry)),
-            _ => deadline.unwrap_or(0),
-        };
-        if deadline != 0 && deadline <= owner.now_ms {
-            owner.event = DEL;
-            owner.remove(args[1]);
-        } else {
-            if let Lifetime::Word = lifetime {
-                // A deadline that stays is no event.
-                owner.event = 0;
-            }
-            owner.put(args[1], Kind::String, args[2], deadline)?;
-        }
+        let keeps = matches!(lifetime, Lifetime::Word);
+        assign(owner, args[1], args[2], entry, (!keeps).then(|| deadline.unwrap_or(0)))?;
     }
     match (get, met) {
         (true, _) => write_option(old.as_deref(), out),
@@ -209,6 +191,67 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         (false, false) => out.nil(),
     }
     Ok(())
+}
+
+/// Store a value with a deadline (0: none), or with that of the `old` entry. A deadline in the past deletes the key.
+fn assign(owner: &mut Owner, key: &[u8], value: &[u8], old: Option<Entry>, deadline: Option<u64>) -> Result<(), Fail> {
+    if deadline.is_some_and(|deadline| deadline != 0 && deadline <= owner.now_ms) {
+        owner.event = DEL;
+        owner.remove(key);
+        return Ok(());
+    }
+    if deadline.is_none() {
+        // A deadline that stays is no event.
+        owner.event = 0;
+    }
+    let deadline = deadline.unwrap_or_else(|| old.map_or(0, |entry| owner.deadline(&entry)));
+    owner.put(key, Kind::String, value, deadline)?;
+    Ok(())
+}
+
+pub struct Msetex<'a> {
+    pub pairs: &'a Args<'a>,
+    /// XX or NX.
+    pub must_exist: Option<bool>,
+    /// Unix ms, 0 for none; None for KEEPTTL.
+    pub deadline: Option<u64>,
+}
+
+impl<'a> Msetex<'a> {
+    pub fn parse(owner: &Owner, args: &'a Args<'a>) -> Result<Msetex<'a>, Fail> {
+        let count = parse_int(args[1]).filter(|count| (1..=i32::MAX as i64).contains(count));
+        let count = count.ok_or_else(|| Fail::err("invalid numkeys value"))? as usize;
+        let (pairs, options) = (args[2..].split_at_checked(2 * count)).ok_or_else(|| Fail::err("wrong number of key-value pairs"))?;
+        let (mut must_exist, mut lifetime, mut at) = (None, Lifetime::Unsaid, 0);
+        while let Some(option) = options.get(at) {
+            at += 1;
+            let is_xx = option.eq_ignore_ascii_case(b"xx");
+            if (is_xx || option.eq_ignore_ascii_case(b"nx")) && must_exist != Some(!is_xx) {
+                must_exist = Some(is_xx);
+            } else {
+                lifetime = lifetime.with(option, options.get(at), "keepttl")?.ok_or_else(Fail::syntax)?;
+                at += matches!(lifetime, Lifetime::Given(..)) as usize;
+            }
+        }
+        let deadline = lifetime.deadline(owner, "msetex")?.unwrap_or(0);
+        let deadline = (!matches!(lifetime, Lifetime::Word)).then_some(deadline);
+        Ok(Msetex { pairs, must_exist, deadline })
+    }
+}
+
+pub fn msetex(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
+    let Msetex { pairs, must_exist, deadline } = Msetex::parse(owner, args)?;
+    let mut pairs = pairs.chunks_exact(2);
+    if must_exist.is_some_and(|wanted| pairs.clone().any(|pair| owner.lookup(pair[0]).is_some() != wanted)) {
+        return Ok(false);
+    }
+    owner.grouped(|owner| {
+        pairs.try_for_each(|pair| {
+            let old = deadline.is_none().then(|| owner.lookup(pair[0])).flatten();
+            assign(owner, pair[0], pair[1], old, deadline)
+        })
+    })?;
+    Ok(true)
 }
 
 pub fn set_with_ttl(owner: &mut Owner, args: &Args, factor: i64, name: &str, out: &mut impl Sink) -> Result<(), Fail> {

@@ -234,16 +234,31 @@ fn setbit(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fai
     Ok(())
 }
 
+/// Apply an operation to each byte. `other` is no longer than `bytes`, and is padded with zeros.
+fn combine(bytes: &mut [u8], other: &[u8], operation: fn(u8, u8) -> u8) {
+    let (shared, rest) = bytes.split_at_mut(other.len());
+    shared.iter_mut().zip(other).for_each(|(byte, other)| *byte = operation(*byte, *other));
+    rest.iter_mut().for_each(|byte| *byte = operation(*byte, 0));
+}
+
 fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let operation: Option<fn(u8, u8) -> u8> = match args[1].to_ascii_uppercase().as_slice() {
-        b"AND" => Some(|one, other| one & other),
-        b"OR" => Some(|one, other| one | other),
-        b"XOR" => Some(|one, other| one ^ other),
-        b"NOT" => None,
+    let name = String::from_utf8_lossy(args[1]).to_ascii_uppercase();
+    // DIFF, DIFF1 and ANDOR combine the first source with the union of the others.
+    let operation: fn(u8, u8) -> u8 = match name.as_str() {
+        "AND" | "ANDOR" => |first, other| first & other,
+        "OR" => |first, other| first | other,
+        "XOR" | "ONE" => |first, other| first ^ other,
+        "DIFF" => |first, others| first & !others,
+        "DIFF1" => |first, others| !first & others,
+        "NOT" => |first, _| !first,
         _ => return Err(Fail::syntax()),
     };
-    if operation.is_none() && args.len() != 4 {
+    let with_union = matches!(name.as_str(), "DIFF" | "DIFF1" | "ANDOR");
+    if name == "NOT" && args.len() != 4 {
         return Err(Fail::err("BITOP NOT must be called with a single source key."));
+    }
+    if with_union && args.len() < 5 {
+        return Err(Fail::err(format!("BITOP {name} must be called with at least two source keys.")));
     }
     let mut longest = 0;
     for key in &args[3..] {
@@ -253,20 +268,23 @@ fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
     }
     let entry = string_entry(owner, args[3])?;
     let mut result = grown_value(owner, entry, longest)?;
-    match operation {
-        None => result.iter_mut().for_each(|byte| *byte = !*byte),
-        Some(operation) => {
-            for key in &args[4..] {
-                let entry = string_entry(owner, key)?;
-                let other = entry.map_or(&b""[..], |entry| owner.value(&entry));
-                let (shared, rest) = result.split_at_mut(other.len());
-                shared
-                    .iter_mut()
-                    .zip(other)
-                    .for_each(|(byte, other)| *byte = operation(*byte, *other));
-                rest.iter_mut().for_each(|byte| *byte = operation(*byte, 0));
-            }
+    // The union of the other sources; for ONE, the bits that several sources have.
+    let mut extra = vec![0; if with_union || name == "ONE" { longest } else { 0 }];
+    for key in &args[4..] {
+        let entry = string_entry(owner, key)?;
+        let other = entry.map_or(&b""[..], |entry| owner.value(&entry));
+        if with_union {
+            combine(&mut extra, other, |union, other| union | other);
+        } else {
+            let seen = extra.iter_mut().zip(&result).zip(other);
+            seen.for_each(|((several, odd), other)| *several |= odd & other);
+            combine(&mut result, other, operation);
         }
+    }
+    match name.as_str() {
+        "ONE" => combine(&mut result, &extra, |odd, several| odd & !several),
+        "AND" | "OR" | "XOR" => {}
+        _ => combine(&mut result, &extra, operation),
     }
     if result.is_empty() {
         owner.remove(args[2]);

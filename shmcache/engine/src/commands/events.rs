@@ -61,7 +61,14 @@ pub const EVENTS: &[(char, &str)] = &[
     ('t', "xgroup-destroy"),
     ('t', "xgroup-createconsumer"),
     ('t', "xgroup-delconsumer"),
+    // Each of these stands for two notifications (`hub/keyevents.py`).
+    ('g', "move"),
+    ('h', "hsetex"),
+    ('h', "hexpired"),
 ];
+
+/// The only event of an expiry record: a hash's last field has expired.
+pub const HEXPIRED: u8 = event("hexpired");
 
 pub const fn same(one: &str, other: &str) -> bool {
     let (one, other) = (one.as_bytes(), other.as_bytes());

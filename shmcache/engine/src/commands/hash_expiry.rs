@@ -2,6 +2,7 @@
 //!
 //! A field with a deadline is a part whose own entry has it, so a hash that gets one becomes large; the field expires as keys do.
 
+use super::events::event;
 use super::hashes::{delete_fields, pairs_of, set_fields, write_value, Lasting};
 use super::number::{int_arg, parse_int};
 use super::reply::Sink;
@@ -9,8 +10,12 @@ use super::table::Command;
 use super::write::invalid_expire;
 use super::{Args, Fail};
 use crate::layout::Kind;
-use crate::owner::large::{Large, Opened};
+use crate::owner::large::{decode, Large, Opened};
 use crate::owner::Owner;
+
+const HDEL: u8 = event("hdel");
+const HPERSIST: u8 = event("hpersist");
+const HSETEX: u8 = event("hsetex");
 
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
@@ -180,14 +185,28 @@ fn change_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]], decide: impl F
                             codes[index] = NO_FIELD;
                         }
                     }
+                    owner.event = HDEL;
                     delete_fields(owner, key, fields)?;
                     Ok(codes)
                 }
                 Change::Deadline(_) if !there.contains(&true) => Ok(all(DONE)),
-                Change::Deadline(_) => owner.within(|owner| {
-                    let large = owner.enlarge(key, Kind::Hash, &entry)?;
-                    change_parts(owner, key, &large, fields, decide)
-                }),
+                Change::Deadline(_) => {
+                    // The hash becomes large with its deadlines, so that its root is written once.
+                    let mut elements = decode(Kind::Hash, hash);
+                    let codes = fields.iter().map(|&field| {
+                        let element = elements.iter_mut().find(|element| element.name == field)?;
+                        Some(match decide(element.deadline) {
+                            Change::Deadline(deadline) => {
+                                element.deadline = deadline;
+                                DONE
+                            }
+                            _ => NOT_MET,
+                        })
+                    });
+                    let codes = codes.map(|code| code.unwrap_or(NO_FIELD)).collect();
+                    owner.store_large(key, Kind::Hash, &elements, owner.deadline(&entry))?;
+                    Ok(codes)
+                }
             }
         }
     }
@@ -212,6 +231,7 @@ fn change_parts(
             codes.push(match decide(owner.deadline(&entry)) {
                 Change::Refuse(code) => code,
                 Change::Delete => {
+                    owner.event = HDEL;
                     owner.remove_part(large, field);
                     changed = true;
                     DELETED
@@ -262,6 +282,8 @@ struct Options<'a> {
     keep: bool,
     /// Only if none, or all, of the fields exist.
     condition: Option<bool>,
+    /// Only if the key exists (XX), or does not (NX).
+    key_exists: Option<bool>,
     /// Where FIELDS is expected.
     end: usize,
 }
@@ -283,6 +305,8 @@ impl<'a> Options<'a> {
                 b"fnx" | b"fxx" if options.condition.is_some() => return Err(Fail::syntax()),
                 b"fnx" => options.condition = Some(false),
                 b"fxx" => options.condition = Some(true),
+                b"nx" | b"xx" if options.key_exists.is_some() => return Err(Fail::syntax()),
+                b"nx" | b"xx" => options.key_exists = Some(word == b"xx"),
                 _ if lifetimes > 0 => return Err(Fail::syntax()),
                 b"persist" => options.persist = true,
                 b"keepttl" => options.keep = true,
@@ -320,6 +344,7 @@ fn get_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     if let Some(deadline) = deadline {
         change_fields(owner, args[1], fields, change_of(deadline, owner.now_ms, Condition::Always))?;
     } else if options.persist {
+        owner.event = HPERSIST;
         change_fields(owner, args[1], fields, |old| match old {
             0 => Change::Refuse(NO_DEADLINE),
             _ => Change::Deadline(0),
@@ -329,10 +354,14 @@ fn get_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
 }
 
 fn set_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let options = Options::parse(args, &[b"ex", b"px", b"exat", b"pxat", b"keepttl", b"fnx", b"fxx"])?;
+    let options = Options::parse(args, &[b"ex", b"px", b"exat", b"pxat", b"keepttl", b"fnx", b"fxx", b"nx", b"xx"])?;
     let pairs = pairs_of(fields_at(args, options.end, 2)?);
     let deadline = options.deadline(owner.now_ms, "hsetex")?;
     let opened = owner.open(args[1], Kind::Hash)?;
+    if options.key_exists == Some(matches!(opened, Opened::Missing)) {
+        out.flag(false);
+        return Ok(());
+    }
     if let Some(wanted) = options.condition {
         let mut allowed = true;
         for (field, _) in &pairs {
@@ -351,9 +380,11 @@ fn set_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     match deadline {
         Some(deadline) if deadline <= owner.now_ms => {
             let fields: Vec<&[u8]> = pairs.iter().map(|pair| pair.0).collect();
+            owner.event = HDEL;
             delete_fields(owner, args[1], &fields)?;
         }
         Some(deadline) => {
+            owner.event = HSETEX;
             set_fields(owner, args[1], &pairs, Lasting::Until(deadline))?;
         }
         None => {

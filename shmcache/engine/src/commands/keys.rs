@@ -17,7 +17,7 @@ pub const STREAMS: KeysAfter = KeysAfter {
 };
 pub const GROUP_STREAMS: KeysAfter = KeysAfter {
     word: "STREAMS",
-    options: &[("GROUP", 2), ("COUNT", 1), ("BLOCK", 1)],
+    options: &[("GROUP", 2), ("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1)],
 };
 /// All that follows are keys, instead of the one that stands first.
 pub const MIGRATED: KeysAfter = KeysAfter {
@@ -97,15 +97,16 @@ impl Spec {
             };
             (first as usize..end).step_by(step as usize)
         };
+        let stride = step.max(1) as usize;
         let told = match self.numkeys {
             0 => self.half_after_word(args),
             at => {
                 let count = args.get(at).and_then(|text| super::number::parse_int(text)).unwrap_or(0);
                 let rest = args.len().saturating_sub(at + 1);
-                at + 1..at + 1 + usize::try_from(count).unwrap_or(0).min(rest)
+                at + 1..at + 1 + usize::try_from(count).unwrap_or(0).saturating_mul(stride).min(rest)
             }
         };
-        fixed.chain(told)
+        fixed.chain(told.step_by(stride))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Command execution: from arguments to a reply, over the owner (all commands) or a lock-free reader (those flagged LOCAL).
 
-mod assign;
+pub(crate) mod assign;
 pub mod batch;
 mod bitfield;
 mod bits;
+mod conditions;
 pub mod decode;
 pub(crate) mod dump;
 pub mod events;
@@ -34,7 +35,7 @@ pub mod reply_types;
 pub mod scan;
 pub mod scores;
 mod server;
-mod set_algebra;
+pub(crate) mod set_algebra;
 mod sets;
 pub mod slow;
 mod sort;
@@ -42,6 +43,7 @@ pub mod spikes;
 mod stamps;
 pub(crate) mod stream_args;
 mod stream_claims;
+mod stream_deletion;
 mod stream_groups;
 mod stream_info;
 mod stream_progress;
@@ -51,11 +53,11 @@ pub mod sweep;
 pub mod table;
 pub mod timing;
 mod write;
-mod zset_algebra;
+pub(crate) mod zset_algebra;
 mod zset_changes;
 mod zset_picks;
 mod zset_pops;
-mod zset_ranges;
+pub(crate) mod zset_ranges;
 mod zset_view;
 pub mod zsets;
 

@@ -232,7 +232,7 @@ fn random_items(owner: &mut Owner, large: &Large, wanted: Wanted, dice: &mut Dic
 pub(super) struct Options<'a> {
     pattern: Option<&'a [u8]>,
     pub(super) count: usize,
-    values: bool,
+    pub(super) values: bool,
 }
 
 impl<'a> Options<'a> {
@@ -240,11 +240,11 @@ impl<'a> Options<'a> {
         let mut options = Options {
             pattern: None,
             count: 10,
-            values: kind == Kind::Hash,
+            values: kind != Kind::Set,
         };
         let mut rest = args.iter();
         while let Some(word) = rest.next() {
-            if word.eq_ignore_ascii_case(b"novalues") && kind == Kind::Hash {
+            if kind != Kind::Set && word.eq_ignore_ascii_case(if kind == Kind::Hash { b"novalues" } else { b"noscores" }) {
                 options.values = false;
                 continue;
             }

@@ -1,13 +1,17 @@
 //! Pushes to one list that follow one another in a batch, as clients send them that fill a queue through a pipeline. Their elements go to the list's parts
 //! together, so that a part is written once and not for each of them. All else is as if they ran one by one: replies, stamps, and a record in the log for
 //! each, with its event. (Nobody sees what a batch has done before its end, and of one that is killed some commands may be done and others not.)
+//!
+//! Consecutive `XADD key * ...` to one stream are merged in the same way: the stream's state and root are written once.
 
 use super::reply::Sink;
+use super::streams::{add_all, write_id};
 use super::table::{Command, Spec};
 use super::Args;
 use crate::layout::Kind;
 use crate::owner::large::Opened;
 use crate::owner::list::End;
+use crate::owner::stream::entry_value;
 use crate::owner::Owner;
 use smallvec::SmallVec;
 
@@ -27,6 +31,7 @@ impl Owner {
         let end = match spec.command {
             Command::Lpush => End::Left,
             Command::Rpush => End::Right,
+            Command::Xadd => return self.add_run(spec, args, next, out),
             _ => return 0,
         };
         // Among several writers, and in a group, a root is written anew with each change.
@@ -64,5 +69,38 @@ impl Owner {
         self.unpin();
         self.event = 0;
         elements.len()
+    }
+
+    /// As `push_run`, for XADD. If the run fails nothing is written, and its commands run singly.
+    fn add_run<'a>(&mut self, spec: &Spec, args: &Args<'a>, next: impl Iterator<Item = SmallVec<[&'a [u8]; 8]>>, out: &mut impl Sink) -> usize {
+        let mut bytes = 0;
+        let mut joins = |other: &Args| {
+            bytes += other.iter().map(|arg| arg.len() + 2).sum::<usize>();
+            bytes <= BYTES && other.len() >= 5 && other.len() % 2 == 1 && other[..2] == args[..2] && other[2] == b"*"
+        };
+        if self.node() != 0 || self.in_group() || !joins(args) {
+            return 0;
+        }
+        let alike = next.take(COMMANDS - 1).take_while(|other| joins(other));
+        let mut values: Vec<Vec<u8>> = alike.map(|other| entry_value(&other[3..])).collect();
+        if values.is_empty() || self.admit(spec, args).is_err() {
+            return 0;
+        }
+        values.insert(0, entry_value(&args[3..]));
+        let mut ids = Vec::new();
+        if let Ok(Opened::Large(large)) = self.open(args[1], Kind::Stream) {
+            self.event = spec.event;
+            let outer = self.begin_admission(spec, args);
+            ids = add_all(self, args[1], &large, &values).unwrap_or_default();
+            self.end_admission(outer);
+            self.repeat_root(args[1], ids.len().saturating_sub(1));
+        }
+        for &id in &ids {
+            write_id(id, out);
+            self.sample_command(spec, args);
+        }
+        self.unpin();
+        self.event = 0;
+        ids.len()
     }
 }

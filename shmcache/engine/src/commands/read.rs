@@ -3,7 +3,7 @@
 use super::number::int_arg;
 use super::reply::Sink;
 use super::table::Command;
-use super::{bitfield, bits, expect_string, hyperloglog, lcs, Args, Fail};
+use super::{bitfield, bits, conditions, expect_string, hyperloglog, lcs, Args, Fail};
 use crate::layout::Kind;
 use crate::owner::Owner;
 
@@ -156,6 +156,13 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
                 out.int(seen.stamp as i64);
                 Ok(())
             }
+            None => {
+                out.nil();
+                Ok(())
+            }
+        })?,
+        Command::Digest => view.look(args[1], Part::All, |seen| match seen {
+            Some(seen) => expect_string(seen.kind_code).map(|()| out.bytes(conditions::digest(seen.value).as_bytes())),
             None => {
                 out.nil();
                 Ok(())

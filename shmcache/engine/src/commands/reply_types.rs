@@ -76,7 +76,7 @@ pub const MATCHES: Reply = Differs(&Plain, &Map);
 pub const KEYS_STEP: Reply = Tuple(&[Cursor, Plain]);
 pub const SET_STEP: Reply = Tuple(&[Int, Plain]);
 pub const HASH_STEP: Reply = If("NOVALUES", &SET_STEP, &Differs(&Tuple(&[Int, Map]), &Plain));
-pub const ZSET_STEP: Reply = Differs(&Tuple(&[Int, SCORED]), &Plain);
+pub const ZSET_STEP: Reply = If("NOSCORES", &SET_STEP, &Differs(&Tuple(&[Int, SCORED]), &Plain));
 
 /// From the end of a list.
 pub const ELEMENTS: Reply = Above(2, &OrNil(&Plain), &Plain);
@@ -179,7 +179,7 @@ impl Spec {
                     self.numkeys + 1 + count.clamp(0, 1 << 32) as usize
                 };
                 let begin = keys_end.max(self.arity.unsigned_abs() as usize);
-                if (begin..args.count()).any(|at| args.is(at, option)) {
+                if (begin..args.count()).any(|at| args.is(at, option) && !(at > begin && args.is(at - 1, "MATCH"))) {
                     with
                 } else {
                     without

@@ -280,7 +280,7 @@ pub struct ScanArgs<'a> {
 }
 
 impl<'a> ScanArgs<'a> {
-    fn parse(args: &[&'a [u8]]) -> Result<ScanArgs<'a>, Fail> {
+    pub fn parse(args: &[&'a [u8]]) -> Result<ScanArgs<'a>, Fail> {
         let mut scan = ScanArgs {
             cursor: cursor_arg(args[1])?,
             pattern: None,

@@ -1,4 +1,4 @@
-//! Scores as text, and the bounds of ranges: as C's strtod reads them and printf's `%.17g` writes them, which is what Redis 7.0 does.
+//! Scores as text, and the bounds of ranges: read as C's strtod reads them, and written in the shortest form, as by Redis 8.
 
 use super::Fail;
 
@@ -53,30 +53,23 @@ pub fn format_score(score: f64) -> String {
     if score.is_infinite() {
         return if score < 0.0 { "-inf" } else { "inf" }.to_string();
     }
-    if score == score.trunc() && score.abs() < 1e17 && (score != 0.0 || score.is_sign_positive()) {
+    if score == score.trunc() && score.abs() <= (1u64 << 62) as f64 && (score != 0.0 || score.is_sign_positive()) {
         return (score as i64).to_string();
     }
-    let text = format!("{score:.16e}");
+    let text = format!("{score:e}");
     let (mantissa, exponent) = text.split_once('e').expect("it was asked for");
     let exponent: i32 = exponent.parse().expect("a number");
     let (sign, mantissa) = match mantissa.strip_prefix('-') {
         Some(rest) => ("-", rest),
         None => ("", mantissa),
     };
-    let digits: String = mantissa.chars().filter(|&char| char != '.').collect();
-    let digits = digits.trim_end_matches('0');
-    let point = |digits: &str, at: usize| match digits.split_at(at.min(digits.len())) {
-        (whole, "") => format!("{whole:0<at$}"),
-        (whole, places) => format!("{whole}.{places}"),
-    };
-    match exponent {
-        _ if digits.is_empty() => format!("{sign}0"),
-        0..=16 => format!("{sign}{}", point(digits, exponent as usize + 1)),
-        -4..=-1 => format!("{sign}0.{}{digits}", "0".repeat((-1 - exponent) as usize)),
-        _ => {
-            let letter = if exponent < 0 { '-' } else { '+' };
-            format!("{sign}{}e{letter}{:02}", point(digits, 1), exponent.abs())
-        }
+    let digits = mantissa.replace('.', "");
+    let places = digits.len() as i32 - 1 - exponent;
+    // The thresholds of Redis' fpconv_dtoa.
+    match places {
+        -7..=0 => format!("{sign}{digits}{}", "0".repeat(-places as usize)),
+        1.. if places < 7 || exponent.abs() < 4 => score.to_string(),
+        _ => format!("{sign}{mantissa}e{exponent:+}"),
     }
 }
 
@@ -165,18 +158,19 @@ mod tests {
         for (score, expected) in [
             (3.0, "3"),
             (-0.0, "-0"),
-            (0.1, "0.10000000000000001"),
-            (3.1, "3.1000000000000001"),
-            (1e16, "10000000000000000"),
-            (1e17, "1e+17"),
+            (0.1, "0.1"),
+            (1e18, "1000000000000000000"),
+            (4.7e18, "4.7e+18"),
             (-1e20, "-1e+20"),
-            (1.5e300, "1.5000000000000001e+300"),
-            (1e-4, "0.0001"),
-            (1e-5, "1.0000000000000001e-05"),
-            (1e-7, "9.9999999999999995e-08"),
-            (5e-324, "4.9406564584124654e-324"),
+            (1.2345678901234567e19, "12345678901234567000"),
+            (1.2345678901234568e24, "1.2345678901234568e+24"),
+            (1e-6, "0.000001"),
+            (1e-7, "1e-7"),
+            (1.234e-5, "1.234e-5"),
+            (0.00123456789012345, "0.00123456789012345"),
+            (5e-324, "5e-324"),
             (4503599627370495.5, "4503599627370495.5"),
-            (123456789012345678.0, "1.2345678901234568e+17"),
+            (123456789012345678.0, "123456789012345680"),
             (-2.5, "-2.5"),
             (f64::INFINITY, "inf"),
             (f64::NEG_INFINITY, "-inf"),

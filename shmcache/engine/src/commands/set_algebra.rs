@@ -4,6 +4,7 @@ use super::events::event;
 use super::number::parse_int;
 use super::reply::Sink;
 use super::table::Command;
+use super::zset_algebra::Operation;
 use super::{Args, Fail};
 use crate::layout::Kind;
 use crate::name_sets::NameSet;
@@ -13,23 +14,35 @@ use crate::owner::Owner;
 
 const DEL: u8 = event("del");
 
+/// The operation, its sources, and the limit of SINTERCARD.
+type Request<'a> = (Operation, &'a Args<'a>, Option<usize>);
+
+pub fn parse<'a>(command: Command, args: &'a Args<'a>) -> Result<Request<'a>, Fail> {
+    Ok(match command {
+        Command::Sintercard => card_args(args).map(|(keys, limit)| (Operation::Intersection, keys, Some(limit)))?,
+        Command::Sinter => (Operation::Intersection, &args[1..], None),
+        Command::Sinterstore => (Operation::Intersection, &args[2..], None),
+        Command::Sunion => (Operation::Union, &args[1..], None),
+        Command::Sunionstore => (Operation::Union, &args[2..], None),
+        Command::Sdiff => (Operation::Difference, &args[1..], None),
+        Command::Sdiffstore => (Operation::Difference, &args[2..], None),
+        other => unreachable!("{other:?} is no set command"),
+    })
+}
+
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    use Command::{Sdiff, Sdiffstore, Sinter, Sintercard, Sinterstore, Sunion, Sunionstore};
-    if command == Sintercard {
-        let (keys, limit) = card_args(args)?;
-        let sets = open_all(owner, keys)?;
-        let count = intersection(owner, &sets, limit).len();
-        out.int(count as i64);
+    let (operation, keys, limit) = parse(command, args)?;
+    let sets = open_all(owner, keys)?;
+    let members = match operation {
+        Operation::Intersection => intersection(owner, &sets, limit.unwrap_or(usize::MAX)),
+        Operation::Union => union(owner, &sets),
+        Operation::Difference => difference(owner, &sets),
+    };
+    if limit.is_some() {
+        out.int(members.len() as i64);
         return Ok(());
     }
-    let stores = matches!(command, Sinterstore | Sunionstore | Sdiffstore);
-    let sets = open_all(owner, &args[1 + stores as usize..])?;
-    let members = match command {
-        Sinter | Sinterstore => intersection(owner, &sets, usize::MAX),
-        Sunion | Sunionstore => union(owner, &sets),
-        Sdiff | Sdiffstore => difference(owner, &sets),
-        other => unreachable!("{other:?} is no set command"),
-    };
+    let stores = matches!(command, Command::Sinterstore | Command::Sunionstore | Command::Sdiffstore);
     if !stores {
         out.array(members.len());
         members.into_iter().for_each(|member| out.bytes(member));

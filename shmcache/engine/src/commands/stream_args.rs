@@ -3,6 +3,7 @@
 use super::number::int_arg;
 use super::{Args, Fail};
 use crate::owner::stream::StreamId;
+use smallvec::SmallVec;
 
 fn invalid_id() -> Fail {
     Fail::err("Invalid stream ID specified as stream command argument")
@@ -85,10 +86,30 @@ pub enum Keep {
     From(StreamId),
 }
 
+/// What a deletion does about the consumer groups' references to an entry.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum References {
+    /// KEEPREF: pending entries stay.
+    #[default]
+    Keep,
+    /// DELREF: they are deleted too.
+    Delete,
+    /// ACKED: only entries that every group has read and acknowledged are deleted.
+    Acked,
+}
+
+impl References {
+    pub fn named(word: &[u8]) -> Option<References> {
+        let all = [("keepref", References::Keep), ("delref", References::Delete), ("acked", References::Acked)];
+        all.into_iter().find_map(|(name, policy)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(policy))
+    }
+}
+
 /// How a stream is trimmed.
 #[derive(Clone, Copy)]
 pub struct Trim {
     pub keep: Keep,
+    pub references: References,
     /// Only whole nodes go.
     is_rough: bool,
     /// So many entries at most, 0: any number.
@@ -132,11 +153,11 @@ impl Changes {
     /// `adds`: of XADD, whose options end with the id.
     pub fn parse(args: &Args, adds: bool) -> Result<Changes, Fail> {
         let mut changes = Changes::default();
-        let (mut keep, mut is_rough, mut limit) = (None, false, None);
+        let (mut keep, mut is_rough, mut limit, mut policy) = (None, false, None, None);
         let mut at = 2;
         while let Some(&word) = args.get(at) {
             let more = args.len() - at - 1;
-            let lower = word.to_ascii_lowercase();
+            let lower: SmallVec<[u8; 32]> = word.iter().map(u8::to_ascii_lowercase).collect();
             match lower.as_slice() {
                 b"*" if adds => break,
                 b"maxlen" | b"minid" if more > 0 => {
@@ -157,6 +178,7 @@ impl Changes {
                     limit = Some(not_negative(args[at], "LIMIT")?);
                 }
                 b"nomkstream" if adds => changes.only_existing = true,
+                b"keepref" | b"delref" | b"acked" if policy.is_none() => policy = References::named(word),
                 _ if adds => break,
                 _ => return Err(Fail::syntax()),
             }
@@ -169,7 +191,8 @@ impl Changes {
             (None, _) if !adds => Err(Fail::err("syntax error, XTRIM must be called with a trimming strategy")),
             (_, Some(_)) if !is_rough => Err(Fail::err("syntax error, LIMIT cannot be used without the special ~ option")),
             _ => {
-                changes.trim = keep.map(|keep| Trim { keep, is_rough, limit });
+                let references = policy.unwrap_or_default();
+                changes.trim = keep.map(|keep| Trim { keep, references, is_rough, limit });
                 changes.rest = at;
                 Ok(changes)
             }

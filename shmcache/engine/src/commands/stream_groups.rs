@@ -7,7 +7,7 @@ use super::number::int_arg;
 use super::reply::Sink;
 use super::stream_args::{count_arg, end_arg, id_arg, ids_arg, start_arg};
 use super::stream_progress::Extent;
-use super::streams::{stream, write_entry, write_id, Reads};
+use super::streams::{stream, write_fields, write_id, Reads};
 use super::subcommand::{subcommand, Form};
 use super::table::Command;
 use super::{events, Args, Fail};
@@ -253,11 +253,11 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
     let mut answers = Vec::new();
     for (key, large, after) in wanted {
         let entries = match after {
-            Some(after) => Some(history(owner, key, &large, &reads, after)?),
-            None => match deliver(owner, key, &large, &reads) {
+            Some(after) => Some(history(owner, key, &large, &reads, after)?.into_iter().map(|id| (id, None)).collect()),
+            None => match claim_and_deliver(owner, key, &large, &reads) {
                 // What the streams before it have delivered must reach the consumer.
                 Err(fail) if fail.is_for_memory() && !answers.is_empty() => None,
-                delivered => delivered?,
+                delivered => Some(delivered?).filter(|entries| !entries.is_empty()),
             },
         };
         // Who gets nothing is not noted: that would be a write for each question, and wake those who wait for one.
@@ -268,35 +268,73 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
         return Ok(());
     }
     out.array(answers.len());
-    for (key, large, ids) in answers {
+    for (key, large, entries) in answers {
         out.array(2);
         out.bytes(key);
-        out.array(ids.len());
-        for id in ids {
+        out.array(entries.len());
+        for (id, figures) in entries {
+            out.array(if figures.is_some() { 4 } else { 2 });
+            write_id(id, out);
             match owner.stream_entry(&large, id) {
-                Some(value) => write_entry(id, value, out),
-                None => {
-                    // It was deleted after it had been delivered.
-                    out.array(2);
-                    write_id(id, out);
-                    out.nil();
-                }
+                Some(value) => write_fields(value, out),
+                // It was deleted after it had been delivered.
+                None => out.nil(),
             }
+            figures.into_iter().flatten().for_each(|figure| out.int(figure as i64));
         }
     }
     Ok(())
+}
+
+/// An entry; with CLAIM also its idle time in ms and the number of its earlier deliveries.
+type Delivered = (StreamId, Option<[u64; 2]>);
+
+/// The entries for the id `>`: with CLAIM the idle ones, longest idle first, and then the new ones.
+fn claim_and_deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads) -> Result<Vec<Delivered>, Fail> {
+    let (name, consumer) = reads.group.expect("it was asked for");
+    let now = owner.now_ms;
+    let idle_ms = |pending: &Pending| now.saturating_sub(pending.delivered_ms);
+    let mut idle: Vec<Pending> = Vec::new();
+    if let Some(least_ms) = reads.claim_ms {
+        let ranks = owner.pending_ranks(large, name, StreamId::default(), StreamId::MAX);
+        let is_due = |pending: &Pending| idle_ms(pending) >= least_ms && owner.stream_entry(large, pending.id).is_some();
+        idle.extend(owner.pendings(large, ranks).filter(is_due));
+        idle.sort_by_key(|pending| pending.delivered_ms);
+        idle.truncate(reads.most);
+    }
+    if !idle.is_empty() {
+        owner.several(idle.len() + 2, |owner| {
+            meet(owner, key, large, name, consumer, true)?;
+            for pending in &idle {
+                let claimed = Pending {
+                    id: pending.id,
+                    consumer: consumer.to_vec(),
+                    delivered_ms: now,
+                    count: pending.count + 1,
+                };
+                owner.put_pending(large, name, &claimed)?;
+            }
+            Ok::<_, Fail>(())
+        })?;
+    }
+    let new = match deliver(owner, key, large, reads, reads.most - idle.len()) {
+        Err(fail) if fail.is_for_memory() && !idle.is_empty() => None,
+        delivered => delivered?,
+    };
+    let claimed = idle.iter().map(|pending| (pending.id, Some([idle_ms(pending), pending.count])));
+    Ok(claimed.chain(new.into_iter().flatten().map(|id| (id, reads.claim_ms.map(|_| [0, 0])))).collect())
 }
 
 /// What a pending entry stores in addition to the names of group and consumer: id, delivery time, count.
 const PENDING_BYTES: usize = 32;
 
 /// Give a consumer what its group has not read yet; None if that is nothing.
-fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads) -> Result<Option<Vec<StreamId>>, Fail> {
+fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: usize) -> Result<Option<Vec<StreamId>>, Fail> {
     let (name, consumer) = reads.group.expect("it was asked for");
     let mut group = owner.group(large, name).expect("it was seen");
     let Some(first) = group.last.next() else { return Ok(None) };
     let ranks = owner.entry_ranks(large, first, StreamId::MAX);
-    let items = owner.known_order(large).range(ranks).take(reads.most);
+    let items = owner.known_order(large).range(ranks).take(most);
     let mut ids: Vec<StreamId> = items.map(|item| owner.entry_id(item)).collect();
     if ids.is_empty() {
         return Ok(None);

@@ -1,14 +1,16 @@
-//! Commands on streams. Consumer groups are in `stream_groups` and `stream_claims`, XINFO is in `stream_info`.
+//! Commands on streams. Consumer groups are in `stream_groups` and `stream_claims`, deletion is in `stream_deletion`, XINFO in `stream_info`.
 
 use super::reply::Sink;
-use super::stream_args::{count_arg, end_arg, id_arg, ids_arg, new_id_arg, start_arg, Changes, Keep, Trim};
+use super::stream_args::{count_arg, end_arg, id_arg, new_id_arg, start_arg, Changes};
+use super::stream_deletion::{delete, delete_by_policy, trim};
 use super::table::Command;
-use super::{events, stream_claims, stream_groups, stream_info, Args, Fail};
+use super::{stream_claims, stream_groups, stream_info, Args, Fail};
 use crate::compact::Compact;
 use crate::layout::{Kind, MAX_NODE};
 use crate::owner::large::{Large, Opened};
 use crate::owner::stream::{entry_value, StreamId};
 use crate::owner::Owner;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -21,6 +23,8 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         }
         Command::Xrange | Command::Xrevrange => range(owner, args, command == Command::Xrevrange, out),
         Command::Xdel => delete(owner, args, out),
+        Command::Xdelex => delete_by_policy(owner, args, None, out),
+        Command::Xackdel => delete_by_policy(owner, args, Some(args[2]), out),
         Command::Xtrim => {
             let changes = Changes::parse(args, false)?;
             let gone = match (stream(owner, args[1])?, changes.trim) {
@@ -48,13 +52,20 @@ pub(super) fn stream(owner: &mut Owner, key: &[u8]) -> Result<Option<Large>, Fai
 }
 
 pub(super) fn write_id(id: StreamId, out: &mut impl Sink) {
-    out.bytes(id.to_string().as_bytes());
+    let mut text = SmallVec::<[u8; 64]>::from_slice(itoa::Buffer::new().format(id.ms).as_bytes());
+    text.push(b'-');
+    text.extend_from_slice(itoa::Buffer::new().format(id.seq).as_bytes());
+    out.bytes(&text);
 }
 
 /// `[id, [field, value, ...]]`
 pub(super) fn write_entry(id: StreamId, value: &[u8], out: &mut impl Sink) {
     out.array(2);
     write_id(id, out);
+    write_fields(value, out);
+}
+
+pub(super) fn write_fields(value: &[u8], out: &mut impl Sink) {
     let Some(fields) = Compact::parse(value) else {
         return out.array(0);
     };
@@ -136,6 +147,23 @@ fn add_to(
     Ok(id)
 }
 
+/// Append entries with generated ids as one group, which writes the state and the root once. Not for active-active nodes.
+pub(super) fn add_all(owner: &mut Owner, key: &[u8], large: &Large, values: &[Vec<u8>]) -> Result<Vec<StreamId>, Fail> {
+    let mut state = owner.stream_state(large);
+    let mut ids = Vec::with_capacity(values.len());
+    for _ in values {
+        state.last = next_id(state.last, None, owner.now_ms, 0)?;
+        ids.push(state.last);
+    }
+    state.added += values.len() as u64;
+    owner.grouped(|owner| {
+        ids.iter().zip(values).try_for_each(|(&id, value)| owner.put_entry_of(large, id, value))?;
+        owner.put_stream_state(large, state)?;
+        owner.put_root(key, large)
+    })?;
+    Ok(ids)
+}
+
 /// The first id after another whose sequence number tells the node: where several write, no two make the same.
 fn next_of_node(last: StreamId, node: u16) -> Option<StreamId> {
     const NODES: u64 = MAX_NODE as u64 + 1;
@@ -170,61 +198,6 @@ fn next_id(last: StreamId, wanted: Option<(u64, Option<u64>)>, now_ms: u64, node
         ));
     }
     Ok(id)
-}
-
-/// Delete the oldest entries; how many.
-fn trim(owner: &mut Owner, key: &[u8], large: &Large, by: Trim) -> Result<usize, Fail> {
-    let count = owner.entry_count(large);
-    let doomed = match by.keep {
-        Keep::Newest(most) => count.saturating_sub(most),
-        Keep::From(id) => id
-            .previous()
-            .map_or(0, |last| owner.entry_ranks(large, StreamId::default(), last).end),
-    };
-    let gone = (owner.stream_state(large).added as usize).saturating_sub(count);
-    let doomed = by.among(count, doomed, owner.compact_limits.stream_node(), gone);
-    if doomed == 0 {
-        return Ok(0);
-    }
-    let ids: Vec<StreamId> = owner
-        .known_order(large)
-        .range(0..doomed)
-        .map(|item| owner.entry_id(item))
-        .collect();
-    owner.event = events::event("xtrim");
-    owner.several(doomed + 1, |owner| {
-        ids.iter().for_each(|&id| {
-            owner.remove_entry(large, id);
-        });
-        owner.put_root(key, large)?;
-        Ok::<_, Fail>(())
-    })?;
-    Ok(doomed)
-}
-
-fn delete(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let Some(large) = stream(owner, args[1])? else {
-        out.int(0);
-        return Ok(());
-    };
-    let ids = ids_arg(&args[2..])?;
-    let gone = owner.several(ids.len() + 1, |owner| {
-        let mut state = owner.stream_state(&large);
-        let mut gone = 0;
-        for &id in &ids {
-            if owner.remove_entry(&large, id) {
-                gone += 1;
-                state.max_deleted = state.max_deleted.max(id);
-            }
-        }
-        if gone > 0 {
-            owner.put_stream_state(&large, state)?;
-            owner.put_root(args[1], &large)?;
-        }
-        Ok::<_, Fail>(gone)
-    })?;
-    out.int(gone);
-    Ok(())
 }
 
 fn set_id(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -317,6 +290,8 @@ pub struct Reads<'a> {
     pub most: usize,
     pub no_ack: bool,
     pub block_ms: Option<u64>,
+    /// CLAIM: pending entries that were idle for so many ms are delivered first.
+    pub claim_ms: Option<u64>,
     /// Group and consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub keys: &'a [&'a [u8]],
@@ -330,6 +305,7 @@ impl<'a> Reads<'a> {
             most: usize::MAX,
             no_ack: false,
             block_ms: None,
+            claim_ms: None,
             group: None,
             keys: &[],
             ids: &[],
@@ -366,6 +342,16 @@ impl<'a> Reads<'a> {
                     }
                     reads.group = Some((args[at + 1], args[at + 2]));
                     at += 2;
+                }
+                b"claim" if more > 0 => {
+                    if !of_group {
+                        return Err(Fail::err(
+                            "The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+                        ));
+                    }
+                    at += 1;
+                    let ms = super::number::parse_int(args[at]).ok_or_else(|| Fail::err("min-idle-time is not an integer or out of range"))?;
+                    reads.claim_ms = Some(u64::try_from(ms).map_err(|_| Fail::err("min-idle-time must be a positive integer"))?);
                 }
                 b"noack" => {
                     if !of_group {

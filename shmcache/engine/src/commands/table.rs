@@ -50,7 +50,7 @@ pub struct Spec {
     /// First key, last key, step: counted from the name; (0, 0, 0) without keys; last -1 is the last argument.
     /// A first key that is not 1 has a subcommand or operation before it (OBJECT ENCODING key, BITOP AND destination ...).
     pub keys: (i32, i32, i32),
-    /// Position of the argument that says how many keys follow it; 0: there is none.
+    /// Position of the argument that says how many keys follow it; 0: there is none. The step of `keys` applies to them too.
     pub numkeys: usize,
     pub keys_after: Option<KeysAfter>,
     /// Keys that only some options name.
@@ -133,7 +133,7 @@ commands! {
     Bitcount    "BITCOUNT"    -2 (1 1 1) [READONLY | LOCAL] "none" "read" "bitmap" "" PLAIN "" "<key> [<start> <end> [BYTE|BIT]]" "Count the set bits in a string.";
     Bitfield    "BITFIELD"    -2 (1 1 1) [WRITE | DENYOOM] "none" "write" "bitmap" "" PLAIN "setbit" "<key> [GET <type> <offset> | SET <type> <offset> <value> | INCRBY <type> <offset> <increment> | OVERFLOW (WRAP|SAT|FAIL)] ..." "Read and write integers of any bit width inside a string.";
     BitfieldRo  "BITFIELD_RO" -2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "bitmap" "" PLAIN "" "<key> [GET <type> <offset>] ..." "Read integers of any bit width from a string.";
-    Bitop       "BITOP"       -4 (2 -1 1) [WRITE | DENYOOM] "none" "write" "bitmap" "OW update, RO access" PLAIN "set" "(AND|OR|XOR|NOT) <destination> <key> [<key> ...]" "Combine strings bit by bit, store the result and return its length.";
+    Bitop       "BITOP"       -4 (2 -1 1) [WRITE | DENYOOM] "none" "write" "bitmap" "OW update, RO access" PLAIN "set" "(AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE) <destination> <key> [<key> ...]" "Combine strings bit by bit, store the result and return its length.";
     Bitpos      "BITPOS"      -3 (1 1 1) [READONLY | LOCAL] "none" "read" "bitmap" "" PLAIN "" "<key> <bit> [<start> [<end> [BYTE|BIT]]]" "Return the position of the first bit with the given value.";
     Blmove      "BLMOVE"       6 (1 2 1) [WRITE | DENYOOM | BLOCKING] "none" "list" "list" "RW access delete, RW insert" PLAIN "" "<source> <destination> (LEFT|RIGHT) (LEFT|RIGHT) <timeout>" "Like LMOVE, but block until the source has an element.";
     Blmpop      "BLMPOP"      -5 (count 2) [WRITE | BLOCKING] "none" "list" "list" "RW access delete" FIRST_ELEMENTS "" "<timeout> <numkeys> <key> [<key> ...] (LEFT|RIGHT) [COUNT <count>]" "Like LMPOP, but block until one of the lists has an element.";
@@ -149,7 +149,9 @@ commands! {
     Decr        "DECR"         2 (1 1 1) [WRITE | FAST | DENYOOM] "none" "counter" "string" "" PLAIN "incrby" "<key>" "Subtract 1 from an integer and return the result.";
     Decrby      "DECRBY"       3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "counter" "string" "" PLAIN "incrby" "<key> <decrement>" "Subtract from an integer and return the result.";
     Del         "DEL"         -2 (1 -1 1) [WRITE | IDEMPOTENT] "sum" "keyspace" "generic" "RM delete" PLAIN "" "<key> [<key> ...]" "Delete keys and return how many existed.";
-    Delex       "DELEX"       -2 (1 1 1) [WRITE | FAST] "none" "write" "string" "RW access delete" PLAIN "" "<key> [IFEQ <value> | IFNE <value>]" "Delete a key, optionally only if its value equals or differs from the given one.";
+    Delex       "DELEX"       -2 (1 1 1) [WRITE | FAST] "none" "write" "string" "RW access delete" PLAIN "" "<key> [IFEQ <value> | IFNE <value> | IFDEQ <digest> | IFDNE <digest>]" "Delete a key, optionally only if its value or digest equals or differs from the given one.";
+    Delifeq     "DELIFEQ"      3 (1 1 1) [WRITE | FAST] "none" "write" "string" "RW access delete" PLAIN "" "<key> <value>" "Delete a string if it equals the given value.";
+    Digest      "DIGEST"       2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "string" "" PLAIN "" "<key>" "Return the XXH3 hash of a string as 16 hexadecimal digits, for IFDEQ and IFDNE.";
     Dump        "DUMP"         2 (1 1 1) [READONLY] "none" "keyspace" "generic" "" PLAIN "" "<key>" "Serialize a key's value for RESTORE.";
     Echo        "ECHO"         2 () [READONLY | FAST] "any" "server" "connection" "" PLAIN "" "<message>" "Return the message.";
     Exists      "EXISTS"      -2 (1 -1 1) [READONLY | FAST | LOCAL] "sum" "read" "generic" "RO" PLAIN "" "<key> [<key> ...]" "Count how many of the keys exist. A repeated key counts each time.";
@@ -199,7 +201,7 @@ commands! {
     Hrandfield  "HRANDFIELD"  -2 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" SOME_FIELDS "" "<key> [<count> [WITHVALUES]]" "Return random fields of a hash. A negative count allows repeats.";
     Hscan       "HSCAN"       -3 (1 1 1) [READONLY] "none" "hash" "hash" "" HASH_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOVALUES]" "Return the next batch of a hash's fields and values, and a new cursor.";
     Hset        "HSET"        -4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> <field> <value> [<field> <value> ...]" "Set hash fields and return how many are new.";
-    Hsetex      "HSETEX"      -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> [FNX|FXX] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL] FIELDS <numfields> <field> <value> [<field> <value> ...]" "Set hash fields with a TTL. Return 1 if they were set.";
+    Hsetex      "HSETEX"      -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> [NX|XX] [FNX|FXX] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL] FIELDS <numfields> <field> <value> [<field> <value> ...]" "Set hash fields with a TTL. Return 1 if they were set.";
     Hsetnx      "HSETNX"       4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW insert" PLAIN "hset" "<key> <field> <value>" "Set a hash field unless it exists.";
     Hstrlen     "HSTRLEN"      3 (1 1 1) [READONLY | FAST | LOCAL] "none" "hash" "hash" "RO" PLAIN "" "<key> <field>" "Return the length of a hash field's value in bytes.";
     Httl        "HTTL"        -5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "<key> FIELDS <numfields> <field> [<field> ...]" "Return the TTLs of hash fields in seconds: -1 without a TTL, -2 if the field is missing.";
@@ -228,8 +230,9 @@ commands! {
     Ltrim       "LTRIM"        4 (1 1 1) [WRITE] "none" "list" "list" "RW delete" OK "ltrim" "<key> <start> <stop>" "Keep only a range of a list. Both ends are inclusive.";
     Memory      "MEMORY"      -2 (2 2 1) [READONLY] "none" "keyspace" "server" "" PLAIN "" "<subcommand> [<arg> ...]" "Inspect memory use.";
     Mget        "MGET"        -2 (1 -1 1) [READONLY | FAST | LOCAL] "values" "read" "string" "" PLAIN "" "<key> [<key> ...]" "Return the string values of several keys.";
-    Move        "MOVE"         3 (1 1 1) [WRITE | FAST] "none" "keyspace" "generic" "" TRUTH "" "<key> <db>" "Move a key to another database, unless it already exists there.";
+    Move        "MOVE"         3 (1 1 1) [WRITE | FAST] "none" "keyspace" "generic" "" TRUTH "move" "<key> <db>" "Move a key to another database, unless it already exists there.";
     Mset        "MSET"        -3 (1 -1 2) [WRITE | DENYOOM | IDEMPOTENT] "pairs" "write" "string" "OW update" OK "set" "<key> <value> [<key> <value> ...]" "Set several string values atomically.";
+    Msetex      "MSETEX"      -4 (0 0 2 count 1) [WRITE | DENYOOM] "none" "write" "string" "OW update" PLAIN "set" "<numkeys> <key> <value> [<key> <value> ...] [NX|XX] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL]" "Set several string values atomically, with a condition on all keys and a TTL. Return 1 if they were set.";
     Msetnx      "MSETNX"      -3 (1 -1 2) [WRITE | DENYOOM] "none" "write" "string" "OW insert" TRUTH "set" "<key> <value> [<key> <value> ...]" "Set several string values, but only if none of the keys exists.";
     Object      "OBJECT"      -2 (2 2 1) [READONLY] "none" "keyspace" "generic" "" PLAIN "" "<subcommand> [<arg> ...]" "Inspect how a key is stored and used.";
     Persist     "PERSIST"      2 (1 1 1) [WRITE | FAST] "none" "expiry" "generic" "RW update" TRUTH "persist" "<key>" "Remove a key's TTL.";
@@ -255,7 +258,7 @@ commands! {
     Scard       "SCARD"        2 (1 1 1) [READONLY | FAST | LOCAL] "none" "set" "set" "RO" PLAIN "" "<key>" "Return the number of members in a set.";
     Sdiff       "SDIFF"       -2 (1 -1 1) [READONLY] "none" "set" "set" "" SET "" "<key> [<key> ...]" "Return the members of the first set that are in none of the others.";
     Sdiffstore  "SDIFFSTORE"  -3 (1 -1 1) [WRITE | DENYOOM] "none" "set" "set" "OW update, RO access" PLAIN "sdiffstore" "<destination> <key> [<key> ...]" "Store the result of SDIFF and return its size.";
-    Set         "SET"         -3 (1 1 1) [WRITE | DENYOOM] "none" "write" "string" "" OK "set" "<key> <value> [NX [WAIT <milliseconds>] | XX | IFEQ <value> | IFNE <value> | IFSTAMP <stamp>] [GET] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL]" "Set a string value, optionally with a condition and a TTL.";
+    Set         "SET"         -3 (1 1 1) [WRITE | DENYOOM] "none" "write" "string" "" OK "set" "<key> <value> [NX [WAIT <milliseconds>] | XX | IFEQ <value> | IFNE <value> | IFDEQ <digest> | IFDNE <digest> | IFSTAMP <stamp>] [GET] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL]" "Set a string value, optionally with a condition and a TTL.";
     Setbit      "SETBIT"       4 (1 1 1) [WRITE | DENYOOM] "none" "write" "bitmap" "" PLAIN "setbit" "<key> <offset> <bit>" "Set or clear one bit of a string and return its previous value.";
     Setex       "SETEX"        4 (1 1 1) [WRITE | DENYOOM] "none" "write" "string" "OW update" OK "set" "<key> <seconds> <value>" "Set a string value with a TTL in seconds.";
     Setnx       "SETNX"        3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "write" "string" "OW insert" TRUTH "set" "<key> <value>" "Set a string value unless the key exists.";
@@ -284,20 +287,22 @@ commands! {
     Unlease     "UNLEASE"      2 () [WRITE | IDEMPOTENT | ALL_SHARDS] "sum" "keyspace" "server dangerous keyspace" "" PLAIN "" "<prefix>" "Invalidate the load leases of all keys with a prefix and return their number.";
     Unlink      "UNLINK"      -2 (1 -1 1) [WRITE | FAST | IDEMPOTENT] "sum" "keyspace" "generic" "RM delete" PLAIN "" "<key> [<key> ...]" "The same as DEL.";
     Xack        "XACK"        -4 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "stream" "stream" "RW update" PLAIN "" "<key> <group> <id> [<id> ...]" "Acknowledge stream entries for a consumer group and return how many were pending.";
-    Xadd        "XADD"        -5 (1 1 1) [WRITE | FAST | DENYOOM] "none" "stream" "stream" "RW update" PLAIN "xadd" "<key> [NOMKSTREAM] [(MAXLEN|MINID) [=|~] <threshold> [LIMIT <count>]] (*|<id>) <field> <value> [<field> <value> ...]" "Add an entry to a stream and return its ID.";
+    Xackdel     "XACKDEL"     -6 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW update delete" PLAIN "xdel" "<key> <group> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]" "Acknowledge and delete stream entries. Each entry's reply is 1 (deleted), 2 (kept for another group) or -1 (not pending).";
+    Xadd        "XADD"        -5 (1 1 1) [WRITE | FAST | DENYOOM] "none" "stream" "stream" "RW update" PLAIN "xadd" "<key> [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [(MAXLEN|MINID) [=|~] <threshold> [LIMIT <count>]] (*|<id>) <field> <value> [<field> <value> ...]" "Add an entry to a stream and return its ID.";
     Xautoclaim  "XAUTOCLAIM"  -6 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW delete" AUTOCLAIMED "" "<key> <group> <consumer> <min-idle-milliseconds> <start> [COUNT <count>] [JUSTID]" "Transfer the next idle pending entries to a consumer. Return a cursor, the entries and the IDs of deleted entries.";
     Xclaim      "XCLAIM"      -6 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW update" CLAIMED "" "<key> <group> <consumer> <min-idle-milliseconds> <id> [<id> ...] [IDLE <milliseconds>] [TIME <unix-milliseconds>] [RETRYCOUNT <count>] [FORCE] [JUSTID] [LASTID <id>]" "Transfer the given pending entries to a consumer.";
     Xdel        "XDEL"        -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "stream" "stream" "RW delete" PLAIN "xdel" "<key> <id> [<id> ...]" "Delete stream entries and return how many existed.";
+    Xdelex      "XDELEX"      -5 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW delete" PLAIN "xdel" "<key> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]" "Delete stream entries. DELREF also removes them from pending lists, and ACKED keeps those that a group still needs. Each entry's reply is 1 (deleted), 2 (kept) or -1 (missing).";
     Xgroup      "XGROUP"      -2 (2 2 1) [WRITE] "none" "stream" "stream" "" OK "" "<subcommand> [<arg> ...]" "Manage consumer groups.";
     Xinfo       "XINFO"       -2 (2 2 1) [READONLY] "none" "stream" "stream" "" ABOUT_STREAM "" "<subcommand> [<arg> ...]" "Inspect streams, consumer groups and consumers.";
     Xlen        "XLEN"         2 (1 1 1) [READONLY | FAST] "none" "stream" "stream" "RO" PLAIN "" "<key>" "Return the number of entries in a stream.";
     Xpending    "XPENDING"    -3 (1 1 1) [READONLY] "none" "stream" "stream" "" PENDING "" "<key> <group> [[IDLE <milliseconds>] <start> <end> <count> [<consumer>]]" "Summarize or list the entries that a consumer group has not acknowledged.";
     Xrange      "XRANGE"      -4 (1 1 1) [READONLY] "none" "stream" "stream" "" RANGE "" "<key> <start> <end> [COUNT <count>]" "Return the stream entries in a range of IDs. - and + are the lowest and the highest ID.";
     Xread       "XREAD"       -4 (after STREAMS) [READONLY | BLOCKING] "none" "stream" "stream" "" READ "" "[COUNT <count>] [BLOCK <milliseconds>] STREAMS <key> [<key> ...] <id> [<id> ...]" "Read the entries after the given IDs, optionally blocking. The ID $ selects only new entries, and + the last entry.";
-    Xreadgroup  "XREADGROUP"  -7 (after GROUP_STREAMS) [WRITE | BLOCKING] "none" "stream" "stream" "RO access" READ "" "GROUP <group> <consumer> [COUNT <count>] [BLOCK <milliseconds>] [NOACK] STREAMS <key> [<key> ...] <id> [<id> ...]" "Read entries as a consumer of a group. The ID > selects entries that the group has not received yet.";
+    Xreadgroup  "XREADGROUP"  -7 (after GROUP_STREAMS) [WRITE | BLOCKING] "none" "stream" "stream" "RO access" READ "" "GROUP <group> <consumer> [COUNT <count>] [BLOCK <milliseconds>] [CLAIM <min-idle-milliseconds>] [NOACK] STREAMS <key> [<key> ...] <id> [<id> ...]" "Read entries as a consumer of a group. The ID > selects entries that the group has not received yet.";
     Xrevrange   "XREVRANGE"   -4 (1 1 1) [READONLY] "none" "stream" "stream" "" RANGE "" "<key> <end> <start> [COUNT <count>]" "Like XRANGE, from the highest ID to the lowest.";
     Xsetid      "XSETID"      -3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "stream" "stream" "RW update" OK "xsetid" "<key> <id> [ENTRIESADDED <count>] [MAXDELETEDID <id>]" "Set the last ID of a stream.";
-    Xtrim       "XTRIM"       -4 (1 1 1) [WRITE] "none" "stream" "stream" "RW delete" PLAIN "" "<key> (MAXLEN|MINID) [=|~] <threshold> [LIMIT <count>]" "Delete the oldest entries of a stream and return their number.";
+    Xtrim       "XTRIM"       -4 (1 1 1) [WRITE] "none" "stream" "stream" "RW delete" PLAIN "" "<key> (MAXLEN|MINID) [=|~] <threshold> [LIMIT <count>] [KEEPREF|DELREF|ACKED]" "Delete the oldest entries of a stream and return their number.";
     Zadd        "ZADD"        -4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "zset" "sorted-set" "RW update" SCORE "zadd" "<key> [NX|XX] [GT|LT] [CH] [INCR] <score> <member> [<score> <member> ...]" "Add members to a sorted set or update their scores. Return how many are new.";
     Zcard       "ZCARD"        2 (1 1 1) [READONLY | FAST | LOCAL] "none" "zset" "sorted-set" "RO" PLAIN "" "<key>" "Return the number of members in a sorted set.";
     Zcount      "ZCOUNT"       4 (1 1 1) [READONLY | FAST | LOCAL] "none" "zset" "sorted-set" "" PLAIN "" "<key> <min> <max>" "Count the members in a score range.";
@@ -326,7 +331,7 @@ commands! {
     Zrevrangebylex "ZREVRANGEBYLEX" -4 (1 1 1) [READONLY | LOCAL] "none" "zset" "sorted-set" "" PLAIN "" "<key> <max> <min> [LIMIT <offset> <count>]" "Like ZRANGEBYLEX, in descending order.";
     Zrevrangebyscore "ZREVRANGEBYSCORE" -4 (1 1 1) [READONLY | LOCAL] "none" "zset" "sorted-set" "" MEMBERS "" "<key> <max> <min> [WITHSCORES] [LIMIT <offset> <count>]" "Like ZRANGEBYSCORE, in descending order.";
     Zrevrank    "ZREVRANK"    -3 (1 1 1) [READONLY | FAST | LOCAL] "none" "zset" "sorted-set" "" RANK "" "<key> <member> [WITHSCORE]" "Return a member's rank, counted from the highest score.";
-    Zscan       "ZSCAN"       -3 (1 1 1) [READONLY] "none" "zset" "sorted-set" "" ZSET_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>]" "Return the next batch of a sorted set's members and scores, and a new cursor.";
+    Zscan       "ZSCAN"       -3 (1 1 1) [READONLY] "none" "zset" "sorted-set" "" ZSET_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOSCORES]" "Return the next batch of a sorted set's members and scores, and a new cursor.";
     Zscore      "ZSCORE"       3 (1 1 1) [READONLY | FAST | LOCAL] "none" "zset" "sorted-set" "" SCORE "" "<key> <member>" "Return a member's score.";
     Zunion      "ZUNION"      -3 (count 1) [READONLY] "none" "zset" "sorted-set" "" MEMBERS "" "<numkeys> <key> [<key> ...] [WEIGHTS <weight> [<weight> ...]] [AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]" "Return the union of sorted sets.";
     Zunionstore "ZUNIONSTORE" -4 (1 1 1 count 2) [WRITE | DENYOOM] "none" "zset" "sorted-set" "OW update, RO access" PLAIN "zunionstore" "<destination> <numkeys> <key> [<key> ...] [WEIGHTS <weight> [<weight> ...]] [AGGREGATE (SUM|MIN|MAX)]" "Store the union of sorted sets and return its size.";

@@ -5,7 +5,7 @@ use super::number::{float_arg, format_float, int_arg, Decimal};
 use super::reply::Sink;
 use super::sweep::Sweep;
 use super::table::Command;
-use super::{assign, bitfield, bits, expect_string, hyperloglog, Args, Fail};
+use super::{assign, bitfield, bits, conditions, expect_string, hyperloglog, Args, Fail};
 use crate::layout::{Kind, MAX_VALUE_BYTES};
 use crate::owner::{Entry, Owner, Refused};
 
@@ -55,7 +55,9 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             out.int(count as i64);
             Ok(())
         }
-        Command::Delex => delex(owner, args).map(|is_deleted| out.flag(is_deleted)),
+        Command::Msetex => assign::msetex(owner, args).map(|is_set| out.flag(is_set)),
+        Command::Delex => conditions::delex(owner, args).map(|is_deleted| out.flag(is_deleted)),
+        Command::Delifeq => conditions::delifeq(owner, args).map(|is_deleted| out.flag(is_deleted)),
         Command::Incr => increment(owner, args[1], 1, out),
         Command::Decr => increment(owner, args[1], -1, out),
         Command::Incrby => increment(owner, args[1], int_arg(args[2])?, out),
@@ -131,21 +133,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         }
         other => unreachable!("{other:?} is no writing command"),
     }
-}
-
-fn delex(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
-    let (key, condition, value) = match *args {
-        [_, key] => return Ok(owner.remove(key)),
-        [_, key, condition, value] => (key, condition, value),
-        _ => return Err(Fail::err("wrong number of arguments for 'delex' command")),
-    };
-    let Some(entry) = owner.lookup(key) else { return Ok(false) };
-    expect_string(entry.meta.kind_code()).map_err(|_| Fail::err("Key should be of string type if conditions are specified"))?;
-    let if_equal = condition.eq_ignore_ascii_case(b"ifeq");
-    if !if_equal && !condition.eq_ignore_ascii_case(b"ifne") {
-        return Err(Fail::err("Invalid condition. Use IFEQ or IFNE"));
-    }
-    Ok((owner.value(&entry) == value) == if_equal && owner.remove(key))
 }
 
 // ---------------------------------------------------------------- helpers

@@ -14,7 +14,7 @@ use crate::owner::large::{score_of, Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 
 #[derive(Clone, Copy, PartialEq)]
-enum Operation {
+pub enum Operation {
     Union,
     Intersection,
     Difference,
@@ -47,7 +47,7 @@ fn finite_or_zero(value: f64) -> f64 {
 }
 
 /// What the options say.
-struct Options {
+pub struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     scores: bool,
@@ -99,46 +99,66 @@ impl Options {
     }
 }
 
-pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let (operation, name, stores) = match command {
-        Command::Zunion => (Operation::Union, "zunion", false),
-        Command::Zunionstore => (Operation::Union, "zunionstore", true),
-        Command::Zinter => (Operation::Intersection, "zinter", false),
-        Command::Zinterstore => (Operation::Intersection, "zinterstore", true),
-        Command::Zintercard => (Operation::Intersection, "zintercard", false),
-        Command::Zdiff => (Operation::Difference, "zdiff", false),
-        Command::Zdiffstore => (Operation::Difference, "zdiffstore", true),
-        other => unreachable!("{other:?} is no zset command"),
-    };
-    let counts = command == Command::Zintercard;
-    let at = 1 + stores as usize;
-    let count = int_arg(args[at])?;
-    if count < 1 {
-        return Err(Fail::err(format!("at least 1 input key is needed for '{name}' command")));
+/// A command up to its options, which are parsed after the types of its keys are checked.
+pub struct Request<'a> {
+    pub operation: Operation,
+    pub keys: &'a Args<'a>,
+    options: &'a Args<'a>,
+    stores: bool,
+    counts: bool,
+}
+
+impl<'a> Request<'a> {
+    pub fn parse(command: Command, args: &'a Args<'a>) -> Result<Request<'a>, Fail> {
+        let (operation, name, stores) = match command {
+            Command::Zunion => (Operation::Union, "zunion", false),
+            Command::Zunionstore => (Operation::Union, "zunionstore", true),
+            Command::Zinter => (Operation::Intersection, "zinter", false),
+            Command::Zinterstore => (Operation::Intersection, "zinterstore", true),
+            Command::Zintercard => (Operation::Intersection, "zintercard", false),
+            Command::Zdiff => (Operation::Difference, "zdiff", false),
+            Command::Zdiffstore => (Operation::Difference, "zdiffstore", true),
+            other => unreachable!("{other:?} is no zset command"),
+        };
+        let at = 1 + stores as usize;
+        let count = int_arg(args[at])?;
+        if count < 1 {
+            return Err(Fail::err(format!("at least 1 input key is needed for '{name}' command")));
+        }
+        let (keys, options) = args[at + 1..].split_at_checked(count as usize).ok_or_else(Fail::syntax)?;
+        let counts = command == Command::Zintercard;
+        Ok(Request { operation, keys, options, stores, counts })
     }
-    let rest = &args[at + 1..];
-    let count = usize::try_from(count)
-        .ok()
-        .filter(|&count| count <= rest.len())
-        .ok_or_else(Fail::syntax)?;
-    let (keys, rest) = rest.split_at(count);
-    let sources = open_all(owner, keys)?;
-    let options = Options::parse(rest, count, operation, stores, counts)?;
-    let mut all = match operation {
-        Operation::Union => union(owner, &sources, &options),
-        Operation::Intersection => intersection(owner, &sources, &options),
-        Operation::Difference => difference(owner, &sources),
-    };
-    if counts {
-        out.int(all.len() as i64);
-        return Ok(());
+
+    pub fn options(&self) -> Result<Options, Fail> {
+        Options::parse(self.options, self.keys.len(), self.operation, self.stores, self.counts)
     }
-    sort(&mut all);
-    if !stores {
+
+    /// Write the reply, or return the members to store.
+    pub fn combine<'s>(&self, owner: &'s Owner, sources: &[Source<'s>], options: &Options, out: &mut impl Sink) -> Option<Vec<Scored<'s>>> {
+        let mut all = match self.operation {
+            Operation::Union => union(owner, sources, options),
+            Operation::Intersection => intersection(owner, sources, options),
+            Operation::Difference => difference(owner, sources),
+        };
+        if self.counts {
+            out.int(all.len() as i64);
+            return None;
+        }
+        sort(&mut all);
+        if self.stores {
+            return Some(all);
+        }
         out.array(all.len() * (1 + options.scores as usize));
         all.into_iter().for_each(|one| write_one(one, options.scores, out));
-        return Ok(());
+        None
     }
+}
+
+pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let request = Request::parse(command, args)?;
+    let sources = open_all(owner, request.keys)?;
+    let Some(all) = request.combine(owner, &sources, &request.options()?, out) else { return Ok(()) };
     let elements: Vec<Element> = all.into_iter().map(element_of).collect();
     if elements.is_empty() {
         owner.event = event("del");
@@ -148,14 +168,18 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
-enum Source {
+pub type Member = (f64, Vec<u8>);
+
+pub enum Source<'a> {
+    /// The size of a key in any shard, and those of its members that can affect the result.
+    Fetched(usize, &'a [Member]),
     Missing,
     Compact(Kind, Entry),
     Large(Large),
 }
 
 /// The sources, all looked at before any is read: what has expired goes now, and no entry moves later.
-fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Source>, Fail> {
+fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Source<'static>>, Fail> {
     for key in keys {
         owner.lookup(key);
     }
@@ -181,18 +205,20 @@ fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Source>, Fail> {
     Ok(sources)
 }
 
-impl Source {
+impl<'a> Source<'a> {
     fn len(&self, owner: &Owner) -> usize {
         match self {
             Source::Missing => 0,
+            Source::Fetched(size, _) => *size,
             Source::Compact(_, entry) => owner.small(entry).count,
             Source::Large(large) => owner.known_order(large).len(),
         }
     }
 
-    fn each<'a>(&self, owner: &'a Owner) -> Box<dyn Iterator<Item = Scored<'a>> + 'a> {
+    fn each(&self, owner: &'a Owner) -> Box<dyn Iterator<Item = Scored<'a>> + 'a> {
         match *self {
             Source::Missing => Box::new(std::iter::empty()),
+            Source::Fetched(_, members) => Box::new(members.iter().map(|(score, name)| (*score, &name[..]))),
             Source::Compact(Kind::Set, entry) => Box::new(owner.small(&entry).strings().map(|member| (1.0, member))),
             Source::Compact(_, entry) => Box::new(owner.small(&entry).scored()),
             Source::Large(large) => {
@@ -206,7 +232,7 @@ impl Source {
     }
 
     /// For looking members up.
-    fn table<'a>(&self, owner: &'a Owner) -> Scores<'a> {
+    fn table(&self, owner: &'a Owner) -> Scores<'a> {
         match self {
             Source::Large(large) => Scores::Parts(*large),
             _ => Scores::Known(self.each(owner).map(|(score, member)| (member, score)).collect()),
@@ -232,13 +258,13 @@ impl Scores<'_> {
 }
 
 /// The sources with their weights, those of fewest members first, as Redis adds them up.
-fn by_size<'s>(owner: &Owner, sources: &'s [Source], options: &Options) -> Vec<(&'s Source, f64)> {
+fn by_size<'s, 'a>(owner: &Owner, sources: &'s [Source<'a>], options: &Options) -> Vec<(&'s Source<'a>, f64)> {
     let mut sorted: Vec<_> = sources.iter().zip(options.weights.iter().copied()).collect();
     sorted.sort_by_key(|(source, _)| source.len(owner));
     sorted
 }
 
-fn union<'a>(owner: &'a Owner, sources: &[Source], options: &Options) -> Vec<Scored<'a>> {
+fn union<'a>(owner: &'a Owner, sources: &[Source<'a>], options: &Options) -> Vec<Scored<'a>> {
     let mut sums: NameMap<f64> = NameMap::default();
     for (source, weight) in by_size(owner, sources, options) {
         for (score, member) in source.each(owner) {
@@ -251,7 +277,7 @@ fn union<'a>(owner: &'a Owner, sources: &[Source], options: &Options) -> Vec<Sco
     sums.into_iter().map(|(member, score)| (score, member)).collect()
 }
 
-fn intersection<'a>(owner: &'a Owner, sources: &[Source], options: &Options) -> Vec<Scored<'a>> {
+fn intersection<'a>(owner: &'a Owner, sources: &[Source<'a>], options: &Options) -> Vec<Scored<'a>> {
     let sorted = by_size(owner, sources, options);
     let Some((&(first, weight), others)) = sorted.split_first() else {
         return Vec::new();
@@ -272,7 +298,7 @@ fn intersection<'a>(owner: &'a Owner, sources: &[Source], options: &Options) -> 
 }
 
 /// The first's members that no other has.
-fn difference<'a>(owner: &'a Owner, sources: &[Source]) -> Vec<Scored<'a>> {
+fn difference<'a>(owner: &'a Owner, sources: &[Source<'a>]) -> Vec<Scored<'a>> {
     let mut left: NameMap<f64> = sources[0].each(owner).map(|(score, member)| (member, score)).collect();
     for source in &sources[1..] {
         if left.is_empty() {

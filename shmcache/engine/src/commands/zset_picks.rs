@@ -15,11 +15,11 @@ use crate::owner::large::{Large, Opened};
 use crate::owner::order::Item;
 use crate::owner::Owner;
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT n].
+/// ZSCAN key cursor [MATCH pattern] [COUNT n] [NOSCORES].
 pub fn scan(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let cursor = cursor_arg(args[2])?;
     match owner.open(args[1], Kind::Zset)? {
-        Opened::Missing => write_step(0, &[], out),
+        Opened::Missing => write_step(0, &[], true, out),
         Opened::Compact(entry) => {
             let options = Options::parse(&args[3..], Kind::Zset)?;
             let all: Vec<Scored> = owner
@@ -27,14 +27,14 @@ pub fn scan(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), F
                 .scored()
                 .filter(|(_, member)| options.keeps(member))
                 .collect();
-            write_step(0, &all, out);
+            write_step(0, &all, options.values, out);
         }
         Opened::Large(large) => {
             let options = Options::parse(&args[3..], Kind::Zset)?;
             let (next, items) = step(owner, &large, cursor, options.count);
             let all = items.into_iter().map(|item| scored(owner, item));
             let kept: Vec<Scored> = all.filter(|(_, member)| options.keeps(member)).collect();
-            write_step(next, &kept, out);
+            write_step(next, &kept, options.values, out);
         }
     }
     Ok(())
@@ -60,11 +60,11 @@ fn step(owner: &mut Owner, large: &Large, cursor: u64, count: usize) -> (u64, Ve
     (owner.scan_places.keep(large.collection(), last.sort, &name), items)
 }
 
-fn write_step(cursor: u64, all: &[Scored], out: &mut impl Sink) {
+fn write_step(cursor: u64, all: &[Scored], scores: bool, out: &mut impl Sink) {
     out.array(2);
     out.bytes(cursor.to_string().as_bytes());
-    out.array(all.len() * 2);
-    all.iter().for_each(|&one| write_one(one, true, out));
+    out.array(all.len() * (1 + scores as usize));
+    all.iter().for_each(|&one| write_one(one, scores, out));
 }
 
 /// ZRANDMEMBER key [count [WITHSCORES]].

@@ -177,6 +177,11 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
+/// Check the range and the options of ZRANGESTORE.
+pub fn check_store(args: &Args) -> Result<(), Fail> {
+    Wanted::parse(&args[3..], true, None, None).map(drop)
+}
+
 fn store(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let wanted = Wanted::parse(&args[3..], true, None, None)?;
     let elements = look(owner, args[2], |ranked| {

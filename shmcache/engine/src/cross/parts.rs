@@ -140,27 +140,29 @@ fn scan(owner: &mut Owner, args: &Args, shards: u16, out: &mut impl Sink) -> Res
         .ok()
         .and_then(|text| text.parse().ok())
         .ok_or_else(|| Fail::err("invalid cursor"))?;
-    let (shard, inner) = (cursor % shards as u64, (cursor / shards as u64).to_string());
-    let mut step = args.to_vec();
-    step[1] = inner.as_bytes();
-    let Answer::Array(mut answer) = owner.at(shard as u16, &step)? else {
-        return Err(super::answer::Malformed.into());
-    };
-    let next = match &answer[0] {
-        Answer::Bytes(text) => std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()),
-        Answer::Int(next) => u64::try_from(*next).ok(),
-        _ => None,
-    };
-    let next = match next.unwrap_or(0) {
-        0 if shard + 1 == shards as u64 => 0,
-        0 => shard + 1,
-        inner => inner * shards as u64 + shard,
-    };
-    answer[0] = match answer[0] {
-        Answer::Int(_) => Answer::Int(next as i64),
-        _ => Answer::Bytes(next.to_string().into_bytes()),
-    };
-    Answer::Array(answer).write(out);
+    let count = crate::commands::scan::ScanArgs::parse(args)?.count;
+    let (mut cursor, mut keys, shards) = (cursor, Vec::new(), shards as u64);
+    loop {
+        let (shard, inner) = (cursor % shards, (cursor / shards).to_string());
+        let left = (count - keys.len() as u64).to_string();
+        let step = [&[args[0], inner.as_bytes()], &args[2..], &[b"COUNT", left.as_bytes()]].concat();
+        let Answer::Array(mut answer) = owner.at(shard as u16, &step)? else {
+            return Err(super::answer::Malformed.into());
+        };
+        let (Some(Answer::Array(found)), Some(Answer::Bytes(next))) = (answer.pop(), answer.pop()) else {
+            return Err(super::answer::Malformed.into());
+        };
+        keys.extend(found);
+        cursor = match crate::commands::scan::cursor_arg(&next)? {
+            0 => (shard + 1) % shards,
+            inner => inner * shards + shard,
+        };
+        // At a shard's end, the rest of COUNT goes to the next shard.
+        if !(1..shards).contains(&cursor) || keys.len() as u64 >= count {
+            break;
+        }
+    }
+    Answer::Array(vec![Answer::Bytes(cursor.to_string().into_bytes()), Answer::Array(keys)]).write(out);
     Ok(())
 }
 
@@ -175,6 +177,9 @@ pub fn move_element(owner: &mut Owner, command: Command, args: &Args, out: &mut 
         Command::Lmove | Command::Blmove => (is_left(args[3])?, is_left(args[4])?),
         _ => (false, true),
     };
+    if matches!(command, Command::Blmove | Command::Brpoplpush) {
+        crate::commands::list_moves::check_timeout(args[args.len() - 1])?;
+    }
     let (source, target) = (owner.shard_of(from), owner.shard_of(to));
     let place: &[u8] = if takes_left { b"0" } else { b"-1" };
     let element = match owner.at(source, &[b"LINDEX", from, place])? {

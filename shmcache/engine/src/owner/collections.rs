@@ -520,7 +520,10 @@ impl Owner {
         if self.is_active_active() {
             self.hide_root(Offset(root), crate::log::Effect::Expired);
         } else if let Some(found) = self.found_at(Offset(root)) {
+            let event = if found.meta.kind() == Kind::Hash { crate::commands::events::HEXPIRED } else { 0 };
+            let outer = std::mem::replace(&mut self.event, event);
             self.erase(&found, crate::log::Effect::Expired);
+            self.event = outer;
         }
     }
 

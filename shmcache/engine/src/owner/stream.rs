@@ -115,7 +115,9 @@ fn word(value: &[u8], index: usize) -> u64 {
 }
 
 fn words(values: &[u64]) -> Vec<u8> {
-    values.iter().flat_map(|value| value.to_le_bytes()).collect()
+    let mut bytes = Vec::with_capacity(8 * values.len());
+    values.iter().for_each(|value| bytes.extend_from_slice(&value.to_le_bytes()));
+    bytes
 }
 
 fn id_of_words(value: &[u8], index: usize) -> StreamId {

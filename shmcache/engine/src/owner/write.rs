@@ -221,7 +221,7 @@ impl Owner {
             node: origin.node,
             effect,
             kind: Kind::String,
-            event: if effect == Effect::Delete { self.event } else { 0 },
+            event: if effect == Effect::Delete || self.event == crate::commands::events::HEXPIRED { self.event } else { 0 },
             more,
             created: false,
             deadline: 0,

@@ -79,7 +79,7 @@ def _uses_by_options(row: CommandSpec, args: list[Any]) -> tuple[Use, Use] | Non
     """Of a command whose options decide what it does."""
     match row.name:
         case "SET":
-            return (CHANGES if any(word.upper() in (b"GET", b"IFEQ", b"IFNE", b"WAIT") for word in args[3:]) else OVERWRITES,) * 2
+            return (CHANGES if any(word.upper() in (b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE", b"WAIT") for word in args[3:]) else OVERWRITES,) * 2
         case "BITFIELD" if not any(word.upper() in (b"SET", b"INCRBY") for word in args[2:]):
             return READS, READS
     return None

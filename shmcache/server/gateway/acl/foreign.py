@@ -11,11 +11,11 @@ _NAMES: Final = frozenset(
     pfdebug pfselftest psync replconf restore-asking sentinel sync host: post stralgo
 
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
-    arnext arop arring arscan arseek arset digest hotkeys increx msetex sflush trimslots
-    xackdel xcfgset xdelex xidmprecord xnack cluster|migration cluster|slot-stats cluster|syncslots
+    arnext arop arring arscan arseek arset hotkeys increx sflush trimslots
+    xcfgset xidmprecord xnack cluster|migration cluster|slot-stats cluster|syncslots
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
 
-    clusterscan commandlog delifeq client|capa client|import-source script|show
+    clusterscan commandlog client|capa client|import-source script|show
     cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations cluster|migrateslots
 
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk
