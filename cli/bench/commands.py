@@ -14,41 +14,59 @@ from typing import Annotated, Any
 import typer
 
 from ..options import Json
+from . import groups
+from .contest import PEERS
 from .cores import on_cores
 from .network import echo
 from .peers import PeerMissing, free_port, program, redis_server
 from .plot import Plot
 from .region import VALUE
 from .resp import CLIENTS, rate
-from .suite import Row, chosen_rows, emit, missing
+from .suite import Libraries, Row, chosen_rows, emit, missing
 from .turns import ROUNDS, Call, Calls, in_turns, ratio, void
 
 CORES = 2
 IDLE_S = 0.001
-SERVERS = ("redis-server", "valkey-server")
 COMMANDS = ("set", "get", "incr", "lpush", "hset", "zadd")
 PIPELINES = {1: 40_000, 16: 400_000}
 """Requests a second, roughly: how many are sent goes by it."""
 KEY = b"k" * 16
 
 ROWS = ("set", "idle", "crowded", "get", "remote", "redis")
+SECONDS = 0.3
+GROUP_SECONDS = 0.5
+GROUP_ROUNDS = 3
+_ROWS_HELP = (
+    f"Rows to measure, comma-separated: {', '.join(ROWS)}, or the groups {', '.join(groups.GROUPS)}. GROUP:NAME selects one row of a group. "
+    + " ".join(f"In {group}: {', '.join(names)}." for group, names in groups.GROUPS.items() if len(names) > 1)
+)
 
 
 def commands(
-    rows: Annotated[str, typer.Option("--rows", help=f"Rows to measure, comma-separated: {', '.join(ROWS)}.")] = ",".join(ROWS),
-    seconds: Annotated[float, typer.Option("--seconds", help="Seconds per row, round and peer.", min=0.001, max=60)] = 0.3,
+    rows: Annotated[str, typer.Option("--rows", help=_ROWS_HELP)] = ",".join((*ROWS, *groups.GROUPS)),
+    seconds: Annotated[
+        float | None,
+        typer.Option("--seconds", help=f"Seconds per row, round and peer: by default {SECONDS}, and {GROUP_SECONDS} in the groups.", min=0.001, max=60),
+    ] = None,
+    rounds: Annotated[int, typer.Option("--rounds", help=f"Rounds per row in the groups. Other rows have {ROUNDS}.", min=1, max=100)] = GROUP_ROUNDS,
+    pipelines: Annotated[str, typer.Option("--pipelines", help="Pipeline depths of the group port: 1, 16 or both.")] = "1,16",
+    libraries: Libraries = None,
     as_json: Json = False,
     plot: Plot = None,
 ) -> None:
-    """Compare single commands with Redis, Valkey, LMDB and a pyzmq echo, in five alternating rounds."""
-    found = run(chosen_rows(rows, ROWS), seconds)
-    emit({"benchmark": "commands", "seconds": seconds}, f"commands, {ROUNDS} rounds of {seconds:g} s", found, as_json, plot)
-
-
-def run(chosen: list[str], seconds: float) -> list[Row]:
-    """One client. Every process that is started has the same cores."""
-    with on_cores(sorted(os.sched_getaffinity(0))[-CORES:]), contextlib.ExitStack() as running:
-        return _run(running, chosen, seconds)
+    """Compare commands, job queues and client calls with Redis, Valkey and other peers, in alternating rounds."""
+    chosen = chosen_rows(rows, (*ROWS, *groups.NAMES))
+    depths = [int(depth) for depth in chosen_rows(pipelines, tuple(map(str, PIPELINES)))]
+    settings = groups.Settings(seconds or GROUP_SECONDS, rounds, depths, libraries)
+    found = []
+    # Every process that is started has the same cores.
+    with on_cores(sorted(os.sched_getaffinity(0))[-CORES:]):
+        if set(chosen) & set(ROWS):
+            with contextlib.ExitStack() as running:
+                found += _run(running, chosen, seconds or SECONDS)
+        found += groups.run(chosen, settings)
+    about: dict[str, object] = {"benchmark": "commands", "seconds": seconds or SECONDS, "group_seconds": settings.seconds, "group_rounds": rounds}
+    emit(about, "commands", found, as_json, plot)
 
 
 def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> list[Row]:
@@ -64,7 +82,7 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
     sets: Calls = {"shmcache": partial(client.set, KEY, VALUE)}
     gets: Calls = {"shmcache": partial(client.get, KEY)}
     rows = []
-    for server in SERVERS:
+    for server in PEERS:
         try:
             redis, _ = running.enter_context(redis_server("127.0.0.1", name=server))
         except PeerMissing as reason:

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from .plot import draw, require_matplotlib, times
-from .suite import BENCHMARKS, Row, chosen_rows, number
+from .suite import BENCHMARKS, Libraries, Row, chosen_rows, number
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +35,8 @@ SECTIONS: Final = {
     "commands": Section(
         "Single commands",
         "One Python client waits for each reply; redis-py uses a Unix socket.",
-        "--rows set,idle,crowded,remote",
-        "--seconds 0.005",
+        "--rows set,idle,crowded,remote,port,sparse,queues,client",
+        "--seconds 0.005 --rounds 1",
     ),
     "network": Section(
         "Pipelined writes", "One local client sends pipelines of 100 commands.", only="batches"
@@ -74,6 +74,21 @@ SECTIONS: Final = {
     "growth": Section("Pauses during growth", "One shard grows from empty, measured in the engine."),
 }
 
+GROUPS: Final = {
+    "port": (
+        "Commands through the Redis port",
+        "50 connections over loopback; `-P 16` means pipelines of 16. CPU is the time of all the server's "
+        "processes per request. For `p99 at half`, all servers get a fixed rate: half of shmcache's peak.",
+    ),
+    "sparse": ("Sparse writes", "One connection to the Redis port."),
+    "queues": (
+        "Job queues",
+        "Empty jobs through the Redis port, ten at a time. BullMQ is its Python package.",
+    ),
+    "client": ("Multi-key and asyncio calls", "The Python client; redis-py uses a Unix socket."),
+}
+"""The title and description of each `Row.group`."""
+
 
 def report(
     directory: Annotated[
@@ -91,32 +106,32 @@ def report(
     trial: Annotated[
         bool, typer.Option("--trial", help="Use tiny sizes to check the set-up. The results mean nothing.")
     ] = False,
+    libraries: Libraries = None,
 ) -> None:
-    """Run the headline benchmarks (about 10 minutes) and write their tables, plots and hardware."""
+    """Run the headline benchmarks (about 20 minutes) and write their tables, plots and hardware."""
     require_matplotlib()
     names = list(SECTIONS) if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []
     file = directory / "results.json"
-    results: dict[str, Any] = {"setup": _setup(), "benchmarks": {}}
+    setup = _setup()
+    results: dict[str, Any] = {"setup": setup, "benchmarks": {}}
     try:
         if only is not None and file.exists():
             earlier = json.loads(file.read_text())
-            if names and earlier["setup"] != results["setup"]:
-                raise typer.BadParameter(f"{file} is from other hardware or versions: run without --only")
-            results = earlier
+            results = {"setup": earlier["setup"], "benchmarks": earlier["benchmarks"]}
         directory.mkdir(parents=True, exist_ok=True)
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise typer.BadParameter(f"cannot use {file}: {error}") from error
     failed = []
     for name in names:
-        if measured := _measure(name, trial):
-            results["benchmarks"][name] = measured
+        if measured := _measure(name, trial, libraries):
+            results["benchmarks"][name] = measured | ({} if setup == results["setup"] else {"setup": setup})
             # Saved at once, so that an interrupted report can be completed with --only.
             file.write_text(json.dumps(results, indent=1) + "\n")
         else:
             failed.append(name)
     for name, section in SECTIONS.items():
         picture = directory / f"{name}.svg"
-        if name not in results["benchmarks"] or not draw(picture, section.title, _rows(results, name)):
+        if name not in results["benchmarks"] or not draw(picture, section.title, _bars(_rows(results, name))):
             picture.unlink(missing_ok=True)
     (directory / "README.md").write_text(page(results))
     print(directory / "README.md")
@@ -133,7 +148,7 @@ def _setup() -> dict[str, Any]:
     return {"hardware": hardware(), "versions": versions(), "variables": variables}
 
 
-def _measure(name: str, trial: bool) -> dict[str, Any] | None:
+def _measure(name: str, trial: bool, libraries: Path | None) -> dict[str, Any] | None:
     """Runs the command that the page shows, in a new process. None if it failed."""
     section = SECTIONS[name]
     options = section.options or (f"--keys {BENCHMARKS[name][0]}" if name in BENCHMARKS else "")
@@ -141,6 +156,8 @@ def _measure(name: str, trial: bool) -> dict[str, Any] | None:
         options = section.trial if name in BENCHMARKS else f"{options} {section.trial}"
     words = ["bench", name, *options.split()]
     command, began = " ".join(["shmcache", *words]), time.monotonic()
+    if libraries and name == "commands":
+        words += ["--libraries", str(libraries)]  # a local path, so the page omits it
     print(command, end=" ... ", file=sys.stderr, flush=True)
     done = subprocess.run([sys.executable, "-m", "shmcache.cli", *words, "--json"], stdout=subprocess.PIPE)
     print("failed" if done.returncode else f"{time.monotonic() - began:.0f} s", file=sys.stderr)
@@ -156,6 +173,24 @@ def _rows(results: dict[str, Any], name: str) -> list[Row]:
     return sorted(shown, key=lambda row: works.index(row.work))
 
 
+def _bars(rows: list[Row]) -> list[Row]:
+    """Keeps only the best peer for each work in a group."""
+    worst_first = sorted((row for row in rows if row.ratio), key=lambda row: row.ratio or 0)
+    return [
+        row
+        for row in rows
+        if not row.group or row is next((one for one in worst_first if one.work == row.work), None)
+    ]
+
+
+def _setup_lines(setup: dict[str, Any]) -> list[str]:
+    return [
+        f"* Hardware: {setup['hardware']}.",
+        f"* Versions: {', '.join(f'{name} {version}' for name, version in setup['versions'].items())}.",
+        *(f"* The environment variable `{name}` was set." for name in setup["variables"]),
+    ]
+
+
 def page(results: dict[str, Any]) -> str:
     """The Markdown page for the contents of results.json."""
     setup, benchmarks = results["setup"], results["benchmarks"]
@@ -163,10 +198,8 @@ def page(results: dict[str, Any]) -> str:
     if any(found["trial"] for found in benchmarks.values()):
         lines += ["**This is a trial run with tiny sizes. Its results mean nothing.**", ""]
     lines += [
-        f"* Hardware: {setup['hardware']}.",
-        f"* Versions: {', '.join(f'{name} {version}' for name, version in setup['versions'].items())}.",
+        *_setup_lines(setup),
         "* Servers have default options, except for `--memory`, addresses and what a section names.",
-        *(f"* The environment variable `{name}` was set." for name in setup["variables"]),
         "* Unless a row says otherwise, times are medians. A ratio above 1 means that shmcache is better; "
         "**bold** means that the peer is.",
         "* Where the two alternate, the ratio is the median over the rounds, so it can differ from the "
@@ -184,27 +217,43 @@ def page(results: dict[str, Any]) -> str:
                 f"    {benchmarks[name]['command']}",
                 "",
             ]
+            if own := benchmarks[name].get("setup"):
+                lines += ["This section was measured with a different set-up:", "", *_setup_lines(own), ""]
             if any(row.ratio for row in rows):
                 lines += [f"![{section.title}: ratios to the peers]({name}.svg)", ""]
-            lines += _table(rows)
+            for group in dict.fromkeys(row.group for row in rows):
+                if group:
+                    lines += ["", f"### {GROUPS[group][0]}", "", GROUPS[group][1], ""]
+                lines += _table([row for row in rows if row.group == group])
     return "\n".join(lines) + "\n"
 
 
 def _table(rows: list[Row]) -> list[str]:
     """Leaves out empty columns, and does not repeat our result for each further peer."""
-    head = ("work", "shmcache", "p99", "peer", "peer's result", "ratio", "note")
+    head = (
+        *("work", "shmcache", "p99", "CPU", "p99 at half"),
+        *("peer", "peer's result", "peer's p99", "peer's CPU", "peer's p99 at half", "ratio", "note"),
+    )
     body = []
     for before, row in zip([None, *rows], rows, strict=False):
-        ours = [row.work, _amount(row.value, row.unit), _amount(row.p99_us, "us")]
+        ours = [row.work, *_cells(row.value, row.unit, row.p99_us, row.cpu_us, row.half_p99_us)]
         if before is not None and (before.work, before.value) == (row.work, row.value):
-            ours = ["", "", ""]
+            ours = [""] * len(ours)
+        theirs = _cells(row.peer_value, row.unit, row.peer_p99_us, row.peer_cpu_us, row.peer_half_p99_us)
         ratio = "" if not row.ratio else times(row.ratio) if row.ratio >= 1 else f"**{times(row.ratio)}**"
-        note = "noisy" if row.note.startswith("noisy") else row.note
-        body.append([*ours, row.peer, _amount(row.peer_value, row.unit), ratio, note])
+        body.append([*ours, row.peer, *theirs, ratio, re.sub("noisy: .*", "noisy", row.note)])
     columns = [at for at in range(len(head)) if any(cells[at] for cells in body)]
     return [
         "| " + " | ".join(cells[at] for at in columns) + " |" for cells in (head, ["---"] * len(head), *body)
     ]
+
+
+def _cells(
+    value: float | None, unit: str, p99_us: float | None, cpu_us: float | None, half_p99_us: float | None
+) -> list[str]:
+    """Leaves out the CPU time where it is the result itself."""
+    details = (p99_us, None if cpu_us == value else cpu_us, half_p99_us)
+    return [_amount(value, unit), *(_amount(each, "us") for each in details)]
 
 
 def _amount(value: float | None, unit: str) -> str:

@@ -27,7 +27,7 @@ def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_pr
 
 def test_commands_are_compared_with_every_peer(redis_server_program: str):
     """Each row that is asked for has its peers, percentiles and ratios; a peer that is not here is named."""
-    found = json.loads(subprocess.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005"]))["rows"]
+    found = json.loads(subprocess.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,remote,redis"]))["rows"]
     measured = [row for row in found if "peer missing" not in row["note"]]
     assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server", "bare pyzmq echo"}
     assert all(row["ratio"] > 0 for row in measured)

@@ -76,7 +76,16 @@ def test_a_report_keeps_other_results_and_survives_a_failure(
     assert [path.name for path in tmp_path.glob("*.svg")] == ["resp.svg"]
 
 
-def test_a_report_does_not_mix_machines(tmp_path: Path) -> None:
-    (tmp_path / "results.json").write_text(json.dumps({"setup": {"hardware": "other"}, "benchmarks": {}}))
-    code, output = bench("report", tmp_path, "--trial", "--only", "growth")
-    assert code == 2 and "hardware" in output
+def test_a_section_from_another_machine_has_its_own_setup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    setup = {"hardware": "an abacus", "versions": {}, "variables": []}
+    (tmp_path / "results.json").write_text(json.dumps({"setup": setup, "benchmarks": {}}))
+    redis = Row("DEL", 9, "per s", "", "Redis", 3, 3, group="port", cpu_us=7, peer_half_p99_us=8)
+    rows = map(dataclasses.asdict, (redis, dataclasses.replace(redis, peer="Valkey", ratio=4)))
+    monkeypatch.setattr(report, "_measure", lambda *_: {"command": "c", "trial": False, "rows": list(rows)})
+    assert bench("report", tmp_path, "--only", "commands")[0] == 0
+    top, section = (tmp_path / "README.md").read_text().split("## Single commands")
+    assert "an abacus" in top and "GB RAM" not in top and "GB RAM" in section
+    assert "| DEL | 9 per s | 7 us | Redis | 3 per s | 8 us | 3.0x |" in section.split("### ")[1]
+    assert "against Redis" in (tmp_path / "commands.svg").read_text()

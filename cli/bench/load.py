@@ -1,0 +1,152 @@
+"""A RESP load generator for what redis-benchmark cannot send: a fixed rate, and transactions.
+
+Packets are encoded beforehand and replies are only counted, by their lines, so most of its time is
+system calls. Every reply to a packet must therefore have the same number of lines.
+"""
+
+import contextlib
+import gc
+import itertools
+import select
+import socket
+import ssl
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from .contest import HOST, REPLY_S_MAX, RunFailed
+from .timing import percentiles
+
+RECEIVE_BYTES_MAX: Final = 1 << 16
+"""More than a TLS record holds, so that no decrypted bytes stay hidden from epoll."""
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    seconds: float
+    p99_us: float
+    """From the time when a packet was due to the end of its reply."""
+    lag_p99_us: float
+    """From the time when a packet was due to the generator's turn to it. Part of `p99_us`."""
+    busy: float
+    """The generator's CPU time, as a share of one core."""
+
+
+@dataclass(slots=True)
+class _Connection:
+    socket: socket.socket
+    due_ns: deque[int] = field(default_factory=deque)
+    """Of each unanswered packet. Only the first has been sent."""
+    lines: int = 0
+    """Received of the reply so far."""
+    in_line: bool = False
+
+
+def encode(commands: Iterable[Sequence[str]]) -> bytes:
+    return "".join(
+        f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words) for words in commands
+    ).encode("ascii")
+
+
+@contextlib.contextmanager
+def connections(
+    port: int, count: int, tls: bool = False, greeting: Sequence[str] = ("PING",)
+) -> Iterator[list[socket.socket]]:
+    """Connections on which `greeting`, a command with a status reply, has succeeded."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the benchmark's own certificate
+    with contextlib.ExitStack() as opened:
+        sockets = []
+        for _ in range(count):
+            one = opened.enter_context(socket.create_connection((HOST, port), REPLY_S_MAX))
+            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if tls:
+                one = opened.enter_context(context.wrap_socket(one))
+            one.sendall(encode([greeting]))
+            if not (reply := one.recv(RECEIVE_BYTES_MAX)).startswith(b"+"):
+                raise RunFailed(f"{greeting[0]} got {reply!r}")
+            one.setblocking(False)  # a timeout would cost a poll before each call
+            sockets.append(one)
+        yield sockets
+
+
+def _send(to: socket.socket, packet: bytes) -> None:
+    while True:
+        try:
+            sent = to.send(packet)
+        except (BlockingIOError, ssl.SSLWantWriteError):
+            if not select.select([], [to], [], REPLY_S_MAX)[1]:
+                raise RunFailed("timeout sending a request") from None
+            continue
+        if sent == len(packet):
+            return
+        packet = packet[sent:]
+
+
+def drive(
+    sockets: list[socket.socket], packets: list[bytes], lines: int, count: int, per_s: float = 0
+) -> Result:
+    """Sends `count` packets, cycling through `packets`, and waits for the `lines` lines of each reply.
+
+    With `per_s` the loop is open: packets fall due at that rate, on each connection in turn, whatever the
+    server does. One that finds its connection busy waits, and the wait counts as latency. Without `per_s`,
+    a connection's next packet is due when its reply arrives.
+    """
+    by_fd = {one.fileno(): _Connection(one) for one in sockets}
+    next_connection, next_packet = itertools.cycle(by_fd.values()).__next__, itertools.cycle(packets).__next__
+    clock, step_ns = time.perf_counter_ns, 1e9 / per_s if per_s else 0
+    scheduled = count if per_s else min(count, len(sockets))
+    latencies: list[int] = []
+    lags: list[int] = []
+    issued = 0
+    with select.epoll() as poller, contextlib.ExitStack() as restore:
+        for fd in by_fd:
+            poller.register(fd, select.EPOLLIN)
+        gc.disable()
+        restore.callback(gc.enable)
+        cpu_before = time.thread_time_ns()
+        began = due = clock()
+        while len(latencies) < count:
+            # At most one packet for each connection, so that a backlog does not delay reading.
+            for _ in sockets:
+                if issued >= scheduled or (now := clock()) < due:
+                    break
+                connection = next_connection()
+                if not connection.due_ns:
+                    _send(connection.socket, next_packet())
+                connection.due_ns.append(due)
+                lags.append(now - due)
+                issued += 1
+                due = began + int(issued * step_ns)
+            if issued >= scheduled:
+                if not (events := poller.poll(REPLY_S_MAX)):
+                    raise RunFailed("timeout waiting for a reply")
+            elif not (events := poller.poll(0)) and (wait_ns := due - clock()) > 0:
+                # epoll's timeout has whole milliseconds, and spinning would take a core from the server.
+                select.select([poller], [], [], wait_ns / 1e9)
+            for fd, _ in events:
+                connection = by_fd[fd]
+                try:
+                    data = connection.socket.recv(RECEIVE_BYTES_MAX)
+                except ssl.SSLWantReadError:
+                    continue
+                if not data or b"\n-" in data or (data[:1] == b"-" and not connection.in_line):
+                    raise RunFailed(f"the server answered {data[:200]!r}")
+                connection.lines += data.count(b"\n")
+                connection.in_line = data[-1:] != b"\n"
+                if connection.lines < lines:
+                    continue
+                if connection.lines > lines:
+                    raise RunFailed(f"a reply has more than {lines} lines")
+                connection.lines, now = 0, clock()
+                latencies.append(now - connection.due_ns.popleft())
+                if scheduled <= issued < count:
+                    connection.due_ns.append(now)
+                    issued += 1
+                if connection.due_ns:
+                    _send(connection.socket, next_packet())
+        elapsed_ns, cpu_ns = clock() - began, time.thread_time_ns() - cpu_before
+    p99_us, lag_p99_us = percentiles(latencies).p99_us, percentiles(lags).p99_us
+    return Result(elapsed_ns / 1e9, p99_us, lag_p99_us, cpu_ns / elapsed_ns)

@@ -1,0 +1,54 @@
+"""The groups of `shmcache bench commands`, and their load generator."""
+
+import json
+import socket
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+
+from shmcache.cli.bench import groups, load
+from shmcache.cli.bench.contest import RunFailed
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "port:multi,port:brpop,sparse,client:delete",
+        pytest.param(",".join(groups.GROUPS), marks=pytest.mark.long),
+    ],
+)
+def test_rows_have_a_ratio_and_cpu_times(
+    rows: str, redis_server_program: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHMCACHE_WORKERS", "1")  # on a busy machine, a cross-shard write can time out
+    words = f"-m shmcache.cli bench commands --json --seconds 0.001 --rounds 1 --pipelines 1 --rows {rows}"
+    found = json.loads(subprocess.check_output([sys.executable, *words.split()]))["rows"]
+    measured = [row for row in found if not row["note"].startswith(("peer missing", "skipped"))]
+    assert {"MULTI of 5 SETs", "BRPOP with data", "delete of 3"} <= {row["work"] for row in measured}, found
+    for row in measured:
+        assert row["ratio"] is not None and row["cpu_us"] > 0 and row["peer_cpu_us"] > 0, row
+        assert (row["group"] == "port") == (row["half_p99_us"] is not None), row
+
+
+def test_a_pause_counts_for_every_request_that_it_delays() -> None:
+    """Only the first of 500 replies is slow, which a closed loop would leave out of its p99."""
+    ours, theirs = socket.socketpair()
+
+    def serve() -> None:
+        for number in range(500):
+            theirs.recv(1)
+            time.sleep(0 if number else 0.1)
+            theirs.sendall(b"+OK\r\n")
+
+    with ours, theirs:
+        server = threading.Thread(target=serve)
+        server.start()
+        result = load.drive([ours], [b"?"], lines=1, count=500, per_s=10_000)
+        server.join()
+        assert result.p99_us > 90_000
+        theirs.sendall(b"-ERR no\r\n")
+        with pytest.raises(RunFailed, match="ERR no"):
+            load.drive([ours], [b"?"], lines=1, count=1)
