@@ -1095,6 +1095,54 @@ def write_envelope(
     """Raises ValueError if it is too long."""
 
 @final
+class HubCore:
+    """The hub's numbering, matching, replay buffer and stream socket. `limits`: the fields of `hub::Limits`."""
+
+    def __init__(self, generation: int, limits: dict[str, int]) -> None: ...
+    @property
+    def generation(self) -> int: ...
+    @property
+    def patterns(self) -> int: ...
+    def set_linked(self, is_linked: bool) -> None:
+        """Whether there is an upstream, for which `flush` reports forward, subscribe, unsubscribe and probe."""
+    def listen(self, listener_fd: int, outer_fd: int) -> None:
+        """Accept at a copy of the listener from the next `tick` on. `serve` returns when `outer_fd` is readable."""
+    def serve(self, timeout_s: float) -> tuple[int, bytes] | None:
+        """Serve the stream socket without the GIL until Python is needed. A (peer, request) result needs a `reply`."""
+    def reply(self, peer: int, body: bytes) -> None: ...
+    def flush(self) -> list[tuple[str, Any]]:
+        """Send what was published, and return the work for Python in order (`hub::Work`)."""
+    def tick(self) -> None:
+        """Resume accepting, and expire the replay buffer."""
+    def close(self) -> None: ...
+    def execute(self, flags: int, payload: bytes) -> bytes | None:
+        """The results of a request of only PUBLISH, SPUBLISH and PING. None, and nothing done, for others."""
+    def publish(self, is_shard: bool, channel: bytes, payload: bytes) -> int | tuple[str, str]:
+        """The number of receivers, or an error's code and text."""
+    def announce(self, channel: bytes, payload: bytes) -> None:
+        """Publish a message of the hub itself, without checks."""
+    def take(self, kind: bytes, channel: bytes, payload: bytes, origin: tuple[int, int, int, int]) -> bool:
+        """Deliver another hub's message unless it was here before. `origin`: generation, number, hops, unix ms."""
+    def skip(self, topic: bytes, count: int) -> None:
+        """Leave a gap in a topic's sequence numbers."""
+    def count_dropped(self, topic: bytes, count: int) -> None: ...
+    def subscribe(self, topic: bytes) -> None:
+        """A topic, prefix or probe of a ZeroMQ socket."""
+    def unsubscribe(self, topic: bytes) -> None: ...
+    def answer_probe(self, probe: bytes) -> None: ...
+    def subscribers(self, topic: bytes) -> int: ...
+    def pattern_subscribers(self, channel: bytes) -> int: ...
+    def topics(self) -> list[bytes]:
+        """All that have subscribers, including prefixes."""
+    def names(self, kind: bytes, pattern: bytes) -> list[bytes]: ...
+    def replayed(self, topic: bytes, upto: int, messages: int, age_ms: int, after: int, bytes_max: int) -> list[bytes]:
+        """Kept frames, oldest first: as many as fit, but at least one. 0 `messages` or `age_ms` is no limit."""
+    def stats(self) -> dict[str, int]:
+        """`requests` and `clients` count the stream socket only."""
+    def busiest(self, count: int) -> list[tuple[bytes, int, int, int]]:
+        """Topic, messages, sequence number and dropped messages of the channels with most messages."""
+
+@final
 class NearTable:
     """The confirmed copies of a near cache, by keys without their prefix. Times are seconds of CLOCK_BOOTTIME."""
 

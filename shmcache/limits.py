@@ -146,8 +146,10 @@ TICK_WORK_US_BUSY: Final = 500
 """The same of an owner that is kept busy, which then looks for messages for a millisecond before it goes on: clients share the processors with it."""
 DRAIN_MESSAGES_MAX: Final = 64
 """Messages taken from a socket before the loop looks at anything else."""
+IDLE_SLEEP_MS_MAX: Final = 5_000
+"""Longest sleep of a router or hub that waits for nothing. Requests, connections and signals wake it."""
 ROUTER_POLL_MS: Final = 50
-"""How often an idle router looks at the directory and at what waits."""
+"""How often a router that waits for something looks at the directory and at what waits."""
 ROUTER_TIDY_MS: Final = 5
 """The same of a busy one."""
 ROUTER_BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -445,7 +447,7 @@ CHANNEL_SUBSCRIPTIONS_MAX: Final = 10_000
 CHANNEL_PATTERNS_MAX: Final = 1_024
 """Different patterns in use at one hub: each new channel name is compared with all of them."""
 CHANNEL_TOPICS_MAX: Final = 1_000_000
-"""Different topics subscribed to at one hub, its shadow of them in Python."""
+"""Different topics subscribed to at one hub."""
 CHANNELS_TRACKED_MAX: Final = 100_000
 """Channels whose sequence numbers a hub remembers beyond those that are subscribed to."""
 GLOBS_CACHED_MAX: Final = 10_000
@@ -481,10 +483,11 @@ again.
 """
 CHANNEL_LINK_LOST_S: Final = 4.0
 CHANNEL_TAIL_MS: Final = 5
-"""Between two looks at the write logs for key events."""
+"""Between two reads of the write logs, for near caches, or for key events while writes keep coming."""
 CHANNEL_RECEIVE_MESSAGES: Final = 10_000
 """Messages that a subscriber's own queue holds; further ones wait at the hub."""
-CHANNEL_POLL_MS: Final = 100
+CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Messages that wait at the hub for one I/O thread of the Redis port; further ones are dropped."""
 CHANNEL_STREAMS_MAX: Final = 16_384
 """Connections to a hub's plain unix socket; one more is closed at once."""
 CHANNEL_STREAM_TOPICS_MAX: Final = CHANNEL_TOPICS_MAX

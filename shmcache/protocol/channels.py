@@ -89,6 +89,11 @@ def topic_of(kind: bytes, name: bytes) -> bytes:
     return kind + check_name(name) + END
 
 
+def is_whole(topic: bytes) -> bool:
+    """Whether it is the topic of one channel or pattern, and not a prefix of several."""
+    return topic[:1] in (CHANNEL, PATTERN, SHARD) and len(topic) > 2 and topic.find(END) == len(topic) - 1
+
+
 def name_of(topic: bytes) -> bytes:
     """The channel or pattern of a topic."""
     return topic[1:-1]
@@ -106,7 +111,7 @@ def probed_topic(probe: bytes) -> bytes:
 
 
 def pack_message(topic: bytes, message: Message) -> bytes:
-    """The frame of one message; a hub in a hurry packs the header itself."""
+    """The frame of one message."""
     return b"".join(
         (
             topic,

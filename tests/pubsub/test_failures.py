@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,7 +15,7 @@ import shmcache
 from shmcache.client.subscriber import Missed
 from shmcache.protocol import frames
 from shmcache.protocol.channels import pack_message, unpack_messages
-from shmcache.protocol.codec import encode_commands
+from shmcache.protocol.codec import decode_results, encode_commands, encode_control
 from shmcache.protocol.streams import REQUEST, SUBSCRIBE, Records, record, stream_path
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.wire import wire
@@ -265,3 +266,46 @@ def test_malformed_frames_do_not_reach_the_caller(with_channels: RunningInstance
         (message,) = unpack_messages(good)
         assert pack_message(message.topic, message) == good
         assert state.events.popleft()[0]["data"] == b"x"
+
+
+def test_requests_of_one_stream_keep_their_order(with_channels: RunningInstance) -> None:
+    """The engine answers some of them and Python the others. Reports about unknown topics are ignored."""
+    requests = [
+        frames.pack_header() + encode_commands([("PUBLISH", "mixed", 1)]),
+        frames.pack_header() + encode_commands([("publish", "mixed", 2.5), ("PUBSUB", "NUMSUB", "mixed")]),
+        frames.pack_header(frames.CONTROL) + encode_control("dropped", {"topic": b"cunknown\0", "count": 10**9}),
+        frames.pack_header() + b"cmixed\0three",
+    ]
+    with socket.socket(socket.AF_UNIX) as stream:
+        stream.settimeout(10)
+        stream.connect(stream_path(with_channels.snapshot().hub_endpoints[1]))
+        stream.sendall(record(SUBSCRIBE, b"cmixed\0") + b"".join(record(REQUEST, request) for request in requests))
+        records, came = Records(1_000), list[Any]()
+        while len(came) < 7:
+            data = stream.recv(1_000)
+            assert data
+            for kind, body in records.feed(data):
+                came.append(decode_results(body[24:]) if kind == REQUEST else unpack_messages(body)[0].payload)
+    assert came == [b"1", [1], b"2.5", [1, [b"mixed", 1]], [True], b"three", [1]]
+    assert hub_stats(with_channels)["dropped"] < 10**9
+
+
+def test_idle_hub_and_router_sleep_until_needed() -> None:
+    """Neither wakes for a while; then a write reaches its subscriber through both."""
+    with running_instance(channels=True, notify="E$") as instance, shmcache.connect(instance.url) as local:
+        statuses = [Path(f"/proc/{pid}/status") for pid in (instance.hub_pid(), instance.router_pid())]
+
+        def sleeps() -> list[str]:
+            return [line for path in statuses for line in path.read_text().splitlines() if line.startswith("voluntary")]
+
+        def is_asleep() -> bool:
+            before = sleeps()
+            time.sleep(0.25)
+            return sleeps() == before
+
+        with local.pubsub(ignore_subscribe_messages=True) as subscriber:
+            subscriber.subscribe("__keyevent@0__:set")
+            wait_until(is_asleep)
+            with shmcache.connect(instance.tcp) as remote:
+                remote.set("woken", 1)
+            assert messages(subscriber, 1)[0]["data"] == b"woken"

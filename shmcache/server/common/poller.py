@@ -7,6 +7,8 @@ after something was sent on it, as sending takes note of the change, too (the ma
 
 import contextlib
 import select
+import signal
+import socket as sockets
 from collections.abc import Callable
 from typing import Any
 
@@ -48,6 +50,7 @@ class Selector:
         self._bells: dict[int, Callable[[], None]] = {}
         self._unread: dict[Any, None] = {}
         self._heard: dict[Any, set[int]] = {}
+        self._signals: tuple[sockets.socket, ...] = ()
 
     def add(self, socket: "zmq.Socket[bytes]", take: Take, heard: set[int] | None = None) -> None:
         """Give each message of the socket to `take`. `heard`: as in `receive`."""
@@ -63,9 +66,28 @@ class Selector:
         self._bells[fd] = heard
         self._epoll.register(fd, select.EPOLLIN)
 
-    def also_when_writable(self, fd: int, wanted: bool) -> None:
-        """Whether `heard` is called also when the descriptor takes more."""
-        self._epoll.modify(fd, select.EPOLLIN | select.EPOLLOUT if wanted else select.EPOLLIN)
+    def wake_on_signals(self) -> None:
+        """End a sleep when a signal arrives, also right before it. For the main thread."""
+        heard, rung = self._signals = sockets.socketpair(type=sockets.SOCK_STREAM | sockets.SOCK_NONBLOCK)
+
+        def silence() -> None:
+            heard.recv(64)
+
+        signal.set_wakeup_fd(rung.fileno(), warn_on_full_buffer=False)
+        self.add_bell(heard.fileno(), silence)
+
+    def fileno(self) -> int:
+        """Readable when `run` has work, unless `has_unread`."""
+        return self._epoll.fileno()
+
+    @property
+    def has_unread(self) -> bool:
+        return bool(self._unread)
+
+    def recheck(self) -> None:
+        """Look at every socket, as if it had been `used`."""
+        for socket in self._takes:
+            self.used(socket)
 
     def remove_bell(self, fd: int) -> None:
         """Forget a descriptor, before it is closed."""
@@ -101,8 +123,7 @@ class Selector:
                     self._unread[socket] = None
             is_woken = bool(events)
             if timeout_ms and not events:
-                for socket in self._takes:
-                    self.used(socket)
+                self.recheck()
         if not self._unread:
             return is_woken
         unread, self._unread = self._unread, {}
@@ -124,4 +145,8 @@ class Selector:
         self._unread[socket] = None
 
     def close(self) -> None:
+        if self._signals:
+            signal.set_wakeup_fd(-1)
+        for end in self._signals:
+            end.close()
         self._epoll.close()

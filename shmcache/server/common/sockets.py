@@ -152,6 +152,10 @@ class ConnectionCounter:
         """Their descriptors."""
         return self._peers
 
+    def fileno(self) -> int:
+        """Becomes readable when `update` has news."""
+        return self._monitor.fileno()
+
     def update(self) -> None:
         """Take note of what happened since the last call."""
         with contextlib.suppress(zmq.Again):

@@ -1,9 +1,10 @@
-"""The hub: pub/sub messages of one instance (docs/guides/pubsub.md). It owns the channels, who listens to them, and messages that are kept for late subscribers.
+"""The hub: pub/sub messages of one instance (docs/guides/pubsub.md).
 
-When it dies, subscribers connect again by themselves, and are told that they may have missed messages.
+The engine's `HubCore` numbers, matches and keeps messages, and serves the stream socket. This package has the rest:
+`listener` holds the ZeroMQ sockets, `requests` answers control calls, `keyevents` turns the write logs into messages,
+`upstream` links the hub to another instance's, and `near` tells near caches which of their copies have ended.
 
-`table` knows who listens, `replay` keeps messages, `core` numbers and sends, `requests` answers, `keyevents` makes messages of the write log, `upstream`
-joins the hub to the one of another instance. `near` tells near caches which of their copies have ended.
+After the hub's death, subscribers connect again by themselves and are told that they may have missed messages.
 """
 
 from .process import main as main

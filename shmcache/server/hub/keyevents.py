@@ -15,6 +15,7 @@ from ...protocol.databases import split
 from ...protocol.directory import DirectorySnapshot
 from ...protocol.regions import opened
 
+TAILER_NAME: Final = "hub"
 POLL_BYTES_MAX: Final = 1 << 18
 """Of one shard's log in one turn, so that messages do not wait for a flood of writes."""
 _OF_EFFECTS: Final = {
@@ -108,6 +109,9 @@ class LogEvents:
         self._later: list[tuple[int, LogRecord]] = []
         """Read already, but something that was written before it may not be."""
         self.missed_bytes = 0
+        self.is_complete = False
+        """Whether the logs of all shards are open."""
+        self._is_quiet = False
 
     def follow(self, snapshot: DirectorySnapshot) -> None:
         """Open the logs that are there by now."""
@@ -115,12 +119,18 @@ class LogEvents:
             if record.shard in self._tailers or record.state != "serving":
                 continue
             with contextlib.suppress(FileNotFoundError, InstanceNotFound, EngineError), opened(record.log_name, writable=True) as fd:
-                self._tailers[record.shard] = LogTailer(fd, "hub", None)
+                self._tailers[record.shard] = LogTailer(fd, TAILER_NAME, None)
+        self.is_complete = len(self._tailers) >= len(snapshot.shards)
+
+    def may_sleep(self) -> bool:
+        """If true, the next write rings the hub's doorbell. While writes keep coming, polling costs the workers less."""
+        return self._is_quiet and all(tailer.prepare_wait() for tailer in self._tailers.values())
 
     def poll(self) -> list[tuple[bytes, bytes]]:
         """Messages about what was written since the last call, in the order in which it was, whichever shard wrote it."""
         messages: list[tuple[bytes, bytes]] = []
         came = self._read(messages)
+        self._is_quiet = not came
         if len(self._tailers) > 1 and (came or self._later):
             # What was written before one of these is in its log by now: it may have come behind the first look.
             came = sorted(self._later + came, key=_KEY)

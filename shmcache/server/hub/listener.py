@@ -9,15 +9,16 @@ from typing import Any, Final
 
 import zmq
 
+from ...limits import CHANNEL_NAME_BYTES_MAX
 from ...protocol.security import Security
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
 from ..common.sockets import ConnectionCounter, keep_alive, limit_router, listen
 from ..common.unfinished import Unfinished
-from .table import TOPIC_BYTES_MAX
 
 BATCH_BYTES: Final = 1 << 20
 """What a request may be larger than a message: a batch of small ones."""
+TOPIC_BYTES_MAX: Final = CHANNEL_NAME_BYTES_MAX + 2
 SUBSCRIBED: Final = 1
 Socket = zmq.Socket[bytes]
 
@@ -41,7 +42,8 @@ class Side:
         for socket in (self.control, self.out):
             keep_alive(socket)
         self.connections = ConnectionCounter(self.out)
-        self.requests = Unfinished(self.control, ConnectionCounter(self.control), settings.message_bytes + BATCH_BYTES, log)
+        self.counters = (self.connections, ConnectionCounter(self.control))
+        self.requests = Unfinished(self.control, self.counters[1], settings.message_bytes + BATCH_BYTES, log)
         self.topics = Unfinished(self.out, self.connections, TOPIC_BYTES_MAX, log)
         self.subscriptions = 0
         """Probes and refused ones included: without any, nothing needs to be sent here."""

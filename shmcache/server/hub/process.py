@@ -5,49 +5,58 @@ A process of its own, so that a flood of messages delays neither requests nor th
 
 import os
 import secrets
+import socket
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import zmq
 
+from ... import limits
+from ..._engine import HubCore
 from ...errors import ConfigError
-from ...limits import (
-    CHANNEL_MESSAGE_BYTES_MAX,
-    CHANNEL_POLL_MS,
-    CHANNEL_TAIL_MS,
-    SOCKETS_MAX,
-)
-from ...protocol.channels import CHANNEL, PROBE, probed_topic
+from ...protocol.channels import probed_topic
 from ...protocol.cluster import ClusterRegion
 from ...protocol.directory import Directory
+from ...protocol.doorbell import Doorbell
 from ...protocol.security import Security
-from ...protocol.streams import stream_path
+from ...protocol.streams import split_request, stream_path
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger
+from ..common.logs import configure_logs, logger, say_unaccepted
+from ..common.paths import bell_path, remove_socket
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import HubSettings
 from ..common.sockets import send_now
 from ..common.stats import process_stats
-from .core import HubCore
-from .keyevents import LogEvents
-from .listener import BATCH_BYTES, Side
-from .local_socket import Streams
+from .keyevents import TAILER_NAME, LogEvents
+from .listener import Side
+from .losses import Losses
 from .near import NearSessions
-from .replay import ReplayBuffer
 from .requests import Requests
 from .upstream import UpstreamLink
 
 _NOW: Final = int(zmq.NOBLOCK)
 _TICK_S: Final = 0.05
-FRAME_BYTES_MAX: Final = 16_384
-"""A frame that has so much gets no further message."""
+_EVENTS_SLEEP_S: Final = 1.0
+"""Longest sleep with key events: a worker may die between a write and the ring."""
+LIMITS: Final = {
+    "multiplexed_queue_bytes": limits.CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX,
+    "topics": limits.CHANNEL_TOPICS_MAX,
+    "patterns": limits.CHANNEL_PATTERNS_MAX,
+    "cached_matches": limits.CHANNEL_MATCHES_CACHED_MAX,
+    "tracked_channels": limits.CHANNELS_TRACKED_MAX,
+    "seen_messages": limits.CHANNEL_SEEN_MAX,
+    "hops": limits.CHANNEL_HOPS_MAX,
+    "streams": limits.CHANNEL_STREAMS_MAX,
+    "stream_topics": limits.CHANNEL_STREAM_TOPICS_MAX,
+}
 
 
 class Hub:
-    """Moves messages between the sockets; `HubCore` and `Requests` decide."""
+    """Moves messages between the sockets; `HubCore` and `Requests` decide. Python runs only when `HubCore.serve` returns."""
 
     def __init__(self, settings: HubSettings, log: Any) -> None:
         self._settings, self._log = settings, log
@@ -55,38 +64,42 @@ class Hub:
         self._version = -1
         self.generation = secrets.randbits(63) | 1
         self._context = zmq.Context(io_threads=1)
-        self._context.set(zmq.MAX_SOCKETS, SOCKETS_MAX)
+        self._context.set(zmq.MAX_SOCKETS, limits.SOCKETS_MAX)
         self._security = Security(**settings.security, log=log)
         listen = settings.listen
         self._sides = [
             Side(self._context, settings, listen[at : at + 2], self._security, log) for at in range(0, len(listen), 2)
         ]
-        self._topic = b""
-        self._parts: list[bytes] = []
-        self._filled = 0
         self._selector = Selector()
-        replay = ReplayBuffer(
-            settings.replay_messages, settings.replay_seconds, settings.replay_bytes
-        )
-        self.core = HubCore(self.generation, replay, self._send, log)
+        chosen = {
+            "message_bytes": settings.message_bytes,
+            "queue_frames": settings.queue_messages,
+            "replay_messages": settings.replay_messages,
+            "replay_seconds": settings.replay_seconds,
+            "replay_bytes": settings.replay_bytes,
+        }
+        self.core = HubCore(self.generation, LIMITS | chosen)
+        self._losses = Losses(self.core, log)
+        self._stream_path = stream_path(listen[1])
+        self._bell = Doorbell(bell_path(Path(self._stream_path).parent, settings.instance, TAILER_NAME), settings.gid)
+        self._is_accepting = True
         self._link = UpstreamLink(
             self._context, self._selector, self.core, self._security, settings.message_bytes, log
         )
         self._near = NearSessions(self._directory, log, ClusterRegion.open(settings.instance) if settings.in_cluster else None)
         self._requests = Requests(
             self.core, settings.message_bytes, self._link.forward, self.set_upstreams, self._figures, self.notify,
-            self._flush, self._near,
+            self._flush, self._near, self._losses,
         )  # fmt: skip
-        self._streams = Streams(
-            stream_path(listen[1]),
-            settings.gid,
-            # Larger than any message that is taken, so that one that is too long gets an answer.
-            CHANNEL_MESSAGE_BYTES_MAX + BATCH_BYTES,
-            settings.queue_messages,
-            self._requests.answer,
-            self._note_subscription,
-            self._selector,
-        )
+        self._handlers: dict[str, Callable[[Any], None]] = {
+            "frame": self._send_frame,
+            "forward": self._link.forward,
+            "subscribe": self._link.subscribe,
+            "unsubscribe": self._link.unsubscribe,
+            "probe": self._probe,
+            "refused": lambda count: log.warning("subscriptions refused: over a limit", refused=count),
+            "unaccepted": self._unaccepted,
+        }
         self.set_upstreams(settings.upstream)
         self._events: LogEvents | None = None
         if settings.notify:
@@ -125,26 +138,53 @@ class Hub:
             answer = partial(self._answer, side, partial(self._reply_later, side))
             self._selector.add(side.control, answer, side.requests.heard)
             self._selector.add(side.out, partial(self._note_subscriptions, side), side.topics.heard)
-        self._streams.bind()
+            for counter in side.counters:
+                self._selector.add_bell(counter.fileno(), counter.update)
+        self._selector.add_bell(self._bell.fileno(), self._bell.silence)
+        remove_socket(self._stream_path)
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(self._stream_path)
+            if self._settings.gid >= 0:
+                os.chown(self._stream_path, -1, self._settings.gid)
+                Path(self._stream_path).chmod(0o660)
+            listener.listen(limits.LISTEN_BACKLOG_CONNECTIONS)
+            self.core.listen(listener.fileno(), self._selector.fileno())
         return endpoints
 
     def run(self, stop: StopFlag) -> None:
         """Carry messages until `stop` is set."""
+        self._selector.wake_on_signals()
         due = 0.0
         while not stop.set:
-            self._selector.run(CHANNEL_TAIL_MS if self._events or self._near.is_active else CHANNEL_POLL_MS)
+            self._selector.run(0)
             self._near.read_logs()
-            if self._requests.forwards:
-                self._link.flush()
             if self._events is not None:
                 for channel, payload in self._events.poll():
-                    self.core.publish(CHANNEL, channel, payload)
-            now = time.monotonic()
-            if now >= due:
+                    self.core.announce(channel, payload)
+            if (now := time.monotonic()) >= due:
                 due = now + _TICK_S
                 self._tick(now)
-            if self._parts:
-                self._flush()
+            self._flush()
+            if self._requests.forwards:
+                self._link.flush()
+            asked = self.core.serve(0 if stop.set else self._sleep_s())
+            self._flush()
+            if asked is not None and (reply := self._requests.answer([b"", *split_request(asked[1])])) is not None:
+                self.core.reply(asked[0], reply[-2] + reply[-1])
+
+    def _sleep_s(self) -> float:
+        """How long Python has nothing to do, unless a descriptor wakes it."""
+        events = self._events
+        if self._selector.has_unread:
+            return 0
+        if self._near.is_active or (events is not None and not events.may_sleep()):
+            return limits.CHANNEL_TAIL_MS / 1000
+        # ZeroMQ does not report an unfinished message or handshake of a TCP peer.
+        has_tcp = any(counter.tcp_since for side in self._sides for counter in side.counters)
+        is_waiting = self._losses.unreported or not self._is_accepting or (events is not None and not events.is_complete)
+        if has_tcp or is_waiting or self._requests.forwards:
+            return _TICK_S
+        return limits.IDLE_SLEEP_MS_MAX / 1000 if events is None else _EVENTS_SLEEP_S
 
     def _answer(self, side: Side, later: Callable[[list[bytes]], None], message: list[bytes]) -> None:
         reply = self._requests.answer(message, side.local, later)
@@ -164,66 +204,49 @@ class Hub:
     def _note_subscriptions(self, side: Side, message: list[bytes]) -> None:
         change = side.subscription(message)
         if change is not None:
-            self._note_subscription(*change)
-
-    def _note_subscription(self, added: bool, topic: bytes) -> None:
-        table, link = self.core.table, self._link
-        if topic[:1] == PROBE:
-            if added and not link.holds_back(probed_topic(topic), topic):
-                self.core.answer_probe(topic)
+            added, topic = change
+            (self.core.subscribe if added else self.core.unsubscribe)(topic)
             self._flush()
-        elif not added:
-            if table.remove(topic):
-                link.unsubscribe(topic)
-        else:
-            first = table.add(topic)
-            if first:
-                link.subscribe(topic)
-            elif first is None and table.refused & (table.refused - 1) == 0:
-                # At the 1st, 2nd, 4th, 8th ... refusal: whoever floods us shall not fill the disk, too.
-                self._log.warning("subscriptions refused: over a limit", refused=table.refused)
-
-    def _send(self, topic: bytes, message: bytes) -> None:
-        """Put a message into the frame that is being filled, if that has the same topic; else begin
-        another.
-        """
-        if topic != self._topic or self._filled > FRAME_BYTES_MAX:
-            self._flush()
-            self._topic = topic
-            self._parts.append(topic)
-        self._parts.append(message)
-        self._filled += len(message)
 
     def _flush(self) -> None:
-        """Send what has been collected: a hundred messages of one request cost a subscriber one frame."""
-        if self._parts:
-            frame = b"".join(self._parts)
-            self._streams.send(self._topic, frame)
-            for side in self._sides:
-                if side.subscriptions:
-                    side.out.send(frame, _NOW)
-                    self._selector.used(side.out)
-            self._parts, self._topic, self._filled = [], b"", 0
+        """Send what was published, and do the work that the core has left."""
+        while work := self.core.flush():
+            for what, subject in work:
+                self._handlers[what](subject)
+
+    def _send_frame(self, frame: bytes) -> None:
+        for side in self._sides:
+            if side.subscriptions:
+                side.out.send(frame, _NOW)
+                self._selector.used(side.out)
+
+    def _probe(self, probe: bytes) -> None:
+        if not self._link.holds_back(probed_topic(probe), probe):
+            self.core.answer_probe(probe)
+
+    def _unaccepted(self, reason: str) -> None:
+        say_unaccepted(reason)
+        self._is_accepting = False
 
     def _tick(self, now: float) -> None:
         self._link.tick(now)
         self._near.tick(now)
         for side in self._sides:
-            side.connections.update()
+            for counter in side.counters:
+                counter.update()
             side.requests.look()
             side.topics.look()
-        self._streams.listen()
-        self.core.warn_dropped(now)
-        self.core.replay.expire(time.time_ns() // 1_000_000)
+        self._selector.recheck()
+        self.core.tick()
+        self._is_accepting = True
+        self._losses.warn(now)
         if self._events is not None and self._directory.version != self._version:
             self._version = self._directory.version
             self._events.follow(self._directory.snapshot())
 
     def _figures(self) -> dict[str, Any]:
         return {
-            "requests": self.core.counts["requests"],
-            "refused": self.core.counts["refused"],
-            "clients": len(self._streams) + sum(side.connections.count for side in self._sides),
+            "clients": sum(side.connections.count for side in self._sides),
             "denied": self._security.denied,
             "handshakes_failed": sum(side.connections.failed for side in self._sides),
             "upstream": self._link.figures(),
@@ -237,7 +260,10 @@ class Hub:
             self._events.close()
         self._near.close()
         self._link.close()
-        self._streams.close()
+        self._flush()
+        self.core.close()
+        remove_socket(self._stream_path)
+        self._bell.close()
         self._selector.close()
         for side in self._sides:
             side.close()

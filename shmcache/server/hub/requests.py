@@ -3,18 +3,25 @@ and
 control calls of its own (docs/internals/protocol.md). No sockets here.
 """
 
+import math
 import time
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
+from ..._engine import HubCore
 from ...errors import BadChannel, ConfigError, LimitExceeded, ProtocolError, ResponseError
-from ...limits import CHANNEL_UPSTREAMS_MAX, CLIENT_BATCH_COMMANDS_MAX
+from ...limits import (
+    CHANNEL_REPLAY_REPLY_BYTES_MAX,
+    CHANNEL_STATS_MAX,
+    CHANNEL_UPSTREAMS_MAX,
+    CLIENT_BATCH_COMMANDS_MAX,
+)
 from ...option_values import NOTIFY_LETTERS
 from ...protocol import codec, frames
-from ...protocol.channels import CHANNEL, END, RESERVED_PREFIX, SHARD, check_name, is_local, topic_of
-from .core import HubCore
+from ...protocol.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
+from .losses import Losses
 from .near import NearSessions
-from .table import is_whole
 
 _PUBLISHING: Final = {"PUBLISH": CHANNEL, "SPUBLISH": SHARD}
 _KINDS: Final = frozenset({CHANNEL, SHARD})
@@ -27,7 +34,7 @@ Forwarded = tuple[bytes, bytes, bytes, int, int, int, int]
 
 
 class Requests:
-    """Answers what comes in at the hub's ROUTER."""
+    """Answers the requests at the hub's ROUTER, and those of the stream socket that `HubCore` passes on."""
 
     def __init__(
         self,
@@ -39,11 +46,13 @@ class Requests:
         notify: Callable[[str | None], str],
         flush: Callable[[], None],
         near: NearSessions,
+        losses: Losses,
     ) -> None:
         """`flush` sends what was published: subscribers wait for it, the publisher only for its reply."""
         self._core, self._message_bytes_max, self._flush = core, message_bytes_max, flush
         self._forward, self._set_upstreams, self._figures, self._notify = forward, set_upstreams, figures, notify
-        self._near = near
+        self._near, self._losses = near, losses
+        self._counts: Counter[str] = Counter()
         self.forwards = False
         """Whether there is an upstream hub at present."""
 
@@ -55,7 +64,7 @@ class Requests:
         What was published is on its way by then: a subscriber has it no later than the publisher has its answer.
         A call that may wait is answered by `send` instead.
         """
-        self._core.counts["requests"] += 1
+        self._counts["requests"] += 1
         if len(message) < 3:
             return None
         try:
@@ -67,8 +76,10 @@ class Requests:
                 return self._refuse(
                     message, header.request_id, "DEADLINE", "the deadline has passed; not executed"
                 )
-            if message[-1][:1] in _KINDS:
-                results = [self._publish_short(message[-1])]
+            if (payload := self._core.execute(header.flags, message[-1])) is not None:
+                results = []
+            elif message[-1][:1] in _KINDS:
+                raise ProtocolError("a message without a topic")
             elif header.flags & frames.CONTROL:
                 call, arguments = codec.decode_control(message[-1])
                 if call == "near" and send is not None:
@@ -84,7 +95,7 @@ class Requests:
                     raise LimitExceeded(f"a request of {len(commands)} commands is over the limit of {CLIENT_BATCH_COMMANDS_MAX}")
                 results = [self._command(command) for command in commands]
             self._flush()
-            payload = codec.encode_results(results)
+            payload = payload or codec.encode_results(results)
         except ProtocolError as error:
             return self._refuse(message, header.request_id, "PROTOCOL", str(error))
         except LimitExceeded as error:
@@ -96,7 +107,7 @@ class Requests:
         return message
 
     def _refuse(self, message: list[bytes], request_id: int, code: str, text: str) -> list[bytes]:
-        self._core.counts["refused"] += 1
+        self._counts["refused"] += 1
         return [
             *message[:-2],
             frames.pack_header(frames.ERROR, request_id=request_id),
@@ -106,9 +117,6 @@ class Requests:
     # --- commands --------------------------------------------------------------------------------
     def _command(self, command: list[Any]) -> Any:
         name = command[0]
-        if type(name) is str and name in _PUBLISHING and len(command) == 3 and type(command[1]) is type(command[2]) is bytes:
-            # As clients write it.
-            return self._publish(_PUBLISHING[name], command[1], command[2])
         name = name.decode("latin-1") if type(name) is bytes else name
         upper = name.upper() if isinstance(name, str) else ""
         try:
@@ -122,53 +130,24 @@ class Requests:
             return "PONG"
         return ResponseError("ERR", f"unknown hub command {str(name)[:40]!r} with {len(command)} words")
 
-    def _publish_short(self, data: bytes) -> Any:
-        """A message as topic and payload."""
-        end = data.find(END)
-        if end < 0:
-            raise ProtocolError("a message without a topic")
-        return self._publish(data[:1], data[1:end], data[end + 1 :])
-
     def _publish_command(self, kind: bytes, command: list[Any]) -> Any:
         if len(command) != 3:
             return ResponseError("ERR", f"wrong number of arguments for '{command[0]}'")
-        return self._publish(kind, _bytes(command[1]), _bytes(command[2]))
-
-    def _publish(self, kind: bytes, name: bytes, payload: bytes) -> Any:
-        core = self._core
-        try:
-            check_name(name)
-            if name.startswith(RESERVED_PREFIX):
-                raise BadChannel(f"channels that begin with {RESERVED_PREFIX.decode()} are reserved")
-        except BadChannel as error:
-            return ResponseError("ERR", str(error))
-        except LimitExceeded as error:
-            return ResponseError("LIMIT", str(error))
-        if len(payload) > self._message_bytes_max:
-            text = (
-                f"a message of {len(payload)} bytes is over the limit of {self._message_bytes_max} "
-                "(channel_message_size)"
-            )
-            return ResponseError("LIMIT", text)
-        core.counts["published"] += 1
-        receivers, number = core.publish(kind, name, payload)
-        if self.forwards and not is_local(name):
-            self._forward((kind, name, payload, core.generation, number, 1, time.time_ns() // 1_000_000))
-        return receivers
+        result = self._core.publish(kind == SHARD, _bytes(command[1]), _bytes(command[2]))
+        return result if isinstance(result, int) else ResponseError(*result)
 
     def _pubsub(self, what: str, words: list[bytes]) -> Any:
-        table = self._core.table
+        core = self._core
         kind = SHARD if what.startswith("SHARD") else CHANNEL
         if what in ("CHANNELS", "SHARDCHANNELS") and len(words) <= 1:
-            return table.names(kind, check_name(words[0]) if words else None)
+            return core.names(kind, check_name(words[0]) if words else b"*")
         if what in ("NUMSUB", "SHARDNUMSUB"):
-            return [part for name in words for part in (name, table.counts.get(topic_of(kind, name), 0))]
+            return [part for name in words for part in (name, core.subscribers(topic_of(kind, name)))]
         if what in ("RECEIVERS", "SHARDRECEIVERS") and len(words) == 1:
             # What PUBLISH would answer: scripts ask first, and publish when their writes are done.
-            found = table.counts.get(topic_of(kind, check_name(words[0])), 0)
-            return found + (sum(table.counts[pattern] for pattern in table.matching(words[0])) if kind == CHANNEL and table.patterns else 0)
+            return core.subscribers(topic_of(kind, words[0])) + (core.pattern_subscribers(words[0]) if kind == CHANNEL else 0)
         if what == "NUMPAT" and not words:
-            return len(table.patterns)
+            return core.patterns
         return ResponseError("ERR", "unknown PUBSUB subcommand or wrong number of arguments")
 
     # --- control calls ---------------------------------------------------------------------------
@@ -177,7 +156,7 @@ class Requests:
         if call == "ping":
             return {"generation": core.generation}
         if call == "stats":
-            return {"hub": core.stats() | self._figures()}
+            return {"hub": self._stats()}
         if call == "replay":
             topic = arguments.get("topic")
             if not isinstance(topic, bytes) or not is_whole(topic):
@@ -186,11 +165,11 @@ class Requests:
             seconds = arguments.get("seconds", 0)
             if not isinstance(seconds, int | float) or not 0 <= seconds < 2**32:
                 raise ProtocolError("replay: `seconds` is not a number of seconds")
-            return core.replayed(topic, upto, messages, seconds, after)
+            return core.replayed(topic, upto, messages, math.ceil(seconds * 1000), after, CHANNEL_REPLAY_REPLY_BYTES_MAX)
         if call == "dropped":
             topic = arguments.get("topic")
-            if isinstance(topic, bytes) and topic in core.table.counts:
-                core.report_dropped(topic, _number(arguments, "count"), time.monotonic())
+            if isinstance(topic, bytes) and core.subscribers(topic):
+                self._losses.report(topic, _number(arguments, "count"), time.monotonic())
             return True
         if call == "forward":
             return self._forwarded(arguments.get("messages"))
@@ -224,6 +203,26 @@ class Requests:
             return self._figures()["upstream"]
         raise ProtocolError(f"unknown control call {call[:40]!r}")
 
+    def _stats(self) -> dict[str, Any]:
+        """See docs/reference/metrics.md."""
+        core = self._core
+        stats: dict[str, Any] = core.stats()
+        stats["by_channel"] = [
+            {
+                "channel": name_of(topic),
+                "kind": topic[:1].decode("latin-1"),
+                "messages": messages,
+                "seq": seq,
+                "dropped": dropped,
+                "subscribers": core.subscribers(topic),
+            }
+            for topic, messages, seq, dropped in core.busiest(CHANNEL_STATS_MAX)
+        ]
+        for name in ("requests", "refused", "cut"):
+            stats[name] = stats.get(name, 0) + self._counts[name]
+        figures = self._figures()
+        return stats | figures | {"clients": stats["clients"] + figures["clients"]}
+
     def _forwarded(self, messages: Any) -> int:
         """Messages that were published at a downstream hub; how many of them were new here."""
         if not isinstance(messages, list):
@@ -245,9 +244,9 @@ class Requests:
             except (BadChannel, LimitExceeded) as error:
                 raise ProtocolError(f"forward: {error}") from None
             if is_local(name) or len(payload) > self._message_bytes_max or hops > 255:
-                self._core.counts["cut"] += 1
+                self._counts["cut"] += 1
                 continue
-            if self._core.take(kind, name, payload, origin, number, hops, unix_ms) is not None:
+            if self._core.take(kind, name, payload, (origin, number, hops, unix_ms)):
                 new += 1
                 if self.forwards:
                     self._forward((kind, name, payload, origin, number, hops + 1, unix_ms))

@@ -13,6 +13,7 @@ from typing import Any
 
 import zmq
 
+from ..._engine import HubCore
 from ...errors import ConfigError, ProtocolError
 from ...limits import (
     CHANNEL_CONFIRM_S,
@@ -37,7 +38,6 @@ from ...protocol.channels import (
 )
 from ...protocol.security import Security
 from ..common.poller import Selector
-from .core import HubCore
 from .requests import Forwarded
 
 Socket = zmq.Socket[bytes]
@@ -80,6 +80,7 @@ class UpstreamLink:
         if endpoints != self.endpoints:
             self._drop()
             self.endpoints, self._turn, self._asked_at = list(endpoints), 0, 0.0
+            self._core.set_linked(bool(endpoints))
 
     def figures(self) -> dict[str, Any]:
         return {
@@ -128,6 +129,8 @@ class UpstreamLink:
     # --- messages --------------------------------------------------------------------------------
     def forward(self, entry: Forwarded) -> None:
         """Send a message up with the others of this turn of the loop."""
+        if is_local(entry[1]):
+            return
         if len(self._outbox) >= CHANNEL_FORWARDS_MAX:
             self.flush()
         self._outbox.append(entry)
@@ -177,15 +180,8 @@ class UpstreamLink:
         self._last[topic] = message.topic_seq
         kind = b"c" if message.kind == PATTERN else message.kind
         if not is_local(message.channel):
-            self._core.take(
-                kind,
-                message.channel,
-                message.payload,
-                message.origin,
-                message.number,
-                message.hops + 1,
-                message.unix_ms,
-            )
+            origin = message.origin, message.number, message.hops + 1, message.unix_ms
+            self._core.take(kind, message.channel, message.payload, origin)
 
     def _confirmed(self, message: Message) -> None:
         topic = probed_topic(message.topic)
@@ -193,7 +189,7 @@ class UpstreamLink:
             self._sub.unsubscribe(message.topic)
         if message.flags & REFUSED:
             self._log.warning("upstream refuses a subscription", topic=topic.decode("utf-8", "replace"))
-        elif self._core.table.holds(topic):
+        elif self._core.subscribers(topic):
             self._last.setdefault(topic, message.topic_seq)
         self._confirming.pop(topic, None)
         self._release()
@@ -248,7 +244,7 @@ class UpstreamLink:
             self._log.warning("upstream hub's endpoint is unusable", endpoint=control, reason=str(error))
             self._drop()
             return
-        for topic in (*self._core.table.counts, *self._core.table.prefixes):
+        for topic in self._core.topics():
             self.subscribe(topic)
         self._heard_at = time.monotonic()
         self._call(self._control, "ping", wait=True)

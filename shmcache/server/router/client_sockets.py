@@ -78,6 +78,15 @@ class Fronts:
         """For each socket what is to know by which connections messages come."""
         return {front.socket: front.unfinished.heard for front in self._fronts.values()}
 
+    def bells(self) -> dict[int, Callable[[], None]]:
+        """Descriptors that announce new and ended connections, and what to call then."""
+        return {front.connections.fileno(): front.connections.update for front in self._fronts.values()}
+
+    @property
+    def has_tcp_peers(self) -> bool:
+        """They need `update` regularly: ZeroMQ does not report an unfinished message or handshake."""
+        return any(front.connections.tcp_since for front in self._fronts.values())
+
     def send(self, message: Message) -> None:
         """Send a reply through the front that its request came by. Raises zmq.ZMQError."""
         marked = message[0]

@@ -205,6 +205,11 @@ class Forwarder:
             connection.pending_bytes += size_bytes
         return True
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether `tick` has nothing to do."""
+        return self.primary is None and self._current is None and self._retired is None and not self._held
+
     def tick(self) -> None:
         """Probe the primary, and act on timeouts. To be called often."""
         now = self._clock()

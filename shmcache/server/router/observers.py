@@ -44,6 +44,10 @@ class Observers:
         self._waiting.append((call, future, reply))
         return True
 
+    @property
+    def is_waiting(self) -> bool:
+        return bool(self._waiting)
+
     def answer(self) -> bool:
         """Whether a reply was sent."""
         has_sent = False

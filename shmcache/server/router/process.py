@@ -13,6 +13,7 @@ from ...errors import ConfigError, ShmcacheError
 from ...limits import (
     ARRIVAL_POLL_MS,
     HIGH_WATER_MESSAGES,
+    IDLE_SLEEP_MS_MAX,
     ROUTER_DRAIN_S_MAX,
     ROUTER_POLL_MS,
     ROUTER_TIDY_MS,
@@ -62,6 +63,8 @@ class Router:
             start_relay=self._start_relay, observe=self._observers.ask, cluster=self._cluster,
         )  # fmt: skip
         self._workers = WorkerLines(self._selector, self._routing.flush, self._answered, self._routing.lost, log)
+        self._is_asleep = False
+        """The last wait was a long one, so the next request is preceded by `_tidy`."""
         self._has_answered = False
         """Replies were sent that no client's message had been taken for right before."""
         self._takers: dict[zmq.Socket[bytes], Callable[[list[bytes]], None]] = {}
@@ -73,18 +76,23 @@ class Router:
         heard = self._fronts.heard()
         for front, take in self._takers.items():
             self._selector.add(front, take, heard[front])
+        for fd, update in self._fronts.bells().items():
+            self._selector.add_bell(fd, update)
         return endpoints
 
     def run(self, stop: StopFlag) -> None:
         """Route until `stop` is set; then forward nothing new and bring back the replies that come soon."""
         until = tidy_at = 0.0
+        is_woken = True
+        self._selector.wake_on_signals()
         self._follow_directory()
         while True:
             if stop.set and not until:
                 self._routing.begin_close()
                 until = time.monotonic() + ROUTER_DRAIN_S_MAX
             polls = self._routing.awaits_replication
-            is_woken = self._selector.run(ARRIVAL_POLL_MS if polls else ROUTER_POLL_MS)
+            self._is_asleep = not is_woken and self._may_sleep()
+            is_woken = self._selector.run(ARRIVAL_POLL_MS if polls else IDLE_SLEEP_MS_MAX if self._is_asleep else ROUTER_POLL_MS)
             if polls:
                 self._routing.resume_forwarding()
                 self._has_answered = True
@@ -119,6 +127,12 @@ class Router:
         if self._cluster is not None:
             self._cluster.close()
 
+    def _may_sleep(self) -> bool:
+        """Whether all that needs attention wakes this process. A cluster's orders and a replica's role do not."""
+        if self._cluster is not None or self._replication.is_replica or self._fronts.has_tcp_peers or self._observers.is_waiting:
+            return False
+        return self._routing.is_idle and self._workers.is_complete
+
     def _tidy(self) -> None:
         """What is to be looked at now and then."""
         if self._directory.version != self._version:
@@ -142,6 +156,9 @@ class Router:
         return self._upstream.connect(primary, answered)
 
     def _request(self, message: list[bytes]) -> None:
+        if self._is_asleep:
+            self._is_asleep = False
+            self._tidy()
         if self._directory.version != self._version:
             # This process may have slept for long, and a worker that ends is to be sent nothing.
             self._follow_directory()

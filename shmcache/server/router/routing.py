@@ -108,6 +108,13 @@ class Routing:
         return sum(len(lane.pending) for lane in self._lanes) + self._forwarder.outstanding
 
     @property
+    def is_idle(self) -> bool:
+        """Whether all workers can be reached, no request is outstanding, and no primary has to be probed."""
+        if self._per_client or self._waiters or self._forwards or self._is_closing or not self._forwarder.is_idle:
+            return False
+        return all(lane.up for lane in self._lanes[:-1])
+
+    @property
     def awaits_replication(self) -> bool:
         """Whether a reply or a request waits for something that only shared memory tells."""
         return self._forwarder.is_holding or bool(self._lanes[self.upstream].backlog)

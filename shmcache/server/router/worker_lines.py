@@ -42,9 +42,14 @@ class WorkerLines:
             self._endpoints[shard] = endpoint, pid
             self._open(shard)
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether every worker that the directory names has a line."""
+        return len(self._lines) == len(self._endpoints)
+
     def retry(self) -> None:
         """Ask again for the lines that are missing; to be called often."""
-        if len(self._lines) == len(self._endpoints) or time.monotonic() < self._again_at:
+        if self.is_complete or time.monotonic() < self._again_at:
             return
         for shard in self._endpoints:
             if shard not in self._lines and shard not in self._openings:

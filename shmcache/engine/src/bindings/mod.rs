@@ -13,6 +13,7 @@ mod envelopes;
 mod errors;
 mod fast_path;
 mod fetcher;
+mod hub;
 mod interrupts;
 mod lines;
 mod local;
@@ -141,6 +142,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     dispatcher::register(module)?;
     dumps::register(module)?;
     lines::register(module)?;
+    module.add_class::<hub::PyHubCore>()?;
     near::register(module)?;
     owner::register(module)?;
     packing::register(module)?;

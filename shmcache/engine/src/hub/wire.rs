@@ -29,7 +29,7 @@ pub const REFUSED: u8 = 1;
 pub const MULTIPLEXED: &[u8] = b"?multiple\0";
 
 const VERSION: u8 = 1;
-const HEADER_BYTES: usize = 64;
+pub const HEADER_BYTES: usize = 64;
 const READ_BYTES: usize = 64 << 10;
 /// Capacity that an empty buffer keeps.
 pub const KEPT_BYTES: usize = 1 << 20;

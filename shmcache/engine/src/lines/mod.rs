@@ -19,7 +19,6 @@ use crate::layout::line::{self, FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT}
 use crate::layout::{padded, LAYOUT_VERSION, MAGIC_LINE, WORD};
 use crate::memory::{object_bytes, SharedMap};
 use bell::Heard;
-use patience::Patience;
 use ring::{Broken, Place, Reader, Writer};
 use std::io;
 use std::ops::Range;
@@ -29,7 +28,7 @@ pub use bell::Bell;
 pub use held::Held;
 pub use link::Link;
 pub use parked::SERVED;
-pub use patience::Spin;
+pub use patience::{Patience, Spin};
 pub use serving::{has_scripts_alone, outcome_unknown, reply_header, Lines, Mode, Passed, Rule, Turn, LEASE_ENDED};
 pub use wire::Wire;
 

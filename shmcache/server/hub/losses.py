@@ -1,0 +1,34 @@
+"""Warnings about messages that subscribers report as lost, at most one per channel and CHANNEL_EVENT_S."""
+
+import json
+from collections import Counter
+from typing import Any
+
+from ..._engine import HubCore
+from ...limits import CHANNEL_EVENT_S, CHANNEL_STATS_MAX
+from ...protocol.channels import EVENTS_CHANNEL, name_of
+
+
+class Losses:
+    def __init__(self, core: HubCore, log: Any) -> None:
+        self._core, self._log = core, log
+        self._warned: dict[bytes, float] = {}
+        self.unreported: Counter[bytes] = Counter()
+
+    def report(self, topic: bytes, count: int, now: float) -> None:
+        self._core.count_dropped(topic, count)
+        self.unreported[topic] += count
+        self.warn(now)
+
+    def warn(self, now: float) -> None:
+        """Publish and log what each channel has lost since its last warning."""
+        for topic in list(self.unreported):
+            if now - self._warned.get(topic, -CHANNEL_EVENT_S) < CHANNEL_EVENT_S:
+                continue
+            self._warned[topic] = now
+            name, count = name_of(topic).decode("utf-8", "replace"), self.unreported.pop(topic)
+            event = {"event": "dropped", "kind": topic[:1].decode("latin-1"), "channel": name, "count": count}
+            self._core.announce(EVENTS_CHANNEL, json.dumps(event).encode())
+            self._log.warning("a subscriber is too slow: messages dropped", channel=name, count=count)
+        if len(self._warned) > CHANNEL_STATS_MAX:
+            self._warned = {topic: at for topic, at in self._warned.items() if now - at < CHANNEL_EVENT_S}
