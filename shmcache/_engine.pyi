@@ -357,8 +357,10 @@ class LineGone(EngineError):
 
 @final
 class Detour(Exception):
-    """`Dispatcher.call` has not done it. `args` is empty if nothing was sent, else what there is to go on with: (shard, what the caller knows its worker
-    by, the line, the request's number, until when it may be executed in seconds of the monotonic clock, the reply as `Line.wait` gives it or None).
+    """`Dispatcher` has not finished a call. `args` is empty, or what there is to continue with.
+
+    That is: the raw results of the first commands, the frames in flight (as `client.lines.Sent`), and the deadline in
+    seconds of the monotonic clock.
     """
 
 @final
@@ -425,6 +427,9 @@ class Pages:
 @final
 class Line:
     """The client's side of a line. Frames are (24 bytes of header, payload), see docs/internals/protocol.md. Not for two threads at once."""
+
+    is_awaited: bool
+    """An event loop waits for a reply on it, so `Dispatcher` must not read from it."""
 
     def __init__(self, memory_fd: int, bell_fd: int, frame_bytes_max: int) -> None:
         """`bell_fd`: a connected socket; how long reading it waits is how long `wait` does. Both descriptors are copied. A payload over
@@ -503,29 +508,56 @@ def encode_result(args: Sequence[Any], result: Any, resp3: bool) -> bytes:
 
 @final
 class Dispatcher:
-    """Commands with one key as the client's methods have them, each in one call. For any number of threads."""
+    """Runs a command, pipeline or transaction in one call. For any number of threads.
+
+    Its methods raise `Detour` for all that is not usual: commands for all shards, other types of arguments, no idle
+    line, no plain reply within 50 ms, an error among the results.
+    """
 
     def __init__(
         self,
-        reader: Reader | None,
         slots: bytes,
+        /,
+        *,
+        reader: Reader | None,
         ways: list[tuple[LinePool, Any] | None],
-        epoch: int,
-        message_bytes: int,
         guards: list[tuple[Pages, int, int]],
+        epoch: int,
+        plan: int,
+        ahead_us: int,
+        reaches: bool,
+        frame_bytes: int,
+        frame_commands: int,
         decode: bool,
-        ahead_us: int = 0,
+        in_loop: bool,
     ) -> None:
-        """`reader`: None where there is no shared memory. `ways`: for each shard the lines to its worker, and what the caller knows it by. `message_bytes`: larger
-        requests are left to the caller. `guards`: words (region, offset, value) that stay the same as long as all of this is true. `ahead_us`: by how much the
-        clock there is ahead of this host's, at least.
+        """Describe an instance.
+
+        * `reader`: None behind a router.
+        * `ways`: for each shard the lines to its worker, and what the caller knows it by.
+        * `guards`: words (region, offset, value) that stay the same as long as all of this is true.
+        * `epoch`, `plan`: for the header of a command with one key, and of all other frames.
+        * `ahead_us`: by how much the server's clock is ahead of this host's, at least.
+        * `reaches`: whether workers coordinate other shards. If not, only commands with one key are taken.
+        * `frame_bytes`, `frame_commands`: the limits of a frame.
+        * `in_loop`: it never sleeps, and lines stay in their pools after a `Detour`.
         """
 
-    def call(self, args: tuple[Any, ...], timeout: float, /) -> Any:
-        """The result of `(name, key, ...)`, from shared memory or its shard's worker. Other threads run if it takes longer than some microseconds.
+    @property
+    def is_current(self) -> bool:
+        """Whether all guards hold."""
 
-        Raises `Detour` for all that is not usual: other commands and types, no line, no plain reply within 50 ms, an error.
+    def with_options(self, for_reads: bytes, for_writes: bytes) -> Dispatcher:
+        """One that puts these packed request options in front of its frames."""
+
+    def call(self, args: tuple[Any, ...], timeout: float, is_raw: bool = False, /) -> Any:
+        """A command's result as the client's method returns it, from shared memory or a worker.
+
+        `is_raw`: the worker's result as it is; a script may end with its database's map.
         """
+
+    def run(self, commands: list[tuple[Any, ...]], timeout: float, is_transaction: bool, /) -> list[Any]:
+        """The raw results of a pipeline or transaction."""
 
 @final
 class Lines:

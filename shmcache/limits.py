@@ -25,6 +25,8 @@ CLIENT_POLL_MS: Final = 50
 """How often a waiting local client looks whether the worker it waits for was replaced."""
 CLIENT_PARKED_POLL_MS: Final = 1_000
 """The same while its request waits for a lock or a lease. The end of the worker's line wakes it sooner."""
+CLIENT_CALLS_PER_TURN_MAX: Final = 32
+"""Requests of an asyncio client that may be answered in a row before it yields to the event loop."""
 CLIENT_LINES_MAX: Final = 8_192
 """Lines that a process keeps, at most half of its descriptor limit (client/budget.py)."""
 CLIENT_SHORTAGE_S: Final = 10.0

@@ -71,7 +71,8 @@ class Cache(BaseCache):
 
     async def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Store a value. Raise DataError if it cannot be serialized."""
-        await self._loops.set([(key, value)], ttl, tags)
+        if type(tags) is not tuple or tags or not await self._loops.set_soon(key, value, ttl):
+            await self._loops.set([(key, value)], ttl, tags)
 
     async def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Call `set` for each item, in batches. It is not atomic."""

@@ -50,7 +50,7 @@ _states: "weakref.WeakSet[State]" = weakref.WeakSet()
 def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = False) -> Any:
     pipeline = client.pipeline(transaction)
     for command in commands:
-        pipeline.execute_command(*command)
+        pipeline._run(command)
     return pipeline
 
 

@@ -180,26 +180,48 @@ class Store:
         await self.driver.open()
         return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
 
+    def _usual_set(self, key: Key, value: Any, ttl: Ttl) -> Command | None:
+        """The one command for a value without tags; None if `set` has to store it."""
+        state = self.state
+        name, life_ms = state.name(key), ttl_ms(ttl, state.ttl_ms)
+        if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending:
+            return None
+        try:
+            return ("SET", name, state.codec.encode(name, value, 0, (), self.fingerprint), *expiry(life_ms))
+        except DataError:
+            return None
+
     def set_now(self, key: Key, value: Any, ttl: Ttl) -> bool:
         """The usual `set` of a thread, without the cost of coroutines. False if `set` has to do it."""
-        state = self.state
-        name, life_ms, client = state.name(key), ttl_ms(ttl, state.ttl_ms), state.client
-        if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending:
+        if (command := self._usual_set(key, value, ttl)) is None:
             return False
-        try:
-            command = ("SET", name, state.codec.encode(name, value, 0, (), self.fingerprint), *expiry(life_ms))
-        except DataError:
-            return False
-        began = time.monotonic()
+        client, began = self.state.client, time.monotonic()
         try:
             client._run(command)
-            state.follow(client)
+            self.state.follow(client)
         except UNREACHED as error:
-            run(self.driver.note_unreached(error, began, [command]))
-            self._drop([name], error)
+            run(self._drop_set(command, error, began))
         finally:
             note_sent((command,))
         return True
+
+    async def set_soon(self, key: Key, value: Any, ttl: Ttl) -> bool:
+        """As `set_now`, in an event loop."""
+        if (command := self._usual_set(key, value, ttl)) is None:
+            return False
+        client, began = self.driver.client, time.monotonic()
+        try:
+            await client._run(command)
+            self.state.follow(client)
+        except UNREACHED as error:
+            await self._drop_set(command, error, began)
+        finally:
+            note_sent((command,))
+        return True
+
+    async def _drop_set(self, command: Command, error: Exception, began: float) -> None:
+        await self.driver.note_unreached(error, began, [command])
+        self._drop([command[1]], error)
 
     def _drop(self, names: Sequence[bytes], error: Exception) -> None:
         """Go on without these writes, or raise their error, as `when_down` says."""

@@ -6,10 +6,13 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any, Self
 
+from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
+from ..protocol.commands import LOCAL
 from ..protocol.needs import Ack
 from .arguments import Key, Value, key_list, plain
+from .calls import Rest
 from .core import NOT_READ, ClientCore
 from .exchange import Request, Steps
 from .hub import hub_steps
@@ -30,6 +33,8 @@ class Client(ClientCore):
     objects. Use `async for` with the `*_iter` methods. `aclose` is an alias of `close`.
     """
 
+    _channels: LoopChannels
+
     def __init__(
         self,
         url: Url | None = None,
@@ -49,9 +54,24 @@ class Client(ClientCore):
         return AsyncScript(self, script)
 
     async def _run_async(self, args: tuple[Any, ...], timeout: float | None) -> Any:
+        channels, is_read = self._channels, args[0] in LOCAL
+        timeout = self.timeout if timeout is None else timeout
+        sent: tuple[Any, ...] = ()
+        if is_read or channels.loop is asyncio.get_running_loop():
+            try:
+                result = self._call(args, timeout)
+            except Detour as detour:
+                sent = detour.args
+            else:
+                if not is_read and channels.owes_a_turn():
+                    await asyncio.sleep(0)
+                return result
         args = plain(args)
+        if sent:
+            rest = Rest(sent, timeout)
+            return await channels.resume(rest, 1, self._rest_steps(args, rest), lambda raw: self._finished(args, raw[0]))
         result = self._read_now(args)
-        return await self._channels.run(self._steps(args, timeout)) if result is NOT_READ else result
+        return await channels.run(self._steps(args, timeout)) if result is NOT_READ else result
 
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
         return self._run_async(args, timeout)
@@ -59,7 +79,11 @@ class Client(ClientCore):
     async def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
         """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
         wanted = key_list(keys, args)
-        return await self._run_async(("MGET", *wanted), timeout) if wanted else []
+        try:
+            return self._reader_mget(wanted) if wanted else []
+        except (EngineError, CommandError, TypeError):
+            pass
+        return await self._run_async(("MGET", *wanted), timeout)
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
         steps = waiting_steps(args, self._route, self._database)
@@ -222,10 +246,16 @@ class Pipeline(PipelineCore):
         commands, names = self._take()
         if not commands:
             return []
-        results = self._read_now(commands, names)
-        if results is None:
-            steps = self._steps(commands, names, self._client._deadline(timeout))
-            results = await self._client._channels.run(steps)
+        channels, timeout = self._client._channels, self._client.timeout if timeout is None else timeout
+        results: list[Any] | Rest | None = self._read_now(commands, names)
+        if results is None and channels.loop is asyncio.get_running_loop():
+            results = self._call(commands, names, timeout)
+            if isinstance(results, list) and channels.owes_a_turn():
+                await asyncio.sleep(0)
+        if isinstance(results, Rest):
+            results = await channels.resume(results, len(commands), self._steps(commands, names, timeout, results), list)
+        elif results is None:
+            results = await channels.run(self._steps(commands, names, timeout, None))
         return self._finish(commands, names, results, raise_on_error)
 
     async def watch(self, *names: Key) -> bool:

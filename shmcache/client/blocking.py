@@ -1,29 +1,26 @@
 """The sync client: for threads, forks and everything that may wait."""
 
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Set
+from collections.abc import Callable, Generator, Iterable, Iterator
 from types import TracebackType
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
-from ..protocol.commands import LOCAL, Args, SlotMap
 from ..protocol.needs import Ack
 from .arguments import Key, Value, key_list, plain
-from .calls import Sent, dispatcher, go_on, no_call
+from .calls import Rest
 from .channels import Channels
 from .core import NOT_READ, ClientCore
-from .databases import calling
-from .exchange import Deadline, Request, Step
-from .hub import all_of, hub_steps
+from .exchange import Request, Step
+from .hub import hub_steps
 from .lock import Lock
 from .options import NO_OPTIONS, RequestOptions
 from .pipeline import PipelineCore
 from .pubsub import PubSub
-from .routes import Attachment, LocalRoute
+from .routes import LocalRoute
 from .script_methods import Script
-from .session import batch_results, has_moved, moved_steps, sole_batch, sole_request, sole_result
 from .url import Url
 from .waiting import waiting_steps
 
@@ -35,6 +32,8 @@ class Client(ClientCore):
 
     Leaving a `with` block closes it.
     """
+
+    _channels: Channels
 
     def __init__(
         self,
@@ -113,38 +112,13 @@ class Client(ClientCore):
         return self._drive(self._steps(plain(args), timeout))
 
     def _run_on(self, args: tuple[Any, ...], timeout: float, sent: tuple[Any, ...]) -> Any:
-        """Run a command that is no usual one, or go on with one that was `sent` and not answered as usual."""
+        """Run a command that the dispatcher has refused, or continue one that it has `sent`."""
         args = plain(args)
         if sent:
-            gone_on = go_on(self._route, self._channels, self._entered(args), timeout, cast(Sent, sent))
-            self._use_reader()
-            return self._finished(args, sole_result(gone_on))
-        if args[0] in LOCAL:
-            result = self._read_now(args)
-            return self._drive(self._steps(args, timeout)) if result is NOT_READ else result
-        request = sole_request(self._route, self._entered(args), self._options)
-        if request is None:
-            return self._drive(self._steps(args, timeout))
-        self._channels.ask(self._route, request, timeout)
-        self._use_reader()
-        return self._finished(args, sole_result(request))
-
-    def _leave_reader(self) -> None:
-        super()._leave_reader()
-        self._call: Callable[[tuple[Any, ...], float], Any] = no_call
-        self._called: Attachment | SlotMap | None = None
-
-    def _use_reader(self) -> None:
-        super()._use_reader()
-        route = self._route
-        # Both are replaced whole.
-        known = route.attachment if isinstance(route, LocalRoute) else route.known if route.ready else None
-        if known is not self._called and self._options == NO_OPTIONS and not self._decodes_itself:
-            # Another thread may come between: then the next call takes the long way, and this one again.
-            found = dispatcher(route, self._channels, self.decode_responses)
-            call = no_call if found is None else found.call
-            self._call = calling(call, self._database) if self._database else call
-            self._called = known
+            rest = Rest(sent, timeout)
+            return self._channels.run(self._rest_steps(args, rest), rest.sent)
+        result = self._read_now(args)
+        return self._drive(self._steps(args, timeout)) if result is NOT_READ else result
 
     def _run_waiting(self, args: tuple[Any, ...]) -> Any:
         steps = waiting_steps(args, self._route, self._database)
@@ -160,12 +134,6 @@ class Client(ClientCore):
                 result = error
 
     def _ask_hub(self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None) -> Any:
-        target = self._hub.target(0)
-        if target is not None:
-            self._channels.ask(self._hub, request, self.timeout if timeout is None else timeout, target)
-            if type(request.outcome) is not bytes:
-                self._hub.forget()
-            return finish(all_of(request))
         return finish(self._drive(hub_steps(self._hub, request, self._deadline(timeout))))
 
     def publish_many(
@@ -325,22 +293,12 @@ class Pipeline(PipelineCore):
         commands, names = self._take()
         if not commands:
             return []
-        results = self._read_now(commands, names)
-        if results is None:
-            results = self._ask(commands, names, self._client.timeout if timeout is None else timeout)
+        timeout = self._client.timeout if timeout is None else timeout
+        results = self._read_now(commands, names) or self._call(commands, names, timeout)
+        if not isinstance(results, list):
+            steps = self._steps(commands, names, timeout, results)
+            results = self._client._channels.run(steps, results.sent if results else ())
         return self._finish(commands, names, results, raise_on_error)
-
-    def _ask(self, commands: Sequence[Args], names: Set[str], timeout: float) -> list[Any]:
-        client = self._client
-        request = None if self._is_whole or client._database else sole_batch(client._route, commands, names, client._options)
-        if request is None:
-            return client._drive(self._steps(commands, names, Deadline.after(timeout)))
-        client._channels.ask(client._route, request, timeout)
-        results = batch_results(request)
-        if has_moved(results):
-            steps = moved_steps(client._route, commands, results, Deadline.after(timeout), client._options)
-            return client._drive(steps)
-        return results
 
     def watch(self, *names: Key) -> bool:
         """Make `execute` raise WatchError if one of the keys changes.

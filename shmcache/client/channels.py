@@ -5,13 +5,13 @@ Thread-safe: every call has its own sockets, from a pool that `budget` limits.
 
 import time
 from collections import defaultdict, deque
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from itertools import chain
 from typing import TypeVar
 
 import zmq
 
-from .._engine import LinePool
+from .._engine import Dispatcher, LinePool
 from ..limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS
 from ..protocol.frames import request_id_of
 from ..protocol.lines import SCHEME as LINE
@@ -20,21 +20,8 @@ from ..protocol.zmtp import SCHEMES as ZMTP
 from .access import Access
 from .budget import BUDGET
 from .endpoints import DATA, PROBE, REFUSED, unmarked
-from .exchange import (
-    Deadline,
-    Reply,
-    Request,
-    Route,
-    Send,
-    Step,
-    Target,
-    answers,
-    exchange,
-    met_a_replica,
-    refusal_of,
-    refuse_too_large,
-)
-from .lines import LineChannel
+from .exchange import Reply, Send, Step, refusal_of
+from .lines import LineChannel, Sent
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
 from .streams import SCHEME, StreamChannel
 
@@ -121,12 +108,15 @@ AnyChannel = _Channel | StreamChannel | LineChannel
 class Channels:
     """The pool of one client in one process."""
 
+    in_loop = False
+
     def __init__(self, access: Access | None = None) -> None:
         self._access = access
         self._free: defaultdict[str, list[AnyChannel]] = defaultdict(list)
         self._lines: defaultdict[str, LinePool] = defaultdict(BUDGET.new_pool)
-        """Those that are in no call. The native way of a command takes them from there as well."""
+        """Those that are in no call. The dispatcher takes them from there as well."""
         self._closed = False
+        self.dispatcher: tuple[object, Dispatcher] | None = None
 
     def has_lines(self, endpoint: str) -> bool:
         """Whether requests go there without a socket of ZeroMQ: to workers, and to routers without CURVE."""
@@ -142,54 +132,22 @@ class Channels:
             pool.close()
         return pool
 
-    def ask(self, route: Route, request: Request, timeout: float, target: Target | None = None) -> None:
-        """Fill in the `outcome` of one request: send it, wait, and nothing else as long as all goes well.
-
-        Whatever is not its plain reply is left to an exchange, which goes on from there. `timeout`: seconds; `target`: the route's, if it was asked.
-        """
-        now = time.monotonic()
-        target = target or route.target(request.slot, request.flags)
+    def run(self, steps: Generator[Step, object, _Result], sent: Sequence[Sent] = ()) -> _Result:
+        """Drive an exchange to its end. It may continue frames that the dispatcher has `sent`."""
         used: dict[str, AnyChannel] = {}
-        reply = None
-        if refuse_too_large(route, request):
-            return
-        try:
-            if target is not None and timeout >= _POLL_S:
-                channel = used[target.endpoint] = self._take_idle(target.endpoint) or self._only_channel(target.endpoint)
-                header = request.header_for(route, now + timeout, target)
-                if channel.send(request.number, header, request.payload):
-                    reply = channel.receive()
-                    if reply is not None and answers(reply, header) and not met_a_replica(route, request, reply):
-                        request.outcome = reply.payload
-                        return
-                    request.is_sent(target, now)
-            deadline = Deadline(now + timeout, timeout)
-            self._drive(exchange(route, (request,), deadline, reply), used)
-        finally:
-            for channel in used.values():
-                self._give_back(channel)
-
-    def go_on(self, route: Route, request: Request, deadline: Deadline, channel: LineChannel, reply: Reply | None) -> None:
-        """Fill in the `outcome` of a request that was sent by this channel, and of which no plain reply has come."""
-        used: dict[str, AnyChannel] = {channel.endpoint: channel}
-        try:
-            self._drive(exchange(route, (request,), deadline, reply), used)
-        finally:
-            for one in used.values():
-                self._give_back(one)
-
-    def run(self, steps: Generator[Step, object, _Result]) -> _Result:
-        """Drive an exchange to its end."""
-        used: dict[str, AnyChannel] = {}
-        try:
-            return self._drive(steps, used)
-        finally:
-            for channel in used.values():
-                self._give_back(channel)
-
-    def _drive(self, steps: Generator[Step, object, _Result], used: dict[str, AnyChannel]) -> _Result:
-        answer: object = None
         early: deque[Reply] = deque()
+        try:
+            for one in sent:
+                endpoint = one.known[0].endpoint
+                used[endpoint] = LineChannel(endpoint, one.line, 0 if one.reply else one.number)
+                early.extend([Reply(*one.reply)] if one.reply else [])
+            return self._drive(steps, used, early)
+        finally:
+            for channel in used.values():
+                self._give_back(channel)
+
+    def _drive(self, steps: Generator[Step, object, _Result], used: dict[str, AnyChannel], early: deque[Reply]) -> _Result:
+        answer: object = None
         turn = None
         try:
             while True:
@@ -209,11 +167,6 @@ class Channels:
         finally:
             if turn is not None:
                 turn.release()
-
-    def _only_channel(self, endpoint: str) -> AnyChannel:
-        """A call may always have one."""
-        BUDGET.make_room()
-        return self._new(endpoint)
 
     def _find_room(self, endpoint: str, used: dict[str, AnyChannel], early: deque[Reply]) -> AnyChannel | None:
         """Another channel for a call, within the budget. None if the call has to try later."""
@@ -283,7 +236,7 @@ class Channels:
 
     def close(self) -> None:
         """Close what is in no call; the others are closed at their call's end."""
-        self._closed = True
+        self._closed, self.dispatcher = True, None
         for pool in list(self._lines.values()):
             pool.close()
         for channels in self._free.values():

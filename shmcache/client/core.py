@@ -11,7 +11,7 @@ from functools import partial
 from itertools import count
 from typing import Any, Self
 
-from .._engine import DEBUG_BUILD, EngineError, Retired
+from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired
 from ..errors import CommandFailed, ConfigError, ResponseError, TooStale
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
@@ -19,6 +19,7 @@ from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.needs import Ack
 from .access import Access, find_access, settings_of
+from .calls import Call, Pools, Rest, calling, dispatcher, no_call
 from .cursors import CURSOR_AT, scan_steps
 from .databases import DatabaseReader, all_keys_steps, entered
 from .exchange import Deadline, Step
@@ -78,6 +79,11 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _reader_hget: Callable[[Any, Any], Any]
     _reader_sismember: Callable[[Any, Any], Any]
     _reader_zscore: Callable[[Any, Any], Any]
+    _call: Call
+    """The dispatcher's methods, with this client's options and database. They raise Detour while there is none."""
+    _call_many: Callable[[list[Any], float, bool], list[Any]]
+    _dispatcher: Dispatcher | None
+    _channels: Pools
 
     def __init__(
         self,
@@ -243,6 +249,14 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self._use_reader()
         return self._finished(args, result)
 
+    def _rest_steps(self, args: tuple[Any, ...], rest: Rest) -> Generator[Step, Any, Any]:
+        """Continue a command that the dispatcher has sent; returns the finished result."""
+        try:
+            result = yield from rest.command_steps(self._route, self._entered(args), self._options)
+        finally:
+            self._use_reader()
+        return self._finished(args, result)
+
     def _remote_steps(self, deadline: Deadline, args: tuple[Any, ...]) -> Generator[Step, Any, Any]:
         result = yield from command_steps(self._route, self._entered(args), deadline, self._options)
         self._use_reader()
@@ -271,9 +285,22 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     def _leave_reader(self) -> None:
         self._reader_get = self._reader_mget = _not_attached
         self._reader_hget = self._reader_sismember = self._reader_zscore = _no_pair_attached
+        self._dispatcher, self._call, self._call_many = None, no_call, no_call
+
+    def _use_dispatcher(self) -> None:
+        native = dispatcher(self._route, self._channels, self.decode_responses and not self._database)
+        if native is self._dispatcher:
+            return
+        call: Call = no_call
+        own = native and native.with_options(self._options.for_reads, self._options.for_writes)
+        if own is not None:
+            call = calling(own, self._database, self.decode_responses) if self._database else own.call
+        # One statement, so that no other thread comes between.
+        self._dispatcher, self._call, self._call_many = native, call, no_call if own is None else own.run
 
     def _use_reader(self) -> None:
         """The short ways look at nothing but the data: not at how old they are."""
+        self._use_dispatcher()
         route = self._route
         if isinstance(route, LocalRoute) and route.attachment is not None and self._options.max_staleness is None and not self._decodes_itself:
             reader = DatabaseReader(route.attachment.reader, self._database) if self._database else route.attachment.reader

@@ -1,7 +1,7 @@
 """Clients of another database than 0: their commands with keys as they are stored, and what concerns all keys of one database."""
 
 import random
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from typing import Any, Final
 
 from .._engine import DATABASE_PREFIXES, Reader
@@ -9,7 +9,6 @@ from ..protocol.commands import SINGLE_KEY, SWEEP, TABLE, has_arity
 from ..protocol.database_keys import OF_ALL_KEYS, RANDOM_CURSOR_BITS, enter
 from ..protocol.databases import bare
 from ..protocol.scripts import RUN_SCRIPTS, Requester, for_caller
-from .arguments import plain
 from .cursors import scan_steps
 from .exchange import Deadline, Step
 from .legacy import flush_steps
@@ -52,11 +51,6 @@ class DatabaseReader:
 
     def zscore(self, key: Any, member: Any) -> Any:
         return self._reader.zscore(_stored(self._prefix, key), member)
-
-
-def calling(call: Callable[[tuple[Any, ...], float], Any], database: int) -> Callable[[tuple[Any, ...], float], Any]:
-    """The same of `Dispatcher.call`."""
-    return lambda args, timeout: call(entered(database, plain(args)), timeout)
 
 
 def entered(database: int, args: tuple[Any, ...]) -> tuple[Any, ...]:

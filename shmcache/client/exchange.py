@@ -1,9 +1,8 @@
 """Requests out, replies in: what is sent, sent again and given up, without any waiting of its own.
 
 `exchange` is a generator. It yields steps, and whoever drives it (`channels` with threads, `loop` with
-asyncio) carries them out: that is all in which the sync and the async client differ. (A sync call that needs
-one message sends it without, and hands over to an exchange when anything but the reply comes:
-`Channels.ask`.)
+asyncio) carries them out: that is all in which the sync and the async client differ. (Most calls are
+one native call, and hand over to an exchange when anything but plain results comes: `calls`.)
 """
 
 import math

@@ -2,22 +2,38 @@
 
 import time
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 from .._engine import EngineError, Line, LineGone, is_interrupt
 from ..errors import NotAuthorized
 from ..limits import CLIENT_RETRY_DELAY_MAX_MS
 from ..protocol import codec, frames
+from ..protocol.commands import SlotMap
 from ..protocol.lines import SCHEME, Opening
 from ..protocol.zmtp import Dialing
 from .budget import BUDGET
 from .endpoints import unmarked
-from .exchange import Reply
+from .exchange import Reply, Target
 
 _GONE_PAUSE_S: Final = 0.002
 """Between two looks of a call whose worker has gone: the directory will tell who comes after it.
 
 It doubles: a thousand callers that look so often would leave the supervisor no time to start the next worker."""
+
+
+class Sent(NamedTuple):
+    """A frame that the native dispatcher has handed over."""
+
+    shard: int
+    slot: int
+    places: list[int]
+    """Of its commands in the pipeline."""
+    known: tuple[Target, SlotMap]
+    """Where it was sent, and the map that it was planned with."""
+    line: Line | None
+    number: int
+    """0, and no line, if it could not be sent."""
+    reply: tuple[bytes, bytes] | None
 
 
 def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:

@@ -6,18 +6,20 @@ every send, whatever is there must be taken, because the loop is not told a seco
 
 import asyncio
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
 import zmq
 
-from .._engine import EngineError, Line, LineGone, is_interrupt
+from .._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
 from ..errors import NotAuthorized
+from ..limits import CLIENT_CALLS_PER_TURN_MAX
 from ..protocol.frames import request_id_of
 from ..protocol.lines import SCHEME as LINE
 from ..protocol.lines import Opening, same_path
 from .access import Access
 from .budget import BUDGET
+from .calls import Rest
 from .endpoints import DATA, PROBE, REFUSED, unmarked
 from .exchange import POLL_S, Reply, Send, Step, refusal_of
 from .lines import refusals
@@ -119,8 +121,9 @@ class _LineChannel:
 
     refused = False
 
-    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool) -> None:
-        self._endpoint, self._loop, self._is_large = endpoint, loop, is_large
+    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool) -> None:
+        """`pool` lends the line to the dispatcher for as long as it is open."""
+        self._endpoint, self._loop, self._is_large, self._pool = endpoint, loop, is_large, pool
         self._opening: Opening | None = None
         self._line: Line | None = None
         self.waiting: dict[int, _Inbox] = {}
@@ -149,12 +152,18 @@ class _LineChannel:
         except LineGone:
             self._hang_up()
             return False
-        self.waiting[request_id] = inbox
-        self._ends[request_id] = self._line.sent
+        self.expect(request_id, inbox)
         if not is_whole:
             # The rest goes out when there is room: that is rung for, too.
             self.drain()
         return True
+
+    def expect(self, request_id: int, inbox: Any) -> None:
+        """Give `inbox` the reply to the request that was sent last."""
+        assert self._line is not None
+        self.waiting[request_id] = inbox
+        self._ends[request_id] = self._line.sent
+        self._line.is_awaited = True
 
     def _open(self) -> bool:
         try:
@@ -170,6 +179,8 @@ class _LineChannel:
         if self._line is None:
             return False
         self._opening = None
+        self._ends.clear()
+        self._pool.give(self._line)
         self._loop.add_reader(self._line.fileno(), self.drain)
         # Having looked once, it is rung for.
         self.drain()
@@ -191,11 +202,15 @@ class _LineChannel:
     def _put(self, reply: Reply) -> None:
         number = request_id_of(reply.header)
         self._ends.pop(number, None)
+        if self._line is not None and not self._ends:
+            self._line.is_awaited = False
         inbox = self.waiting.pop(number, None)
         if inbox is not None:
             inbox.put(reply)
 
     def _hang_up(self) -> None:
+        if self._line is not None:
+            self._pool.take()
         if self._line is not None and not self._loop.is_closed():
             self._loop.remove_reader(self._line.fileno())
             for inbox in self.waiting.values():
@@ -222,16 +237,70 @@ class LoopChannels:
     They belong to one loop; in another one (or a child) they are made anew.
     """
 
+    in_loop = True
+
     def __init__(self, access: Access | None = None, *, speaks_for_many: bool = False) -> None:
         self._access, self._speaks_for_many = access, speaks_for_many
         self._channels: dict[str, Channel] = {}
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pools: dict[str, LinePool] = {}
+        self._calls = 0
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.dispatcher: tuple[object, Dispatcher] | None = None
 
-    async def run(self, steps: Generator[Step, object, _Result]) -> _Result:
-        """Drive an exchange to its end."""
+    def has_lines(self, endpoint: str) -> bool:
+        return endpoint.startswith(LINE)
+
+    def lines(self, endpoint: str) -> LinePool:
+        """Holds the line to one worker, if there is one."""
+        if endpoint not in self._pools:
+            self._pools = {known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)}
+        return self._pools.setdefault(endpoint, LinePool())
+
+    def owes_a_turn(self) -> bool:
+        """Count a request that was answered without suspending. True if the caller has to yield to the loop now."""
+        self._calls += 1
+        return not self._calls % CLIENT_CALLS_PER_TURN_MAX
+
+    async def resume(
+        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result]
+    ) -> _Result:
+        """Await the replies to the dispatcher's frames, and `finish` the results. `steps` handle any other outcome."""
         inbox = _Inbox()
         sent: list[tuple[Channel, int]] = []
         used: dict[str, Channel] = {}
+        for one in rest.sent:
+            if one.reply is not None:
+                inbox.put(Reply(*one.reply))
+            elif one.number:
+                endpoint = one.known[0].endpoint
+                channel = used[endpoint] = self._channels[endpoint]
+                assert type(channel) is _LineChannel
+                channel.expect(one.number, inbox)
+                sent.append((channel, one.number))
+                # This also asks the worker to ring.
+                channel.drain()
+        until = min(rest.deadline.at, time.monotonic() + POLL_S)
+        try:
+            while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
+                await _wait(inbox, until)
+        except BaseException:
+            for channel, number in sent:
+                channel.waiting.pop(number, None)
+            raise
+        results = rest.results(inbox.replies, commands)
+        if results is None:
+            return await self._drive(steps, inbox, sent, used)
+        if self.owes_a_turn():
+            await asyncio.sleep(0)
+        return finish(results)
+
+    async def run(self, steps: Generator[Step, object, _Result]) -> _Result:
+        """Drive an exchange to its end."""
+        return await self._drive(steps, _Inbox(), [], {})
+
+    async def _drive(
+        self, steps: Generator[Step, object, _Result], inbox: _Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
+    ) -> _Result:
         answer: object = None
         try:
             while True:
@@ -299,9 +368,9 @@ class LoopChannels:
         """The connection to that endpoint, for as long as it is not `refused`. Its `send(request_id, header, payload, inbox)` gives the reply to `inbox.put`, and is False if
         the queue is full."""
         loop = asyncio.get_running_loop()
-        if loop is not self._loop:
+        if loop is not self.loop:
             self.close()
-            self._loop = loop
+            self.loop = loop
         channel = self._channels.get(endpoint)
         if channel is not None and channel.refused:
             self._channels.pop(endpoint).close()
@@ -319,7 +388,7 @@ class LoopChannels:
                 for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
                     self._channels.pop(other).close()
             if is_line:
-                channel = _LineChannel(endpoint, loop, self._speaks_for_many)
+                channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
             elif endpoint.startswith(STREAM):
                 channel = LoopStream(endpoint, loop)
             else:
@@ -329,14 +398,17 @@ class LoopChannels:
 
     def after_fork(self) -> None:
         """In a child: the parent's sockets stay the parent's."""
+        for pool in self._pools.values():
+            pool.take()
         leave_alone(self._channels)
         self._channels = {}
-        self._loop = None
+        self.loop = None
 
     def close(self) -> None:
         for channel in self._channels.values():
             channel.close()
         self._channels.clear()
+        self.dispatcher = None
 
 
 def _next_review(until: float, used: dict[str, Channel]) -> float:

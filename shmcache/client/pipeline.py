@@ -5,12 +5,13 @@ from functools import partial
 from itertools import chain, groupby
 from typing import Any, Final, Self
 
-from .._engine import EngineError
+from .._engine import Detour, EngineError
 from ..errors import DataError, ResponseError
 from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import bare
 from .arguments import Key, Value, all_plain
+from .calls import Rest
 from .core import ClientCore
 from .cursors import for_server
 from .databases import all_keys_steps
@@ -160,9 +161,29 @@ class PipelineCore(CommandMethods):
         except EngineError:
             return None
 
-    def _steps(self, commands: Sequence[Args], names: Set[str], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        steps = self._unguarded_steps(commands, names, deadline)
-        return guarded_steps(self._client._route, self._epoch, deadline, steps) if self._is_guarded else steps
+    def _call(self, commands: list[Any], names: Set[str], timeout: float) -> list[Any] | Rest | None:
+        """Raw results by the native dispatcher, or what it has left to do; None if it has sent nothing."""
+        route = self._client._route
+        is_read = names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute)
+        if is_read or (self._is_guarded and self._epoch not in (None, route.set_epoch)):
+            return None
+        try:
+            return self._client._call_many(commands, timeout, self._is_whole)
+        except Detour as detour:
+            return Rest(detour.args, timeout) if any(detour.args[:2]) else None
+
+    def _steps(
+        self, commands: Sequence[Args], names: Set[str], timeout: float, rest: Rest | None
+    ) -> Generator[Step, Any, list[Any]]:
+        client = self._client
+        deadline = Deadline.after(timeout) if rest is None else rest.deadline
+        if rest is None:
+            steps = self._unguarded_steps(commands, names, deadline)
+        else:
+            steps = (rest.transaction_steps if self._is_whole else rest.pipeline_steps)(client._route, commands, client._options)
+        results = yield from guarded_steps(client._route, self._epoch, deadline, steps) if self._is_guarded else steps
+        client._use_reader()
+        return results
 
     def _unguarded_steps(self, commands: Sequence[Args], names: Set[str], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
         if not names.isdisjoint(PUBLISHING):

@@ -5,7 +5,7 @@ No waiting here: what needs more than one message is a generator of steps.
 
 import contextlib
 import time
-from collections.abc import Generator, Sequence, Set
+from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -43,7 +43,6 @@ from ..protocol.commands import (
     may_reach_further,
     plan,
     request_flags,
-    slot_of_key,
     slots_of_keys,
 )
 from . import administration
@@ -73,9 +72,12 @@ class Batch:
 
 
 def command_steps(
-    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, options: RequestOptions = NO_OPTIONS, *, by_shard: bool = False
+    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, options: RequestOptions = NO_OPTIONS, *, by_shard: bool = False, is_wider: bool = False
 ) -> Generator[Step, Any, Any]:
-    """Ask the owners for one command; returns its raw result. `by_shard`: as in `plan`. Raises ShmcacheError."""
+    """Ask the owners for one command; returns its raw result. Raises ShmcacheError.
+
+    `by_shard`: as in `plan`. `is_wider`: it was refused with WIDER, so it goes to the first shard.
+    """
     yield from route.prepare(deadline)
     if args[0] == "WAIT":
         return (yield from _wait_steps(route, args, deadline))
@@ -83,7 +85,7 @@ def command_steps(
         return (yield from administration.administration_steps(route, args, deadline))
     if args[0] in _OF_SCRIPT_CACHE and route.write_slots.forwarded:
         return (yield from _script_cache_steps(route, args, deadline, options, by_shard=by_shard))
-    return (yield from _planned_steps(route, args, deadline, options, by_shard=by_shard, writes=args[0] not in READ_ONLY))
+    return (yield from _planned_steps(route, args, deadline, options, by_shard=by_shard, writes=args[0] not in READ_ONLY, is_wider=is_wider))
 
 
 def _script_cache_steps(
@@ -104,10 +106,9 @@ def _script_cache_steps(
 
 
 def _planned_steps(
-    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, options: RequestOptions, *, by_shard: bool, writes: bool
+    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, options: RequestOptions, *, by_shard: bool, writes: bool, is_wider: bool = False
 ) -> Generator[Step, Any, Any]:
     """`writes`: it goes where writes do."""
-    is_wider = False
     pauses = detours = 0
     while True:
         slots = route.write_slots if writes else route.slots
@@ -216,19 +217,6 @@ def one_request(shard: int, slot: int, args: Args, options: RequestOptions = NO_
     return Request(shard, slot, flags, payload, commands, plan=tag)
 
 
-def sole_request(
-    route: LocalRoute | RouterRoute, args: Args, options: RequestOptions = NO_OPTIONS
-) -> Request | None:
-    """The one message that a command with one key needs; None if it is another one or the route not known
-    yet.
-    """
-    slots = route.known if route.ready else None
-    if slots is None or args[0] not in SINGLE_KEY or len(args) < 2:
-        return None
-    slot = slot_of_key(args[1])
-    return one_request(slots.shard_of[slot], slot, args, options)
-
-
 def sole_result(request: Request) -> Any:
     """The raw result of a sole request's command. Raises ShmcacheError."""
     result = _results_of(request)[0]
@@ -259,23 +247,6 @@ def _with_doubts(commands: Sequence[Args], results: list[Any]) -> list[Any]:
         refusal_error(result, may_have_happened=True) if isinstance(result, _NOT_NOW) and command[0] not in READ_ONLY else result
         for command, result in zip(commands, results, strict=True)
     ]
-
-
-def sole_batch(
-    route: LocalRoute | RouterRoute, commands: Sequence[Args], names: Set[str], options: RequestOptions = NO_OPTIONS
-) -> Request | None:
-    """The one message of a pipeline to an instance of one shard; None if it may take more or needs a plan."""
-    if not route.ready or route.slots.shards > 1 or (not names <= READ_ONLY and route.write_slots.shards > 1):
-        return None
-    if not names <= SINGLE_KEY or len(commands) > BATCH_COMMANDS_MAX:
-        return None
-    # Packing is the cheapest way to learn the size, and nearly always it is small.
-    payload = encode_commands(commands)
-    if len(payload) > batch_bytes(route):
-        return None
-    flags = frames.READ_ONLY if names <= READ_ONLY else 0
-    flags, payload = _with_options(flags, payload, options)
-    return Request(0, route.slots.slot_of[0], flags, payload, commands)
 
 
 def batch_results(request: Request) -> list[Any]:
@@ -411,7 +382,7 @@ def moved_steps(
     for place, result in enumerate(results):
         if type(result) in (Wider, NotReached):
             try:
-                found[place] = yield from command_steps(route, commands[place], deadline, options, by_shard=by_shard)
+                found[place] = yield from command_steps(route, commands[place], deadline, options, by_shard=by_shard, is_wider=type(result) is Wider)
             except ShmcacheError as error:
                 found[place] = error
     while places := [place for place, result in enumerate(found) if type(result) is Moved]:

@@ -8,7 +8,7 @@ import pytest
 import zmq
 
 from shmcache.client.channels import Channels
-from shmcache.client.exchange import Request
+from shmcache.client.exchange import Deadline, Request, exchange
 from shmcache.client.routes import RouterRoute
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
 from shmcache.protocol import codec, frames
@@ -64,7 +64,7 @@ def ask(peer: Peer, name: str = "SET", timeout: float = 5.0) -> bytes | Shmcache
     request = Request(0, 0, 0, codec.encode_commands([command]), (command,))
     channels = Channels()
     try:
-        channels.ask(RouterRoute(peer.endpoint), request, timeout)
+        channels.run(exchange(RouterRoute(peer.endpoint), [request], Deadline.after(timeout)))
     finally:
         channels.close()
     return request.outcome

@@ -1,10 +1,10 @@
 //! What a SET of 64 bytes costs both sides of a line together, in one thread: no waiting, and no cache lines that go from core to core.
 //! cargo run --release --no-default-features --example line_trip
 
+use _engine::clock::monotonic_coarse_us;
 use _engine::commands::latencies::Latencies;
 use _engine::commands::reply::Sink;
-use _engine::commands::table;
-use _engine::dispatch::{ask, There};
+use _engine::dispatch::{ask, Request};
 use _engine::layout::line::{line_bytes, RING_BYTES};
 use _engine::lines::{format, Line, Lines, Link, Mode, Rule, Turn};
 use _engine::owner::{Options, Owner, Policy};
@@ -36,7 +36,6 @@ fn main() -> std::io::Result<()> {
     let (ours, theirs) = UnixStream::pair()?;
     theirs.set_nonblocking(true)?;
     let mut client = Link::Line(Line::client(line.as_fd(), ours.into(), 1 << 20)?);
-    let there = There { epoch: 1, ahead_us: 0 };
     let mut lines = Lines::default();
     lines.add(1, Line::owner(line.as_fd(), theirs.into(), 1 << 20)?);
     let mut payload = Vec::new();
@@ -45,7 +44,13 @@ fn main() -> std::io::Result<()> {
     payload.status("SET");
     payload.bytes(&[b'k'; 16]);
     payload.bytes(&[b'v'; 64]);
-    let spec = table::find(b"SET").expect("a command");
+    let request = Request {
+        flags: 0,
+        slot: 0,
+        epoch: 1,
+        until_us: monotonic_coarse_us() + 3_600_000_000,
+        ahead_us: 0,
+    };
     let mut latencies = Latencies::default();
     let rule = Rule {
         mode: Mode::Answers,
@@ -62,7 +67,7 @@ fn main() -> std::io::Result<()> {
                 if parts {
                     owner.execute(&payload, 0, &mut latencies).expect("a batch");
                 } else {
-                    let mut asked = ask(&mut client, spec, 0, &there, 5_000_000, &payload).expect("a line");
+                    let mut asked = ask(&mut client, &request, &payload).expect("a line");
                     lines.look(&mut owner, &mut latencies, &rule, &mut Turn::default());
                     asked.look(&mut client).expect("a line").expect("an answer");
                 }

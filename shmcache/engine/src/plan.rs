@@ -75,6 +75,16 @@ impl SlotMap {
         }
     }
 
+    /// The key's shard, and a slot for the header of its frame: the key's own, unless there is only one shard.
+    #[inline]
+    pub fn place(&self, key: &[u8]) -> (u16, u16) {
+        if self.shards() == 1 {
+            return (0, 0);
+        }
+        let slot = slot_of(key);
+        (self.shard_of[slot as usize], slot)
+    }
+
     pub fn everywhere(&self) -> Reach {
         Reach::One(0).and(Reach::One(self.shards() as u16 - 1))
     }

@@ -49,8 +49,9 @@ fn open_lines() -> usize {
 #[pyclass(name = "Line", module = "shmcache._engine")]
 pub struct PyLine {
     pub line: Link,
-    /// For what is packed next.
-    pub scratch: Vec<u8>,
+    /// An event loop waits for a reply on this line, so `Dispatcher` must not read from it.
+    #[pyo3(get, set)]
+    pub is_awaited: bool,
 }
 
 impl Drop for PyLine {
@@ -62,7 +63,7 @@ impl Drop for PyLine {
 impl PyLine {
     fn of(line: Link) -> PyLine {
         OPEN_LINES.fetch_add(1, Relaxed);
-        PyLine { line, scratch: Vec::new() }
+        PyLine { line, is_awaited: false }
     }
 
     fn found<'py>(&self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {

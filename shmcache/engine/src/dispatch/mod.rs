@@ -1,13 +1,15 @@
-//! The way of one command of this process: to the shard of its key by a line, and its answer back.
+//! How a Python client's requests reach the workers: planned into frames (`units.rs`), sent over lines, and awaited.
 //!
-//! Only what is usual is done here. Whatever else comes is left to the caller, who can tell what may be sent again.
+//! Only the usual case is handled here. Retries, redirects and errors are left to the client's `exchange`.
+
+mod units;
 
 use crate::clock::monotonic_coarse_us;
-use crate::commands::table::{self, Spec};
-use crate::layout::SLOT_COUNT;
 use crate::lines::{header as fields, Gone, Header, Link, Spin};
-use crate::slots::slot_of;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+pub use units::{next_wave, Frame, Kind, Unit};
 
 /// Looks for an answer before other threads may run: some microseconds.
 const LOOKS: u32 = 128;
@@ -15,74 +17,43 @@ const LOOKS: u32 = 128;
 /// A signal that another thread has taken is noticed after this time.
 const SLEEP_MS: u64 = 1000;
 
-/// Where the keys lie.
-pub struct Shards {
-    /// Slot -> shard.
-    slots: Vec<u16>,
-    count: usize,
-}
-
-impl Shards {
-    /// The table names shards below `count` only.
-    pub fn new(slots: Vec<u16>, count: usize) -> Shards {
-        assert_eq!(slots.len(), SLOT_COUNT);
-        Shards { slots, count }
-    }
-
-    /// (Shard, a slot of it).
-    #[inline]
-    pub fn place(&self, key: &[u8]) -> (usize, u16) {
-        if self.count == 1 {
-            return (0, 0);
-        }
-        let slot = slot_of(key);
-        (self.slots[slot as usize] as usize, slot)
-    }
-}
-
-/// Whether its only key is the first argument.
-#[inline]
-pub fn has_one_key(spec: &Spec) -> bool {
-    spec.keys.0 == 1 && spec.keys.1 == 1 && spec.numkeys == 0 && spec.keys_after.is_none()
-}
+/// The next request id. `exchange` tells the replies of all lines apart by it, and counts its own ids from 1.
+static NUMBERS: AtomicU64 = AtomicU64::new(1 << 63);
 
 /// A request that is out.
 pub struct Asked {
     pub number: u64,
     /// Until when it may be executed.
-    pub until_us: u64,
+    until_us: u64,
     spin: Spin,
 }
 
-/// Who is asked.
-pub struct There {
+/// The fields of a request's header.
+pub struct Request {
+    pub flags: u8,
+    pub slot: u16,
+    /// The instance's epoch, or a plan tag (`protocol/plans.py`).
     pub epoch: u32,
-    /// By how much its monotonic clock is ahead of this host's, at least.
+    /// Until when it may be executed, by this host's monotonic clock.
+    pub until_us: u64,
+    /// By how much the server's monotonic clock is ahead of this host's, at least.
     pub ahead_us: i64,
 }
 
-/// Send a command. `timeout_us`: how long it may be executed, up to the length of a tick less.
 #[inline]
-pub fn ask(line: &mut Link, spec: &Spec, slot: u16, there: &There, timeout_us: u64, payload: &[u8]) -> Result<Asked, Gone> {
-    let number = line.next_number();
+pub fn ask(line: &mut Link, request: &Request, payload: &[u8]) -> Result<Asked, Gone> {
+    let number = NUMBERS.fetch_add(1, Relaxed);
     let mut header: Header = [0; size_of::<Header>()];
     header[0] = fields::VERSION;
-    let access = if spec.flags & table::WRITE == 0 {
-        fields::READ_ONLY
-    } else {
-        0
-    };
-    header[1] = fields::HOST_CLOCK | access;
-    header[2..4].copy_from_slice(&slot.to_le_bytes());
-    header[4..8].copy_from_slice(&there.epoch.to_le_bytes());
+    header[1] = fields::HOST_CLOCK | request.flags;
+    header[2..4].copy_from_slice(&request.slot.to_le_bytes());
+    header[4..8].copy_from_slice(&request.epoch.to_le_bytes());
     header[8..16].copy_from_slice(&number.to_le_bytes());
-    // The coarse clock is behind: it is never executed later than it may be.
-    let until_us = monotonic_coarse_us() + timeout_us;
-    header[16..].copy_from_slice(&until_us.saturating_add_signed(there.ahead_us).max(1).to_le_bytes());
+    header[16..].copy_from_slice(&request.until_us.saturating_add_signed(request.ahead_us).max(1).to_le_bytes());
     line.send(&header, payload)?;
     Ok(Asked {
         number,
-        until_us,
+        until_us: request.until_us,
         spin: line.begin(),
     })
 }
@@ -97,6 +68,11 @@ impl Asked {
             }
         }
         Ok(None)
+    }
+
+    /// Look for the answer as long as that has paid lately, without sleeping.
+    pub fn linger(&self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {
+        Ok(line.linger()?.filter(|place| self.is_answer(line, place)))
     }
 
     /// Wait for it as `Link::wait` does. None: something else came, or nothing.
