@@ -6,6 +6,7 @@ use super::reply::{Sink, ERROR_EXTENSION};
 use super::table::{self, Spec};
 use super::timing::Watch;
 use super::{resolve, Args, Fail};
+use crate::cross::round::Round;
 use crate::cross::WIDER;
 use crate::index::EXPECTED;
 use crate::owner::admission::Reserve;
@@ -20,7 +21,8 @@ pub const FLAG_READ_ONLY: u32 = 2;
 /// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
 const FULL_REPLY_BYTES: usize = 256 << 20;
 /// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
-const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
+pub(crate) const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
+pub(crate) const REPLY_TOO_LARGE: &str = "the reply is larger than 512 MB: request less at a time";
 const NOT_EXECUTED: &str = "not executed: the earlier replies already fill the message";
 /// One batch must not hold the shard for long: who has more to do sends several.
 pub const MAX_BATCH_COMMANDS: usize = 16_384;
@@ -40,7 +42,14 @@ pub enum Unfit {
 /// A batch in execution.
 pub struct Job<'a> {
     pub(crate) batch: Batch<'a>,
-    flags: u32,
+    pub(crate) flags: u32,
+    /// The request's id, for the slow log.
+    pub request: u64,
+    pub caller: Caller,
+    /// It has a unit for another shard, so others may follow.
+    pub(crate) is_mixed: bool,
+    /// The units before this command were in a round that failed: each runs alone.
+    pub(crate) alone_until: usize,
     /// The first command that has no result yet.
     pub(crate) next: usize,
     /// The reply so far.
@@ -61,7 +70,17 @@ impl<'a> Job<'a> {
         let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
         let mut out = Vec::with_capacity(64 + batch.count() * 16);
         out.array(batch.count());
-        Ok(Job { batch, flags, next: 0, out })
+        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, next: 0, out })
+    }
+
+    /// The same job with a copy of its payload.
+    pub fn into_owned(self) -> Job<'static> {
+        Job { batch: self.batch.into_owned(), ..self }
+    }
+
+    /// Whether it may have to wait for a lease.
+    pub fn may_wait(&self) -> bool {
+        self.batch.count() == 1 && self.batch.arg(0, 0).eq_ignore_ascii_case(b"LEASE")
     }
 
     #[inline]
@@ -83,7 +102,7 @@ impl<'a> Job<'a> {
     }
 
     /// Answer the commands up to `end` with an error.
-    fn fail_up_to(&mut self, end: usize, fail: &Fail) {
+    pub(crate) fn fail_up_to(&mut self, end: usize, fail: &Fail) {
         (self.next..end).for_each(|_| self.out.error(fail.code, &fail.message));
         self.next = end;
     }
@@ -131,36 +150,52 @@ pub fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mu
 impl Owner {
     /// Run a batch. The reply's array has one result per command, in order.
     pub fn execute(&mut self, payload: &[u8], flags: u32, latencies: &mut Latencies) -> Result<Vec<u8>, Unfit> {
+        self.execute_for(Caller::default(), payload, flags, latencies)
+    }
+
+    /// As `execute`, for a caller that may hold leases by its line, and wait.
+    pub fn execute_for(&mut self, caller: Caller, payload: &[u8], flags: u32, latencies: &mut Latencies) -> Result<Vec<u8>, Unfit> {
         let mut job = Job::new(payload, flags)?;
-        if flags & FLAG_TRANSACTION != 0 || job.batch.count() > 1 {
-            self.leases.caller.ticket = 0;
+        (job.caller, job.request) = (caller, latencies.slow.request);
+        if !self.start(&mut job, latencies)? {
+            self.resume(std::slice::from_mut(&mut job), latencies);
+        }
+        Ok(job.out)
+    }
+
+    /// Run a job up to its first unit that needs a round. True if there is none; else `resume` has to follow.
+    #[inline]
+    pub fn start(&mut self, job: &mut Job, latencies: &mut Latencies) -> Result<bool, Unfit> {
+        if job.flags & FLAG_TRANSACTION != 0 || job.batch.count() > 1 {
+            job.caller.ticket = 0;
         }
         self.set_time();
-        let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
-        self.advance(&mut job, &mut watch);
-        self.serve_ready();
+        self.advance(job, &mut Watch::begin(latencies, self.time(), self.counters.errors));
         if let Some(former) = self.leases.parked.take() {
             // The command is counted when it is answered.
             return Err(Unfit::Parked(former));
         }
-        self.time_up_to(&job, &mut watch);
-        self.count_batch(&job);
-        Ok(job.out)
+        if job.is_done() {
+            self.count_batch(job);
+        }
+        Ok(job.is_done())
     }
 
-    /// As `execute`, for a caller that may hold leases by its line, and wait.
-    #[inline]
-    pub fn execute_for(
-        &mut self,
-        caller: Caller,
-        payload: &[u8],
-        flags: u32,
-        latencies: &mut Latencies,
-    ) -> Result<Vec<u8>, Unfit> {
-        self.leases.caller = caller;
-        let reply = self.execute(payload, flags, latencies);
-        self.leases.caller = Caller::default();
-        reply
+    /// Run jobs in order, in common rounds, until the first is done. Returns how many are done.
+    pub fn resume(&mut self, jobs: &mut [Job], latencies: &mut Latencies) -> usize {
+        jobs[0].caller.ticket = 0;
+        while !jobs[0].is_done() {
+            self.set_time();
+            let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
+            self.advance(&mut jobs[0], &mut watch);
+            if !jobs[0].is_done() {
+                self.leases.caller = jobs[0].caller;
+                self.run_round(jobs, &mut watch);
+                self.leases.caller = Caller::default();
+                self.serve_ready();
+            }
+        }
+        jobs.iter().take_while(|job| job.is_done()).inspect(|job| self.count_batch(job)).count()
     }
 
     /// Run a batch as a transaction that is not committed but prepared (`owner/prepared.rs`), unless it is refused as a whole: `prepared` tells.
@@ -177,8 +212,8 @@ impl Owner {
         let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
         // The client sends each shard its own part.
         self.is_asked = true;
-        let unit = job.unit_at(0);
-        self.transaction(&mut job, &unit, &mut watch, |owner| owner.prepare_group(token, decider, None));
+        let round = Round::of(self, &job, job.unit_at(0));
+        self.run_alone(&mut job, round, &mut watch, |owner| owner.prepare_group(token, decider, None));
         self.is_asked = false;
         self.count_batch(&job);
         Ok(job.out)
@@ -198,33 +233,49 @@ impl Owner {
         }
     }
 
+    /// Run a job's units until one needs other shards.
     #[inline]
     fn advance(&mut self, job: &mut Job, watch: &mut Watch) {
         let count = job.batch.count();
+        (self.leases.caller, watch.latencies.slow.request) = (job.caller, job.request);
         while !job.is_done() {
-            self.serve_ready();
             let before = job.out.len();
             if before > FULL_REPLY_BYTES {
                 self.time_up_to(job, watch);
-                return job.fail_up_to(count, &Fail::new("MOVED", NOT_EXECUTED));
+                job.fail_up_to(count, &Fail::new("MOVED", NOT_EXECUTED));
+                break;
             }
             let unit = job.unit_at(job.next);
             if unit.is_transaction {
-                self.transaction(job, &unit, watch, Owner::commit_group);
+                self.time_up_to(job, watch);
+                let round = Round::of(self, job, unit);
+                if round.is_remote() {
+                    break;
+                }
+                self.run_alone(job, round, watch, Owner::commit_group);
+            } else if self.reaches() && self.needs_round(job) {
+                break;
             } else {
                 self.run_command(job, count, watch);
-                if count > 1 && error_code(&job.out[before..]) == Some("MOVED") && self.is_for_higher_shard(&job.batch.args(job.next - 1)) {
-                    (watch.count, self.counters.errors) = (watch.count - 1, self.counters.errors - 1);
-                    job.out.truncate(before);
-                    job.next = unit.results.start;
-                    self.transaction(job, &unit, watch, Owner::commit_group);
+                match error_code(&job.out[before..]) {
+                    None => {}
+                    Some("MOVED") if count > 1 && !job.is_mixed && self.is_for_higher_shard(&job.batch.args(unit.results.start)) => {
+                        (watch.count, self.counters.errors) = (watch.count.saturating_sub(1), self.counters.errors.saturating_sub(1));
+                        job.out.truncate(before);
+                        job.next = unit.results.start;
+                        break;
+                    }
+                    Some(_) => {
+                        self.time_up_to(job, watch);
+                        job.keep_order(before);
+                    }
                 }
             }
-            if error_code(&job.out[before..]).is_some() && !job.is_done() {
-                self.time_up_to(job, watch);
-                job.keep_order(before);
-            }
+            self.serve_ready();
         }
+        job.is_mixed |= !job.is_done();
+        self.time_up_to(job, watch);
+        self.leases.caller = Caller::default();
     }
 
     fn is_for_higher_shard(&self, args: &Args) -> bool {
@@ -232,63 +283,10 @@ impl Owner {
         self.reaches() && resolve(args).is_ok_and(is_higher)
     }
 
-    /// Run a unit in a group of its own, which `end` commits or prepares. If that fails, every result of the unit is the error.
-    fn transaction(&mut self, job: &mut Job, unit: &Unit, watch: &mut Watch, end: impl Fn(&mut Owner) -> Result<(), Refused>) {
-        let before = job.out.len();
-        for holds_all in [false, true] {
-            self.open_transaction();
-            if self.reaches() {
-                // The commit reports a failure to lock.
-                let _ = match holds_all {
-                    true => self.hold_all(),
-                    false => self.hold_for(unit.commands.clone().map(|number| job.batch.args(number))),
-                };
-            }
-            let ran = self.run_unit(job, unit, watch);
-            if ran.is_err() {
-                self.abandon_group();
-            }
-            let Err(fail) = ran.and_then(|()| Ok(end(self)?)) else { return };
-            job.out.truncate(before);
-            job.next = unit.results.start;
-            if holds_all || fail.code != WIDER || self.own_shard() != 0 {
-                self.counters.out_of_memory += u64::from(fail.is_for_memory());
-                return job.fail_up_to(unit.results.end, &fail);
-            }
-        }
-    }
-
-    /// Run a unit's commands in the open group. After an error the group must be abandoned.
-    fn run_unit(&mut self, job: &mut Job, unit: &Unit, watch: &mut Watch) -> Result<(), Fail> {
-        self.time_up_to(job, watch);
-        if unit.commands.start > job.next {
-            job.out.ok();
-            job.next += 1;
-        }
-        if job.next < unit.commands.end && is_check(&job.batch.args(job.next)) {
-            let args = job.batch.args(job.next);
-            let checked = resolve(&args).and_then(|spec| self.carry_out(spec, &args, &mut job.out));
-            self.unpin();
-            checked.inspect_err(|_| self.counters.errors += 1)?;
-            job.next += 1;
-        }
-        while job.next < unit.commands.end {
-            let before = job.out.len();
-            self.run_command(job, unit.commands.end, watch);
-            if !self.in_group() {
-                // The command has abandoned the group, as a script does at its time limit. Its result says why.
-                self.time_up_to(job, watch);
-                return Err(crate::cross::failure_in(&job.out[before..]));
-            }
-        }
-        self.time_up_to(job, watch);
-        Ok(())
-    }
-
     /// The one place where a command of a batch runs, in a group or not. Pushes that follow it before `end` may run with it.
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
-        let Job { batch, flags, next, out } = job;
+        let Job { batch, flags, next, out, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -330,12 +328,12 @@ impl Owner {
         if out.len() > MAX_REPLY_BYTES && !writes {
             out.truncate(before);
             if number == 0 || self.in_group() {
-                return self.refuse(Fail::new("ERR", "the reply is larger than 512 MB: request less at a time"), out);
+                return self.refuse(Fail::err(REPLY_TOO_LARGE), out);
             }
             drop(args);
             self.time_up_to(job, watch);
             job.next = number;
-            job.fail_up_to(end, &Fail::new("MOVED", NOT_EXECUTED));
+            job.fail_up_to(job.batch.count(), &Fail::new("MOVED", NOT_EXECUTED));
         }
     }
 
@@ -344,15 +342,30 @@ impl Owner {
     pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve) -> Result<Vec<u8>, Unfit> {
         let Job { batch, mut out, .. } = Job::new(payload, FLAG_TRANSACTION)?;
         let outer = std::mem::replace(&mut self.admission.reserve, reserve);
+        let mut is_too_large = false;
         for number in 0..batch.count() {
+            if batch.has_text_name(number) {
+                self.next_unit();
+            }
             let args = batch.args(number);
             match resolve(&args) {
-                Ok(spec) => self.run_as(spec, &args, if event == 0 { spec.event } else { event }, &mut out),
+                Ok(spec) => {
+                    if spec.keys.1 != 1 && spec.command != table::Command::Mset && args.len() > 2 {
+                        self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
+                    } else if number.is_multiple_of(EXPECTED) && batch.count() > 1 {
+                        self.expect_keys((number..batch.count()).take(EXPECTED).map(|number| batch.arg(number, 1)));
+                    }
+                    self.run_as(spec, &args, if event == 0 { spec.event } else { event }, &mut out);
+                }
                 Err(fail) => self.refuse(fail, &mut out),
+            }
+            is_too_large = out.len() > MAX_REPLY_BYTES;
+            if is_too_large {
+                break;
             }
         }
         self.end_admission(outer);
-        Ok(out)
+        (!is_too_large).then_some(out).ok_or_else(|| Unfit::TooLarge(REPLY_TOO_LARGE.into()))
     }
 
     pub(crate) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {

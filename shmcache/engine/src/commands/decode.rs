@@ -283,6 +283,13 @@ impl<'a> Batch<'a> {
             .map_or(&[], |one| one.of(&self.payload, &self.arena))
     }
 
+    /// Whether a command's name is a short str, not bin. Between workers that begins a unit.
+    #[inline]
+    pub fn has_text_name(&self, number: usize) -> bool {
+        // The byte before a bin is its length, which for a name is no marker of a str.
+        matches!(self.arguments_of(number)[0], Argument::Payload(from, _) if matches!(Marker::from_u8(self.payload[from - 1]), Marker::FixStr(_)))
+    }
+
     /// The n of `["MULTI", n]`; more than any batch holds if it is no count.
     #[inline]
     pub fn multi_at(&self, number: usize) -> Option<usize> {

@@ -84,6 +84,22 @@ impl Watch<'_> {
         slow
     }
 
+    /// The time since the last look, which no command that runs here is charged with. No command may be waiting to be recorded.
+    pub fn lap(&mut self) -> u64 {
+        self.latencies.ended = Instant::now();
+        (self.latencies.ended - std::mem::replace(&mut self.begun, self.latencies.ended)).as_nanos() as u64
+    }
+
+    /// Record a command that was timed elsewhere. Returns 1 if it was slow.
+    pub fn record(&mut self, spec: &Spec, ns: u64, has_failed: bool, number: usize, batch: &Batch) -> u64 {
+        self.latencies.record(spec, 1, ns, has_failed.into());
+        if ns < self.latencies.notable_ns() {
+            return 0;
+        }
+        let is_fast = spec.flags & table::FAST != 0;
+        self.note_slow(&Slow { count: 1, ns, is_fast }, number + 1, batch)
+    }
+
     /// Put them into the slow log, and among the latency spikes. `end`: the number of the command behind them. How many took long.
     #[cold]
     pub fn note_slow(&mut self, slow: &Slow, end: usize, batch: &Batch) -> u64 {

@@ -53,6 +53,11 @@ impl Answer {
         }
     }
 
+    /// One encoded result.
+    pub fn of(result: &[u8]) -> Result<Answer, Malformed> {
+        Decoder { data: result }.answer(0)
+    }
+
     /// The answer, unless it is an error.
     pub fn checked(self) -> Result<Answer, Fail> {
         match self {
@@ -88,7 +93,7 @@ impl Answer {
 
 /// The error that an encoded result is.
 pub fn failure_in(result: &[u8]) -> Fail {
-    let answer = Decoder { data: result }.answer(0).map_err(Fail::from);
+    let answer = Answer::of(result).map_err(Fail::from);
     answer.and_then(Answer::checked).err().unwrap_or_else(|| Fail::err("the transaction was aborted"))
 }
 

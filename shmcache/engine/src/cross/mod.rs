@@ -4,14 +4,17 @@
 //! sees, until all shards are prepared and the coordinator's log decides (`owner/prepared.rs`). So a command, a transaction, a script is there whole for
 //! everybody or not at all, whoever is killed.
 //!
-//! What can be put together from commands on single keys is (`parts`). All others find their keys in the coordinator's group for a moment, copied there, and
+//! Units commit together in rounds (`round`). MSET and its kin are divided among the shards (`split`); some commands are made of steps on single keys (`parts`). All others find their keys in the coordinator's group for a moment, copied there, and
 //! what they have stored goes to its owner (`gather`).
 
 mod answer;
 mod asked;
 mod gather;
+mod outbox;
 mod parts;
 pub mod peers;
+pub(crate) mod round;
+mod split;
 mod sweep;
 mod workers;
 
@@ -21,16 +24,20 @@ pub use peers::Peers;
 pub use workers::Workers;
 
 use crate::commands::reply::Sink;
-use crate::commands::table::{Command, Spec, ALL_SHARDS, WRITE};
+use crate::commands::table::{Command, Spec, WRITE};
 use crate::commands::{resolve, Args, Fail};
 use crate::failpoint::{pass, FailPoint};
 use crate::lines::Header;
 use crate::log::mark::{self, Mark};
 use crate::owner::{Owner, Refused};
-use peers::batch;
+use crate::clock::next_stamp;
 
 /// Code of the answer to who has to ask the first shard instead.
 pub const WIDER: &str = "WIDER";
+
+/// A guessed mark allows for so many writes that another shard has made unknown to this one, and for so much time until that shard is locked.
+const UNSEEN_STAMPS: u64 = 128;
+const UNSEEN_US: u64 = 500;
 
 /// Run a command that has been refused because a key lies in another shard.
 pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -48,36 +55,20 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
         // Its sender knows other owners than there are.
         return Err(moved());
     }
-    let mark = out.mark();
-    let mut result = alone(owner, spec, args, out, false);
-    if own == 0 && result.as_ref().is_err_and(|fail| fail.code == WIDER) {
+    let (mark, mut locks_all) = (out.mark(), false);
+    loop {
+        let result = owner.grouped(|owner| {
+            if locks_all {
+                owner.hold_all()?;
+            }
+            across(owner, spec, args, out)
+        });
+        // Which shards the command needs may show only while it runs.
+        if own != 0 || !result.as_ref().is_err_and(|fail| fail.code == WIDER) || std::mem::replace(&mut locks_all, true) {
+            return result;
+        }
         out.rewind(mark);
-        result = alone(owner, spec, args, out, true);
     }
-    result
-}
-
-/// As a transaction by itself. `holds_all`: which shards it takes only it will know.
-fn alone(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink, holds_all: bool) -> Result<(), Fail> {
-    owner.open_group();
-    if parts::asks_once(spec.command) && spec.flags & WRITE != 0 && !holds_all {
-        owner.guess_mark(spec, args);
-        if owner.peers().guess.is_some() {
-            owner.announce_next();
-        }
-    }
-    let held = if holds_all { owner.hold_all() } else { Ok(()) };
-    let done = held.map_err(Fail::from).and_then(|()| across(owner, spec, args, out));
-    let done = match done {
-        Ok(()) => owner.commit_group().map_err(Fail::from),
-        Err(fail) => {
-            owner.abandon_group();
-            Err(fail)
-        }
-    };
-    owner.peers().guess = None;
-    debug_assert!(!owner.peers().is_announced);
-    done
 }
 
 /// Kind of the frame by which a worker is given a reply that rests on other shards' logs, too, and may have to wait for them.
@@ -118,19 +109,14 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
     if let ([shard], false) = (&shards[..], spec.named.is_some()) {
         return owner.at(*shard, args).map(|answer| answer.write(out));
     }
-    if parts::asks_once(spec.command) {
-        owner.peers().check_responsive(&shards)?;
-    } else {
-        // These do not ask in the order of shards.
-        owner.hold(shards.iter().copied())?;
-    }
     use Command::*;
+    if matches!(spec.command, Del | Unlink | Exists | Touch | Mget | Mset | Checkstamp) {
+        return split::run(owner, spec, args).map(|answer| answer.write(out));
+    }
+    // These do not ask in the order of shards.
+    owner.hold(shards.iter().copied())?;
     match spec.command {
-        Del | Unlink | Exists | Touch => parts::count(owner, args, out),
-        Mget => parts::values(owner, args, out),
-        Mset => parts::set(owner, args, out),
         Msetnx => parts::set_new(owner, args, out),
-        Checkstamp => parts::check(owner, args, out),
         Lmove | Blmove | Rpoplpush | Brpoplpush => parts::move_element(owner, spec.command, args, out),
         Smove => parts::move_member(owner, args, out),
         Rename | Renamenx | Move | Copy => parts::rename(owner, spec.command, args, out),
@@ -204,21 +190,51 @@ impl Owner {
         self.peers().flush_scripts()
     }
 
-    /// Have the open group hold the shards of all these commands.
-    pub fn hold_for<'a>(&mut self, commands: impl Iterator<Item = impl AsRef<[&'a [u8]]>>) -> Result<(), Refused> {
+    /// See `Peers::may_lock`.
+    #[inline]
+    fn may_lock(&self, shards: &[u16]) -> bool {
+        self.peers.as_ref().is_some_and(|peers| peers.may_lock(shards))
+    }
+
+    /// Have each shard execute its outbox, this one while the others do. `event`: what the changes are called, 0: as the commands say.
+    fn flush_outboxes(&mut self, event: u8) -> Result<(), Fail> {
+        self.note_time();
+        let reserve = self.granted_reserve();
         let peers = self.peers();
-        let mut is_needed = vec![false; peers.shards() as usize];
-        for args in commands {
-            let args = args.as_ref();
-            let Ok(spec) = resolve(args) else { continue };
-            if spec.flags & ALL_SHARDS != 0 || spec.named.is_some_and(|named| named.are_in(args)) {
-                is_needed.fill(true);
-            }
-            spec.key_positions(args)
-                .for_each(|at| is_needed[peers.shard_of(args[at]) as usize] = true);
+        (peers.reserve, peers.event) = (reserve, event);
+        peers.post_due();
+        let (own, mut is_run) = (peers.own() as usize, true);
+        if peers.outboxes[own].is_due && peers.failed.is_none() {
+            let mut outbox = std::mem::take(&mut peers.outboxes[own]);
+            let outer = std::mem::replace(&mut self.is_asked, true);
+            let results = self.run_asked(outbox.payload(&[]), event, reserve);
+            self.is_asked = outer;
+            is_run = results.is_ok_and(|results| outbox.answered(results));
+            self.peers().outboxes[own] = outbox;
         }
-        let needed: Vec<u16> = (0..peers.shards()).filter(|&shard| is_needed[shard as usize]).collect();
-        self.hold(needed.into_iter())
+        let peers = self.peers();
+        if !is_run {
+            peers.failed = Some(Refused::GroupTooLarge);
+        }
+        Ok(peers.collect()?)
+    }
+
+    /// Make the next flush the transaction's last: it also prepares the other shards that are written in.
+    fn prepare_with_flush(&mut self) {
+        let (own, has_writes) = (self.own_shard(), self.has_writes());
+        let peers = self.peers();
+        peers.outboxes[own as usize].writes |= has_writes;
+        let shards: Vec<u16> = peers.writing().collect();
+        if shards.iter().all(|&shard| shard == own) {
+            return;
+        }
+        shards.iter().for_each(|&shard| peers.outboxes[shard as usize].is_due = true);
+        // A write takes at least four bytes of its outbox, usually far more.
+        let writes = peers.outboxes.iter().map(|outbox| outbox.bytes() as u64 / 4).max().unwrap_or(0);
+        let before = peers.last_stamp.max(self.last_stamp()) + UNSEEN_STAMPS + writes;
+        let stamp = next_stamp(before, self.now_us + UNSEEN_US) + mark::STAMPS_BEFORE;
+        self.peers().guess = Some((shards.len() > 1).then(|| Mark::new(stamp, self.node(), &shards)));
+        self.announce_once();
     }
 
     /// Run one command where its keys are, within the open group. An error is none of the results.
@@ -229,26 +245,16 @@ impl Owner {
 
     /// The same with several commands of one shard, whose changes are called `event`, 0: as the commands say.
     fn several_at(&mut self, shard: u16, commands: &[&Args], event: u8) -> Result<Vec<Answer>, Fail> {
-        let mut writes = false;
-        for args in commands {
-            writes |= resolve(args)?.flags & WRITE != 0;
+        let specs: Vec<&Spec> = commands.iter().map(|args| resolve(args)).collect::<Result<_, _>>()?;
+        let writes = specs.iter().any(|spec| spec.flags & WRITE != 0);
+        let peers = self.peers();
+        for (spec, args) in specs.iter().zip(commands) {
+            peers.outboxes[shard as usize].add(peers.unit, spec.name, &args[1..], writes);
         }
-        let batch = batch(commands);
-        let reserve = self.granted_reserve();
-        let results = if shard == self.own_shard() {
-            let outer = std::mem::replace(&mut self.is_asked, true);
-            let results = self.run_asked(&batch, event, reserve);
-            self.is_asked = outer;
-            results.map_err(|_| Fail::err("a part of the command is too large"))?
-        } else {
-            self.peers().reserve = reserve;
-            self.peers().ask(shard, &batch, writes, event)?
-        };
-        let answers = Answer::all(&results)?;
-        if answers.len() != commands.len() {
-            return Err(answer::Malformed.into());
-        }
-        let answers: Vec<Answer> = answers.into_iter().map(Answer::checked).collect::<Result<_, _>>()?;
+        self.flush_outboxes(event)?;
+        let outbox = &mut self.peers().outboxes[shard as usize];
+        let answers = commands.iter().map(|_| Answer::of(outbox.next_result(false).ok_or(answer::Malformed)?)?.checked());
+        let answers = answers.collect::<Result<Vec<Answer>, Fail>>()?;
         if writes {
             self.note_write();
         }
@@ -269,24 +275,26 @@ impl Owner {
         }
         pass(FailPoint::OthersAsked);
         let (guess, are_prepared) = (peers.guess.take(), peers.are_prepared());
-        let mut mark = guess.filter(|mark| are_prepared && self.fits(mark));
-        if mark.is_none() {
-            mark = self.mark_for(&written);
-            if !self.peers().is_announced {
-                self.peers().is_announced = true;
-                self.announce(token);
+        let mark = match guess.filter(|mark| are_prepared && mark.as_ref().is_none_or(|mark| self.fits(mark))) {
+            Some(mark) => mark,
+            None => {
+                let mark = self.mark_for(&written);
+                self.announce_once();
+                self.peers().prepare(mark.as_ref()).inspect_err(|_| self.abandon_group())?;
+                mark
             }
-            if let Err(refused) = self.peers().prepare(mark.as_ref()) {
-                self.abandon_group();
-                return Err(refused);
-            }
-        }
+        };
         pass(FailPoint::OthersPrepared);
+        if self.lease_epoch() == 0 {
+            self.abandon_group();
+            return Err(Refused::Unavailable);
+        }
         self.prepare_group(token, own as u64, mark)?;
-        self.commit_prepared(&written);
-        pass(FailPoint::DecidedForOthers);
-        self.peers().is_announced = false;
-        let last = self.peers().commit();
+        self.decide(&written, |owner| {
+            pass(FailPoint::DecidedForOthers);
+            owner.peers().tell_decision();
+        });
+        let last = self.peers().await_commits();
         self.note_stamp(last);
         Ok(())
     }
@@ -297,17 +305,6 @@ impl Owner {
         let shards: Vec<u16> = own.into_iter().chain(written.iter().map(|&shard| shard as u16)).collect();
         let before = self.last_stamp().max(self.peers().last_stamp);
         (shards.len() > 1).then(|| Mark::new(before + mark::STAMPS_BEFORE, self.node(), &shards))
-    }
-
-    /// Before the shards of a command that asks each once have told their stamps: they have one clock, and are seldom ahead of it.
-    fn guess_mark(&mut self, spec: &Spec, args: &Args) {
-        let mut shards: Vec<u16> = spec.key_positions(args).map(|at| self.shard_of(args[at])).collect();
-        shards.sort_unstable();
-        shards.dedup();
-        let before = self.last_stamp().max(self.peers().last_stamp);
-        let stamp = (before + mark::STAMPS_BEFORE).max((self.now_ms + 1) << 16);
-        let mark = (shards.len() > 1).then(|| Mark::new(stamp, self.node(), &shards));
-        self.peers().guess = mark;
     }
 
     /// Whether the mark's stamp is larger than all that were given here, with room for some more.
@@ -325,11 +322,13 @@ impl Owner {
         })
     }
 
-    /// The next transaction has other shards prepare their parts as soon as they are asked.
-    fn announce_next(&mut self) {
-        let token = self.peers().renew_token();
-        self.peers().is_announced = true;
-        self.announce(token);
+    /// Other shards may prepare their parts from now on.
+    fn announce_once(&mut self) {
+        let peers = self.peers();
+        if !std::mem::replace(&mut peers.is_announced, true) {
+            let token = if peers.holds_any() { peers.token() } else { peers.renew_token() };
+            self.announce(token);
+        }
     }
 
     /// Give back the shards that the open group holds.

@@ -2,103 +2,26 @@
 //! has nothing of it.
 
 use super::gather::copy_of;
-use super::Answer;
+use super::{split, Answer};
 use crate::commands::events::event;
 use crate::commands::names::{copy_target, in_database};
 use crate::commands::reply::Sink;
 use crate::commands::streams::Reads;
 use crate::commands::table::{Command, Spec};
-use crate::commands::{Args, Fail};
+use crate::commands::{resolve, Args, Fail};
 use crate::owner::Owner;
 
-/// Whether a command asks each shard once, in ascending order.
-pub fn asks_once(command: Command) -> bool {
-    use Command::*;
-    matches!(command, Del | Unlink | Exists | Touch | Mget | Mset | Checkstamp)
-}
-
-/// Numbers of the keys, which stand `step` apart behind the name, by their shards in ascending order.
-fn by_shard(owner: &Owner, args: &Args, step: usize) -> Vec<(u16, Vec<usize>)> {
-    let mut keys: Vec<(u16, usize)> = (1..args.len())
-        .step_by(step)
-        .map(|at| (owner.shard_of(args[at]), at))
-        .collect();
-    keys.sort_unstable();
-    let shards = keys.chunk_by(|one, other| one.0 == other.0);
-    shards
-        .map(|same| (same[0].0, same.iter().map(|&(_, at)| at).collect()))
-        .collect()
-}
-
-/// The command with some of its keys, each with what follows it.
-fn with<'a>(args: &Args<'a>, keys: &[usize], step: usize) -> Vec<&'a [u8]> {
-    let keys = keys.iter().flat_map(|&at| &args[at..(at + step).min(args.len())]);
-    std::iter::once(&args[0]).chain(keys).copied().collect()
-}
-
-pub fn count(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    out.int(counted(owner, args, 1)?);
-    Ok(())
-}
-
-fn counted(owner: &mut Owner, args: &Args, step: usize) -> Result<i64, Fail> {
-    let mut total = 0;
-    for (shard, keys) in by_shard(owner, args, step) {
-        total += owner.at(shard, &with(args, &keys, 1))?.int();
-    }
-    Ok(total)
-}
-
-pub fn values(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let mut values = vec![Answer::Nil; args.len()];
-    for (shard, keys) in by_shard(owner, args, 1) {
-        if let Answer::Array(found) = owner.at(shard, &with(args, &keys, 1))? {
-            keys.iter().zip(found).for_each(|(&at, value)| values[at] = value);
-        }
-    }
-    out.array(args.len() - 1);
-    values[1..].iter().for_each(|value| value.write(out));
-    Ok(())
-}
-
-fn pairs(args: &Args, name: &str) -> Result<(), Fail> {
-    if args.len().is_multiple_of(2) {
-        return Err(Fail::err(format!("wrong number of arguments for '{name}' command")));
-    }
-    Ok(())
-}
-
-/// The command at each shard, with the shard's keys and what stands behind each.
-fn each_pair(owner: &mut Owner, args: &Args) -> Result<(), Fail> {
-    for (shard, keys) in by_shard(owner, args, 2) {
-        owner.at(shard, &with(args, &keys, 2))?;
-    }
-    Ok(())
-}
-
-pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    pairs(args, "mset")?;
-    each_pair(owner, args)?;
-    out.ok();
-    Ok(())
-}
-
 pub fn set_new(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    pairs(args, "msetnx")?;
-    let exists = [&[&b"EXISTS"[..]], &args[1..]].concat();
-    let is_free = counted(owner, &exists, 2)? == 0;
+    if args.len().is_multiple_of(2) {
+        return Err(Fail::err("wrong number of arguments for 'msetnx' command"));
+    }
+    let mut run = |args: &Args| split::run(owner, resolve(args)?, args);
+    let exists: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(args[1..].iter().step_by(2).copied()).collect();
+    let is_free = run(&exists)?.int() == 0;
     if is_free {
-        let mset = [&[&b"MSET"[..]], &args[1..]].concat();
-        each_pair(owner, &mset)?;
+        run(&[&[&b"MSET"[..]], &args[1..]].concat())?;
     }
     out.flag(is_free);
-    Ok(())
-}
-
-pub fn check(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    pairs(args, "checkstamp")?;
-    each_pair(owner, args)?;
-    out.ok();
     Ok(())
 }
 

@@ -14,6 +14,7 @@
 //! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
 //! they lock any other, so that healthy shards do not wait for it again and again.
 
+use super::outbox::Outbox;
 use super::Workers;
 use crate::commands::reply::Sink;
 use crate::failpoint::{pass, FailPoint};
@@ -22,7 +23,6 @@ use crate::log::mark::Mark;
 use crate::owner::admission::Reserve;
 use crate::owner::Refused;
 use crate::slots::slot_of;
-use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 /// Of the headers' first byte: all other frames have the version of docs/internals/protocol.md.
@@ -33,7 +33,7 @@ pub const ASK: u8 = 1;
 pub const PREPARE: u8 = 2;
 pub const COMMIT: u8 = 3;
 pub const DROP: u8 = 4;
-/// Both at once, for a shard that is asked nothing else.
+/// Both at once: the last request before the decision.
 pub const ASK_AND_PREPARE: u8 = 5;
 /// The two steps of a sweep (`sweep.rs`).
 pub const CLOSE: u8 = 6;
@@ -55,6 +55,8 @@ const BUSY_PAUSE: Duration = Duration::from_micros(200);
 const GONE_PAUSE: Duration = Duration::from_millis(5);
 /// So long a shard that is held may take for what it is asked.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
+/// A shard is locked first if its batch is larger: the transfer must not count against HOLD_TIME.
+const LOCKING_BYTES_MAX: usize = 256 << 10;
 /// Longest sleep before the line is looked at again.
 const LOOK_MS: i32 = 100;
 
@@ -114,6 +116,13 @@ struct Held {
     asked_at: Instant,
 }
 
+/// A request whose answer is outstanding.
+struct Posted {
+    shard: u16,
+    prepares: bool,
+    at: Instant,
+}
+
 pub struct Peers {
     own: u16,
     /// Slot -> shard.
@@ -122,8 +131,15 @@ pub struct Peers {
     pub(super) workers: Box<dyn Workers>,
     /// By shard. An unresponsive one has no line.
     is_unresponsive: Vec<bool>,
+    /// By shard, the own one included.
+    pub(super) outboxes: Vec<Outbox>,
+    /// The number of the running unit in its round, from 1; 0 outside of rounds.
+    pub(super) unit: u32,
+    /// Ascending.
+    posted: Vec<Posted>,
     /// For the next requests, as in `Message`.
     pub reserve: Reserve,
+    pub event: u8,
     flushes_scripts: bool,
     /// By the transaction under way, in ascending order.
     held: Vec<Held>,
@@ -133,8 +149,8 @@ pub struct Peers {
     pub is_announced: bool,
     /// Its time, unix us.
     pub now_us: u64,
-    /// Of one command that asks each shard once, and writes in all that it asks: their mark. Its stamp is a guess, for they are prepared before all have been asked.
-    pub guess: Option<Mark>,
+    /// If the next requests also prepare the written shards: their mark, None if there is one part. Its stamp is a guess, for not all shards have answered.
+    pub guess: Option<Option<Mark>>,
     /// The largest that another worker has told.
     pub last_stamp: u64,
     /// Why nothing of the transaction under way can be done any more.
@@ -153,7 +169,11 @@ impl Peers {
             lines: (0..shards).map(|_| None).collect(),
             workers,
             is_unresponsive: vec![false; shards],
+            outboxes: (0..shards).map(|_| Outbox::new(size_of::<u64>() + shards * size_of::<u16>())).collect(),
+            unit: 0,
+            posted: Vec::new(),
             reserve: Reserve::None,
+            event: 0,
             flushes_scripts: false,
             held: Vec::new(),
             token: own as u64,
@@ -181,8 +201,13 @@ impl Peers {
         self.slots[slot_of(key) as usize]
     }
 
+    /// Whether a transaction is under way.
     pub fn holds(&self) -> bool {
-        !self.held.is_empty() || self.failed.is_some()
+        !self.held.is_empty() || self.failed.is_some() || self.unit != 0
+    }
+
+    pub fn holds_any(&self) -> bool {
+        !self.held.is_empty()
     }
 
     /// Shards that the transaction under way has written in.
@@ -203,26 +228,36 @@ impl Peers {
         self.token
     }
 
-    /// Hold these shards, in ascending order, as far as they are not held yet.
+    /// Lock these shards, as far as they are not locked yet.
     pub fn hold(&mut self, shards: impl Iterator<Item = u16>) -> Result<(), Refused> {
-        let shards: Vec<u16> = shards.filter(|&shard| shard != self.own).collect();
-        self.check_responsive(&shards)?;
         for shard in shards {
-            if !self.is_held(shard) {
-                self.ask(shard, b"\x90", false, 0)?;
-            }
+            self.outboxes[shard as usize].is_due |= shard != self.own && !self.is_held(shard);
         }
-        Ok(())
+        self.post_due();
+        self.collect()
     }
 
-    /// Fail the transaction at once if one of these shards is unresponsive.
-    pub fn check_responsive(&mut self, shards: &[u16]) -> Result<(), Refused> {
-        for &shard in shards {
-            if self.is_unresponsive[shard as usize] && !self.connect(shard) {
-                return Err(*self.failed.get_or_insert(Refused::Unavailable));
-            }
-        }
-        Ok(())
+    /// Whether these shards may be locked: they lie behind this one, and are not known to be unresponsive.
+    #[inline]
+    pub fn may_lock(&self, shards: &[u16]) -> bool {
+        shards.iter().all(|&shard| shard >= self.own && !self.is_unresponsive[shard as usize])
+    }
+
+    #[inline]
+    pub fn is_any_due(&self) -> bool {
+        self.outboxes.iter().any(|outbox| outbox.is_due)
+    }
+
+    /// Whether a command that runs here at once is the first of its unit.
+    #[inline]
+    pub fn enters_own(&mut self) -> bool {
+        self.outboxes[self.own as usize].enter(self.unit)
+    }
+
+    /// The shards that the transaction has written in, or will with the next flush.
+    pub fn writing(&self) -> impl Iterator<Item = u16> + '_ {
+        let has_written = |shard| self.held.iter().any(|held| held.shard == shard && held.writes);
+        (0..self.shards()).filter(move |&shard| self.outboxes[shard as usize].writes || has_written(shard))
     }
 
     /// Whether there is a line to the shard. A worker that accepts one is responsive.
@@ -243,92 +278,145 @@ impl Peers {
 
     /// Tell the workers of all locked shards to forget their scripts.
     pub fn flush_scripts(&mut self) -> Result<(), Refused> {
-        let shards: Vec<u16> = self.held.iter().map(|held| held.shard).collect();
         self.flushes_scripts = true;
-        let told = shards.into_iter().try_for_each(|shard| self.ask(shard, b"\x90", false, 0).map(drop));
+        let told = self.ask_again(|_| true);
         self.flushes_scripts = false;
         told
+    }
+
+    /// Send some of the locked shards a request, even without commands.
+    fn ask_again(&mut self, is_asked: impl Fn(&Held) -> bool) -> Result<(), Refused> {
+        for held in self.held.iter().filter(|held| is_asked(held)) {
+            self.outboxes[held.shard as usize].is_due = true;
+        }
+        self.hold(std::iter::empty())
     }
 
     fn is_held(&self, shard: u16) -> bool {
         self.held.iter().any(|held| held.shard == shard)
     }
 
-    /// Have a shard run a batch within the transaction; its results. `event`: what the changes are called.
-    pub fn ask(&mut self, shard: u16, batch: &[u8], writes: bool, event: u8) -> Result<Vec<u8>, Refused> {
-        if let Some(refused) = self.failed {
-            return Err(refused);
-        }
-        let asked = if self.is_held(shard) {
-            self.exchange(shard, ASK, event, batch)
-        } else if shard > self.held.last().map_or(self.own, |held| held.shard) {
-            self.check_responsive(&[shard]).and_then(|()| self.begin(shard, event, batch))
-        } else {
-            Err(Refused::Wider)
-        };
-        match asked {
-            Ok(results) => {
-                let held = self.held.iter_mut().find(|held| held.shard == shard).expect("it is held");
-                held.writes |= writes;
-                Ok(results)
+    fn next_due(&self, from: u16) -> Option<u16> {
+        (from..self.shards()).find(|&shard| shard != self.own && self.outboxes[shard as usize].is_due)
+    }
+
+    /// Send the due outboxes of the locked shards, and that of the first other one. `collect` must follow.
+    pub fn post_due(&mut self) {
+        let highest = self.held.last().map_or(self.own, |held| held.shard);
+        let mut next = self.next_due(0);
+        while let Some(shard) = next.filter(|_| self.failed.is_none()) {
+            if shard < highest && !self.is_held(shard) {
+                self.failed = Some(Refused::Wider);
+            } else if self.is_unresponsive[shard as usize] && !self.connect(shard) {
+                self.failed = Some(Refused::Unavailable);
             }
-            Err(refused) => {
-                self.failed = Some(refused);
-                Err(refused)
+            next = self.next_due(shard + 1);
+        }
+        let mut next = self.next_due(0);
+        while let Some(shard) = next.filter(|_| self.failed.is_none()) {
+            self.post(shard);
+            next = self.next_due(shard + 1).filter(|_| shard <= highest);
+        }
+    }
+
+    /// Take the answers to `post_due`, and ask the other due shards in ascending order. The results are in the outboxes.
+    pub fn collect(&mut self) -> Result<(), Refused> {
+        loop {
+            // Also after a failure: a shard that answers is locked, and has to be released.
+            while !self.posted.is_empty() {
+                let posted = self.posted.remove(0);
+                if let Err(refused) = self.receive(posted) {
+                    self.failed.get_or_insert(refused);
+                }
+            }
+            match (self.failed, self.next_due(0)) {
+                (Some(refused), _) => return Err(refused),
+                (None, Some(shard)) => self.post(shard),
+                (None, None) => return Ok(()),
             }
         }
     }
 
-    /// The first that a shard is asked: once it answers it is held.
-    fn begin(&mut self, shard: u16, event: u8, batch: &[u8]) -> Result<Vec<u8>, Refused> {
-        let mark = told(self.guess.as_ref());
-        let (kind, payload) = match mark.len() {
-            0 => (ASK, Cow::Borrowed(batch)),
-            _ => (ASK_AND_PREPARE, Cow::Owned([&mark, batch].concat())),
-        };
+    /// Whether the next request to a shard only locks it.
+    fn locks_first(&self, shard: u16) -> bool {
+        self.outboxes[shard as usize].bytes() > LOCKING_BYTES_MAX && !self.is_held(shard)
+    }
+
+    fn post(&mut self, shard: u16) {
         if self.held.is_empty() && !self.is_announced {
             self.renew_token();
         }
-        let asked_at = Instant::now();
-        let until = asked_at + HOLD_TIME;
-        loop {
+        let prepares = self.guess.is_some() && !self.locks_first(shard) && self.writing().any(|written| written == shard);
+        let posted = Posted { shard, prepares, at: Instant::now() };
+        self.send_outbox(&posted);
+        self.posted.push(posted);
+    }
+
+    /// A failure shows when the answer is awaited.
+    fn send_outbox(&mut self, &Posted { shard, prepares, .. }: &Posted) {
+        if !self.is_held(shard) {
             self.connect(shard);
-            let asked = self.send_marked(shard, kind, event, mark.len(), &payload);
-            match asked.and_then(|()| self.answer(shard, until.saturating_duration_since(Instant::now()))) {
-                Ok(Some((done @ (DONE | RUN), _, results))) => {
-                    self.held.push(Held {
-                        shard,
-                        writes: false,
-                        is_prepared: kind == ASK_AND_PREPARE && done == DONE,
-                        asked_at,
-                    });
-                    return Ok(results);
-                }
-                Ok(Some((BUSY, ..))) => std::thread::sleep(BUSY_PAUSE),
+        }
+        let mark = told(self.guess.as_ref().filter(|_| prepares).and_then(Option::as_ref));
+        let only_locks = self.locks_first(shard);
+        let mut outbox = std::mem::take(&mut self.outboxes[shard as usize]);
+        let payload = if only_locks { b"\x90" } else { outbox.payload(&mark) };
+        self.send_marked(shard, if prepares { ASK_AND_PREPARE } else { ASK }, mark.len(), payload);
+        self.outboxes[shard as usize] = outbox;
+    }
+
+    /// Await the answer to an outbox. Once a shard has answered it is locked.
+    fn receive(&mut self, posted: Posted) -> Result<(), Refused> {
+        let (shard, is_first, only_locks) = (posted.shard, !self.is_held(posted.shard), self.locks_first(posted.shard));
+        let until = Instant::now() + if is_first { HOLD_TIME } else { ANSWER_TIME };
+        let (done, results) = loop {
+            let mut answer = self.answer(shard, until.saturating_duration_since(Instant::now()));
+            let is_taken = |line: &Line| line.taken() >= line.sent();
+            if is_first && matches!(answer, Ok(None)) && self.lines[shard as usize].as_ref().is_some_and(is_taken) {
+                // The worker is executing the batch, which may take long.
+                answer = self.answer(shard, ANSWER_TIME);
+            }
+            match answer {
+                Ok(Some((done @ (DONE | RUN), _, results))) => break (done, results),
+                Ok(Some((BUSY, ..))) if is_first => std::thread::sleep(BUSY_PAUSE),
                 Ok(Some((refused, ..))) => {
-                    let _ = self.send(shard, DROP, 0, &[]);
+                    if is_first {
+                        self.send(shard, DROP, &[]);
+                    }
                     return Err(Refused::from_number(refused - 1));
                 }
-                // It may come to it yet, and find that nobody is there any more.
-                Ok(None) => {
-                    self.mark_unresponsive(shard);
-                    return Err(Refused::Unavailable);
-                }
-                Err(Gone) => {
+                Err(Gone) if is_first => {
                     self.mark_unresponsive(shard);
                     std::thread::sleep(GONE_PAUSE);
+                }
+                // A late worker may come to the request yet, and then finds the line closed.
+                Ok(None) | Err(Gone) => {
+                    self.mark_unresponsive(shard);
+                    return Err(Refused::Unavailable);
                 }
             }
             if Instant::now() >= until {
                 return Err(Refused::Unavailable);
             }
+            self.send_outbox(&posted);
+        };
+        if is_first {
+            self.held.push(Held { shard, writes: false, is_prepared: false, asked_at: posted.at });
         }
+        if only_locks {
+            return Ok(());
+        }
+        let held = self.held.iter_mut().find(|held| held.shard == shard).expect("it is held");
+        let outbox = &mut self.outboxes[shard as usize];
+        held.writes |= outbox.writes;
+        held.is_prepared = posted.prepares && done == DONE;
+        outbox.answered(results).then_some(()).ok_or(Refused::Unavailable)
     }
 
-    fn exchange(&mut self, shard: u16, kind: u8, event: u8, payload: &[u8]) -> Result<Vec<u8>, Refused> {
-        let asked = self.send(shard, kind, event, payload);
-        match asked.and_then(|()| self.answer(shard, ANSWER_TIME)) {
-            Ok(Some((DONE, _, results))) => Ok(results),
+    /// Await the answer of a locked shard to a request without commands.
+    fn confirmed(&mut self, shard: u16) -> Result<(), Refused> {
+        match self.answer(shard, ANSWER_TIME) {
+            Ok(Some((DONE, ..))) => Ok(()),
             Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
             Ok(None) | Err(Gone) => {
                 self.mark_unresponsive(shard);
@@ -337,15 +425,15 @@ impl Peers {
         }
     }
 
-    fn send(&mut self, shard: u16, kind: u8, event: u8, payload: &[u8]) -> Result<(), Gone> {
-        self.send_marked(shard, kind, event, 0, payload)
+    fn send(&mut self, shard: u16, kind: u8, payload: &[u8]) {
+        self.send_marked(shard, kind, 0, payload);
     }
 
     /// By the line that there is: another one would be to a worker that knows nothing of the transaction. `mark_bytes`: with what the payload begins.
-    fn send_marked(&mut self, shard: u16, kind: u8, event: u8, mark_bytes: usize, payload: &[u8]) -> Result<(), Gone> {
+    fn send_marked(&mut self, shard: u16, kind: u8, mark_bytes: usize, payload: &[u8]) {
         let message = Message {
             kind,
-            event,
+            event: self.event,
             reserve: self.reserve,
             flushes_scripts: self.flushes_scripts,
             decider: self.own,
@@ -353,8 +441,7 @@ impl Peers {
             token: self.token,
             moment: self.now_us,
         };
-        let line = self.lines[shard as usize].as_mut().ok_or(Gone)?;
-        line.send(&message.header(), payload)
+        self.lines[shard as usize].take_if(|line| line.send(&message.header(), payload).is_err());
     }
 
     /// The next answer to this transaction: what it says, a stamp, the payload. None if it is too late, or the worker is stopped.
@@ -385,12 +472,7 @@ impl Peers {
 
     /// Check that the shards that were only read are still held. The successor of a killed worker serves others, so what was read there may be stale.
     pub fn confirm_reads(&mut self) -> Result<(), Refused> {
-        let is_doubtful = |held: &&Held| !held.writes && held.asked_at.elapsed() >= SUCCESSOR_TIME_MIN;
-        let doubtful: Vec<u16> = self.held.iter().filter(is_doubtful).map(|held| held.shard).collect();
-        for shard in doubtful {
-            self.ask(shard, b"\x90", false, 0)?;
-        }
-        Ok(())
+        self.ask_again(|held| !held.writes && held.asked_at.elapsed() >= SUCCESSOR_TIME_MIN)
     }
 
     /// Whether all that were written in are prepared already.
@@ -401,38 +483,25 @@ impl Peers {
     /// See that all that were written in can commit, those that are prepared once more. `mark`: that of their parts, None if there is but one.
     pub fn prepare(&mut self, mark: Option<&Mark>) -> Result<(), Refused> {
         let mark = told(mark);
-        let left = self.held.iter().filter(|held| held.writes);
-        let left: Vec<u16> = left.map(|held| held.shard).collect();
-        let sent: Vec<_> = left
-            .iter()
-            .map(|&shard| self.send_marked(shard, PREPARE, 0, mark.len(), &mark))
-            .collect();
-        let mut result = Ok(());
-        for (&shard, sent) in left.iter().zip(sent) {
-            let answer = sent.and_then(|()| self.answer(shard, ANSWER_TIME));
-            let answer = match answer {
-                Ok(Some((DONE, ..))) => Ok(()),
-                Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
-                Ok(None) | Err(Gone) => {
-                    self.mark_unresponsive(shard);
-                    Err(Refused::Unavailable)
-                }
-            };
-            result = result.and(answer);
-        }
-        result
+        let written: Vec<u16> = self.written().into_iter().map(|shard| shard as u16).collect();
+        written.iter().for_each(|&shard| self.send_marked(shard, PREPARE, mark.len(), &mark));
+        // Every answer is taken, also after a refusal.
+        written.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
     }
 
-    /// Tell all that it is decided; the largest stamp of theirs. One that is gone meanwhile has a successor, which finds the decision.
-    pub fn commit(&mut self) -> u64 {
-        let held = std::mem::take(&mut self.held);
-        for held in &held {
-            let kind = if held.writes { COMMIT } else { DROP };
-            if self.send(held.shard, kind, 0, &[]).is_err() {
-                self.lines[held.shard as usize] = None;
-            }
+    /// Tell all that it is decided.
+    pub fn tell_decision(&mut self) {
+        self.is_announced = false;
+        for at in 0..self.held.len() {
+            self.send(self.held[at].shard, if self.held[at].writes { COMMIT } else { DROP }, &[]);
             pass(FailPoint::SomeOthersTold);
         }
+    }
+
+    /// Await the commits; the largest stamp of theirs. A worker that is gone meanwhile has a successor, which finds the decision.
+    pub fn await_commits(&mut self) -> u64 {
+        let held = std::mem::take(&mut self.held);
+        self.drop_all();
         let (mut last, mut gone) = (0, Vec::new());
         for held in held.iter().filter(|held| held.writes) {
             match self.answer(held.shard, ANSWER_TIME) {
@@ -457,17 +526,16 @@ impl Peers {
 
     /// Have each held shard take a step.
     pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
-        (0..self.held.len()).try_for_each(|at| self.exchange(self.held[at].shard, kind, 0, &[]).map(drop))
+        (0..self.held.len()).try_for_each(|at| {
+            self.send(self.held[at].shard, kind, &[]);
+            self.confirmed(self.held[at].shard)
+        })
     }
 
     /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
     pub fn tell_all(&mut self, kind: u8, payload: &[u8]) -> Vec<u16> {
         let told: Vec<u16> = self.held.drain(..).map(|held| held.shard).collect();
-        for &shard in &told {
-            if self.send(shard, kind, 0, payload).is_err() {
-                self.lines[shard as usize] = None;
-            }
-        }
+        told.iter().for_each(|&shard| self.send(shard, kind, payload));
         told
     }
 
@@ -497,17 +565,23 @@ impl Peers {
     fn wait_for_successor(&mut self, shard: u16) {
         self.lines[shard as usize] = None;
         let until = Instant::now() + SUCCESSOR_TIME;
-        while self.begin(shard, 0, b"\x90").is_err() && Instant::now() < until {}
-        self.drop_all();
+        loop {
+            self.outboxes[shard as usize].is_due = true;
+            self.post(shard);
+            let is_back = self.collect().is_ok();
+            self.drop_all();
+            if is_back || Instant::now() >= until {
+                return;
+            }
+        }
     }
 
-    /// Give all that is held back as it was.
+    /// End the transaction: give all that is held back as it was.
     pub fn drop_all(&mut self) {
-        self.failed = None;
+        (self.failed, self.guess, self.unit) = (None, None, 0);
+        self.outboxes.iter_mut().for_each(Outbox::reset);
         for held in std::mem::take(&mut self.held) {
-            if self.send(held.shard, DROP, 0, &[]).is_err() {
-                self.lines[held.shard as usize] = None;
-            }
+            self.send(held.shard, DROP, &[]);
         }
     }
 }

@@ -257,6 +257,11 @@ impl Line {
         Ok(Some(start..start + bytes as usize))
     }
 
+    /// Have `next_frame` find the frame that it has just found once more.
+    fn unread(&mut self, payload: Range<usize>) {
+        self.parsed = payload.start - PREFIX_BYTES;
+    }
+
     /// Header and payload of what `next_frame` found. Good until it is called again.
     #[inline]
     pub fn frame(&self, payload: Range<usize>) -> (&Header, &[u8]) {

@@ -7,7 +7,7 @@ use super::held::{Held, HeldReplies};
 use super::patience::Patience;
 use super::{header, relayed, Gone, Header, Line};
 use crate::clock::{is_to_come, monotonic_us};
-use crate::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
+use crate::commands::batch::{Job, Unfit, FLAG_READ_ONLY, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::commands::reply::{is_refused, Sink};
 use crate::cross;
@@ -21,6 +21,9 @@ use std::time::{Duration, Instant};
 
 /// How long frames are answered before the caller gets its turn.
 const TURN_TIME: Duration = Duration::from_micros(500);
+
+/// So many frames wait for common rounds at most.
+const QUEUED_MAX: usize = 256;
 
 pub const LEASE_ENDED: &str = "the primary lease ended during the write; it may be lost in a failover";
 
@@ -71,6 +74,37 @@ pub struct Lines {
     unchecked: Vec<u64>,
     pub(super) held: HeldReplies,
     patience: Patience,
+    /// Empty between two looks.
+    queue: Queue,
+}
+
+/// A frame that the engine executes.
+struct Admitted {
+    line: u64,
+    header: Header,
+    /// The queue of `HeldReplies` in which its reply waits if it has to.
+    queue: usize,
+    /// The epoch of the primary lease, if it may write.
+    lease: Option<u64>,
+    /// The log's position before it.
+    before: u64,
+}
+
+/// Frames that have come to a unit that needs other shards, and later frames of their lines.
+#[derive(Default)]
+struct Queue {
+    frames: Vec<Admitted>,
+    jobs: Vec<Job<'static>>,
+    /// Other shards that the frames have written in so far.
+    rests: Vec<u16>,
+}
+
+impl Queue {
+    fn rest_on(&mut self, owner: &mut Owner) {
+        self.rests.append(&mut owner.take_rests());
+        self.rests.sort_unstable();
+        self.rests.dedup();
+    }
 }
 
 impl Lines {
@@ -156,38 +190,67 @@ impl Lines {
         }
     }
 
-    /// Answer one frame of each line that is awake and has any.
+    /// Answer one frame of each line that is awake and has any. Frames that need other shards run last, together.
     pub fn look(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule, turn: &mut Turn) {
-        for &number in &self.awake {
-            let Some(line) = self.lines.get_mut(&number) else { continue };
-            match answer(number, line, owner, latencies, rule, &self.held) {
-                Ok(Answered::Nothing) => {}
-                Ok(Answered::Done) => turn.served += 1,
-                Ok(Answered::Held(queue, header, payload)) => {
-                    turn.served += 1;
-                    let held = Held {
-                        position: owner.log_position(),
-                        since_us: monotonic_us(),
-                        line: number,
-                        header,
-                        payload,
-                    };
-                    self.held.push(queue, held);
+        for at in 0..self.awake.len() {
+            let number = self.awake[at];
+            while let Some(line) = self.lines.get_mut(&number) {
+                match answer(number, line, owner, latencies, rule, &self.held, &mut self.queue) {
+                    Ok(Answered::Queued) if self.queue.jobs.len() < QUEUED_MAX => continue,
+                    Ok(Answered::Queued) => self.run_queue(owner, latencies, rule, turn),
+                    Ok(Answered::Blocked) => {
+                        self.run_queue(owner, latencies, rule, turn);
+                        continue;
+                    }
+                    Ok(Answered::Orphaned(header, payload)) => {
+                        // Nothing may run beside a prepared part: the caller ends it before all else.
+                        let line = number;
+                        return turn.passed.insert(0, Passed { line, header, payload });
+                    }
+                    answered => self.note(number, answered, owner, turn),
                 }
-                Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed {
-                    line: number,
-                    header,
-                    payload,
-                }),
-                Ok(Answered::Orphaned(header, payload)) => {
-                    // Nothing may run beside a prepared part: the caller ends it before all else.
-                    let line = number;
-                    return turn.passed.insert(0, Passed { line, header, payload });
-                }
-                Err(Gone) => {
-                    self.lines.remove(&number);
-                    self.ended.push(number);
-                }
+                break;
+            }
+        }
+        if !self.queue.jobs.is_empty() {
+            self.run_queue(owner, latencies, rule, turn);
+        }
+    }
+
+    /// Run the queued frames, and answer each as soon as it is done.
+    fn run_queue(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule, turn: &mut Turn) {
+        let mut queue = std::mem::take(&mut self.queue);
+        let mut first = 0;
+        while first < queue.jobs.len() {
+            let done = first..first + owner.resume(&mut queue.jobs[first..], latencies);
+            queue.rest_on(owner);
+            first = done.end;
+            for (frame, job) in queue.frames[done.clone()].iter().zip(&mut queue.jobs[done]) {
+                let Some(line) = self.lines.get_mut(&frame.line) else {
+                    // The frame may have got a lease after the end of its line.
+                    self.ended.push(frame.line);
+                    continue;
+                };
+                let answered = conclude(frame, std::mem::take(&mut job.out), &queue.rests, line, owner, rule);
+                self.note(frame.line, answered, owner, turn);
+            }
+        }
+    }
+
+    #[inline]
+    fn note(&mut self, line: u64, answered: Result<Answered, Gone>, owner: &Owner, turn: &mut Turn) {
+        match answered {
+            Ok(Answered::Done) => turn.served += 1,
+            Ok(Answered::Held(queue, header, payload)) => {
+                turn.served += 1;
+                let held = Held { position: owner.log_position(), since_us: monotonic_us(), line, header, payload };
+                self.held.push(queue, held);
+            }
+            Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed { line, header, payload }),
+            Ok(_) => {}
+            Err(Gone) => {
+                self.lines.remove(&line);
+                self.ended.push(line);
             }
         }
     }
@@ -246,6 +309,9 @@ enum Answered {
     Passed(Header, Vec<u8>),
     /// A coordinator is gone, and has left this shard's part prepared.
     Orphaned(Header, Vec<u8>),
+    Queued,
+    /// The frame is still unread: the queue has to run first.
+    Blocked,
 }
 
 fn answer(
@@ -255,85 +321,63 @@ fn answer(
     latencies: &mut Latencies,
     rule: &Rule,
     held: &HeldReplies,
+    queued: &mut Queue,
 ) -> Result<Answered, Gone> {
     line.push()?;
     // A client that does not take its answers is not answered more: so what waits for room has a bound.
     if !line.is_pushed() {
         return Ok(Answered::Nothing);
     }
-    let Some(payload) = line.next_frame()? else {
+    let Some(place) = line.next_frame()? else {
         return Ok(Answered::Nothing);
     };
-    let (header, payload) = line.frame(payload);
-    if header[0] == cross::peers::VERSION {
+    let (header, payload) = line.frame(place.clone());
+    let is_peer = header[0] == cross::peers::VERSION;
+    let admitted = admit(number, header, payload, owner, rule, held);
+    if queued.frames.last().is_some_and(|last| last.line == number || is_peer) {
+        // No frame overtakes an earlier one of its line, and no queued frame may be left when another worker locks this shard.
+        let batch = admitted.filter(|(_, batch)| parked::command_of(batch).is_none());
+        let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch).ok()?, frame)));
+        let Some((job, frame)) = job.filter(|(job, _)| !job.may_wait()) else {
+            line.unread(place);
+            return Ok(Answered::Blocked);
+        };
+        queued.jobs.push(job.into_owned());
+        queued.frames.push(frame);
+        return Ok(Answered::Queued);
+    }
+    if is_peer {
         let (header, payload) = (*header, payload.to_vec());
         let answered = asked(line, owner, &header, &payload, rule.mode);
         latencies.ended = Instant::now();
         return answered;
     }
-    if matches!(rule.mode, Mode::Passes | Mode::Held) {
-        return Ok(Answered::Passed(*header, payload.to_vec()));
-    }
-    if let Some((queue, batch)) = plain(header, payload, rule.mode, held) {
-        let lease = if header[1] & header::READ_ONLY == 0 && !owner.is_replica() {
-            match owner.recent_lease_epoch() {
-                0 => return Ok(Answered::Passed(*header, payload.to_vec())),
-                epoch => Some(epoch),
-            }
-        } else {
-            None
-        };
-        let flags = if header[1] & header::TRANSACTION != 0 {
-            FLAG_TRANSACTION
-        } else {
-            0
-        } | if header[1] & header::READ_ONLY != 0 {
-            FLAG_READ_ONLY
-        } else {
-            0
-        };
-        let before = owner.log_position();
-        latencies.slow.request = u64::from_le_bytes(header[8..16].try_into().expect("eight bytes"));
+    if let Some((frame, batch)) = admitted {
         // What is malformed changes nothing, and is passed on to who can say what is wrong with it.
         // So is a command that has to wait.
-        let caller = Caller {
-            line: number,
-            ticket: TICKET_LATER,
-        };
-        let executed = match parked::command_of(batch) {
-            None => owner.execute_for(caller, batch, flags, latencies),
-            Some(command) => {
-                let origin = parked::Origin::new(number, header, &payload[..payload.len() - batch.len()]);
-                let Some(executed) = owner.park(origin, command, latencies).transpose() else { return Ok(Answered::Done) };
-                executed
-            }
-        };
-        if let Ok(reply) = executed {
-            let answer = reply_header(header, owner, rule);
-            let waits = queue != 0 || rule.mode == Mode::Holds && owner.log_position() > rule.durable;
-            // Also a write that found nothing to do: why there was nothing to do may still be on its way. A refusal promises nothing.
-            let rests = owner.take_rests();
-            if lease.is_some_and(|epoch| owner.lease_epoch() != epoch) {
-                let (answer, reply) = outcome_unknown(answer);
-                line.send(&answer, &reply)?;
+        let reply = if let Some(command) = parked::command_of(batch) {
+            latencies.slow.request = request_id(header);
+            let origin = parked::Origin::new(number, header, &payload[..payload.len() - batch.len()]);
+            let Some(executed) = owner.park(origin, command, latencies).transpose() else {
                 return Ok(Answered::Done);
+            };
+            executed.ok()
+        } else {
+            match job_of(&frame, batch).and_then(|mut job| Ok((owner.start(&mut job, latencies)?, job))) {
+                Ok((true, job)) => Some(job.out),
+                Ok((false, job)) => {
+                    queued.jobs.push(job.into_owned());
+                    queued.frames.push(frame);
+                    queued.rest_on(owner);
+                    return Ok(Answered::Queued);
+                }
+                Err(_) => None,
             }
-            if waits && !rests.is_empty() {
-                return Ok(Answered::Passed(
-                    cross::resting(&answer),
-                    cross::rests_on(queue as u16, &rests, &reply),
-                ));
-            }
-            if waits && (owner.log_position() != before || header[1] & header::READ_ONLY == 0 && !is_refused(&reply)) {
-                return Ok(Answered::Held(queue, answer, reply));
-            }
-            if owner.leases.has_line(number) {
-                line.set_may_hold_leases(true);
-            }
-            line.send(&answer, &reply)?;
-            return Ok(Answered::Done);
+        };
+        if let Some(reply) = reply {
+            return conclude(&frame, reply, &owner.take_rests(), line, owner, rule);
         }
-    } else if header[..2] == [header::VERSION, header::CONTROL] {
+    } else if header[..2] == [header::VERSION, header::CONTROL] && !matches!(rule.mode, Mode::Passes | Mode::Held) {
         latencies.begun.get_or_insert_with(Instant::now);
         let applied = relayed::apply(payload, owner);
         latencies.ended = Instant::now();
@@ -344,6 +388,54 @@ fn answer(
         }
     }
     Ok(Answered::Passed(*header, payload.to_vec()))
+}
+
+fn request_id(header: &Header) -> u64 {
+    u64::from_le_bytes(header[8..16].try_into().expect("eight bytes"))
+}
+
+/// A frame that the engine may execute now, and its batch.
+#[inline]
+fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, rule: &Rule, held: &HeldReplies) -> Option<(Admitted, &'a [u8])> {
+    let (queue, batch) = plain(header, payload, rule.mode, held).filter(|_| matches!(rule.mode, Mode::Answers | Mode::Holds))?;
+    let lease = (header[1] & header::READ_ONLY == 0 && !owner.is_replica()).then(|| owner.recent_lease_epoch());
+    let frame = Admitted { line, header: *header, queue, lease, before: owner.log_position() };
+    (lease != Some(0)).then_some((frame, batch))
+}
+
+#[inline]
+fn job_of<'a>(frame: &Admitted, batch: &'a [u8]) -> Result<Job<'a>, Unfit> {
+    let flag = |bit: u8, flag: u32| if frame.header[1] & bit != 0 { flag } else { 0 };
+    let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY))?;
+    job.request = request_id(&frame.header);
+    job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
+    Ok(job)
+}
+
+/// Send the reply to an executed frame, unless it has to wait. `rests`: other shards that it may have written in.
+#[inline]
+fn conclude(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, owner: &mut Owner, rule: &Rule) -> Result<Answered, Gone> {
+    let answer = reply_header(&frame.header, owner, rule);
+    if frame.lease.is_some_and(|epoch| owner.lease_epoch() != epoch) {
+        let (answer, reply) = outcome_unknown(answer);
+        line.send(&answer, &reply)?;
+        return Ok(Answered::Done);
+    }
+    let may_wait = frame.header[1] & header::READ_ONLY == 0 && (frame.queue != 0 || rule.mode == Mode::Holds);
+    // Other shards' logs count also when this one is durable.
+    if may_wait && !rests.is_empty() {
+        return Ok(Answered::Passed(cross::resting(&answer), cross::rests_on(frame.queue as u16, rests, &reply)));
+    }
+    // Also a write that found nothing to do: why there was nothing to do may still be on its way. A refusal promises nothing.
+    let position = owner.log_position();
+    if may_wait && (frame.queue != 0 || position > rule.durable) && (position != frame.before || !is_refused(&reply)) {
+        return Ok(Answered::Held(frame.queue, answer, reply));
+    }
+    if owner.leases.has_line(frame.line) {
+        line.set_may_hold_leases(true);
+    }
+    line.send(&answer, &reply)?;
+    Ok(Answered::Done)
 }
 
 /// Whether a frame that was passed on is nothing but scripts, and not late.

@@ -62,13 +62,29 @@ pub struct GroupAdmission {
     refused: Option<Refused>,
 }
 
+impl GroupAdmission {
+    pub(super) fn next_unit(&mut self) {
+        (self.is_transaction, self.has_written) = (false, false);
+    }
+}
+
 impl Owner {
     /// Open a group for MULTI: any refusal for memory discards it.
     pub fn open_transaction(&mut self) {
         self.open_group();
+        self.note_transaction();
+    }
+
+    /// The open group's current unit is a MULTI.
+    pub(crate) fn note_transaction(&mut self) {
         if let Some(group) = &mut self.group {
             group.admission.is_transaction = true;
         }
+    }
+
+    /// Whether a write command of the current unit has succeeded, in any shard.
+    pub(crate) fn has_written(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| group.admission.has_written)
     }
 
     /// The reserve begins at the limit. If the limit was lowered so far that little would be left of it, it begins at
@@ -101,9 +117,8 @@ impl Owner {
 
     /// The reserve of the running command, or of the script that calls it.
     pub(crate) fn granted_reserve(&self) -> Reserve {
-        let has_written = || self.group.as_ref().is_some_and(|group| group.admission.has_written);
         // As in Redis, a script without flags is not interrupted after its first write.
-        if self.in_script && self.admission.script_allows_oom.unwrap_or_else(has_written) {
+        if self.in_script && self.admission.script_allows_oom.unwrap_or_else(|| self.has_written()) {
             return self.admission.reserve.max(Reserve::Growth);
         }
         self.admission.reserve

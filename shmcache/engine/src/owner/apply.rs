@@ -268,8 +268,10 @@ impl Owner {
         if self.comes_too_late(record) {
             return Ok(false);
         }
-        let pending = self.group.as_ref().and_then(|group| group.pending(record.key));
-        let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
+        // A round has a record for each unit that wrote the key, and this log keeps them all.
+        self.next_unit();
+        let hash = self.index.hash(record.key);
+        let (pending, found) = (self.pending_write(hash, record.key), self.index.find(&self.map, hash, record.key));
         match (&pending, &found) {
             (Some(pending), _) if pending.origin >= origin => return Ok(false),
             (None, Some(found)) if self.confirms(found, record) => {

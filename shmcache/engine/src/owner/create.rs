@@ -185,6 +185,7 @@ impl Owner {
             intents: intents_in(&map),
             peers: None,
             is_asked: false,
+            spare_overlay: Default::default(),
             in_script: false,
             script_flushes: 0,
             gathers: false,

@@ -68,7 +68,7 @@ impl Owner {
     }
 
     #[inline]
-    fn expect(&self, hashes: SmallVec<[u64; EXPECTED]>) {
+    pub(super) fn expect(&self, hashes: SmallVec<[u64; EXPECTED]>) {
         self.index.expect(&self.map, &hashes);
         for &hash in &hashes {
             self.hints.prefetch(self.index.marks_of(hash));

@@ -5,68 +5,53 @@
 //! after it is redone from the log.
 
 use super::admission::GroupAdmission;
+use super::overlay::{Overlay, Pending};
 use super::{Owner, Refused};
 use crate::failpoint::{pass, FailPoint};
 use crate::index::EXPECTED;
+use crate::intents::Intents;
 use crate::layout::*;
 use crate::log::mark::{self, Mark};
 use crate::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
 use crate::log::{Effect, Record};
+use crate::memory::OwnerMap;
 use crate::parts::is_part_key;
 use smallvec::SmallVec;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 /// Writes of one command above this are not made one group.
 pub(super) const MANY: usize = 1000;
 
-/// A write that waits for its group's commit.
-#[derive(Clone, Copy)]
-pub struct Pending {
-    /// None: the key is deleted.
-    pub offset: Option<Offset>,
-    pub origin: Origin,
-    /// What the log will call it.
-    pub effect: Effect,
-    event: u8,
-}
+/// A later unit of the group replaces the record of a larger value, instead of adding one.
+const KEPT_VALUE_BYTES_MAX: u64 = 16 << 10;
 
-/// A key and what is done to it.
-pub type Write = (Vec<u8>, Pending);
+fn is_large(map: &OwnerMap, pending: &Pending, most: u64) -> bool {
+    pending.offset.is_some_and(|offset| Meta(map.load(offset.0 + WORD)).value_bytes() > most)
+}
 
 #[derive(Default)]
 pub struct Group {
-    pending: HashMap<Vec<u8>, Pending>,
-    /// How many keys there will be more, or fewer, by the group.
-    more: i64,
-    /// While a command of several writes runs inside the group: what each of its writes replaced, so that all can be taken back.
-    undo: Option<Vec<(Vec<u8>, Option<Pending>)>>,
+    pub(super) overlay: Overlay,
+    /// While a command of several writes runs inside the group: the position of each of its writes, and what that replaced.
+    undo: Option<SmallVec<[(usize, Option<Pending>); 8]>>,
+    /// The positions of the writes that the log gets, in the order of their stamps (`stage_group`).
+    listed: Vec<usize>,
     /// If it is a part of a transaction over several shards.
     pub(super) mark: Option<Mark>,
     pub(super) admission: GroupAdmission,
 }
 
 impl Group {
-    /// What the open group did to the key: None nothing, Some(None) deleted it.
-    pub fn get(&self, key: &[u8]) -> Option<Option<Offset>> {
-        self.pending.get(key).map(|pending| pending.offset)
+    pub(super) fn listed(&self) -> Vec<(&[u8], Pending)> {
+        let overlay = &self.overlay;
+        self.listed.iter().map(|&at| (overlay.key(at), overlay.writes[at].pending)).collect()
     }
 
-    pub fn pending(&self, key: &[u8]) -> Option<Pending> {
-        self.pending.get(key).copied()
-    }
-
-    /// The entry that a key has by this group was changed where it lies. False, and it must not be: what it was may be wanted back.
-    pub fn renew(&mut self, key: &[u8], origin: Origin, event: u8) -> bool {
-        let pending = self.pending.get_mut(key).filter(|_| self.undo.is_none());
-        if let Some(pending) = pending {
-            (pending.origin, pending.event) = (origin, event);
-            return true;
-        }
-        false
-    }
-
-    pub fn contains(&self, key: &[u8]) -> bool {
-        self.pending.contains_key(key)
+    pub(super) fn intents(&self) -> Intents {
+        let mut intents = Intents::default();
+        let of_keys = self.listed.iter().filter(|&&at| !is_part_key(self.overlay.key(at)));
+        of_keys.for_each(|&at| intents.add(self.overlay.writes[at].hash));
+        intents
     }
 }
 
@@ -77,12 +62,43 @@ impl Owner {
 
     /// Whether the open group has done anything.
     pub fn has_writes(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| !group.pending.is_empty())
+        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty())
     }
 
     pub fn open_group(&mut self) {
         debug_assert!(self.group.is_none());
-        self.group = Some(Group::default());
+        let overlay = std::mem::take(&mut self.spare_overlay);
+        self.group = Some(Group { overlay, ..Group::default() });
+    }
+
+    /// Another unit begins within the open group.
+    pub fn next_unit(&mut self) {
+        if let Some(group) = &mut self.group {
+            group.overlay.unit_start = group.overlay.writes.len();
+            group.admission.next_unit();
+        }
+    }
+
+    /// The bytes of records that fit into the log's ring as one group.
+    pub fn group_bytes_max(&self) -> u64 {
+        self.log.max_group_bytes()
+    }
+
+    /// The open group's latest write of a key.
+    #[inline]
+    pub(super) fn pending_write(&self, hash: u64, key: &[u8]) -> Option<Pending> {
+        let overlay = &self.group.as_ref()?.overlay;
+        overlay.find(hash, key).map(|at| overlay.writes[at].pending)
+    }
+
+    /// The key's pending entry is to be changed in place. False if it must not be, because an undo or an earlier unit needs it.
+    pub(super) fn renew_pending(&mut self, key: &[u8], origin: Origin) -> bool {
+        let Some(Group { overlay, undo: None, .. }) = &mut self.group else { return false };
+        let may_change = |&at: &usize| at >= overlay.unit_start || is_large(&self.map, &overlay.writes[at].pending, KEPT_VALUE_BYTES_MAX);
+        let at = overlay.find(self.index.hash(key), key).filter(may_change);
+        let Some(pending) = at.map(|at| &mut overlay.writes[at].pending) else { return false };
+        (pending.origin, pending.event) = (origin, self.event);
+        true
     }
 
     /// Run `writes` as one group (or as part of the one that is open). If it fails nothing of it is done.
@@ -148,22 +164,25 @@ impl Owner {
         if group.undo.is_some() {
             return writes(self);
         }
-        group.undo = Some(Vec::new());
+        group.undo = Some(SmallVec::new());
         let result = writes(self);
-        let undo = self.group.as_mut().and_then(|group| group.undo.take()).unwrap_or_default();
-        for (key, before) in undo.into_iter().rev() {
-            if result.is_err() {
-                self.reorder_back(&key, before);
-                let more = self.counted(&key, before) - self.counted(&key, self.done_to(&key));
-                self.group.iter_mut().for_each(|group| group.more += more);
+        let Some(mut group) = self.group.take() else { return result };
+        for (at, before) in group.undo.take().into_iter().flatten().rev() {
+            if result.is_ok() {
+                self.free_pending(before);
+                continue;
             }
-            let superfluous = match (&result, before, &mut self.group) {
-                (Err(_), Some(before), Some(group)) => group.pending.insert(key, before),
-                (Err(_), None, Some(group)) => group.pending.remove(&key),
-                (_, before, _) => before,
-            };
-            self.free_pending(superfluous);
+            let overlay = &mut group.overlay;
+            let (key, undone) = (SmallVec::<[u8; 64]>::from_slice(overlay.key(at)), overlay.writes[at].pending);
+            match before {
+                Some(before) => overlay.writes[at].pending = before,
+                None => overlay.pop(),
+            }
+            let restored = overlay.find(self.index.hash(&key), &key).map(|at| overlay.writes[at].pending);
+            self.reorder_back(&key, undone, restored);
+            self.free_pending(Some(undone));
         }
+        self.group = Some(group);
         result
     }
 
@@ -203,6 +222,7 @@ impl Owner {
                     origin,
                     effect: Effect::Set,
                     event,
+                    existed: None,
                 };
                 (key, pending)
             })
@@ -229,6 +249,7 @@ impl Owner {
                     origin: self.next_origin(),
                     effect: Effect::Delete,
                     event: self.event,
+                    existed: None,
                 };
                 writes.push((key, pending));
             }
@@ -256,70 +277,62 @@ impl Owner {
             self.collections
                 .reorder(&self.map, seen.map(|at| at.0), offset.map(|at| at.0), self.now_ms);
         }
-        let was = self.counted(key, self.done_to(key));
+        let hash = self.index.hash(key);
+        self.index.prefetch(&self.map, hash);
         let group = self.group.as_mut().expect("a group is open");
-        group.more += (offset.is_some() && !is_part_key(key)) as i64 - was;
-        let before = group.pending.insert(
-            key.to_vec(),
-            Pending {
-                offset,
-                origin,
-                effect,
-                event: self.event,
-            },
-        );
+        let overlay = &mut group.overlay;
+        let mut pending = Pending { offset, origin, effect, event: self.event, existed: None };
+        let latest = overlay.find(hash, key);
+        let (at, before) = match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
+            Some((at, before)) if at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX) => {
+                pending.existed = before.existed;
+                (at, Some(std::mem::replace(before, pending)))
+            }
+            earlier => {
+                pending.existed = earlier.map(|(_, earlier)| earlier.offset.is_some());
+                overlay.push(hash, key, pending);
+                (overlay.writes.len() - 1, None)
+            }
+        };
         match &mut group.undo {
-            Some(undo) => undo.push((key.to_vec(), before)),
+            Some(undo) => undo.push((at, before)),
             None => self.free_pending(before),
         }
     }
 
     /// The entry of a key as the group sees it.
     pub(super) fn visible(&self, key: &[u8]) -> Option<Offset> {
-        match self.group.as_ref().and_then(|group| group.get(key)) {
-            Some(offset) => offset,
-            None => self.linked(key),
-        }
+        let pending = self.pending_write(self.index.hash(key), key);
+        pending.map_or_else(|| self.linked(key), |pending| pending.offset)
     }
 
     /// Whether the open group has done something to the key.
     #[inline]
     pub fn is_waiting(&self, key: &[u8]) -> bool {
-        self.group.as_ref().is_some_and(|group| group.contains(key))
+        self.in_group() && self.pending_write(self.index.hash(key), key).is_some()
     }
 
     /// Keys that the open group has written, with their kinds.
     pub fn waiting_keys(&self) -> Vec<(Vec<u8>, u8)> {
         let Some(group) = &self.group else { return Vec::new() };
-        let live = group.pending.iter().filter_map(|(key, pending)| {
-            let offset = pending.offset?;
+        let live = group.overlay.latest().filter_map(|(key, write)| {
+            let offset = write.pending.offset?;
             let meta = Meta(self.map.load(offset.0 + WORD));
             let deadline = self.deadline_at(offset, meta);
-            (!meta.is_part() && (deadline == 0 || deadline > self.now_ms)).then(|| (key.clone(), meta.kind_code()))
+            (!meta.is_part() && (deadline == 0 || deadline > self.now_ms)).then(|| (key.to_vec(), meta.kind_code()))
         });
         live.collect()
     }
 
     /// How many keys there are, as the open group sees it.
     pub fn visible_keys(&self) -> u64 {
-        let more = self.group.as_ref().map_or(0, |group| group.more);
-        self.keys().saturating_add_signed(more)
-    }
-
-    fn done_to(&self, key: &[u8]) -> Option<Pending> {
-        self.group.as_ref().and_then(|group| group.pending(key))
-    }
-
-    /// 1 if a key lives after what a group has done to it, 0 if not, or if it is a part.
-    fn counted(&self, key: &[u8], done: Option<Pending>) -> i64 {
-        if is_part_key(key) {
-            return 0;
-        }
-        if let Some(pending) = done {
-            return pending.offset.is_some() as i64;
-        }
-        let found = self.index.find(&self.map, self.index.hash(key), key);
-        found.is_some_and(|found| !(found.meta.has_deadline() && found.meta.is_tombstone())) as i64
+        let writes = self.group.iter().flat_map(|group| group.overlay.latest());
+        let more = writes.filter(|(key, _)| !is_part_key(key)).map(|(key, write)| {
+            let found = self.index.find(&self.map, write.hash, key);
+            let existed = found.is_some_and(|found| !(found.meta.has_deadline() && found.meta.is_tombstone()));
+            i64::from(write.pending.offset.is_some()) - i64::from(existed)
+        });
+        self.keys().saturating_add_signed(more.sum())
     }
 
     fn linked(&self, key: &[u8]) -> Option<Offset> {
@@ -328,30 +341,20 @@ impl Owner {
             .map(|found| found.offset)
     }
 
-    /// What the group did to a part is taken back to what it was before.
-    fn reorder_back(&mut self, key: &[u8], before: Option<Pending>) {
+    /// Take a write of a part out of its collection's order. `restored`: the group's write before it.
+    fn reorder_back(&mut self, key: &[u8], undone: Pending, restored: Option<Pending>) {
         if is_part_key(key) {
-            let to = before.map_or_else(|| self.linked(key), |pending| pending.offset);
-            let from = self.visible(key);
-            self.collections
-                .reorder(&self.map, from.map(|at| at.0), to.map(|at| at.0), self.now_ms);
+            let to = restored.map_or_else(|| self.linked(key), |pending| pending.offset);
+            self.collections.reorder(&self.map, undone.offset.map(|at| at.0), to.map(|at| at.0), self.now_ms);
         }
     }
 
     pub fn abandon_group(&mut self) {
         self.drop_others();
-        let keys: Vec<Vec<u8>> = match &self.group {
-            Some(group) => group.pending.keys().filter(|key| is_part_key(key)).cloned().collect(),
-            None => return,
-        };
-        for key in keys {
-            self.reorder_back(&key, None);
-        }
-        if let Some(group) = self.group.take() {
-            for pending in group.pending.into_values() {
-                self.free_pending(Some(pending));
-            }
-        }
+        let Some(Group { overlay, .. }) = self.group.take() else { return };
+        overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
+        overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
+        self.spare_overlay = overlay.recycled();
     }
 
     /// Make the open group's writes real, all or none.
@@ -361,16 +364,25 @@ impl Owner {
             return self.commit_with_others();
         }
         self.check_group()?;
-        let Some(group) = self.group.take() else { return Ok(()) };
-        let writes = self.in_order(group.pending.into_iter());
-        self.stage_mark(group.mark.as_ref(), !writes.is_empty());
-        if !writes.is_empty() || group.mark.is_some() {
-            self.commit_writes(&writes);
+        let Some(mut group) = self.group.take() else { return Ok(()) };
+        if self.stage_group(&mut group) {
+            self.log.commit();
+            pass(FailPoint::GroupLogged);
+            let writes = group.listed();
+            self.link_writes(&writes);
         }
+        self.close_group(group);
         Ok(())
     }
 
-    fn commit_writes<K: AsRef<[u8]>>(&mut self, writes: &[(K, Pending)]) {
+    /// The end of a committed group: free the entries that it has not linked.
+    pub(super) fn close_group(&mut self, mut group: Group) {
+        group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
+        group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
+        self.spare_overlay = group.overlay.recycled();
+    }
+
+    fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
         self.stage_writes(writes);
         self.log.commit();
         pass(FailPoint::GroupLogged);
@@ -380,7 +392,7 @@ impl Owner {
     /// See that nothing can refuse the open group's commit any more; else it is abandoned.
     pub(super) fn check_group(&mut self) -> Result<(), Refused> {
         // The group stays open meanwhile, so that making room does not evict what it is about to change.
-        let pending = self.group.as_ref().map_or(0, |group| group.pending.len());
+        let pending = self.group.as_ref().map_or(0, |group| group.overlay.writes.len());
         if pending == 0 {
             // Reads need no memory.
             return Ok(());
@@ -392,22 +404,29 @@ impl Owner {
         checked
     }
 
-    /// What the open group is to do.
-    pub(super) fn group_writes(&self) -> Vec<Write> {
-        let pending = self.group.iter().flat_map(|group| &group.pending);
-        self.in_order(pending.map(|(key, pending)| (key.clone(), *pending)))
-    }
-
-    /// Writes in the order of their stamps, without what changes nothing.
-    fn in_order(&self, writes: impl Iterator<Item = Write>) -> Vec<Write> {
-        let mut writes: Vec<Write> = writes.collect();
-        writes.sort_unstable_by_key(|(_, pending)| pending.origin);
-        writes.retain(|(key, pending)| pending.offset.is_some() || self.buries() || self.linked(key).is_some());
-        writes
+    /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
+    pub(super) fn stage_group(&mut self, group: &mut Group) -> bool {
+        let overlay = &group.overlay;
+        for coming in overlay.writes.chunks(EXPECTED).filter(|coming| coming.len() > 1) {
+            self.expect(coming.iter().map(|write| write.hash).collect());
+        }
+        let changes = |&at: &usize| {
+            let (key, write) = (overlay.key(at), &overlay.writes[at]);
+            if is_large(&self.map, &write.pending, self.log.max_value_bytes() as u64) {
+                // The record would be a reference, which must not point to an entry that the group itself frees.
+                return overlay.find(write.hash, key) == Some(at);
+            }
+            write.pending.offset.is_some() || self.buries() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
+        };
+        group.listed = (0..overlay.writes.len()).filter(changes).collect();
+        group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
+        self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
+        self.stage_writes(&group.listed());
+        group.mark.is_some() || !group.listed.is_empty()
     }
 
     /// The first record of a group that has one.
-    pub(super) fn stage_mark(&mut self, mark: Option<&Mark>, more: bool) {
+    fn stage_mark(&mut self, mark: Option<&Mark>, more: bool) {
         if let Some(mark) = mark {
             self.note_stamp(mark.stamp);
             self.log.stage(Record {
@@ -428,13 +447,13 @@ impl Owner {
     }
 
     /// Encode the records of a group.
-    pub(super) fn stage_writes<K: AsRef<[u8]>>(&mut self, writes: &[(K, Pending)]) {
+    fn stage_writes(&mut self, writes: &[(&[u8], Pending)]) {
         if self.slots.is_none() {
-            writes.iter().for_each(|(key, _)| self.hold_slot(key.as_ref()));
+            writes.iter().for_each(|(key, _)| self.hold_slot(key));
         }
         let event = self.event;
         for (index, (key, pending)) in writes.iter().enumerate() {
-            let (key, more) = (key.as_ref(), index + 1 < writes.len());
+            let more = index + 1 < writes.len();
             self.event = pending.event;
             match pending.offset {
                 Some(offset) => {
@@ -442,12 +461,9 @@ impl Owner {
                     let deadline = self.deadline_at(offset, meta);
                     // The slice borrows the map only, but the method takes all of self: copy.
                     let value = SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.0 + meta.value_at(), meta.value_bytes()));
-                    let flags = if more { FLAG_MORE } else { 0 }
-                        | if meta.is_part() || self.is_there(self.index.find(&self.map, self.index.hash(key), key).as_ref()) {
-                            0
-                        } else {
-                            FLAG_CREATED
-                        };
+                    let is_linked = || self.is_there(self.index.find(&self.map, self.index.hash(key), key).as_ref());
+                    let existed = meta.is_part() || pending.existed.unwrap_or_else(is_linked);
+                    let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
                     self.stage_set(key, &value, offset, pending.origin, deadline, flags);
                 }
                 None => self.stage_delete(key, pending.effect, pending.origin, more),
@@ -457,15 +473,14 @@ impl Owner {
     }
 
     /// Link what the log has.
-    pub(super) fn link_writes<K: AsRef<[u8]>>(&mut self, writes: &[(K, Pending)]) {
-        self.together(writes.iter().map(|(key, _)| key.as_ref()), |owner| owner.link_all(writes));
+    fn link_writes(&mut self, writes: &[(&[u8], Pending)]) {
+        self.together(writes.iter().map(|(key, _)| *key), |owner| owner.link_all(writes));
         self.applied();
     }
 
-    fn link_all<K: AsRef<[u8]>>(&mut self, writes: &[(K, Pending)]) {
+    pub(super) fn link_all(&mut self, writes: &[(&[u8], Pending)]) {
         self.committing = true;
         for (key, pending) in writes {
-            let key = key.as_ref();
             match pending.offset {
                 Some(offset) => {
                     let place = self.place_for(key).expect("buckets are reserved");
@@ -488,9 +503,9 @@ impl Owner {
     /// What the open group takes in the log.
     fn group_bytes(&self) -> u64 {
         let marks = self.group.iter().flat_map(|group| &group.mark);
-        let writes = self.group.iter().flat_map(|group| &group.pending);
+        let writes = self.group.iter().flat_map(|group| &group.overlay.writes);
         writes
-            .map(|(key, pending)| record_bytes(key.len(), pending.offset.map_or(0, |offset| self.logged_bytes(offset))))
+            .map(|write| record_bytes(write.key.len(), write.pending.offset.map_or(0, |offset| self.logged_bytes(offset))))
             .chain(marks.map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
             .sum()
     }

@@ -42,6 +42,7 @@ mod list_tests;
 pub mod marks;
 mod moving;
 pub mod order;
+mod overlay;
 mod overwrite;
 mod patch;
 mod positions;
@@ -175,6 +176,8 @@ pub struct Owner {
     evictor: Evictor,
     sampling: sampling::Sampling,
     group: Option<Group>,
+    /// The buffers for the next group.
+    spare_overlay: overlay::Overlay,
     prepared: Option<Prepared>,
     /// As in the header (`together.rs`).
     intents: Intents,
@@ -319,18 +322,12 @@ impl Owner {
     /// The live entry of a key. An expired one is deleted on the way (but see `replica.rs`).
     #[inline]
     pub fn lookup(&mut self, key: &[u8]) -> Option<Entry> {
-        if let Some(group) = &self.group {
-            if let Some(pending) = group.get(key) {
-                let offset = pending?;
-                let entry = Entry {
-                    offset,
-                    meta: Meta(self.map.load(offset.0 + WORD)),
-                    place: None,
-                };
-                return (!self.is_expired(&entry)).then_some(entry);
-            }
-        }
         let hash = self.index.hash(key);
+        if let Some(pending) = self.pending_write(hash, key) {
+            let offset = pending.offset?;
+            let entry = Entry { offset, meta: Meta(self.map.load(offset.0 + WORD)), place: None };
+            return (!self.is_expired(&entry)).then_some(entry);
+        }
         let found = self.index.find(&self.map, hash, key)?;
         let entry = Entry::from(found);
         if found.meta.has_deadline() && found.meta.is_tombstone() {

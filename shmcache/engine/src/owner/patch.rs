@@ -142,9 +142,8 @@ impl Owner {
     /// In an open group: what it has written already nobody else sees, and the log gets it whole in the end.
     fn patch_pending(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8]) -> Result<(), Refused> {
         let origin = self.next_origin();
-        let event = self.event;
         let is_ours = old.place.is_none() && self.may_reach(old, at + bytes.len());
-        if is_ours && self.group.as_mut().is_some_and(|group| group.renew(key, origin, event)) {
+        if is_ours && self.renew_pending(key, origin) {
             self.write_bytes(old, at, bytes);
             self.set_origin(old.offset, origin);
             return Ok(());

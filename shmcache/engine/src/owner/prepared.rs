@@ -19,7 +19,6 @@
 //!
 //! A killed participant's successor asks before it attaches, and is told the answer (`Owner::attach`): so a group that was prepared outlives its owner.
 
-use super::group::Write;
 use super::{Owner, Refused};
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;
@@ -34,7 +33,7 @@ use std::os::fd::BorrowedFd;
 /// What this owner holds for a transaction.
 pub struct Prepared {
     token: u64,
-    writes: Vec<Write>,
+    intents: Intents,
     /// The log's end once it is committed.
     end: u64,
     /// The log's last sequence number before it.
@@ -64,25 +63,20 @@ impl Owner {
             self.abandon_group();
             return Err(Refused::Unavailable);
         }
-        let (writes, seq) = (self.group_writes(), self.log.seq);
-        let head = self.log.head();
-        let end = if writes.is_empty() && mark.is_none() {
-            head
-        } else {
-            self.stage_mark(mark.as_ref(), !writes.is_empty());
-            self.stage_writes(&writes);
-            self.log.write()
-        };
+        let (head, seq) = (self.log.head(), self.log.seq);
+        let mut group = self.group.take().unwrap_or_default();
+        let end = if self.stage_group(&mut group) { self.log.write() } else { head };
+        let intents = self.group.insert(group).intents();
         pass(FailPoint::PreparedWritten);
         if decider != self.map.load(header::SHARD) {
             // Before the decider decides: who sees its part must not find the state before it here.
-            self.set_intents(self.intents_of_writes(&writes));
+            self.set_intents(intents);
         }
         self.map.store(header::PREPARED_DECIDER, decider);
         self.map.store(header::PREPARED_FROM, head);
         self.map.store(header::PREPARED_TO, end);
         self.map.publish(header::PREPARED_TOKEN, token);
-        self.prepared = Some(Prepared { token, writes, end, seq });
+        self.prepared = Some(Prepared { token, intents, end, seq });
         pass(FailPoint::GroupPrepared);
         Ok(())
     }
@@ -104,29 +98,32 @@ impl Owner {
 
     /// Commit the prepared group; as its decider, for these other shards as well.
     pub fn commit_prepared(&mut self, shards: &[u64]) {
+        self.decide(shards, |_| {});
+    }
+
+    /// The same. `tell` runs when the decision is irrevocable, so that the other shards link their parts while this one does.
+    pub(crate) fn decide(&mut self, shards: &[u64], tell: impl FnOnce(&mut Owner)) {
         let Some(prepared) = self.prepared.take() else { return };
         // Before others can learn of the decision.
-        self.set_intents(self.intents_of_writes(&prepared.writes));
+        self.set_intents(prepared.intents);
         for shard in shards {
             self.map.store(decision(*shard), prepared.token);
             pass(FailPoint::DecisionNoted);
         }
-        // Its entries are linked below.
-        self.group = None;
+        let group = self.group.take().unwrap_or_default();
         let has_records = prepared.end != self.log.head();
         if has_records {
             self.log.publish(prepared.end);
             pass(FailPoint::PreparedPublished);
         }
         self.map.publish(header::PREPARED_TOKEN, 0);
+        tell(self);
         if has_records {
-            self.link_writes(&prepared.writes);
+            self.link_all(&group.listed());
+            self.applied();
         }
+        self.close_group(group);
         self.set_intents(Intents::default());
-    }
-
-    fn intents_of_writes(&self, writes: &[Write]) -> Intents {
-        self.intents_of(writes.iter().map(|(key, _)| key.as_slice()))
     }
 
     /// Forget the prepared group.

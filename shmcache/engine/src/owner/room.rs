@@ -349,7 +349,7 @@ impl Owner {
     /// Whether the command or the group under way works with this key, or a view does.
     pub(super) fn is_needed(&self, offset: Offset, meta: Meta) -> bool {
         self.kept.iter().any(|kept| kept.as_slice() == self.key_at(offset))
-            || self.group.as_ref().is_some_and(|group| group.contains(self.key_at(offset)))
+            || self.is_waiting(self.key_at(offset))
             || meta.is_collection() && self.is_pinned(offset)
             || self.heap.is_viewed(offset, meta.entry_bytes())
     }
