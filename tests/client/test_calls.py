@@ -231,3 +231,19 @@ def test_calls_that_never_wait_still_yield_to_the_loop(instance: RunningInstance
             assert turns
 
     asyncio.run(main())
+
+
+def test_a_pipeline_keeps_its_order_over_a_stalled_shard(instance: RunningInstance, cache: shmcache.Client) -> None:
+    """The coordinator refuses the cross-shard command meanwhile, and the client repeats it."""
+    low, high = keys_of(instance)
+    cache.rpush(high, "moved")
+    pipe = cache.pipeline().rpush(low, "first").lmove(high, low, "LEFT", "RIGHT").rpush(low, "last")
+    pid = instance.worker_pid(1)
+    resume = threading.Timer(0.4, os.kill, (pid, signal.SIGCONT))
+    os.kill(pid, signal.SIGSTOP)
+    resume.start()
+    try:
+        assert pipe.execute() == [1, b"moved", 3]
+    finally:
+        resume.join()
+    assert cache.lrange(low, 0, -1) == [b"first", b"moved", b"last"]

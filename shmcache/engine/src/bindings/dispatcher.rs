@@ -304,9 +304,6 @@ impl PyDispatcher {
         if !self.is_current() || frames.len() > 1 && self.instance.reader.is_none() || !frames.iter().all(fits) {
             return None;
         }
-        if is_mixed && frames[0].flags & crate::lines::header::SCRIPTS != 0 {
-            return None;
-        }
         let count = frames.len();
         let mut flights: Vec<Flight> = frames.into_iter().map_while(|frame| self.flight(frame, None)).collect();
         let takes_units = |line: &Py<PyLine>| matches!(&line.borrow(py).line, Link::Line(line) if line.takes_units());

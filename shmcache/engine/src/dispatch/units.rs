@@ -83,7 +83,7 @@ impl Frame {
     pub fn joined(units: &[Unit], places: Range<usize>, shard: u16) -> Frame {
         Frame {
             shard,
-            flags: units[places.clone()].iter().fold(READ_ONLY, |flags, unit| with(flags, unit)),
+            flags: units[places.clone()].iter().fold(READ_ONLY, with),
             places: places.collect(),
         }
     }
@@ -93,14 +93,24 @@ fn with(flags: u8, unit: &Unit) -> u8 {
     flags & unit.flags & READ_ONLY | (flags | unit.flags) & SCRIPTS
 }
 
-/// The frames of the first wave among `places`, and whether one of them mixes units of different reach.
+/// The frames of the first wave among `places`, and whether it needs a worker that takes mixed batches.
 pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> (Vec<Frame>, bool) {
-    // A script may use keys that it has not declared, so no other frame may be in flight beside it.
-    let reach = |unit: &Unit| match unit.flags & SCRIPTS != 0 && shards > 1 {
-        true => Reach::Several(unit.reach.shard()),
-        false => unit.reach,
+    // A script may use keys that it has not declared, so no other frame may be in flight beside it. It does not join a
+    // frame for another shard, where each of its calls would be a round trip.
+    let next = &units[places.clone()];
+    let is_script = |unit: &Unit| unit.flags & SCRIPTS != 0;
+    let wave = match next.iter().position(|unit| shards > 1 && is_script(unit)) {
+        Some(0) => {
+            // Only the first shard never sends a script elsewhere, which would let the next one overtake it.
+            let at_first = next
+                .iter()
+                .take_while(|unit| is_script(unit) && unit.reach.shard() == 0)
+                .count();
+            let places = places.start..places.start + at_first.max(1);
+            return (vec![Frame::joined(units, places, next[0].reach.shard())], false);
+        }
+        script => Wave::of(next[..script.unwrap_or(next.len())].iter().map(|unit| unit.reach)),
     };
-    let wave = Wave::of(units[places.clone()].iter().map(reach));
     let places = places.start..places.start + wave.units;
     if let Some(shard) = wave.joined {
         return (vec![Frame::joined(units, places, shard)], wave.units > 1);
@@ -144,6 +154,8 @@ mod tests {
 
     #[test]
     fn nothing_is_in_flight_beside_a_script() {
-        assert_eq!(wave(&[(2, SCRIPTS), (1, 0)]), [(1, SCRIPTS, vec![0, 1])]);
+        assert_eq!(wave(&[(2, SCRIPTS), (2, SCRIPTS)]), [(2, SCRIPTS, vec![0])]);
+        assert_eq!(wave(&[(1, 0), (2, SCRIPTS), (1, 0)]), [(1, 0, vec![0])]);
+        assert_eq!(wave(&[(0, SCRIPTS), (0, SCRIPTS), (1, 0)]), [(0, SCRIPTS, vec![0, 1])]);
     }
 }

@@ -32,11 +32,6 @@ impl Link {
         both!(self, one => one.is_pushed())
     }
 
-    #[inline]
-    pub fn next_number(&mut self) -> u64 {
-        both!(self, one => one.next_number())
-    }
-
     pub fn wait(&mut self) -> Found {
         both!(self, one => one.wait())
     }

@@ -67,12 +67,7 @@ pub struct Line {
     patience: Patience,
     /// Rings that the owner was told of and has not taken from the bell.
     unheard: u32,
-    /// Of the last request that got one here.
-    number: u64,
 }
-
-/// Requests are numbered from here on, so that none has a number that the caller gives.
-const NUMBERS_FROM: u64 = 1 << 63;
 
 /// Make a new object, all zeros, of a line's size, a line.
 pub fn format(memory: BorrowedFd) -> io::Result<()> {
@@ -131,7 +126,6 @@ impl Line {
             frame_bytes_max,
             patience: Patience::default(),
             unheard: 0,
-            number: NUMBERS_FROM,
         })
     }
 
@@ -267,13 +261,6 @@ impl Line {
     pub fn frame(&self, payload: Range<usize>) -> (&Header, &[u8]) {
         let header = &self.inbox[payload.start - FRAME_HEADER_BYTES..payload.start];
         (header.try_into().expect("a header's bytes"), &self.inbox[payload])
-    }
-
-    /// A number for a request that no other on this line has.
-    #[inline]
-    pub fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
     }
 
     /// Begin to wait, for `look` and `wait_on`.

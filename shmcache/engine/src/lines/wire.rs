@@ -7,7 +7,7 @@
 //! ```
 
 use super::bell::{Bell, Heard};
-use super::{empty, Gone, Header, NUMBERS_FROM};
+use super::{empty, Gone, Header};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -36,7 +36,6 @@ pub struct Wire {
     /// Of the message that was found last.
     header: Header,
     frame_bytes_max: usize,
-    number: u64,
 }
 
 impl Wire {
@@ -50,7 +49,6 @@ impl Wire {
             pushed: 0,
             header: [0; size_of::<Header>()],
             frame_bytes_max,
-            number: NUMBERS_FROM,
         }
     }
 
@@ -80,11 +78,6 @@ impl Wire {
 
     pub fn is_pushed(&self) -> bool {
         self.outbox.is_empty()
-    }
-
-    pub fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
     }
 
     /// The next message, if it comes within the time that reading waits.
