@@ -625,6 +625,10 @@ RESP_BIND_S_MAX: Final = 3.0
 RESP_DEBUG_SLEEP_S_MAX: Final = 1_000_000.0
 RESP_LOGGED_CHARACTERS_MAX: Final = 128
 """Of a command's name in the log."""
+RDB_SYNC_BYTES_MAX: Final = 512 * 1024 * 1024
+"""The reply to SYNC, which a gateway builds in its memory."""
+RDB_REQUESTS_MAX: Final = 64
+"""Connections whose REPLCONF options a gateway remembers for their SYNC."""
 RESP_SLOWLOG_ENTRIES_MAX: Final = 100_000
 RESP_SLOWLOG_SENDERS_MAX: Final = 256
 """Messages that took long, of which a gateway remembers who sent them."""
@@ -898,6 +902,8 @@ DROPPED_REPAIR_S: Final = 0.2
 SAMPLES_POLL_S: Final = 0.05
 HOT_KEYS_MAX: Final = 256
 """Keys that are remembered of each second."""
+HOTKEYS_COUNT_MAX: Final = 64
+"""Keys in the reply of HOTKEYS GET, as in Redis."""
 HOT_WINDOW_S_MAX: Final = 600
 CURVE_KEYS_MAX: Final = 32_768
 CURVE_SAMPLES_PER_S_MAX: Final = 10_000

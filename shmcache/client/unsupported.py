@@ -40,7 +40,7 @@ INSTEAD: Final[dict[str, str]] = {
     "function_kill": _SCRIPTS,
     "role": "`shmcache status` shows the role",
     **dict.fromkeys(("replicaof", "slaveof", "failover", "psync", "sync"), _FOLLOW),
-    **dict.fromkeys(("xcfgset", "hotkeys_get", "hotkeys_reset", "hotkeys_start", "hotkeys_stop"), _NEWER),
+    **dict.fromkeys(("hotkeys_get", "hotkeys_reset", "hotkeys_start", "hotkeys_stop"), "use `shmcache stats hot`, or HOTKEYS on the Redis port (--resp)"),
     **dict.fromkeys(
         (
             *("arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems"),
@@ -49,7 +49,7 @@ INSTEAD: Final[dict[str, str]] = {
             *("bless_clear", "bless_get", "bless_scan", "bless_scan_iter", "bless_set"),
             *("himport_discard", "himport_discard_all", "himport_prepare", "himport_set"),
             *("saddex", "sexpire", "sexpireat", "sexpiretime", "spersist", "spexpire", "spexpireat", "spexpiretime", "spttl", "sttl"),
-            *("bitrangeintarray", "blmovem", "bzmove", "increx", "lmovem", "sdiffcard", "sunioncard", "xnack", "zmove", "zmovemember"),
+            *("bitrangeintarray", "blmovem", "bzmove", "increx", "lmovem", "sdiffcard", "sunioncard", "xcfgset", "xnack", "zmove", "zmovemember"),
         ),
         _NEWER,
     ),

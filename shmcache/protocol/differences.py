@@ -230,8 +230,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     # Server
     (
         "INFO",
-        "Counters are summed over the shards; other fields are the first shard's. `keyspace` reports all "
-        "keys under database 0. Connection counters in `stats` cover this connection's gateway process, and "
+        "Counters are summed over the shards; other fields are the first shard's. In `keyspace`, `avg_ttl` "
+        "is the average over all databases. Connection counters in `stats` cover "
+        "this connection's gateway process, and "
         "`cpu` covers that process and the workers. `errorstats` has at most 128 rows, and counts other "
         "codes under `errorstat_OTHERS`.",
     ),
@@ -263,6 +264,19 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "MONITOR",
         "It shows administrative commands too, except AUTH, HELLO, ACL and CONFIG. A script's calls appear "
         "as `lua` when it has ended, up to 1 MB of them.",
+    ),
+    ("COMMANDLOG", "It is a command of Valkey. Only the type `slow` exists: it is the log of SLOWLOG."),
+    (
+        "HOTKEYS",
+        "It uses sampled accesses, including those of the Python client. A key's CPU time is an estimate: "
+        "its share of the accesses times the workers' CPU time. NET and SLOTS are refused, and SAMPLE has no "
+        "effect. A session lasts at most 600 seconds and belongs to one gateway process.",
+    ),
+    (
+        "SYNC, REPLCONF",
+        "It serves `redis-cli --rdb` and `--functions-rdb`, not replicas. The gateway builds the file in "
+        "memory, up to 512 MB and without a checksum. Each key is consistent, but the file is not a "
+        "point-in-time snapshot.",
     ),
     ("DEBUG", "It is always enabled. SLEEP blocks only this connection."),
     ("COMMAND DOCS", "It returns no arguments or history."),

@@ -55,6 +55,10 @@ def merge_info(texts: Sequence[bytes | str]) -> bytes:
     for line in lines[0] if lines else []:
         field, colon, _ = line.partition(":")
         merged.append(f"{field}:{_merge_field(field, values[field])}" if colon and line[0] != "#" else line)
+    # The keyspace section comes last. The first shard may have no key of a database.
+    absent = values.keys() - {line.partition(":")[0] for line in merged}
+    if databases := [f"{field}:{_merge_field(field, values[field])}" for field in sorted(absent) if field.startswith("db")]:
+        merged[-1:-1] = databases
     return "\r\n".join(merged).encode()
 
 

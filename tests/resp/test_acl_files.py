@@ -31,7 +31,7 @@ def test_saved_files(server):
     loaded = read_users(FIXTURES / server / "users.acl")
     for users in (loaded, parse(text_of(loaded))):
         assert users["default"].may_everything
-        assert {*users["replica"].root.without_effect} == {"+psync", "+replconf"}
+        assert {*users["replica"].root.without_effect} == {"+psync"}
         for name, allowed, denied in (
             ("replica", "PING", "GET a"),
             ("app", "CLIENT SETNAME a", "FLUSHALL"),
@@ -69,14 +69,14 @@ def test_database_limits_never_allow_more():
 def test_the_server_starts_logs_and_saves_the_rules(tmp_path):
     path = Path(shutil.copy(FIXTURES / "valkey-9.1" / "users.acl", tmp_path))
     with running_instance(workers=1, resp="127.0.0.1:0", resp_acl_file=str(path)) as instance:
-        assert all(text in instance.log() for text in ("+psync +replconf", "db=1,2"))
+        assert all(text in instance.log() for text in ("+psync", "db=1,2"))
         with redis.Redis(port=instance.resp_port, username="tenant", password="any") as tenant:
             for _ in range(20):
                 # Often enough for the native path to take the connection, if it were allowed to.
                 with pytest.raises(redis.exceptions.NoPermissionError):
                     tenant.get("key")
         with redis.Redis(port=instance.resp_port) as admin:
-            admin.execute_command("ACL", "SETUSER", "app", "+sync")
+            admin.execute_command("ACL", "SETUSER", "app", "+pfdebug")
             admin.acl_save()
-        assert "+sync" in instance.log()
+        assert "+pfdebug" in instance.log()
     assert all(text in path.read_text() for text in ("+psync", "-client|capa", "db=1,2"))

@@ -27,6 +27,19 @@ pub fn has_prefix(key: &[u8]) -> bool {
     matches!(key, [first, second, 1..COUNT, last, ..] if [*first, *second, *last] == MARKS)
 }
 
+/// The database of a stored key.
+#[inline]
+pub fn number_of(key: &[u8]) -> usize {
+    if has_prefix(key) {
+        key[2] as usize
+    } else {
+        0
+    }
+}
+
+/// For each database, its keys and how many of them have a deadline.
+pub type Counts = [[u64; 2]; COUNT as usize];
+
 /// A key without its database.
 #[inline]
 pub fn bare(key: &[u8]) -> &[u8] {

@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from ...errors import ShmcacheError
 from ...option_values import format_size
+from ...protocol import databases
+from ...protocol.info import parse_info
 from ..common.versions import OWN_VERSION, REDIS_VERSION
 from . import asking, keeping
 from .arguments import word
@@ -321,10 +323,16 @@ def _cluster(client: Connection, shards: list[Any]) -> dict[str, Any]:
     return {"cluster_enabled": 0}
 
 
-def _keyspace(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    keys = _total(shards, "keys")
-    if not keys:
-        return {}
-    expires = _total(shards, "expires")
+async def _keyspace(client: Connection, shards: list[Any]) -> dict[str, Any]:
+    keys, expires = _total(shards, "keys"), _total(shards, "expires")
     ttl_ms = sum(shard["expires"] * shard["mean_ttl_ms"] for shard in shards) // max(1, expires)
-    return {"db0": f"keys={keys},expires={expires},avg_ttl={ttl_ms}"}
+    rows = {"db0": (keys, expires)}
+    if client.gateway.has_databases():
+        # Older workers report only their totals, which count as database 0.
+        found = parse_info(await client.gateway.ask("INFO", "keyspace"))
+        names = [name for number in range(1, databases.COUNT) if (name := f"db{number}") in found]
+        others = {name: (found[name]["keys"], found[name]["expires"]) for name in names}
+        keys = found["keys"] - sum(row[0] for row in others.values())
+        expires = found["expires"] - sum(row[1] for row in others.values())
+        rows = {"db0": (keys, max(0, expires)), **others}
+    return {name: f"keys={keys},expires={expires},avg_ttl={ttl_ms if expires else 0}" for name, (keys, expires) in rows.items() if keys > 0}

@@ -83,7 +83,7 @@ impl Owner {
         }
         let alike = next.take(COMMANDS - 1).take_while(|other| joins(other));
         let mut values: Vec<Vec<u8>> = alike.map(|other| entry_value(&other[3..])).collect();
-        if values.is_empty() || self.admit(spec, args).is_err() {
+        if values.is_empty() || self.parked.is_awaited(args[1]) || self.admit(spec, args).is_err() {
             return 0;
         }
         values.insert(0, entry_value(&args[3..]));

@@ -3,6 +3,7 @@
 use super::reply::Sink;
 use super::table::Command;
 use super::{Args, Fail};
+use crate::databases;
 use crate::layout::LAYOUT_VERSION;
 use crate::owner::Owner;
 use std::fmt::Write;
@@ -73,9 +74,11 @@ fn info(owner: &Owner) -> String {
             ("total_error_replies", counters.errors.to_string()),
         ],
     );
-    section(
-        "Keyspace",
-        &[("keys", stats.keys.to_string()), ("expires", stats.expires.to_string())],
-    );
+    let mut keyspace = vec![("keys", stats.keys.to_string()), ("expires", stats.expires.to_string())];
+    let names: Vec<String> = (0..databases::COUNT).map(|number| format!("db{number}")).collect();
+    for (name, [keys, expires]) in names.iter().zip(stats.databases).filter(|(_, counts)| counts[0] > 0) {
+        keyspace.push((name, format!("keys={keys},expires={expires}")));
+    }
+    section("Keyspace", &keyspace);
     text
 }

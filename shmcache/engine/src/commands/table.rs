@@ -434,6 +434,10 @@ others! {
     "COMMAND GETKEYSANDFLAGS" -4 () "loading stale" "" "" "<command> <arg> [<arg> ...]" "Like COMMAND GETKEYS, with the way in which each key is accessed.";
     "COMMAND INFO" -2 () "loading stale" "" "" "[<command> ...]" "Return the arity, flags and key positions of commands.";
     "COMMAND LIST" -2 () "loading stale" "" "" "[FILTERBY (MODULE <module> | ACLCAT <category> | PATTERN <pattern>)]" "List the command names.";
+    "COMMANDLOG" -2 () "admin loading stale" "server" "" "<subcommand> [<arg> ...]" "Inspect the log of slow commands as in Valkey.";
+    "COMMANDLOG GET" 4 () "admin loading stale" "" "" "<count> SLOW" "The same as SLOWLOG GET.";
+    "COMMANDLOG LEN" 3 () "admin loading stale" "" "" "SLOW" "The same as SLOWLOG LEN.";
+    "COMMANDLOG RESET" 3 () "admin loading stale" "" "" "SLOW" "The same as SLOWLOG RESET.";
     "CONFIG" -2 () "admin loading nomonitor noscript stale" "server" "" "<subcommand> [<arg> ...]" "Read and change options at run time.";
     "CONFIG GET" -3 () "admin loading noscript stale" "" "" "<pattern> [<pattern> ...]" "Return the options that match glob patterns, with their values.";
     "CONFIG RESETSTAT" 2 () "admin loading noscript stale" "" "" "" "Reset the statistics that INFO reports.";
@@ -460,6 +464,11 @@ others! {
     "FUNCTION RESTORE" -3 () "denyoom noscript write" "" "" "<payload> [FLUSH|APPEND|REPLACE]" "Load libraries from the output of FUNCTION DUMP.";
     "FUNCTION STATS" 2 () "allow_busy noscript" "" "" "" "Return the number of libraries and functions, and the running function.";
     "HELLO" -1 () "allow_busy fast loading no_auth nomonitor noscript stale" "connection" "" "[(2|3) [AUTH <username> <password>] [SETNAME <name>]]" "Choose RESP2 or RESP3, optionally authenticate, and return the server's properties.";
+    "HOTKEYS" -2 () "admin noscript" "server" "" "<subcommand> [<arg> ...]" "Find the keys that are used most.";
+    "HOTKEYS GET" 2 () "admin noscript" "" "" "" "Return the results of the current or latest tracking session.";
+    "HOTKEYS RESET" 2 () "admin noscript" "" "" "" "Discard the results of a stopped session.";
+    "HOTKEYS START" -5 () "admin noscript" "" "" "METRICS 1 CPU [COUNT <count>] [DURATION <seconds>] [SAMPLE <ratio>]" "Start a tracking session.";
+    "HOTKEYS STOP" 2 () "admin noscript" "" "" "" "Stop the session and keep its results.";
     "INFO" -1 () "loading stale" "server dangerous" "" "[<section> ...]" "Return the server's state and counters as text.";
     "LASTSAVE" 1 () "fast loading stale" "server admin dangerous" "" "" "Return the Unix time at which the latest snapshot finished.";
     "LATENCY" -2 () "admin loading noscript stale" "server" "" "<subcommand> [<arg> ...]" "Inspect latency spikes and histograms.";
@@ -501,6 +510,7 @@ others! {
     "QUIT" -1 () "allow_busy always at_once fast loading no_auth noscript stale" "connection" "" "" "Close this connection.";
     "READONLY" 1 () "fast loading stale" "cluster connection" "" "" "In a cluster, accept stale reads on this connection, and keep it open at a failover.";
     "READWRITE" 1 () "fast loading stale" "cluster connection" "" "" "In a cluster, undo READONLY.";
+    "REPLCONF" -1 () "admin allow_busy loading noscript stale" "server" "" "[<option> <value>] ..." "Prepare this connection for SYNC. The options are rdb-only, rdb-filter-only and capa.";
     "REPLICAOF" 3 () "admin no_async_loading no_multi noscript stale" "server" "" "(<host> <port> | NO ONE)" "Make this instance a replica of another, or promote it to a primary.";
     "RESET" 1 () "allow_busy always at_once fast loading no_auth noscript stale" "connection" "" "" "Return this connection to its initial state.";
     "ROLE" 1 () "fast loading noscript stale" "server admin dangerous" "" "" "Return the replication role, with the primary or the replicas.";
@@ -533,6 +543,7 @@ others! {
     "SUBSCRIBE" -2 () "always loading noscript pubsub stale" "pubsub" "" "<channel> [<channel> ...]" "Subscribe to channels.";
     "SUNSUBSCRIBE" -1 () "always loading noscript pubsub stale" "pubsub" "" "[<channel> ...]" "Unsubscribe from the given shard channels, or from all.";
     "SWAPDB" 3 () "fast write" "server dangerous keyspace" "" "<db1> <db2>" "Swap the keys of two databases.";
+    "SYNC" 1 () "admin no_async_loading no_multi noscript" "server" "" "" "Return all data as an RDB file, after REPLCONF rdb-only 1.";
     "TIME" 1 () "fast loading stale" "server" "" "" "Return the server's clock as Unix seconds and microseconds.";
     "UNSUBSCRIBE" -1 () "always loading noscript pubsub stale" "pubsub" "" "[<channel> ...]" "Unsubscribe from the given channels, or from all.";
     "UNWATCH" 1 () "allow_busy fast loading noscript stale" "transactions" "" "" "Stop watching all keys.";

@@ -196,6 +196,7 @@ impl Owner {
             last_stamp,
             keys,
             expires: map.load(header::EXPIRES),
+            databases: Default::default(),
             tombstones: map.load(header::TOMBSTONES),
             parts: map.load(header::PARTS),
             collections: Collections::default(),

@@ -137,7 +137,7 @@ impl Owner {
         self.finish_walk()?;
         let (mut keys, mut tombstones, mut parts, mut expires) = (0, 0, 0, 0);
         let mut bytes = self.heap.aside_bytes();
-        let mut error = None;
+        let (mut error, mut databases) = (None, crate::databases::Counts::default());
         let marks_parts = self.map.load(header::PARTS_MARKED) != 0;
         for bucket in 0..self.index.state.buckets() {
             if self.map.load(self.index.bucket_at(bucket)) & 1 == 1 {
@@ -153,6 +153,7 @@ impl Owner {
                 } else {
                     keys += 1;
                     expires += meta.has_deadline() as u64;
+                    super::rebuild::count(self.database_at(offset), meta, 1, &mut databases);
                 }
                 bytes += self.heap.taken(offset, meta.entry_bytes());
                 let hash = self.index.hash_of(&self.map, offset);
@@ -197,6 +198,9 @@ impl Owner {
         }
         if expires != self.expires {
             return Err(format!("{expires} keys have a deadline, {} by count", self.expires));
+        }
+        if databases != self.databases {
+            return Err(format!("the databases have {databases:?}, {:?} by count", self.databases));
         }
         self.verify_collections()?;
         let chains: u64 = self

@@ -203,6 +203,8 @@ pub struct Owner {
     keys: u64,
     /// Of them, with a deadline.
     expires: u64,
+    /// During the walk after an attach, only the buckets that it has passed count.
+    databases: crate::databases::Counts,
     tombstones: u64,
     /// Parts of large collections: neither keys nor tombstones.
     parts: u64,

@@ -2,6 +2,7 @@
 //! (see `heap/rebuild.rs`). Reading and writing go on meanwhile.
 
 use super::Owner;
+use crate::databases::{self, Counts};
 use crate::index::{Moved, MAX_CHAIN};
 use crate::layout::*;
 use smallvec::SmallVec;
@@ -24,7 +25,27 @@ pub struct Walk {
     pub knows_parts: bool,
 }
 
+/// Add a key to its database's counts, or subtract it.
+#[inline]
+pub(super) fn count(database: usize, meta: Meta, change: i64, counts: &mut Counts) {
+    let [keys, expires] = &mut counts[database];
+    *keys = keys.saturating_add_signed(change);
+    *expires = expires.saturating_add_signed(change * meta.has_deadline() as i64);
+}
+
 impl Owner {
+    #[inline]
+    pub(super) fn database_at(&self, offset: Offset) -> usize {
+        databases::number_of(self.key_at(offset))
+    }
+
+    #[inline]
+    fn count_in_database(&mut self, bucket: u64, meta: Meta, database: usize, change: i64) {
+        if !meta.is_tombstone() && !meta.is_part() && self.walk.as_ref().is_none_or(|walk| bucket < walk.next_bucket) {
+            count(database, meta, change, &mut self.databases);
+        }
+    }
+
     /// Walk some buckets on. True if there are more. An error says how the region contradicts itself.
     pub fn walk_slice(&mut self, buckets: u64) -> Result<bool, String> {
         let Some(Walk { next_bucket, .. }) = self.walk else {
@@ -139,6 +160,7 @@ impl Owner {
                 _ => {
                     keys += 1;
                     expires += meta.has_deadline() as u64;
+                    count(self.database_at(word.offset()), meta, 1, &mut self.databases);
                 }
             }
             self.heap.see(word.offset(), || meta.entry_bytes());
@@ -149,7 +171,8 @@ impl Owner {
 
     /// An entry was linked into this bucket.
     #[inline]
-    pub(super) fn entry_added(&mut self, bucket: u64, meta: Meta) {
+    pub(super) fn entry_added(&mut self, bucket: u64, meta: Meta, database: usize) {
+        self.count_in_database(bucket, meta, database, 1);
         let walk = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket);
         if meta.is_tombstone() {
             self.tombstones += 1;
@@ -169,7 +192,8 @@ impl Owner {
     }
 
     #[inline]
-    pub(super) fn entry_removed(&mut self, bucket: u64, meta: Meta) {
+    pub(super) fn entry_removed(&mut self, bucket: u64, meta: Meta, database: usize) {
+        self.count_in_database(bucket, meta, database, -1);
         let walk = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket);
         // Saturating: an estimate until the walk is through.
         if meta.is_tombstone() {
@@ -197,6 +221,12 @@ impl Owner {
             walk.expires -= moved.expires;
             walk.tombstones -= moved.tombstones;
             walk.parts -= moved.parts;
+            let mut offsets = SmallVec::<[Offset; 16]>::new();
+            let last = self.index.state.buckets() - 1;
+            self.index.for_each(&self.map, last, |_, word| offsets.push(word.offset()));
+            for offset in offsets {
+                self.count_in_database(bucket, self.meta_of(offset), self.database_at(offset), -1);
+            }
         }
     }
 }
@@ -275,6 +305,26 @@ mod tests {
         while owner.tick(std::time::Duration::from_millis(1)).expect("a sound region") {}
         owner.verify().unwrap();
         assert_eq!(owner.parts, 3_000, "those of the sorted set");
+    }
+
+    #[test]
+    fn databases_are_counted_while_the_index_grows_during_the_walk() {
+        let _turn = take_turn();
+        let regions = Regions::new();
+        let set = |owner: &mut Owner, number: u64| {
+            let key = [databases::prefix((number % 3) as u8), number.to_string().into_bytes()].concat();
+            run(owner, &[b"SET", &key, b"v", b"EX", b"1000"]);
+        };
+        let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
+        (0..3_000).for_each(|number| set(&mut owner, number));
+        drop(owner);
+        let mut owner = regions.attach().expect("a sound region");
+        let buckets = owner.index.state.buckets();
+        owner.walk_slice(buckets - 1).expect("a sound region");
+        (0..30_000).for_each(|number| set(&mut owner, number));
+        assert!(owner.walk.is_some() && owner.index.state.buckets() > buckets);
+        owner.verify().unwrap();
+        assert_eq!(owner.databases[..4], [[10_000; 2], [10_000; 2], [10_000; 2], [0; 2]]);
     }
 
     #[test]

@@ -138,6 +138,8 @@ impl Work {
 pub struct Stats {
     pub keys: u64,
     pub expires: u64,
+    /// Too low while the shard is rebuilding.
+    pub databases: crate::databases::Counts,
     /// What keys with a deadline have left, on average; an estimate.
     pub mean_ttl_ms: u64,
     pub tombstones: u64,
@@ -210,6 +212,7 @@ impl Owner {
         Stats {
             keys: self.keys,
             expires: self.expires,
+            databases: self.databases,
             mean_ttl_ms: self.mean_ttl_ms(),
             tombstones: self.tombstones,
             parts: self.parts,

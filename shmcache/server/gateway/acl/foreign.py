@@ -8,14 +8,14 @@ from typing import Final
 
 _NAMES: Final = frozenset(
     """
-    pfdebug pfselftest psync replconf restore-asking sentinel sync host: post stralgo
+    pfdebug pfselftest psync restore-asking sentinel host: post stralgo
 
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
-    arnext arop arring arscan arseek arset hotkeys increx sflush trimslots
+    arnext arop arring arscan arseek arset increx sflush trimslots
     xcfgset xidmprecord xnack cluster|migration cluster|slot-stats cluster|syncslots
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
 
-    clusterscan commandlog client|capa client|import-source script|show
+    clusterscan client|capa client|import-source script|show
     cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations cluster|migrateslots
 
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk
