@@ -529,6 +529,28 @@ impl SharedMap {
         self.mapping.copy_out(at, out);
     }
 
+    /// As `write`, in one block copy. The caller has the range to itself, as the writer of a line's ring has its room.
+    #[inline]
+    pub fn write_exclusive(&self, at: u64, data: &[u8]) {
+        let (words, tail) = data.split_at(data.len() & !(WORD as usize - 1));
+        self.mapping.check(at, words.len() as u64);
+        // SAFETY: in bounds, and `data` is no part of the mapping, which lends no slices. No thread accesses the range meanwhile.
+        unsafe { std::ptr::copy_nonoverlapping(words.as_ptr(), self.mapping.base.add(at as usize), words.len()) };
+        self.mapping.copy_in(at + words.len() as u64, tail);
+    }
+
+    /// Append bytes that the caller has to itself. A process that writes them meanwhile only garbles the copy.
+    #[inline]
+    pub fn append_exclusive(&self, at: u64, bytes: u64, out: &mut Vec<u8>) {
+        self.mapping.check(at, bytes);
+        out.reserve(bytes as usize);
+        // SAFETY: the source is in bounds, and the copy initializes the reserved bytes before the length covers them.
+        unsafe {
+            std::ptr::copy_nonoverlapping(self.mapping.base.add(at as usize), out.as_mut_ptr().add(out.len()), bytes as usize);
+            out.set_len(out.len() + bytes as usize);
+        }
+    }
+
     pub fn bytes(&self) -> u64 {
         self.mapping.bytes
     }

@@ -135,15 +135,21 @@ impl Line {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..8].copy_from_slice(&(payload.len() as u64).to_le_bytes());
         prefix[8..].copy_from_slice(header);
-        let bytes = PREFIX_BYTES as u64 + padded(payload.len() as u64);
-        if self.outbox.is_empty() && bytes <= self.writer.room(&self.map)? {
+        let room = if self.outbox.is_empty() { self.writer.room(&self.map)? as usize } else { 0 };
+        if let Some(room) = room.checked_sub(PREFIX_BYTES) {
+            // The room is whole words, so only the end of the payload is padded.
+            let (first, rest) = payload.split_at(payload.len().min(room));
             self.writer.put(&self.map, &prefix);
-            self.writer.put(&self.map, payload);
+            self.writer.put(&self.map, first);
             self.publish();
-            return Ok(());
+            if rest.is_empty() {
+                return Ok(());
+            }
+            self.outbox.extend_from_slice(rest);
+        } else {
+            self.outbox.extend_from_slice(&prefix);
+            self.outbox.extend_from_slice(payload);
         }
-        self.outbox.extend_from_slice(&prefix);
-        self.outbox.extend_from_slice(payload);
         self.outbox.resize(self.outbox.len().next_multiple_of(WORD as usize), 0);
         self.push()
     }

@@ -3,7 +3,7 @@
 //! ```text
 //! writer                                        reader
 //! tail (acquire)  [F]: room up to tail + size   head (acquire)          -- pairs with [P]
-//! write words [own head, new head) (relaxed)    copy [own tail, head) (relaxed)
+//! write [own head, new head)                    copy [own tail, head)
 //! head = new head (release)  [P]                tail = head (release)   -- pairs with [F]
 //! ```
 //! Each side keeps its own position to itself and believes the other's only within the bounds: a client that writes nonsense there gets
@@ -74,9 +74,9 @@ impl Writer {
     pub fn put(&mut self, map: &SharedMap, data: &[u8]) {
         let place = self.place.at(self.head);
         let (first, rest) = data.split_at(data.len().min((self.place.data + self.place.bytes - place) as usize));
-        map.write(place, first);
+        map.write_exclusive(place, first);
         if !rest.is_empty() {
-            map.write(self.place.data, rest);
+            map.write_exclusive(self.place.data, rest);
         }
         self.head += padded(data.len() as u64);
     }
@@ -120,13 +120,11 @@ impl Reader {
     /// Append so many bytes, which are ready, to `into`. True: the writer sleeps for want of room, and is to be woken.
     #[inline]
     pub fn take(&mut self, map: &SharedMap, bytes: u64, into: &mut Vec<u8>) -> bool {
-        let start = into.len();
-        into.resize(start + bytes as usize, 0);
         let place = self.place.at(self.tail);
-        let (first, rest) = into[start..].split_at_mut(bytes.min(self.place.data + self.place.bytes - place) as usize);
-        map.read(place, first);
-        if !rest.is_empty() {
-            map.read(self.place.data, rest);
+        let first = bytes.min(self.place.data + self.place.bytes - place);
+        map.append_exclusive(place, first, into);
+        if first < bytes {
+            map.append_exclusive(self.place.data, bytes - first, into);
         }
         self.tail += bytes;
         publish(map.word(self.place.control + TAIL), self.tail); // [F]
