@@ -452,6 +452,8 @@ class Line:
 
     may_hold_leases: bool
     """Whether closing it could end a lease. Always true with a worker of an earlier release, which does not say."""
+    def park_may_have_written(self, request: int) -> bool:
+        """Whether the PARK frame with this request id may have written; to be asked after the line has ended."""
     waits_to_write: bool
     """Whether `take` can send more once the descriptor is writable."""
 

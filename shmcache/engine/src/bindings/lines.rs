@@ -106,6 +106,10 @@ impl PyLine {
         self.line.may_hold_leases()
     }
 
+    fn park_may_have_written(&self, request: u64) -> bool {
+        !matches!(&self.line, Link::Line(line) if !line.park_may_have_written(request))
+    }
+
     #[getter]
     fn waits_to_write(&self) -> bool {
         matches!(&self.line, Link::Wire(wire) if !wire.is_pushed())

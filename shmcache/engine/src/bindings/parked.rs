@@ -24,7 +24,6 @@ fn park<'py>(
         return Err(EngineError::new_err("not a PARK frame"));
     };
     let (owner, latencies) = owner.parts()?;
-    owner.parked.unchecked_lines.push(line);
     let reply = owner.park(Origin::new(line, header, options), command, latencies);
     Ok(reply.map_err(|error| unfit(py, error))?.map(|reply| PyBytes::new(py, &reply)))
 }

@@ -20,6 +20,8 @@ pub const LAYOUT_VERSION: u64 = 8;
 pub const HAS_NO_LEASES: u64 = 16;
 /// The owner's. 1: it takes MULTI units and PARK in batches (docs/internals/protocol.md). Earlier releases leave it 0.
 pub const TAKES_UNITS: u64 = 24;
+/// The owner's. No PARK frame with a larger request id has written anything, even if the owner is killed.
+pub const PARK_WROTE: u64 = 32;
 
 /// The two rings' control words.
 pub const REQUESTS: u64 = 64;

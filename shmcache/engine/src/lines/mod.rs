@@ -23,6 +23,7 @@ use ring::{Broken, Place, Reader, Writer};
 use std::io;
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::Arc;
 
 pub use bell::Bell;
 pub use held::Held;
@@ -53,7 +54,7 @@ pub type Header = [u8; FRAME_HEADER_BYTES];
 
 /// One side of a line.
 pub struct Line {
-    map: SharedMap,
+    map: Arc<SharedMap>,
     bell: Bell,
     writer: Writer,
     reader: Reader,
@@ -115,7 +116,7 @@ impl Line {
             bytes: ring_bytes,
         };
         Ok(Line {
-            map,
+            map: Arc::new(map),
             bell,
             writer: Writer::new(place(out)),
             reader: Reader::new(place(into)),
@@ -194,6 +195,11 @@ impl Line {
     /// Whether the worker takes MULTI units and PARK in batches.
     pub fn takes_units(&self) -> bool {
         self.map.load(line::TAKES_UNITS) == 1
+    }
+
+    /// Whether the PARK frame with this request id may have written. Exact for the newest of them, once the worker is gone.
+    pub fn park_may_have_written(&self, request: u64) -> bool {
+        !self.takes_units() || self.map.load(line::PARK_WROTE) >= request
     }
 
     /// Whether closing the line could end a lease.

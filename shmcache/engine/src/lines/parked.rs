@@ -16,6 +16,11 @@ impl Lines {
     /// Do what is due for blocked commands. To be called between frames.
     #[inline]
     pub(super) fn serve_parked(&mut self, owner: &mut Owner, rule: &Rule, turn: &mut Turn) {
+        while let Some((line, memory)) = self.added.pop() {
+            if self.contains(line) {
+                owner.parked.add_line(line, memory);
+            }
+        }
         if owner.parked.due_in() == Some(Duration::ZERO) && rule.mode != Mode::Held && owner.prepared() == 0 {
             self.serve_due(owner, rule, turn);
         }
@@ -23,11 +28,6 @@ impl Lines {
 
     fn serve_due(&mut self, owner: &mut Owner, rule: &Rule, turn: &mut Turn) {
         self.end_leases(owner);
-        while let Some(line) = owner.parked.unchecked_lines.pop() {
-            if !self.contains(line) {
-                owner.parked.end_line(line);
-            }
-        }
         owner.serve_parked();
         for reply in std::mem::take(&mut owner.parked.replies) {
             turn.served += 1;

@@ -72,6 +72,8 @@ pub struct Lines {
     ended: Vec<u64>,
     /// Lines that are marked as holding leases because their last reply came by `reply`.
     unchecked: Vec<u64>,
+    /// Lines that `owner.parked` does not know yet.
+    pub(super) added: Vec<(u64, std::sync::Arc<crate::memory::SharedMap>)>,
     pub(super) held: HeldReplies,
     patience: Patience,
     /// Empty between two looks.
@@ -132,6 +134,7 @@ impl Lines {
 
     /// Take up a line under a number that was never used before.
     pub fn add(&mut self, number: u64, line: Line) {
+        self.added.push((number, line.map.clone()));
         self.lines.insert(number, line);
         self.awake.push(number);
     }

@@ -50,6 +50,12 @@ fn decoded(result: &[u8]) -> Answer {
 impl Owner {
     /// Run the command of a PARK frame (`command_of`). Returns the reply, or None if the command now waits.
     pub fn park(&mut self, origin: Origin, command: &[u8], latencies: &mut Latencies) -> Result<Option<Vec<u8>>, Unfit> {
+        if !self.parked.has_line(origin.line) {
+            // It has ended while the frame waited for the worker's Python.
+            return Ok(None);
+        }
+        // Before the announcement below, whose retraction would also cover the writes of other waiters.
+        self.serve_ready();
         let alone = [b"\x91", command].concat();
         let request = match Request::parse(&Batch::parse(&alone, false)?.args(0)) {
             Ok(request) => request,
@@ -57,11 +63,13 @@ impl Owner {
         };
         if !request.as_ref().is_some_and(|request| request.is_watch) {
             let is_read_only = origin.header[1] & header::READ_ONLY != 0;
+            let retract = (!is_read_only).then(|| self.parked.announce_write(&origin));
             let reply = self.execute(&alone, if is_read_only { FLAG_READ_ONLY } else { 0 }, latencies)?;
             if request.is_none() || reply[1..] != *NIL {
                 return Ok(Some(reply_with(&reply[1..])));
             }
             self.take_rests();
+            retract.into_iter().for_each(|retract| retract());
         }
         let waits = self.enqueue(origin, request.expect("other commands are answered"));
         Ok(waits.err().map(|fail| reply_with(&encoded(&fail))))
@@ -192,8 +200,9 @@ impl Owner {
                     .answer(id, &encoded(&unavailable("this node takes no writes at present")));
                 continue;
             }
+            let retract = lease.map(|_| self.parked.announce_write(&waiter.origin));
             let Some(result) = self.result_for(&waiter, topic, is_local) else {
-                return;
+                return retract.into_iter().for_each(|retract| retract());
             };
             let rests = if is_local { Vec::new() } else { self.take_rests() };
             let lease = lease.filter(|_| error_code(&result).is_none());

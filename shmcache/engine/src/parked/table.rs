@@ -6,8 +6,11 @@ use super::{reply_with, NIL};
 use crate::clock::monotonic_us;
 use crate::commands::latencies::Latencies;
 use crate::commands::Fail;
+use crate::layout::line::PARK_WROTE;
 use crate::lines::Header;
+use crate::memory::SharedMap;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +67,7 @@ pub(super) struct Waiter {
     pub request: Request,
     /// One for each of `request.awaited`.
     pub topics: Vec<Topic>,
-    origin: Origin,
+    pub origin: Origin,
     until_us: u64,
     bytes: usize,
 }
@@ -104,8 +107,8 @@ pub struct Parked {
     pub(super) is_serving: bool,
     pub(super) is_draining: bool,
     pub replies: Vec<Reply>,
-    /// Lines that may have ended before the worker's Python parked their frame.
-    pub unchecked_lines: Vec<u64>,
+    /// The memory of each open line.
+    lines: HashMap<u64, Arc<SharedMap>>,
 }
 
 impl Parked {
@@ -161,7 +164,7 @@ impl Parked {
     /// How long the worker may sleep before `Owner::serve_parked`, or `replies`, needs it; None: indefinitely.
     #[inline]
     pub fn due_in(&self) -> Option<Duration> {
-        if self.has_ready() || !self.deferred.is_empty() || !self.replies.is_empty() || !self.unchecked_lines.is_empty() {
+        if self.has_ready() || !self.deferred.is_empty() || !self.replies.is_empty() {
             return Some(Duration::ZERO);
         }
         Some(Duration::from_micros(self.timeouts.first()?.0.saturating_sub(monotonic_us())))
@@ -301,8 +304,24 @@ impl Parked {
         }
     }
 
+    pub fn add_line(&mut self, line: u64, memory: Arc<SharedMap>) {
+        self.lines.insert(line, memory);
+    }
+
+    pub(super) fn has_line(&self, line: u64) -> bool {
+        self.lines.contains_key(&line)
+    }
+
+    /// Tell a request's line that it is about to write. Returns the function that takes this back.
+    pub(super) fn announce_write(&self, origin: &Origin) -> impl FnOnce() + use<> {
+        let memory = self.lines[&origin.line].clone();
+        let before = memory.word(PARK_WROTE).fetch_max(origin.request(), Ordering::SeqCst);
+        move || memory.word(PARK_WROTE).store(before, Ordering::SeqCst)
+    }
+
     /// Cancel the waiters of a line that has ended.
     pub fn end_line(&mut self, line: u64) {
+        self.lines.remove(&line);
         while let Some(&(.., id)) = self.requests.range((line, 0, 0)..=(line, u64::MAX, u64::MAX)).next() {
             self.remove(id);
         }
