@@ -86,7 +86,7 @@ class Client(ClientCore):
         return await self._run_async(("MGET", *wanted), timeout)
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args, self._route, self._database)
+        steps = waiting_steps(args, self._route, self._database, self)
         result = None
         while True:
             try:

@@ -121,7 +121,7 @@ class Client(ClientCore):
         return self._drive(self._steps(args, timeout)) if result is NOT_READ else result
 
     def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args, self._route, self._database)
+        steps = waiting_steps(args, self._route, self._database, self)
         result = None
         while True:
             try:

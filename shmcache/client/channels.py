@@ -161,7 +161,12 @@ class Channels:
                         used[step.endpoint] = channel
                     answer = channel is not None and channel.send(step.request_id, step.header, step.payload)
                 else:
-                    answer = early.popleft() if early else _receive(used, step.until)
+                    try:
+                        answer = early.popleft() if early else _receive(used, step.until)
+                    except BaseException as interrupt:
+                        if not step.catches:
+                            raise
+                        answer = interrupt
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
         finally:

@@ -70,6 +70,8 @@ class Receive(NamedTuple):
     """
 
     until: float
+    catches: bool = False
+    """An interrupt or a cancellation of the wait is its answer, too. The steps raise it when they have cleaned up."""
 
 
 class Reply(NamedTuple):

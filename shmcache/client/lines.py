@@ -7,13 +7,13 @@ from typing import Final, NamedTuple
 from .._engine import EngineError, Line, LineGone, is_interrupt
 from ..errors import NotAuthorized
 from ..limits import CLIENT_RETRY_DELAY_MAX_MS
-from ..protocol import codec, frames
+from ..protocol import frames
 from ..protocol.commands import SlotMap
-from ..protocol.lines import SCHEME, Opening
+from ..protocol.lines import PARKED, SCHEME, Opening
 from ..protocol.zmtp import Dialing
 from .budget import BUDGET
 from .endpoints import unmarked
-from .exchange import Reply, Target
+from .exchange import Reply, Target, refusal_of
 
 _GONE_PAUSE_S: Final = 0.002
 """Between two looks of a call whose worker has gone: the directory will tell who comes after it.
@@ -37,11 +37,16 @@ class Sent(NamedTuple):
 
 
 def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:
-    """What the worker of a line that has ended would say to the requests that it never took: number -> position behind it. They can be sent again."""
-    taken = line.taken
-    untaken = [number for number, end in ends.items() if end > taken]
-    payload = codec.encode_error("UNAVAILABLE", "the worker exited before it received the request; not executed")
-    return [Reply(frames.pack_header(frames.ERROR, request_id=number), payload) for number in untaken]
+    """Replies for a line that has ended, to the requests that the worker never took and to parked ones. `ends`: by number, the position behind each."""
+    taken, replies = line.taken, []
+    for number, end in ends.items():
+        if end > taken:
+            replies.append(refusal_of(number, "UNAVAILABLE", "the worker exited before it received the request; not executed"))
+        elif number & PARKED and line.park_may_have_written(number):
+            replies.append(refusal_of(number, "OUTCOMEUNKNOWN", "the worker exited, and may have served the blocked command"))
+        elif number & PARKED:
+            replies.append(refusal_of(number, "UNAVAILABLE", "the worker exited while the command was blocked; not executed"))
+    return replies
 
 
 class LineChannel:
@@ -142,8 +147,10 @@ class LineChannel:
     @property
     def is_reusable(self) -> bool:
         """To a worker also if a reply is owed, as long as nothing has piled up here: when it comes, the next call throws it away. A connection that does not
-        answer may be dead.
+        answer may be dead, and a parked command ends only with its line.
         """
+        if any(number & PARKED for number in self.owed):
+            return False
         return ((self._is_whole and self._is_of_worker) or not self.owed) and not self._refused
 
     def part(self) -> Line | None:

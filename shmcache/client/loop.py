@@ -15,8 +15,8 @@ from .._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_inte
 from ..errors import NotAuthorized
 from ..limits import CLIENT_CALLS_PER_TURN_MAX
 from ..protocol.frames import request_id_of
+from ..protocol.lines import PARKED, Opening, same_path
 from ..protocol.lines import SCHEME as LINE
-from ..protocol.lines import Opening, same_path
 from .access import Access
 from .budget import BUDGET
 from .calls import Rest
@@ -224,6 +224,11 @@ class _LineChannel:
             self._opening = None
 
     def close(self) -> None:
+        parked = {number: end for number, end in self._ends.items() if number & PARKED}
+        if parked and self._line is not None and not self._loop.is_closed():
+            # Nothing else would end their waits.
+            for reply in refusals(self._line, parked):
+                self._put(reply)
         self._hang_up()
         self._give_up_opening()
 
@@ -323,8 +328,13 @@ class LoopChannels:
                 elif inbox.replies:
                     answer = inbox.replies.pop(0)
                 else:
-                    await _wait(inbox, _next_review(step.until, used))
-                    answer = inbox.replies.pop(0) if inbox.replies else None
+                    try:
+                        await _wait(inbox, _next_review(step.until, used))
+                        answer = inbox.replies.pop(0) if inbox.replies else None
+                    except asyncio.CancelledError as cancelled:
+                        if not step.catches:
+                            raise
+                        answer = cancelled
                 if inbox.refusal is not None:
                     raise inbox.refusal
         except StopIteration as stop:

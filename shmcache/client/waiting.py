@@ -1,27 +1,33 @@
 """Blocking commands of the native client. No I/O.
 
-The server tries such a command once. A client that gets nothing waits until a key is ready, and tries again.
+The server tries such a command once. A client that gets nothing parks it in the worker (`parking`). Where it cannot, it waits
+until a key is ready (`readiness`), and tries again.
 """
 
 import time
 from collections.abc import Generator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..errors import ReadOnly, Unblocked
 from ..protocol import stream_reads
 from ..protocol.commands import BLOCKING_MOVES, READ_ONLY, TABLE, Args, keys_in
 from .exchange import Steps
+from .parking import NotServed, park_steps
 from .readiness import Condition, Readiness
 from .routes import LocalRoute, RouterRoute
+
+if TYPE_CHECKING:
+    from .core import ClientCore
 
 WAITING: Final = frozenset(name for name, spec in TABLE.items() if "blocking" in spec.flags)
 """Commands whose nil is no answer yet."""
 
 
-def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int) -> Generator[Args | Steps, Any, Any]:
+def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int, client: "ClientCore | None" = None) -> Generator[Args | Steps, Any, Any]:
     """Execute a blocking command: yields commands and exchanges, and is sent their results. Returns the result.
 
     A `ReadOnly` error is sent like a result. Raises `Unblocked` if the instance becomes a replica meanwhile.
+    Without a `client`, the command is never parked.
     """
     if args[0] in stream_reads.NAMES:
         args, seconds = yield from _settled(stream_reads.StreamRead.of(args))
@@ -36,6 +42,14 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int) ->
             raise Unblocked.by_demotion() if took_writes else result
         if (result is not None and result != []) or until <= time.monotonic():
             return result
+        parked = NotServed.CANNOT_PARK if client is None else (yield park_steps(client, args, until))
+        if isinstance(parked, ReadOnly):
+            raise parked
+        if parked is NotServed.TRY_AGAIN:
+            took_writes = args[0] not in READ_ONLY
+            continue
+        if parked is not NotServed.CANNOT_PARK:
+            return result if parked is NotServed.TIMED_OUT else parked
         if readiness is None:
             readiness = Readiness(route, database, _conditions(args))
             if args[0] in READ_ONLY:

@@ -17,6 +17,8 @@ from .descriptors import keep_from_children
 from .plain_sockets import PlainSocket
 
 SCHEME: Final = "line://"
+PARKED: Final = 1 << 62
+"""Set in the request ids of the Python client's PARK frames, and in no others."""
 _OWN: Final = b"\0shmcache."
 """How the names of sockets begin by which the instance's own processes ask for a line that they cannot do without."""
 _PEER: Final = _OWN + b"worker."

@@ -8,9 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import shmcache
-from shmcache.client import readiness
-from shmcache.errors import ResponseError
+from shmcache.client import channels, readiness
+from shmcache.errors import OutcomeUnknown, ResponseError
+from shmcache.protocol.lines import PARKED
 from tests.leases.callers import counted
+from tests.server.test_parked import counted as counted_parked
 from tests.support.instance import running_instance, wait_until
 
 FOREVER_S = 100
@@ -50,8 +52,13 @@ def call_async(url, call, db=0):
     return asyncio.run(run())
 
 
-def await_waiters(instance, count):
-    wait_until(lambda: counted(instance, "waiters") == count, 20, f"{count} waiters")
+def waiters(instance):
+    """Remote clients wait once for each key, local ones once for all."""
+    return counted(instance, "waiters") + counted_parked(instance)[0]
+
+
+def await_waiters(instance, *counts):
+    wait_until(lambda: waiters(instance) in counts, 20, f"{counts} waiters")
 
 
 def group(client, key):
@@ -133,10 +140,10 @@ def test_a_write_wakes_the_client(three_workers, pool, drive, way, db):
             key = uuid.uuid4().hex
             prepare(writer, key)
             result = pool.submit(drive, getattr(three_workers, way), lambda c, k=key, f=call: f(c, k), db)
-            await_waiters(three_workers, count)
+            await_waiters(three_workers, count, *([1] if way == "url" else []))
             writer.delete(key) if write == "delete" else write(writer, key)
             assert expected in str(result.result(20)), name
-            assert counted(three_workers, "waiters") == 0, name
+            assert waiters(three_workers) == 0, name
 
 
 @pytest.mark.parametrize(
@@ -155,7 +162,7 @@ def test_an_element_wakes_one_consumer(three_workers, pool, key, monkeypatch, pr
         for result in results:
             write(writer, key)
             assert "new" in str(result.result(20))
-    assert tries.count(command) == 2 * len(results)
+    assert tries.count(command) == len(results)
 
 
 def test_one_push_of_many_elements_serves_every_consumer(three_workers, pool, key):
@@ -205,6 +212,86 @@ def test_a_cancelled_consumer_loses_no_element(three_workers, key, monkeypatch, 
     assert asyncio.run(run())[1] == b"new"
 
 
+@pytest.mark.parametrize(
+    ("call", "write", "read"),
+    [
+        ("BLPOP {0} 0", "RPUSH {0} a b", "LRANGE {0} 0 -1"),
+        ("BRPOP {{{0}}}:other {0} 0", "RPUSH {0} a b", "LRANGE {0} 0 -1"),
+        ("BLMPOP 0 1 {0} left COUNT 2", "RPUSH {0} a b c", "LRANGE {0} 0 -1"),
+        ("BZPOPMIN {0} 0", "ZADD {0} 0.1 a 2 b", "ZRANGE {0} 0 -1 WITHSCORES"),
+        ("BZMPOP 0 1 {0} MAX COUNT 2", "ZADD {0} 0.1 a 2 b", "ZRANGE {0} 0 -1 WITHSCORES"),
+    ],
+)
+def test_a_consumer_that_is_cancelled_after_the_pop_puts_it_back(three_workers, key, call, write, read):
+    async def run(writer):
+        async with shmcache.aio.Client(three_workers.url, db=2) as client:
+            task = asyncio.create_task(client.execute_command(*call.format(key).split()))
+            await asyncio.to_thread(await_waiters, three_workers, 1)
+            # The loop stands still from here to the cancellation.
+            writer.execute_command(*write.format(key).split())
+            await_waiters(three_workers, 0)
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+
+    with shmcache.connect(three_workers.url, db=2) as writer:
+        asyncio.run(run(writer))
+        writer.execute_command(*write.format(f"{key}:untouched").split())
+        found, expected = (
+            writer.execute_command(*read.format(name).split()) for name in (key, f"{key}:untouched")
+        )
+        assert found == expected
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_ctrl_c_ends_the_wait_and_loses_no_element(three_workers, key, monkeypatch, is_served):
+    receive = channels._receive
+
+    def interrupted(used, until):
+        if not any(number & PARKED for channel in used.values() for number in channel.owed):
+            return receive(used, until)
+        monkeypatch.setattr(channels, "_receive", receive)
+        await_waiters(three_workers, 1)
+        if is_served:
+            push(writer, key)
+        raise KeyboardInterrupt
+
+    with shmcache.connect(three_workers.url) as client, shmcache.connect(three_workers.url) as writer:
+        monkeypatch.setattr(channels, "_receive", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            pop(client, key)
+        assert waiters(three_workers) == 0
+        assert client.lrange(key, 0, -1) == ([b"new"] if is_served else [])
+
+
+def test_a_task_keeps_waiting_when_its_client_is_closed(three_workers, key):
+    async def run():
+        async with shmcache.aio.Client(three_workers.url) as client:
+            task = asyncio.create_task(pop(client, key))
+            await asyncio.to_thread(await_waiters, three_workers, 1)
+            await client.close()
+            await_waiters(three_workers, 0)
+            await client.rpush(key, "new")
+            return await asyncio.wait_for(task, 20)
+
+    assert asyncio.run(run())[1] == b"new"
+
+
+def test_a_pop_whose_reply_dies_with_the_worker_is_reported(pool, key, monkeypatch):
+    with (
+        running_instance(workers=1, relay_listen="tcp://127.0.0.1:0") as instance,
+        shmcache.connect(instance.url, ack=1, ack_timeout=60, timeout=60) as client,
+    ):
+        # Replies are held for a replica that does not exist, so the first attempt is skipped.
+        client.get(key)
+        monkeypatch.setattr(client, "_run", lambda _args: None)
+        result = pool.submit(pop, client, key)
+        await_waiters(instance, 1)
+        call_sync(instance.url, lambda c: push(c, key))
+        instance.kill_worker()
+        assert isinstance(result.exception(20), OutcomeUnknown)
+
+
 def test_timeouts_hold(three_workers, key):
     with shmcache.connect(three_workers.tcp) as client:
         client.set(f"{key}:lock", 1)
@@ -221,9 +308,9 @@ def test_timeouts_hold(three_workers, key):
 def test_a_blocked_client_survives_its_workers(pool, key):
     with running_instance(workers=2) as instance:
         result = pool.submit(call_sync, instance.url, lambda c: c.blpop([key, "u", "v", "w"], 0))
-        await_waiters(instance, 4)
+        await_waiters(instance, 1, 4)
         for shard in range(2):
             instance.wait_healed(shard, instance.kill_worker(shard), 20)
-        await_waiters(instance, 4)
+        await_waiters(instance, 1, 4)
         call_sync(instance.url, lambda c: push(c, key))
         assert result.result(20)[1] == b"new"

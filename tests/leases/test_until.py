@@ -43,25 +43,27 @@ def test_clients_of_a_forwarding_replica_wait_at_the_primary(instance, forwarder
     ):
         popped = pool.submit(client.blpop, ["{jobs}:first", "{jobs}:second"], 100)
         read = pool.submit(client.xread, {f"events:{way}": "0"}, block=100_000)
-        wait_until(lambda: counted(instance, "waiters") == 3, 20)
+        # A local client's XREAD waits in the replica's worker.
+        wait_until(lambda: counted(instance, "waiters") == (2 if way == "url" else 3), 20)
         writer.rpush("{jobs}:second", "job")
         writer.xadd(f"events:{way}", {"new": 1})
         assert popped.result(20)[1] == b"job"
         assert "new" in str(read.result(20))
 
 
-def test_xread_on_a_read_only_replica_polls(instance, monkeypatch):
+@pytest.mark.parametrize(("way", "most"), [("url", 1), ("tcp", 20)])
+def test_xread_on_a_read_only_replica_does_not_spin(instance, monkeypatch, way, most):
     waits, wait = [], readiness.Readiness.wait
     monkeypatch.setattr(readiness.Readiness, "wait", lambda *args: (waits.append(1), wait(*args))[1])
     with (
         replica(instance, workers=1) as follower,
         shmcache.connect(instance.url) as writer,
-        shmcache.connect(follower.url) as client,
+        shmcache.connect(getattr(follower, way)) as client,
         ThreadPoolExecutor(1) as pool,
     ):
         wait_caught_up(follower)
-        assert not client.xread({"polled": "0"}, block=200)
-        assert len(waits) < 20, "it does not spin"
-        read = pool.submit(client.xread, {"polled": "0"}, block=30_000)
-        writer.xadd("polled", {"new": 1})
+        assert not client.xread({f"polled:{way}": "0"}, block=200)
+        assert len(waits) < most
+        read = pool.submit(client.xread, {f"polled:{way}": "0"}, block=30_000)
+        writer.xadd(f"polled:{way}", {"new": 1})
         assert "new" in str(read.result(30))

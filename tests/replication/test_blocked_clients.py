@@ -10,6 +10,7 @@ import redis
 
 import shmcache
 from cli.replication import relay_call
+from shmcache.client.parking import _Wait
 from shmcache.client.readiness import Readiness
 from shmcache.errors import ReadOnly
 from tests.replication.pairs import pair
@@ -52,7 +53,7 @@ def call_async(url, name, key):
 
 
 def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
-    blocked, wait = set(), Readiness.wait
+    blocked, wait, receive = set(), Readiness.wait, _Wait.receive
 
     def noting(self, seconds):
         if seconds:
@@ -60,6 +61,7 @@ def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
         return wait(self, seconds)
 
     monkeypatch.setattr(Readiness, "wait", noting)
+    monkeypatch.setattr(_Wait, "receive", lambda self, until: (blocked.add(self), receive(self, until))[1])
     with (
         pair({"workers": 2, "resp": "127.0.0.1:0"}, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two),
         redis.Redis(port=one.resp_port) as admin,

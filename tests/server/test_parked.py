@@ -32,7 +32,7 @@ class Caller:
     """One line to a worker."""
 
     def __init__(self, instance, shard=0, options=b""):
-        self.line, self.options, self.replies = line_to(instance, shard), options, {}
+        self.line, self.options, self.replies, self.commands = line_to(instance, shard), options, {}, {}
 
     def send(self, commands, flags=0):
         number = next(numbers)
@@ -51,7 +51,10 @@ class Caller:
         return self.replies[number]
 
     def result(self, number):
-        return self.reply(number)[-1]
+        """As every sender, it repeats a frame that a busy shard has made fail."""
+        while (result := self.reply(number)[-1]) == "UNAVAILABLE":
+            number = self.park(self.commands[number])
+        return result
 
     def run(self, *commands, flags=0):
         return self.reply(self.send([command.split() for command in commands], flags))
@@ -62,11 +65,14 @@ class Caller:
         return self.replies.get(number, [WAITS])[-1]
 
     def park(self, command):
-        return self.send([["PARK"], command.split()])
+        number = self.send([["PARK"], command.split()])
+        self.commands[number] = command
+        return number
 
     def wait(self, command):
-        number = self.park(command)
-        assert self.peek(number) is WAITS
+        while (result := self.peek(number := self.park(command))) == "UNAVAILABLE":
+            pass
+        assert result is WAITS
         return number
 
 
@@ -150,7 +156,7 @@ def test_moves_form_chains(caller, client, source, middle):
 
 def test_a_wait_ends_by_timeout_unpark_or_the_end_of_its_line(caller, client, started):
     began = time.monotonic()
-    assert caller.reply(caller.park(f"BLPOP {B} {A} 0.03")) == ["OK", None]
+    assert caller.result(caller.park(f"BLPOP {B} {A} 0.03")) is None
     assert caller.result(caller.park(f"XREAD BLOCK 30 STREAMS {B} $")) is None
     assert time.monotonic() - began >= 0.06
     number, other = caller.wait(f"BLPOP {B} {A} 0"), Caller(started)
@@ -217,7 +223,7 @@ def test_a_consumer_is_told_when_its_stream_or_group_is_gone(caller, client, key
         for stream in (key, f"{B}1"):
             client.xgroup_create(stream, "g", mkstream=True)
         number = caller.wait(f"XREADGROUP GROUP g c BLOCK 0 STREAMS {B}1 {key} > >")
-        caller.run("PING", command)
+        wait_until(lambda command=command: caller.run("PING", command)[1] != "UNAVAILABLE")
         assert caller.result(number) == code, command
 
 
@@ -228,7 +234,7 @@ def test_competing_consumers_get_each_element_once(started, client):
     def consume(first):
         caller, taken = Caller(started, first % shards), []
         while (result := caller.result(caller.park(f"BLPOP {' '.join([B, C, A][first:])} 0"))) != [A, "end"]:
-            taken += [] if result == "UNAVAILABLE" else [int(result[1])]
+            taken.append(int(result[1]))
         return taken
 
     with ThreadPoolExecutor(6) as pool:
@@ -240,6 +246,7 @@ def test_competing_consumers_get_each_element_once(started, client):
         assert sorted(number for one in consumers for number in one.result(30)) == [*range(300)]
 
 
+@pytest.mark.parametrize("started", [1], indirect=True)
 def test_the_memory_of_waiters_is_limited(started, client):
     caller, group = Caller(started), "g" * 50_000
     client.xgroup_create(B, group, mkstream=True)
@@ -257,10 +264,10 @@ def test_waiters_are_told_to_repeat_when_a_worker_stops_or_dies():
         caller = Caller(instance)
         local, remote = caller.wait(f"BLPOP {B} 0"), caller.wait(f"BLPOP {B} {A} 0")
         instance.wait_healed(2, instance.kill_worker(2))
-        assert caller.result(remote) == "UNAVAILABLE"
+        assert caller.reply(remote) == ["OK", "UNAVAILABLE"]
         assert caller.peek(local) is WAITS
         instance.stop()
-        assert caller.result(local) == "UNAVAILABLE"
+        assert caller.reply(local) == ["OK", "UNAVAILABLE"]
 
 
 def test_a_served_pop_waits_for_replicas_and_a_replica_serves_readers():
