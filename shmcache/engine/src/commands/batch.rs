@@ -6,6 +6,7 @@ use super::reply::{Sink, ERROR_EXTENSION};
 use super::table::{self, Spec};
 use super::timing::Watch;
 use super::{resolve, Args, Fail};
+use crate::cross::forecast::PEEK;
 use crate::cross::round::Round;
 use crate::cross::WIDER;
 use crate::index::EXPECTED;
@@ -348,6 +349,10 @@ impl Owner {
                 self.next_unit();
             }
             let args = batch.args(number);
+            if args.len() == 2 && args[0] == PEEK.as_bytes() {
+                self.peek(args[1], &mut out);
+                continue;
+            }
             match resolve(&args) {
                 Ok(spec) => {
                     if spec.keys.1 != 1 && spec.command != table::Command::Mset && args.len() > 2 {

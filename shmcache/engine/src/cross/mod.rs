@@ -9,6 +9,7 @@
 
 mod answer;
 mod asked;
+pub(crate) mod forecast;
 mod gather;
 mod outbox;
 mod parts;
@@ -29,6 +30,7 @@ use crate::commands::{resolve, Args, Fail};
 use crate::failpoint::{pass, FailPoint};
 use crate::lines::Header;
 use crate::log::mark::{self, Mark};
+use crate::owner::admission::Reserve;
 use crate::owner::{Owner, Refused};
 use crate::clock::next_stamp;
 
@@ -99,6 +101,10 @@ fn moved() -> Fail {
 
 /// Within the open group.
 fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    if let Some(answer) = owner.predict(spec, args) {
+        answer.write(out);
+        return Ok(());
+    }
     let mut shards: Vec<u16> = spec.key_positions(args).map(|at| owner.shard_of(args[at])).collect();
     shards.sort_unstable();
     shards.dedup();
@@ -216,7 +222,17 @@ impl Owner {
         if !is_run {
             peers.failed = Some(Refused::GroupTooLarge);
         }
-        Ok(peers.collect()?)
+        let collected = peers.collect();
+        (peers.reserve, peers.event) = (Reserve::None, 0);
+        Ok(collected?)
+    }
+
+    /// Before commands that run at once join the outboxes. Predicted commands must not get their event or their reserve.
+    fn flush_predicted(&mut self, event: u8) -> Result<(), Refused> {
+        if event == 0 && self.granted_reserve() == Reserve::None {
+            return Ok(());
+        }
+        self.hold(std::iter::empty())
     }
 
     /// Make the next flush the transaction's last: it also prepares the other shards that are written in.
@@ -247,8 +263,10 @@ impl Owner {
     fn several_at(&mut self, shard: u16, commands: &[&Args], event: u8) -> Result<Vec<Answer>, Fail> {
         let specs: Vec<&Spec> = commands.iter().map(|args| resolve(args)).collect::<Result<_, _>>()?;
         let writes = specs.iter().any(|spec| spec.flags & WRITE != 0);
-        let peers = self.peers();
+        self.flush_predicted(event)?;
         for (spec, args) in specs.iter().zip(commands) {
+            self.forget_forecast(spec, args);
+            let peers = self.peers();
             peers.outboxes[shard as usize].add(peers.unit, spec.name, &args[1..], writes);
         }
         self.flush_outboxes(event)?;

@@ -6,6 +6,8 @@ use crate::commands::Args;
 
 /// A larger buffer is freed when its transaction ends.
 const KEPT_BYTES_MAX: usize = 256 << 10;
+/// An outbox of this size is flushed before its unit goes on.
+const OUTBOX_BYTES_MAX: usize = 1 << 20;
 const ARRAY_HEADER_BYTES: usize = 5;
 
 #[derive(Default)]
@@ -21,6 +23,8 @@ pub struct Outbox {
     unit: u32,
     /// Scratch space of `split.rs`.
     pub keys: usize,
+    /// The results that its first commands must have (`forecast.rs`).
+    pub predicted: Vec<u8>,
     results: Vec<u8>,
     read: usize,
 }
@@ -72,6 +76,11 @@ impl Outbox {
         self.buffer.len() - self.headroom
     }
 
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.bytes() + self.predicted.len() > OUTBOX_BYTES_MAX
+    }
+
     /// The batch, behind a mark.
     pub fn payload(&mut self, mark: &[u8]) -> &[u8] {
         let array = self.headroom - ARRAY_HEADER_BYTES;
@@ -81,11 +90,12 @@ impl Outbox {
         &self.buffer[array - mark.len()..]
     }
 
-    /// The batch was executed. False if `results` is not the reply to it.
+    /// The batch was executed. False if `results` is not the reply to it, or not as predicted.
     pub fn answered(&mut self, results: Vec<u8>) -> bool {
         let mut decoder = Decoder { data: &results, at: 0 };
-        let is_reply = decoder.array() == Ok(self.commands as usize);
-        (self.read, self.results) = (decoder.at, results);
+        let is_reply = decoder.array() == Ok(self.commands as usize) && results[decoder.at..].starts_with(&self.predicted);
+        (self.read, self.results) = (decoder.at + self.predicted.len(), results);
+        self.predicted.clear();
         self.buffer.truncate(self.headroom);
         (self.commands, self.is_due, self.writes) = (0, false, false);
         is_reply

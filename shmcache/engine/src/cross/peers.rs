@@ -14,6 +14,7 @@
 //! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
 //! they lock any other, so that healthy shards do not wait for it again and again.
 
+use super::forecast::Forecast;
 use super::outbox::Outbox;
 use super::Workers;
 use crate::commands::reply::Sink;
@@ -133,6 +134,7 @@ pub struct Peers {
     is_unresponsive: Vec<bool>,
     /// By shard, the own one included.
     pub(super) outboxes: Vec<Outbox>,
+    pub(super) forecast: Forecast,
     /// The number of the running unit in its round, from 1; 0 outside of rounds.
     pub(super) unit: u32,
     /// Ascending.
@@ -170,6 +172,7 @@ impl Peers {
             workers,
             is_unresponsive: vec![false; shards],
             outboxes: (0..shards).map(|_| Outbox::new(size_of::<u64>() + shards * size_of::<u16>())).collect(),
+            forecast: Forecast::default(),
             unit: 0,
             posted: Vec::new(),
             reserve: Reserve::None,
@@ -241,11 +244,6 @@ impl Peers {
     #[inline]
     pub fn may_lock(&self, shards: &[u16]) -> bool {
         shards.iter().all(|&shard| shard >= self.own && !self.is_unresponsive[shard as usize])
-    }
-
-    #[inline]
-    pub fn is_any_due(&self) -> bool {
-        self.outboxes.iter().any(|outbox| outbox.is_due)
     }
 
     /// Whether a command that runs here at once is the first of its unit.
@@ -580,6 +578,7 @@ impl Peers {
     pub fn drop_all(&mut self) {
         (self.failed, self.guess, self.unit) = (None, None, 0);
         self.outboxes.iter_mut().for_each(Outbox::reset);
+        self.forecast.clear();
         for held in std::mem::take(&mut self.held) {
             self.send(held.shard, DROP, &[]);
         }

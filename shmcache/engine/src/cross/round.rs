@@ -10,6 +10,7 @@ use crate::commands::reply::Sink;
 use crate::commands::table::{self, Command, Spec, ALL_SHARDS, WRITE};
 use crate::commands::timing::Watch;
 use crate::commands::{resolve, Args, Fail};
+use crate::databases;
 use crate::owner::{Owner, Refused};
 use crate::plan::script_keys;
 use std::ops::Range;
@@ -23,8 +24,6 @@ const ROUND_BYTES_MAX: usize = 256 << 10;
 const RECORD_BYTES: usize = 64;
 /// The same for the time that commands take which are not deferred.
 const ROUND_TIME: Duration = Duration::from_micros(500);
-/// Within a larger unit, the outboxes are flushed when one has this size.
-const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy)]
 enum Way {
@@ -57,6 +56,8 @@ pub(crate) struct Round {
     locks_all: bool,
     /// Whether it is known to need other shards.
     is_remote: bool,
+    /// Shards are yet to be locked or prepared, or steps are deferred.
+    must_flush: bool,
     /// The steps before this one have their results.
     settled: usize,
     /// The time spent on the deferred steps.
@@ -291,6 +292,10 @@ impl Owner {
                 .for_each(|&shard| peers.outboxes[shard as usize].is_due = true);
             peers.outboxes.iter_mut().for_each(|outbox| outbox.is_due |= round.locks_all);
         }
+        round.must_flush = round.is_remote;
+        if round.units.len() > 1 {
+            self.peek_for_scripts(jobs, round);
+        }
         let ran = self.run_units(jobs, round, watch);
         if ran.is_err() {
             self.abandon_group();
@@ -301,6 +306,22 @@ impl Owner {
             self.time_deferred(jobs, round, watch);
         }
         ended
+    }
+
+    fn peek_for_scripts(&mut self, jobs: &[Job], round: &Round) {
+        for step in round.steps.iter().filter(|step| matches!(step.way, Way::Direct)) {
+            let batch = &jobs[step.job].batch;
+            let args = batch.args(step.number);
+            let keys = if is_script(args[0]) { &args[script_keys(&args)] } else { &[] };
+            let database = batch.requester(step.number).and_then(Result::ok).map_or(0, |requester| requester.database);
+            for (&key, &shard) in keys.iter().zip(&round.key_shards[step.keys.clone()]) {
+                match database {
+                    _ if shard == self.own_shard() => {}
+                    0 => self.peek_at(shard, key),
+                    _ => self.peek_at(shard, &[&databases::prefix(database as u8), key].concat()),
+                }
+            }
+        }
     }
 
     /// After an error the group must be abandoned.
@@ -320,9 +341,12 @@ impl Owner {
                     Way::Multi => {}
                     Way::Deferred(spec) if round.is_remote => {
                         self.time_up_to(&jobs[job], watch);
-                        let (peers, shards) = (self.peers(), &round.key_shards[step.keys.clone()]);
-                        peers.defer(spec, &jobs[job].batch.args(step.number), shards);
-                        if at < end && peers.outboxes[shards[0] as usize].bytes() > OUTBOX_BYTES_MAX {
+                        let (args, shards) = (jobs[job].batch.args(step.number), &round.key_shards[step.keys.clone()]);
+                        self.forget_forecast(spec, &args);
+                        self.peers().defer(spec, &args, shards);
+                        drop(args);
+                        round.must_flush = true;
+                        if at < end && self.peers().outboxes[shards[0] as usize].is_full() {
                             self.settle(jobs, round, at, watch)?;
                         }
                     }
@@ -351,6 +375,7 @@ impl Owner {
         }
         if round.is_remote {
             self.prepare_with_flush();
+            round.must_flush = true;
         }
         self.settle(jobs, round, at, watch)
     }
@@ -398,8 +423,9 @@ impl Owner {
     /// Lock the round's shards, and give the steps before `end` their results.
     fn settle(&mut self, jobs: &mut [Job], round: &mut Round, end: usize, watch: &mut Watch) -> Result<(), Fail> {
         let steps = &mut round.steps[std::mem::replace(&mut round.settled, end)..end];
-        if round.is_remote && self.peers().is_any_due() {
+        if std::mem::take(&mut round.must_flush) {
             self.flush_outboxes(0)?;
+            self.take_peeked();
             round.deferred_ns += watch.lap();
         }
         for step in steps {

@@ -113,6 +113,8 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args) -> Result<Answer, Fail> 
         )));
     }
     let shards: Vec<u16> = spec.key_positions(args).map(|at| owner.shard_of(args[at])).collect();
+    owner.flush_predicted(0)?;
+    owner.forget_forecast(spec, args);
     owner.peers().defer(spec, args, &shards);
     owner.flush_outboxes(0)?;
     let mut result = Vec::new();
