@@ -580,6 +580,9 @@ class Lines:
     held: int
     """Replies that wait for `release`."""
 
+    stays_until: str | None
+    """A path. While there is no such file, answered requests do not make `serve` return early. Each tick looks, and sets None once it exists."""
+
     def hold_behind(self, options: bytes) -> int:
         """From now on, execute batches that stand behind these options too. Replies to writes among them wait in a queue of their own, whose number is
         returned; queue 0 is that of batches without options.
@@ -597,6 +600,7 @@ class Lines:
         self, owner: Owner, mode: int, epoch: int, durable: int, epoll_fd: int, wait_ms: int, scripts: Callable[[bytes, int], bytes | None]
     ) -> tuple[list[tuple[int, bytes, bytes]], int, list[int]]:
         """Execute what has come: batches without control, unknown options or scripts, whose deadline has not passed; all else is passed on.
+        The owner ticks meanwhile, unless the shard is locked.
 
         `mode`: LINES_ANSWER; LINES_HOLD: also replies of writes without options wait for `release`, if they are behind the position `durable`;
         LINES_PASS: everything is passed on, but for transactions of other workers; LINES_HELD: these are told to ask again. When nothing comes it

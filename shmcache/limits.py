@@ -137,15 +137,11 @@ LISTED_CLIENTS_MAX: Final = 10_000
 
 # --- server: loops ----------------------------------------------------------------------------------
 TICK_MS_MAX: Final = 100
-"""Longest pause between two ticks of an owner that has nothing to do."""
+"""Longest pause between two looks of an idle worker at the state of its disk and its replicas."""
 TICK_MS_BUSY: Final = 20
-"""Pause between two ticks of an owner that is kept busy."""
-TICK_MS_UNFINISHED: Final = 2
-"""The same while the last tick left something to do."""
-TICK_WORK_US: Final = 1000
-"""Longest work of a tick, roughly."""
-TICK_WORK_US_BUSY: Final = 500
-"""The same of an owner that is kept busy, which then looks for messages for a millisecond before it goes on: clients share the processors with it."""
+"""The same of a worker that is kept busy, or holds replies."""
+TICK_MS_QUIET: Final = 1000
+"""The same of a worker that has nothing to look at. The engine ticks by itself."""
 DRAIN_MESSAGES_MAX: Final = 64
 """Messages taken from a socket before the loop looks at anything else."""
 IDLE_SLEEP_MS_MAX: Final = 5_000
@@ -250,7 +246,7 @@ PAGE_SURVEY_SHARE_MAX: Final = 0.002
 """Share of one core that these surveys may take: after a long one the pause is longer."""
 
 assert RESTART_DELAY_SERVED_S_MAX <= RESTART_DELAY_S_MAX
-assert TICK_MS_UNFINISHED < TICK_MS_BUSY < TICK_MS_MAX
+assert TICK_MS_BUSY < TICK_MS_MAX < TICK_MS_QUIET
 
 # --- transactions over several shards ---------------------------------------------------------------
 TRANSACTION_LEASE_MS: Final = 200

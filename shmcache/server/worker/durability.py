@@ -1,6 +1,7 @@
 """What a worker has to do with the disk: replies that wait for it, writes that it does not take. The disk itself is the keeper's."""
 
 from ...errors import InstanceNotFound, LayoutMismatch
+from ...protocol.names import persistence_name
 from ...protocol.persistence import PersistenceRegion, Row, Word
 
 
@@ -12,6 +13,8 @@ class Disk:
         self._region: PersistenceRegion | None = None
         self.holds = self.refuses = False
         """Whether replies to writes wait until they are on the disk; whether writes are refused while the disk takes none."""
+        self.awaited_path: str | None = f"/dev/shm{persistence_name(instance)}"
+        """Of the persistence region, until it is open. Before it exists, `look` can find nothing."""
         self.look()
 
     def look(self) -> bool:
@@ -22,6 +25,7 @@ class Disk:
                 region = self._region = PersistenceRegion.open(self._instance)
             except (InstanceNotFound, LayoutMismatch):
                 return False
+            self.awaited_path = None
         before = self.holds, self.refuses
         self.holds, self.refuses = bool(region.word(Word.ALWAYS)), bool(region.word(Word.REFUSES))
         return before != (self.holds, self.refuses)

@@ -7,6 +7,7 @@ The engine answers plain batches on lines by itself (`_engine.Lines`); what come
 import contextlib
 import os
 import select
+import signal
 import socket
 import time
 from collections import deque
@@ -36,7 +37,7 @@ class Doors:
     """All that one worker listens at."""
 
     def __init__(self, owner: _engine.Owner, settings: WorkerSettings, wake_tailers: Callable[[], None], log: Any) -> None:
-        """`wake_tailers` is called after the engine has answered something by itself."""
+        """`wake_tailers` is called after the engine may have written by itself."""
         self._owner, self._settings, self._wake_tailers, self._log = owner, settings, wake_tailers, log
         self._epoch: int = settings.epoch
         self._context = zmq.Context(io_threads=1)
@@ -52,6 +53,7 @@ class Doors:
         self._is_router_unread = True
         """The socket's descriptor tells of a change once: until the socket was found empty nothing is waited for (see common/poller.py)."""
         self._is_routers_turn = False
+        self._is_accepting = True
         self.run_scripts: Callable[[bytes, int], bytes | None] = lambda _payload, _flags: None
         """Carries out a batch with the flag SCRIPTS (payload, flags): its reply; None if it has to come out of `next`, and nothing was done."""
         self.served = 0
@@ -70,6 +72,22 @@ class Doors:
         self._listener.listen(LISTEN_BACKLOG_CONNECTIONS)
         self.watch(self._listener.fileno(), self._accept)
         self.watch(self._router.fileno(), self._on_router)
+        self.watch(self._connections.fileno(), self._connections.update)
+
+    def hear_signals(self) -> None:
+        """Have `next` return after a signal, so that its handler runs."""
+        reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
+
+        def heard() -> None:
+            os.read(reading, select.PIPE_BUF)
+
+        self.watch(reading, heard)
+
+    def stay_until(self, path: str | None) -> bool:
+        """See `_engine.Lines.stays_until`. False if the engine does not stay."""
+        self._lines.stays_until = path if self._is_accepting else None
+        return self._is_accepting and path is not None
 
     def watch(self, fd: int, heard: Callable[[], None]) -> None:
         """Have `next` return, after `heard`, also when this descriptor becomes readable."""
@@ -91,6 +109,7 @@ class Doors:
             self._log.warning("cannot open a client's shared-memory channel", reason=str(error))
             # Whoever waits there would wake this process again at once: `update` looks again.
             self._epoll.modify(self._listener.fileno(), 0)
+            self._is_accepting = False
             return
         if accepted is not None:
             self._epoll.register(accepted, _RUNG)
@@ -103,7 +122,9 @@ class Doors:
     def update(self) -> None:
         """Take note of connections that came and went. To be called now and then."""
         self._connections.update()
-        self._epoll.modify(self._listener.fileno(), select.EPOLLIN)
+        if not self._is_accepting:
+            self._epoll.modify(self._listener.fileno(), select.EPOLLIN)
+            self._is_accepting = True
 
     def next(self, wait_ms: int, mode: int, durable: int = 0) -> Message | None:
         """A message that the worker has to answer; None after others were answered, something was heard, or nothing came for so long.
@@ -117,9 +138,9 @@ class Doors:
             passed, served, others = self._lines.serve(
                 self._owner, mode, self._epoch, durable, self._epoll.fileno(), wait_ms if may_wait else 0, self.run_scripts
             )  # fmt: skip
-            if served:
-                self.served += served
-                self._wake_tailers()
+            self.served += served
+            # A tick may have written, too.
+            self._wake_tailers()
             self._passed.extend(map(list, passed))
             for fd in others:
                 if (heard := self._heard.get(fd)) is not None:

@@ -18,9 +18,7 @@ from ...limits import (
     SURVEY_PARTS_MAX,
     TICK_MS_BUSY,
     TICK_MS_MAX,
-    TICK_MS_UNFINISHED,
-    TICK_WORK_US,
-    TICK_WORK_US_BUSY,
+    TICK_MS_QUIET,
     WORKER_DRAIN_QUIET_MS,
     WORKER_DRAIN_S_MAX,
 )
@@ -87,11 +85,7 @@ class Service:
         self._aside = Aside()
         self._waiters = Waiters(owner, self._supersede)
         self._peers = PeerCalls(directory, self._doors.watch, self._doors.unwatch)
-        self.messages = 0
-        self.refused = 0
         self._fenced_writes = 0
-        self._told = 0, 0
-        """Messages and refusals that the owner knows of: it hands them down to the next worker."""
 
     def bind(self) -> None:
         """Listen at the shard's endpoints; a dead predecessor's socket files are replaced."""
@@ -101,41 +95,30 @@ class Service:
 
     def run(self, stop: StopFlag) -> None:
         """Serve until `stop` is set."""
-        answer, doors, replicating, tick = self._answer, self._doors, self._replicating, self._owner.tick
+        answer, doors, replicating = self._answer, self._doors, self._replicating
         now = time.monotonic_ns
-        wait_ms = due = 0
+        doors.hear_signals()
+        due = 0
         while not stop.set:
-            served = doors.served
-            message = self._next(min(wait_ms, TICK_MS_BUSY) if self._holds else wait_ms)
+            is_quiet = not (self._holds or self._waiters.parked) and replicating.is_quiet
+            is_quiet = doors.stay_until(replicating.disk.awaited_path if is_quiet else None)
+            message = self._next(TICK_MS_QUIET if is_quiet else TICK_MS_BUSY if self._holds else TICK_MS_MAX)
             if message is not None:
                 answer(message)
-                self.messages += 1
+                self._owner.received(1, 0)
             if self._waiters.parked:
                 self._waiters.wake(answer)
-            if is_rung := replicating.is_rung:
+            if replicating.is_rung:
                 self._review()
-            if (message is not None or is_rung or doors.served > served) and now() < due:
+            if now() < due:
                 continue
             # What has waited too long.
             if self._holds:
                 self._review()
-            # Unfinished housekeeping goes on when nothing waits, and soon if there is no end of messages.
-            busy = self._tell()
-            more = tick(TICK_WORK_US_BUSY if busy else TICK_WORK_US)
-            # What expired is in the log, too.
-            replicating.ring_tailers()
-            if not more:
-                replicating.look()
-            wait_ms = int(busy) if more else TICK_MS_MAX
-            due = now() + (TICK_MS_UNFINISHED if more else TICK_MS_BUSY) * 1_000_000
+            replicating.look()
             doors.update()
+            due = now() + TICK_MS_BUSY * 1_000_000
         self._drain()
-
-    def _tell(self) -> bool:
-        """Have the owner count what has come since the last time; whether there was anything."""
-        (messages, refused), self._told = self._told, (self._doors.served + self.messages, self.refused)
-        self._owner.received(self._told[0] - messages, self.refused - refused)
-        return self._told[0] != messages
 
     def _next(self, wait_ms: int) -> Message | None:
         """As `Doors.next`; what was laid aside comes first."""
@@ -380,7 +363,7 @@ class Service:
         text: str,
         fields: dict[str, Any] | None = None,
     ) -> None:
-        self.refused += 1
+        self._owner.received(0, 1)
         slot, request_id = (header.slot, header.request_id) if header else (0, 0)
         reply = frames.pack_header(frames.ERROR, slot, self._epoch, request_id, 0)
         self._doors.send([*route, reply, codec.encode_error(code, text, fields)])
@@ -489,7 +472,6 @@ class Service:
         if call == "topology":
             return topology(self._directory.snapshot())
         if call == "stats":
-            self._tell()
             histograms = latency_histograms(self._scripts.calls.told(self._owner.command_calls()))
             more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
             more["blocked_commands"], more["blocked_keys"] = _engine.parked_counts(self._owner)

@@ -2,17 +2,19 @@
 
 use super::convert::{borrow_fd, owned_fd};
 use super::errors::{EngineError, LineGone};
-use super::owner::PyOwner;
+use super::owner::{damaged, PyOwner};
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use crate::lines::{self, has_scripts_alone, reply_header, Bell, Gone, Header, Line, Lines, Link, Mode, Passed as Frames, Rule, Wire};
 use crate::owner::fencing;
 use crate::owner::lease_table::SHARED_LINE;
+use crate::owner::ticks::Ticks;
 use crate::sockets::{watch, Events, ENDED};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -165,11 +167,14 @@ struct PyLines {
     frame_bytes_max: usize,
     /// When it was looked who rings.
     listened: Instant,
+    ticks: Ticks,
+    #[pyo3(get, set)]
+    stays_until: Option<String>,
 }
 
 /// How long those who ring may wait while others keep the worker busy without ringing.
 const LOOK: Duration = Duration::from_millis(1);
-/// The caller has housekeeping to do after something was answered.
+/// Unless it stays, `serve` returns so soon after something was answered.
 const BUSY: Duration = Duration::from_millis(20);
 
 const ANSWERS: u8 = 0;
@@ -244,6 +249,8 @@ impl PyLines {
             by_fd: HashMap::new(),
             frame_bytes_max,
             listened: Instant::now(),
+            ticks: Ticks::default(),
+            stays_until: None,
         }
     }
 
@@ -334,10 +341,17 @@ impl PyLines {
             }
             served += turn.served;
             let mut owner = owner.borrow_mut();
-            let (owner, _) = owner.parts()?;
-            let began = Instant::now();
+            let (owner, latencies) = owner.parts()?;
+            owner.counters.messages += u64::from(turn.served);
+            let mut began = Instant::now();
             let until = until.get_or_insert(began + Duration::from_millis(wait_ms.into()));
-            if turn.served > 0 {
+            let may_tick = mode != Mode::Held && owner.prepared() == 0;
+            if may_tick && self.ticks.due_in(owner, began).is_zero() {
+                self.ticks.tick(owner, latencies).map_err(damaged)?;
+                began = Instant::now();
+                self.stays_until.take_if(|path| Path::new(path).exists()).inspect(|_| *until = began);
+            }
+            if turn.served > 0 && self.stays_until.is_none() {
                 *until = (*until).min(began + BUSY);
             }
             self.lines.end_leases(owner);
@@ -346,17 +360,14 @@ impl PyLines {
             if let Some(due_in) = due_in.filter(|_| mode != Mode::Held) {
                 *until = (*until).min(began + due_in);
             }
-            // Their sender may have more.
-            let goes_on = has_run && turn.passed.is_empty() && !owner.wakes_tailers() && began < *until;
-            if goes_on && began - self.listened < LOOK {
-                continue;
-            }
+            let is_needed = !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
+            // The sender of scripts may have more.
+            let mut is_over = is_needed || !(turn.is_idle || has_run || self.stays_until.is_some());
             let mut wait = Duration::ZERO;
-            if turn.is_idle && turn.passed.is_empty() && !owner.wakes_tailers() {
-                wait = until.saturating_duration_since(began);
+            if turn.is_idle && !is_over {
+                wait = (*until - began).min(if may_tick { self.ticks.due_in(owner, began) } else { Duration::MAX });
             }
-            let mut is_over = wait.is_zero() && !goes_on;
-            if !is_over || began - self.listened >= LOOK {
+            if turn.is_idle && !is_over || began - self.listened >= LOOK {
                 let mut events = Events::default();
                 py.detach(|| events.wait(bells, Some(wait)));
                 self.listened = Instant::now();
@@ -369,7 +380,7 @@ impl PyLines {
                     }
                 }
                 self.lines.end_leases(owner);
-                is_over |= events.is_empty() || !others.is_empty();
+                is_over |= !others.is_empty() || events.is_empty() && self.listened >= *until;
             }
             if is_over {
                 let passed = turn.passed.iter();

@@ -33,7 +33,7 @@ fn policy(name: &str) -> PyResult<Policy> {
     })
 }
 
-fn damaged(what: String) -> PyErr {
+pub(super) fn damaged(what: String) -> PyErr {
     EngineError::new_err(format!("the region is inconsistent: {what}"))
 }
 

@@ -42,7 +42,11 @@ fn predicted(command: Command, args: &Args, known: &Known) -> Option<(Answer, Op
     let is_lifetime = |text: &[u8]| parse_int(text).is_some_and(|time| (1..LIFETIME_MAX).contains(&time));
     let is_unit = |word: &[u8]| word.eq_ignore_ascii_case(b"EX") || word.eq_ignore_ascii_case(b"PX");
     let stored = |value: &[u8]| {
-        let known = if value.len() <= TEXT_BYTES_MAX { Known::Text(value.to_vec()) } else { Known::Other };
+        let known = if value.len() <= TEXT_BYTES_MAX {
+            Known::Text(value.to_vec())
+        } else {
+            Known::Other
+        };
         (Answer::Status("OK".into()), Some(known))
     };
     let added = |step: i64| {
@@ -93,7 +97,9 @@ impl Owner {
     pub(crate) fn peek(&mut self, key: &[u8], out: &mut impl Sink) {
         match self.lookup(key) {
             None => out.nil(),
-            Some(entry) if entry.meta.kind() == Kind::String && entry.meta.value_bytes() <= TEXT_BYTES_MAX as u64 => out.bytes(self.value(&entry)),
+            Some(entry) if entry.meta.kind() == Kind::String && entry.meta.value_bytes() <= TEXT_BYTES_MAX as u64 => {
+                out.bytes(self.value(&entry))
+            }
             Some(_) => out.int(0),
         }
     }

@@ -313,7 +313,10 @@ impl Owner {
             let batch = &jobs[step.job].batch;
             let args = batch.args(step.number);
             let keys = if is_script(args[0]) { &args[script_keys(&args)] } else { &[] };
-            let database = batch.requester(step.number).and_then(Result::ok).map_or(0, |requester| requester.database);
+            let database = batch
+                .requester(step.number)
+                .and_then(Result::ok)
+                .map_or(0, |requester| requester.database);
             for (&key, &shard) in keys.iter().zip(&round.key_shards[step.keys.clone()]) {
                 match database {
                     _ if shard == self.own_shard() => {}

@@ -65,6 +65,7 @@ pub mod stream;
 mod stream_tests;
 #[cfg(test)]
 pub mod testing;
+pub mod ticks;
 mod together;
 mod tombstone;
 mod views;
