@@ -29,6 +29,9 @@ class Rule(Enum):
     LIVING_DECIDER_IS_AWAITED = auto()
     HEAD_OF_DEAD_DECIDER_COUNTS = auto()
     READ_SHARDS_ARE_CONFIRMED = auto()
+    RESULTS_BEFORE_DECISION = auto()
+    DECIDED_ROUND_IS_NOT_RERUN = auto()
+    INTENTS_UNTIL_LINKED = auto()
 
 
 class Violation(Exception):
@@ -36,11 +39,17 @@ class Violation(Exception):
 
 
 class Command(NamedTuple):
-    """A transaction, or a plain write if it has one shard. `at_once`: it uses ASK_AND_PREPARE, as MSET does."""
+    """A transaction, or a plain write if it has one shard. `at_once`: it uses ASK_AND_PREPARE, as MSET does.
+
+    A round has `units`: the tokens of the commands that it stands for, which run singly if it aborts. The shard `refusing`
+    prepares its part of the round, but with an error, or a result that was not predicted, in place of the write.
+    """
 
     shards: tuple[int, ...]
     only_reads: tuple[int, ...] = ()
     at_once: bool = False
+    units: tuple[int, ...] = ()
+    refusing: int = -1
 
     def writes(self, shard: int) -> bool:
         return shard in self.shards and shard not in self.only_reads
@@ -150,7 +159,7 @@ class Model:
         return state
 
     def program(self, token: int) -> tuple[Step, ...]:
-        """The coordinator's steps: `alone` and `commit_with_others` in cross/mod.rs."""
+        """The coordinator's steps: `try_round` in cross/round.rs, `commit_with_others` in cross/mod.rs."""
         command, (_, *others) = self.commands[token], self.order(token)
         written = [shard for shard in others if command.writes(shard)]
         read = [shard for shard in others if shard not in written]
@@ -161,10 +170,16 @@ class Model:
         if not written:
             return todo + steps("DROP", *read) + local("append link acknowledge")
         todo = announce + todo if command.at_once else todo + announce + steps("PREPARE", *written) + steps("hear", *written)
+        if command.refusing in others and self.keeps(Rule.RESULTS_BEFORE_DECISION):
+            return todo + self.abort(token)
         todo += local("stage set_intent" if self.keeps(Rule.INTENTS_BEFORE_DECISION) else "stage")
-        todo += steps("note_decision", *written) + COMMIT
+        todo += steps("note_decision", *written) + local("move_head clear_token")
+        todo += () if self.keeps(Rule.INTENTS_UNTIL_LINKED) else local("clear_intent")
         todo += tuple(("COMMIT" if shard in written else "DROP", shard) for shard in others)
-        return todo + steps("hear_commit", *written) + local("acknowledge")
+        return todo + local("link clear_intent") + steps("hear_commit", *written) + local("acknowledge")
+
+    def abort(self, token: int) -> tuple[Step, ...]:
+        return steps("DROP", *self.order(token)[1:]) + local("clear_token hang_up")
 
     def aborted(self, state: State, own: int) -> State:
         """`drop_others`. A shard whose first answer is missing is not told: its line closes."""
@@ -172,7 +187,7 @@ class Model:
         action, other = me.todo[0]
         if action != "hear":
             state = self.with_line(state, me.token, other, has_coordinator=False)
-        return changed(state, own, seen=(), todo=steps("DROP", *self.order(me.token)[1:]) + local("clear_token hang_up"))
+        return changed(state, own, seen=(), todo=self.abort(me.token))
 
     def outcomes(self, state: State, own: int) -> Iterator[bool]:
         """`outcome_at` and `overdue_outcome_at` in shard_regions.py."""
@@ -188,7 +203,7 @@ class Model:
 
     def stored(self, me: Shard, own: int, action: str, other: int) -> dict[str, Any] | None:
         """The change that a step makes in the worker's own regions (owner/prepared.rs); None for other steps."""
-        writes = bool(me.token) and self.commands[me.token].writes(own)
+        writes = bool(me.token) and self.commands[me.token].writes(own) and self.commands[me.token].refusing != own
         match action:
             case "announce":
                 return {"prepared": me.token}
@@ -227,7 +242,7 @@ class Model:
         elif action == "answer":
             yield self.with_line(after, me.token, own, answer=me.linked, has_worker=bool(rest))
         elif action == "hang_up":
-            yield self.hang_up(after, me.token)
+            yield self.hang_up(after, me.token)._replace(unsent=state.unsent | set(self.commands[me.token].units))
         elif action == "acknowledge":
             self.check_read(me.seen, together=True)
             yield self.hang_up(changed(after, own, seen=()), me.token)._replace(acknowledged=state.acknowledged | {me.token})
@@ -331,7 +346,8 @@ class Model:
             if action in ("hear", "hear_results"):
                 yield (own, "timeout"), self.aborted(state, own)
             elif action == "hear_commit":
-                yield (own, "timeout"), changed(state, own, todo=me.todo[1:])
+                rest = me.todo[1:] if self.keeps(Rule.DECIDED_ROUND_IS_NOT_RERUN) else local("hang_up")
+                yield (own, "timeout"), changed(state, own, todo=rest)
 
     def check_read(self, seen: tuple[tuple[int, Value], ...], together: bool) -> None:
         for place, (_, tokens) in enumerate(seen):
@@ -348,7 +364,10 @@ class Model:
                 raise Violation("an acknowledged write is lost")
             if times - {0} and times != {1}:
                 raise Violation("neither whole nor absent")
-            if state.faults == self.scenario.faults and token not in state.acknowledged:
+            if 1 in times and any(unit in shard.linked for unit in command.units for shard in state.shards):
+                raise Violation("a unit takes effect twice")
+            in_round = any(token in self.commands[other].units for other in state.acknowledged)
+            if state.faults == self.scenario.faults and not (token in state.acknowledged or in_round or command.units):
                 raise Violation("a command fails without a fault")
 
 
@@ -356,7 +375,8 @@ def explore(scenario: Scenario) -> int:
     """Visit all states, breadth first, and return their number. Raises Violation."""
     model = Model(scenario)
     shards, lines = (Shard((0,) * model.count),) * model.count, (Line(),) * model.count * len(model.commands)
-    first = State(shards, lines, frozenset(model.commands), scenario.faults, scenario.reader)
+    unsent = frozenset(model.commands).difference(*(command.units for command in scenario.commands))
+    first = State(shards, lines, unsent, scenario.faults, scenario.reader)
     origins: dict[State, tuple[object, State] | None] = {first: None}
     queue = deque([first])
     while queue:

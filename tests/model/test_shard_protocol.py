@@ -9,8 +9,12 @@ from tests.model.shard_protocol import Command, Rule, Scenario, Violation, explo
 MULTI, MSET, SET = Command((0, 1)), Command((1, 0), at_once=True), Command((1,))
 WIDE, UPPER = Command((0, 1, 2)), Command((1, 2), at_once=True)
 READ = Command((0, 1, 2), only_reads=(0, 1, 2))
+ROUND = MSET._replace(units=(2, 3))
+REFUSED = ROUND._replace(refusing=1)
 
 QUICK = {
+    "a round": Scenario((ROUND, MULTI, SET), 1),
+    "a round that is refused": Scenario((REFUSED, MSET, SET), 1),
     "two transactions and a write": Scenario((MULTI, MSET, SET), 2),
     "three shards": Scenario((WIDE,), 1),
     "two coordinators": Scenario((WIDE, UPPER, SET)),
@@ -18,6 +22,8 @@ QUICK = {
     "a reader of both keys": Scenario((MSET,), 2, mget(0, 1)),
 }
 LONG = {
+    "a round and MGET": Scenario((ROUND, MULTI, SET), 2, mget(0, 1)),
+    "a refused round and another coordinator": Scenario((WIDE._replace(at_once=True, units=(2, 3), refusing=2), MULTI, WIDE, UPPER), 1),
     "two shards and MGET": Scenario((MULTI, MSET, SET), 2, mget(0, 1)),
     "two shards and GETs": Scenario((MULTI, MSET, SET), 2, gets(1, 0, 1)),
     "two coordinators": Scenario((WIDE, UPPER, SET), 2),
@@ -35,6 +41,9 @@ NEEDED = {
     Rule.LIVING_DECIDER_IS_AWAITED: (Scenario((MULTI,), 1), "is lost|neither whole nor absent"),
     Rule.HEAD_OF_DEAD_DECIDER_COUNTS: (Scenario((MULTI,), 1), "neither whole nor absent"),
     Rule.READ_SHARDS_ARE_CONFIRMED: (Scenario((READ, UPPER), 1), "sees half"),
+    Rule.RESULTS_BEFORE_DECISION: (Scenario((REFUSED, MSET, SET)), "is lost"),
+    Rule.DECIDED_ROUND_IS_NOT_RERUN: (Scenario((ROUND, MSET, SET), 1), "twice"),
+    Rule.INTENTS_UNTIL_LINKED: (Scenario((MSET,), 0, gets(1, 0)), "sees half"),
 }
 
 
