@@ -25,7 +25,7 @@ _TTL_SECOND: Final = {
 _TTL_OPTIONS: Final = {b"EX": 1000, b"EXAT": 1000, b"PX": 1, b"PXAT": 1}
 _OPTIONS_AT: Final = {b"SET": 3, b"GETEX": 2, b"HSETEX": 2, b"HGETEX": 2}
 _OPTION_WORDS: Final = {
-    **dict.fromkeys((b"NX", b"XX", b"GET", b"KEEPTTL", b"NOMKSTREAM"), 1),
+    **dict.fromkeys((b"NX", b"XX", b"GET", b"KEEPTTL", b"NOMKSTREAM", b"DELREF", b"ACKED"), 1),
     **dict.fromkeys((*_TTL_OPTIONS, b"IFEQ", b"IFNE", b"MAXLEN", b"MINID"), 2),
 }
 """The options of SET, XADD and XTRIM that the engine knows, with their number of words."""

@@ -37,7 +37,6 @@ from .records import LIBRARY, Record, moved
 
 _KEYLESS: Final = frozenset(("TRIMSLOTS", "CLUSTER", "SFLUSH"))
 """Commands that the engine lacks and whose first argument is not a key."""
-_REFERENCE_POLICIES: Final = (b"KEEPREF", b"DELREF", b"ACKED")
 
 
 class Replay:
@@ -132,11 +131,6 @@ class Replay:
                 self._execute(name, [b"COPY", prefix + command[1], target, b"REPLACE"])
             case "FUNCTION":
                 self._function(command)
-            case "XDELEX" | "XACKDEL":
-                try:
-                    self._delete_entries(prefix + command[1], command)
-                except CommandError as error:
-                    self._lose(prefix + command[1], f"key written by {name} {_why(error)}")
             case _ if name in _KEYLESS:
                 raise ValueError(name)
             case _ if name not in TABLE:
@@ -166,28 +160,6 @@ class Replay:
         for key in written:
             self._lose(key, reason)
         return bool(written)
-
-    def _delete_entries(self, key: bytes, command: Command) -> None:
-        """XDELEX key [policy] IDS n id..., or XACKDEL key group [policy] IDS n id..."""
-        group = command[2] if command[0] == b"XACKDEL" else None
-        words = [word.upper() for word in command[2 if group is None else 3 :]]
-        policy = next((word for word in words if word in _REFERENCE_POLICIES), b"KEEPREF")
-        at = words.index(b"IDS") + 2
-        rows = self._call("XINFO", "GROUPS", key)
-        groups = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows]
-        for entry in words[at : at + int(words[at - 1])]:
-            if group is not None and not self._call("XACK", key, group, entry):
-                continue
-            if policy == b"DELREF":
-                for other in groups:
-                    self._call("XACK", key, other[b"name"], entry)
-            if policy != b"ACKED" or not any(self._needs(key, other, entry) for other in groups):
-                self._call("XDEL", key, entry)
-
-    def _needs(self, key: bytes, group: dict[bytes, Any], entry: bytes) -> bool:
-        """Whether a consumer group has yet to read or to acknowledge an entry."""
-        is_unread = _entry_id(entry) > _entry_id(group[b"last-delivered-id"])
-        return is_unread or bool(self._call("XPENDING", key, group[b"name"], entry, entry, 1))
 
     def _load_library(self, code: bytes) -> None:
         try:
@@ -248,8 +220,3 @@ def _database(word: bytes) -> int:
     if not word.isdigit():
         raise ValueError(word)
     return int(word)
-
-
-def _entry_id(text: bytes) -> tuple[int, int]:
-    time_ms, _, sequence = text.partition(b"-")
-    return int(time_ms), int(sequence or 0)
