@@ -47,7 +47,7 @@ def park_steps(client: "ClientCore", args: Args, until: float) -> Steps:
         or is_monkey_patched()
     ):
         return NotServed.CANNOT_PARK
-    args = plain(args)
+    args = plain((*args,))
     wait = _Wait(route, client._entered(args), client.timeout)
     if not (
         yield from wait.send(client._options.for_reads if wait.only_reads else client._options.for_writes)
@@ -127,6 +127,7 @@ class _Wait:
 
     def result(self) -> Any:
         """The raw result, the error to raise, or a `NotServed`."""
+        result: Any
         if self.reply is None:
             result = OutcomeUnknown(
                 f"{self._route.where} did not end a blocked command in time; it may have been served"

@@ -1,5 +1,7 @@
 """Blocking commands that wait in the worker, sent as PARK frames."""
 
+import os
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -268,6 +270,25 @@ def test_waiters_are_told_to_repeat_when_a_worker_stops_or_dies():
         assert caller.peek(local) is WAITS
         instance.stop()
         assert caller.reply(local) == ["OK", "UNAVAILABLE"]
+
+
+def test_a_served_pop_waits_for_the_disk(tmp_path):
+    options = {"data_dir": str(tmp_path), "aof": "always", "ephemeral": False}
+    with running_instance(workers=3, memory="96MB", **options) as instance:
+        caller, keeper = Caller(instance), instance.child_pid("keeper")
+        caller.run(f"SET {B}text 1")
+        waits = [caller.wait(f"BLPOP {B} 0"), caller.wait(f"BLPOP {B}1 {A} 0")]
+        last = Caller(instance, 2)
+        os.kill(keeper, signal.SIGSTOP)
+        try:
+            caller.send([["RPUSH", B, "x"]])
+            last.send([["RPUSH", A, "y"]])
+            wait_until(lambda: counted(instance) == (0, 0))
+            assert caller.peek(waits[0]) is WAITS
+            assert caller.peek(waits[1]) in (WAITS, "UNAVAILABLE")
+        finally:
+            os.kill(keeper, signal.SIGCONT)
+        assert [caller.result(number) for number in waits] == [[B, "x"], [A, "y"]]
 
 
 def test_a_served_pop_waits_for_replicas_and_a_replica_serves_readers():
