@@ -1,6 +1,6 @@
 //! The other side of `peers`: a worker that is held by another one's transaction.
 
-use super::peers::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RUN, SWEEP};
+use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RUN, SWEEP};
 use crate::commands::batch::{has_write, Unfit};
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;

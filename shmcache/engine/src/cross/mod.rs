@@ -11,6 +11,7 @@ mod answer;
 mod asked;
 pub(crate) mod forecast;
 mod gather;
+mod message;
 mod outbox;
 mod parts;
 pub mod peers;
@@ -240,7 +241,7 @@ impl Owner {
         let (own, has_writes) = (self.own_shard(), self.has_writes());
         let peers = self.peers();
         peers.outboxes[own as usize].writes |= has_writes;
-        let shards: Vec<u16> = peers.writing().collect();
+        let shards: Vec<u16> = (0..peers.shards()).filter(|&shard| peers.writes_in(shard)).collect();
         if shards.iter().all(|&shard| shard == own) {
             return;
         }

@@ -15,37 +15,18 @@
 //! they lock any other, so that healthy shards do not wait for it again and again.
 
 use super::forecast::Forecast;
+pub use super::message::VERSION;
+use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RUN};
 use super::outbox::Outbox;
 use super::Workers;
 use crate::commands::reply::Sink;
 use crate::failpoint::{pass, FailPoint};
-use crate::lines::{Gone, Header, Line};
+use crate::lines::{Gone, Line};
 use crate::log::mark::Mark;
 use crate::owner::admission::Reserve;
 use crate::owner::Refused;
 use crate::slots::slot_of;
 use std::time::{Duration, Instant};
-
-/// Of the headers' first byte: all other frames have the version of docs/internals/protocol.md.
-pub const VERSION: u8 = 3;
-
-/// What a frame asks for (the headers' second byte).
-pub const ASK: u8 = 1;
-pub const PREPARE: u8 = 2;
-pub const COMMIT: u8 = 3;
-pub const DROP: u8 = 4;
-/// Both at once: the last request before the decision.
-pub const ASK_AND_PREPARE: u8 = 5;
-/// The two steps of a sweep (`sweep.rs`).
-pub const CLOSE: u8 = 6;
-pub const SWEEP: u8 = 7;
-
-/// The answers' second byte: done, or the number of what refuses it plus one.
-pub const DONE: u8 = 0;
-/// Done, but for the preparing: the shard has given larger stamps than that of the mark.
-pub const RUN: u8 = 254;
-/// The shard is held by a transaction of an older client: ask again.
-pub const BUSY: u8 = 255;
 
 /// So long a shard is waited for that serves others; then nothing is done, and whoever asked may ask again.
 const HOLD_TIME: Duration = Duration::from_millis(200);
@@ -60,55 +41,6 @@ const ANSWER_TIME: Duration = Duration::from_secs(30);
 const LOCKING_BYTES_MAX: usize = 256 << 10;
 /// Longest sleep before the line is looked at again.
 const LOOK_MS: i32 = 100;
-
-/// In the headers' fourth byte, above the number of the reserve. Earlier releases send zero there, and ignore it.
-const FLUSHES_SCRIPTS: u8 = 0x80;
-
-/// Fields of a frame between workers.
-pub struct Message {
-    pub kind: u8,
-    /// Of an ASK: what its changes are called, 0 if their own commands say it.
-    pub event: u8,
-    /// Of an ASK: how far its commands may exceed the memory limit.
-    pub reserve: Reserve,
-    /// Of an ASK: the transaction has run SCRIPT FLUSH.
-    pub flushes_scripts: bool,
-    /// Of a request: the shard that decides.
-    pub decider: u16,
-    /// Of a request that prepares: so much of its payload, at the beginning, says which mark the part has (`told`).
-    pub mark_bytes: u16,
-    pub token: u64,
-    /// Of a request: the time at which all of it happens, unix us. Of an answer: the largest stamp.
-    pub moment: u64,
-}
-
-impl Message {
-    pub fn read(header: &Header) -> Message {
-        let word = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
-        Message {
-            kind: header[1],
-            event: header[2],
-            reserve: Reserve::from_number(header[3] & !FLUSHES_SCRIPTS),
-            flushes_scripts: header[3] & FLUSHES_SCRIPTS != 0,
-            decider: u16::from_le_bytes([header[4], header[5]]),
-            mark_bytes: u16::from_le_bytes([header[6], header[7]]),
-            token: word(8),
-            moment: word(16),
-        }
-    }
-
-    pub fn header(&self) -> Header {
-        let mut header = Header::default();
-        (header[0], header[1]) = (VERSION, self.kind);
-        header[2] = self.event;
-        header[3] = self.reserve as u8 | if self.flushes_scripts { FLUSHES_SCRIPTS } else { 0 };
-        header[4..6].copy_from_slice(&self.decider.to_le_bytes());
-        header[6..8].copy_from_slice(&self.mark_bytes.to_le_bytes());
-        header[8..16].copy_from_slice(&self.token.to_le_bytes());
-        header[16..].copy_from_slice(&self.moment.to_le_bytes());
-        header
-    }
-}
 
 struct Held {
     shard: u16,
@@ -252,10 +184,9 @@ impl Peers {
         self.outboxes[self.own as usize].enter(self.unit)
     }
 
-    /// The shards that the transaction has written in, or will with the next flush.
-    pub fn writing(&self) -> impl Iterator<Item = u16> + '_ {
-        let has_written = |shard| self.held.iter().any(|held| held.shard == shard && held.writes);
-        (0..self.shards()).filter(move |&shard| self.outboxes[shard as usize].writes || has_written(shard))
+    /// Whether the transaction has written in a shard, or will with the next flush.
+    pub fn writes_in(&self, shard: u16) -> bool {
+        self.outboxes[shard as usize].writes || self.held.iter().any(|held| held.shard == shard && held.writes)
     }
 
     /// Whether there is a line to the shard. A worker that accepts one is responsive.
@@ -344,7 +275,7 @@ impl Peers {
         if self.held.is_empty() && !self.is_announced {
             self.renew_token();
         }
-        let prepares = self.guess.is_some() && !self.locks_first(shard) && self.writing().any(|written| written == shard);
+        let prepares = self.guess.is_some() && !self.locks_first(shard) && self.writes_in(shard);
         let posted = Posted { shard, prepares, at: Instant::now() };
         self.send_outbox(&posted);
         self.posted.push(posted);

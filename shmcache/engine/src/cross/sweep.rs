@@ -4,7 +4,7 @@
 //! (SWEEP), clear the intents and serve again: a client that has seen one part done finds the others done or closed.
 //! No group is involved, so the log's size is no bound, and a kill may leave some parts undone.
 
-use super::peers::{CLOSE, SWEEP};
+use super::message::{CLOSE, SWEEP};
 use super::{moved, Answer};
 use crate::commands::reply::Sink;
 use crate::commands::sweep::Sweep;

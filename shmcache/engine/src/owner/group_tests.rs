@@ -1,4 +1,4 @@
-//! Groups that are too large for the log's ring.
+//! Groups that are too large for the log's ring, and groups of several units.
 
 use super::crash_tests::take_turn;
 use super::testing::{run, Regions};
@@ -136,4 +136,53 @@ fn large_groups_take_memory_only_while_somebody_needs_them() {
     let key = vec![b'k'; 65_536];
     run(&mut owner, &[b"SET", &key, b"1"]);
     assert!(owner.lookup(&key).is_some());
+}
+
+/// Each unit replaces, grows or deletes what an earlier one has written: strings of every size class, and a large hash.
+fn run_units(owner: &mut Owner) {
+    let fields: Vec<String> = (0..600).map(|number| number.to_string()).collect();
+    let hset: Vec<&[u8]> = [&b"HSET"[..], b"h"].into_iter().chain(fields.iter().map(String::as_bytes)).collect();
+    let (medium, large) = (vec![b'm'; 5000], vec![b'l'; 20_000]);
+    let units: [&[&[u8]]; 10] = [
+        &[b"SET", b"k", b"1"],
+        &[b"APPEND", b"k", b"2"],
+        &[b"SET", b"k", &medium],
+        &[b"SET", b"k", &large],
+        &[b"DEL", b"k"],
+        &[b"SET", b"k", b"last"],
+        &hset,
+        &[b"DEL", b"h"],
+        &hset,
+        &[b"HDEL", b"h", b"0"],
+    ];
+    owner.open_group();
+    for unit in units {
+        owner.next_unit();
+        run(owner, unit);
+    }
+}
+
+#[test]
+fn the_units_of_a_group_take_effect_together_and_leak_nothing() {
+    let _turn = take_turn();
+    let kills = [0, 1, 3, 200, 400].map(|passages| Some(Some(passages)));
+    for end in [None, Some(None)].into_iter().chain(kills) {
+        let regions = Regions::new();
+        let mut owner = regions.create(16 << 20, RING_BYTES, Policy::NoEviction);
+        run_units(&mut owner);
+        match end {
+            None => owner.abandon_group(),
+            Some(None) => owner.commit_group().expect("there is room"),
+            Some(Some(passages)) => {
+                arm(Some(FailPoint::GroupHalfApplied), passages);
+                assert!(catch_unwind(AssertUnwindSafe(|| owner.commit_group())).is_err());
+                drop(owner);
+                owner = regions.attach().expect("a region");
+            }
+        }
+        let found = [run(&mut owner, &[b"GET", b"k"]), run(&mut owner, &[b"HLEN", b"h"])].concat();
+        let wanted: &[u8] = if end.is_some() { b"\xc4\x04last\xcd\x01\x2b" } else { b"\xc0\x00" };
+        assert_eq!(found, wanted, "{end:?}");
+        owner.verify().expect("right accounts");
+    }
 }
