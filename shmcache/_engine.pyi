@@ -120,15 +120,6 @@ def key_slots(keys: Sequence[bytes | str | int]) -> list[int]: ...
 def crc32c(data: bytes, so_far: int = 0) -> int:
     """CRC-32C (Castagnoli) of the data, behind what has the checksum `so_far`."""
 
-def split_requests(data: bytes, at: int) -> tuple[list[list[bytes]], int]:
-    """Whole commands of the Redis protocol (arrays of bulk strings) from `at` on, and where they end: at the first thing that is cut off,
-    malformed or something else."""
-def search_pattern(text: bytes, pattern: bytes, at: int, most: int, seconds: float, has_anchor: bool = True) -> tuple[int, list[int]]:
-    """`most` matches of a pattern of Lua from byte `at` on: how many captures it has, and one row of numbers for each match. That is first and last character of
-    the whole and of each capture, as `string.sub` takes them; a capture that is a position has -1 for its last one.
-
-    `has_anchor`: `^` at the beginning is one. Raises ValueError with what is wrong with the pattern, TimeoutError after `seconds`.
-    """
 
 def search_text(text: bytes, wanted: bytes, at: int, seconds: float) -> int | None:
     """Where `wanted` begins, from byte `at` on. Raises TimeoutError after `seconds`."""
@@ -207,102 +198,62 @@ class QuickScripts:
         """Scripts may have been used otherwise."""
 
 @final
-class CommandCalls:
-    """What commands have done that were answered without an owner."""
+class TlsContext:
+    """A server's certificate for `Port`. `libraries`: where OpenSSL is looked for. Raises EngineError."""
 
-    def called(self) -> dict[str, tuple[int, int, int, list[int]]]:
-        """Name -> (calls, how many failed, nanoseconds in all, calls by time: up to 1,024 ns, then up to twice as long each, in the last the rest)."""
-@final
-class Scope:
-    """What a client of the Redis port may send the short way that is in another database than 0, or may not do everything."""
-
-    def __init__(self, database: int, commands: list[str], beginnings: list[bytes] | None) -> None:
-        """`commands`: those that it may give; `beginnings`: of keys that it may use for everything, None: all keys."""
+    def __init__(self, libraries: list[str], cert: bytes, key: bytes, ca: bytes, needs_cert: bool) -> None: ...
 
 @final
-class Packer:
-    """Makes batches for the shards of what a Redis client sent (`docs/internals/protocol.md`), without an object for each command."""
+class Port:
+    """The I/O threads of the Redis port (docs/internals/gateway.md). Methods ignore connections that are gone."""
 
-    def __init__(self, slots: bytes, shards: int) -> None:
-        """`slots`: 16384 little-endian u16, the shard of each slot. Raises `EngineError` for a table that is none."""
-    def pack(
-        self, data: bytes, at: int, resp3: bool, writes_first: bool, max_commands: int, max_bytes: int, scope: Scope | None = None
-    ) -> tuple[int, list[tuple[int, int, int, bool, bytes]], bytes | None]:
-        """Whole, right and plain commands from `at` on, up to `max_commands`, and up to `max_bytes` unless the first is larger: (where the first
-        begins that was not taken, for each shard (shard, a slot, number, whether any writes, msgpack without the array around it), order). The
-        order has a little-endian u16 for each command, the number of its shard in that list; None if there is only one.
-        `writes_first`: take nothing if the first command is one that `Reader.answer` answers. `scope`: the client's, unless it may do everything
-        in database 0; keys are packed as they are stored."""
-
-
-FAST_PATH_RESULTS: Final[int]
-FAST_PATH_UNTAKEN: Final[int]
-
-class FastPath:
-    """A thread that serves Redis connections whose commands need nothing but the shards (docs/internals/architecture.md)."""
-
-    def __init__(
-        self,
-        reader: Reader,
-        packer: Packer,
-        lines: Sequence[tuple[int, int]],
-        guards: Sequence[tuple[Pages, int, int]],
-        epoch: int,
-        frame_bytes_max: int,
-        max_commands: int,
-        max_bytes: int,
-        number: int,
-        lease: Pages | None,
-        is_read_only: bool,
-    ) -> None:
-        """`lines`: memory and bell of a new line to each shard; the descriptors are copied. `guards` as in `Dispatcher`: if one of these words changes all
-        connections leave. `max_commands`, `max_bytes`: what is taken of a packet at once. `number`: below 128, another one for each path of a process.
-        `lease`: the cluster region of a primary; a connection leaves with a packet that arrives after the lease has ended. `is_read_only`: it leaves with a
-        transaction that writes.
-        Raises `EngineError`."""
+    def __init__(self, doorbells: list[tuple[str, int]], hub: str) -> None:
+        """One thread for each doorbell: the name of its log tailers, and the descriptor that workers ring."""
     def fileno(self) -> int:
-        """Readable when there are news."""
-    def add(self, id: int, fd: int, resp3: bool, scope: Scope | None, data: bytes) -> bool:
-        """Serve a connection from here on, beginning with what has come from it. The caller reads and writes nothing there until it has left. False: the
-        instance has changed. Raises `EngineError` if there are no descriptors left."""
-    def remove(self, id: int) -> None:
-        """Have it leave when its packet is answered."""
-    def remove_all(self) -> None:
-        """The same for all. None begins another packet after this."""
-    def forget(self, id: int) -> None:
-        """Drop a connection that is closed."""
-    def tell(self, tells: bool) -> None:
-        """Whether from here on replies of writes wait for `let_go`, because others are to hear of them first."""
-    def let_go(self, message: int) -> None:
-        """Others have heard of what was written up to this one."""
-    def take_news(
-        self,
-    ) -> tuple[
-        list[tuple[int, int, bytes, list[tuple[tuple[int, int, int, bool, bool, bytes], tuple[int, bytes | None, bytes | None]]], bytes, bytes]], int, bool, float, bool
-    ]:
-        """What `fileno` tells of: connections that have left; the number of the last message that waits for `let_go`, 0 if none does; whether there are slow
-        messages among the counts; `waited_s`; whether the thread has ended by a bug, and its connections cannot go on anywhere.
+        """Readable while there are events."""
+    def take_events(self) -> list[tuple[Any, ...]]:
+        """Each begins with its name; `Gateway.hear` has their fields."""
+    def configure(
+        self, checks_all: bool, has_monitors: bool, is_in_cluster: bool, output: list[tuple[int, int, int]], input_bytes_max: int,
+        idle_timeout_s: int, slow_us: int, tracked_keys_max: int,
+    ) -> None:
+        """It applies before the next command. `output`: the limits of ordinary clients and of subscribers."""
+    def set_topology(
+        self, reader: Reader, slots: bytes, guards: list[tuple[Pages, int, int]], lease: Pages | None,
+        is_direct: bool, is_read_only: bool, message_bytes: int,
+    ) -> None:
+        """Once a guard changes or the lease ends, Python checks each command. The first guard is that of the users."""
+    def set_logs(self, logs: list[int]) -> None:
+        """Descriptors of the write logs, which are copied."""
+    def missing_lines(self, serving: list[bool]) -> list[list[int]]:
+        """By thread: the serving shards that it has no channel to. The others get no further frames."""
+    def add_line(self, thread: int, shard: int, memory: int, bell: int, epoch: int, frame_bytes_max: int) -> None:
+        """It takes over both descriptors."""
+    def invalidate_all(self) -> None:
+        """Invalidate all tracked and watched keys."""
+    def add(self, id: int, fd: int, tls: TlsContext | None, needs_login: bool, rights: bytes | None, refusal: bytes) -> None:
+        """It takes over the descriptor. With a `refusal`, it sends that and closes the connection."""
+    def set_session(self, id: int, resp3: bool, is_monitor: bool, needs_login: bool, rights: bytes | None) -> None: ...
+    def reset(self, id: int) -> None: ...
+    def mute(self, id: int, is_muted: bool | None) -> None:
+        """CLIENT REPLY; None is SKIP."""
+    def track(self, id: int, options: tuple[bool, bool, bool, bool, int, list[bytes]] | None) -> None: ...
+    def set_caching(self, id: int, caching: bool) -> None: ...
+    def answer(self, id: int, reply: bytes | None) -> None:
+        """The reply to a call. For a check, None allows the command and a reply refuses it."""
+    def finish(self, id: int, outcomes: list[tuple[bool, bytes]]) -> None:
+        """For each unit that was handed over: True and its msgpack results, or False and its RESP reply."""
+    def push(self, id: int, data: bytes) -> None: ...
+    def unpark(self, id: int, with_error: bool | None) -> bool:
+        """End a parked command's wait; with None, Python is handed it. Returns whether there is one."""
+    def close(self, id: int, urgency: int) -> None:
+        """0: when idle; 1: after the replies that it is owed; 2: now."""
+    def states(self, ids: list[int]) -> list[tuple[tuple[Any, ...], tuple[Any, ...]]]: ...
+    def gauges(self) -> list[int]:
+        """Tracked keys, their readers, tracked prefixes, parked commands."""
+    def take_counts(self) -> list[tuple[tuple[int, int, int, int, int], float, dict[str, int], dict[str, Any]]]: ...
+    def stop(self) -> None: ...
 
-        A connection: (id, packets, replies that are not sent, parts, order, what came behind). `parts` of a packet that was not answered plainly: ((shard,
-        slot, number of commands, whether any writes, whether it is a transaction, msgpack), (kind, header, payload)); `order` as in `Packer.pack`. Kinds: results
-        as a batch; the worker refused; it never took the request; it did, and no answer will come."""
-    @property
-    def waited_s(self) -> float:
-        """How long the oldest message to a worker waits for its answer; 0: there is none."""
-    def __len__(self) -> int: ...
-    def take_counts(self, slow_s: float, calls: CommandCalls) -> tuple[int, tuple[int, float], int, int, float, dict[str, int], list[tuple[float, float, int, list[tuple[int, int]]]]]:
-        """Since the last time: commands, transactions and the seconds that they took, bytes received and sent, seconds waited for workers, errors by code, and messages that took as long as the last
-        `slow_s`: (seconds, seconds since its end, request id, (number of commands, connection) ...). What was answered from memory is added to `calls`."""
-    def heard(self) -> list[tuple[int, float, bytes]]:
-        """Of each connection: seconds since it sent something, and how that began."""
-    def close(self) -> None:
-        """End the thread."""
-
-def cut_results(payload: bytes, runs: list[tuple[int, int]]) -> tuple[list[bytes], list[str]] | None:
-    """A batch's results cut into runs of (number of commands, form): RESP2 (form 2), RESP3 (3), or a msgpack array (0); and the codes of the errors
-    among the first two. None if a result says MOVED, or the payload is malformed or has another number of results."""
-def weave_results(order: bytes, parts: list[bytes], resp3: bool) -> tuple[bytes, list[str]] | None:
-    """Results of several shards, msgpack arrays, as replies in `Packer.pack`'s order; and the codes of the errors. None if they do not fit."""
 def arm_fail_point(name: str, after: int = 0) -> None:
     """Kill this process by SIGKILL at the `after`+1-th passage of the named point. For tests."""
 
@@ -854,11 +805,6 @@ class Reader:
     def command(self, *args: bytes | str | int | float) -> Any:
         """Run any command flagged `local` and return its result as `Owner.command` does. Several keys may lie in several shards where the table splits
         the command, else they must share a slot: `CommandError` (CROSSSLOT)."""
-    def answer(self, data: bytes, at: int, resp3: bool, max_bytes: int, calls: CommandCalls, scope: Scope | None = None) -> tuple[bytes, int, int, bool]:
-        """Answer the commands of the Redis protocol in `data` from `at` on, as long as they are reads with keys that are flagged `local` (in RESP3
-        the few whose replies look the same), until there are `max_bytes` of replies: (replies, where the next command begins, how many were answered, whether
-        that next one is a read whose keys were being written). It ends before a command that it cannot answer for any reason, `Busy` and `Retired` included. What was answered is noted in `calls`. `scope`: as
-        `Packer.pack` takes it."""
     def answer_batch(self, header: bytes, payload: bytes, epoch: int, /) -> tuple[bytes, bytes] | None:
         """The reply of a shard's worker to a batch that only reads (docs/internals/protocol.md), out of shared memory. None: the worker has to be asked, also for what is
         wrong with it. Raises `Retired`."""

@@ -40,8 +40,6 @@ CLIENT_RETRY_DELAY_MS: Final = 10
 CLIENT_RETRY_DELAY_MAX_MS: Final = 100
 READ_AGAIN_MS: Final = 1
 """Before keys of several shards that were being written are read again from shared memory."""
-RESP_READ_AGAIN_S_MAX: Final = 1.0
-"""So long the RESP port does that before it asks their owners."""
 CLIENT_RESEND_MS: Final = 500
 """A tcp client asks again for an idempotent command after this long without a reply (doubles each time)."""
 CLIENT_RESEND_BYTES_PER_S: Final = 8 * 1024 * 1024
@@ -564,13 +562,9 @@ ARCHIVE_SAY_S: Final = 5.0
 RESP_PROCESSES_MAX: Final = 64
 RESP_CLIENTS_MAX: Final = 100_000
 RESP_DESCRIPTORS_KEPT: Final = 128
-RESP_FAST_PATHS_MAX: Final = 16
-"""Threads of a gateway process that serve plain connections; never more than workers."""
-RESP_FAST_PATH_PACKETS: Final = 2
-RESP_FAST_PATH_PACKETS_MAX: Final = 1024
-"""Plain packets after which a connection enters the fast path: at first, and if it has left it soon each time."""
-RESP_FAST_PATH_CALM_S: Final = 1.0
-"""So long the fast path stays empty after all had to leave it."""
+RESP_WORKERS_PER_THREAD: Final = 4
+RESP_THREADS_MAX: Final = 16
+"""I/O threads of a gateway process: one for so many workers, and at most so many."""
 """Of a gateway, for everything but its clients."""
 RESP_BULK_BYTES_MAX: Final = 512 * 1024 * 1024
 """One argument of a command."""
@@ -578,28 +572,14 @@ RESP_ARGUMENTS_MAX: Final = 1024 * 1024
 """Arguments of one command."""
 RESP_INLINE_BYTES_MAX: Final = 64 * 1024
 """A line: an inline command, or the length of an array or argument."""
-RESP_OUTPUT_HIGH_BYTES: Final = 1024 * 1024
-"""With more waiting to be sent, that client's further commands wait, as long as they are no more than RESP_PENDING_BYTES_MAX."""
 RESP_KEEPALIVE_S: Final = 300
 """A client that has been silent for so long is asked by TCP whether it is there (CONFIG SET tcp-keepalive)."""
-RESP_PENDING_COMMANDS_MAX: Final = 10_000
-"""Replies that one client waits for; those of consecutive commands with one key count as one."""
-RESP_PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of one client's commands that are with the workers; the next ones wait."""
-RESP_UNREAD_HIGH_BYTES: Final = 1024 * 1024
-"""With more waiting for the workers, a client is not read from."""
 RESP_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """What a client may send while its blocking command waits; with more it is closed (CONFIG SET client-query-buffer-limit)."""
 RESP_QUERY_LIMIT_BYTES_MIN: Final = 1024 * 1024
 """The least that this can be set to."""
 RESP_UNREAD_LOGIN_BYTES_MAX: Final = 1024 * 1024
 """The same of one that has not logged in."""
-RESP_TURN_S: Final = 0.001
-"""So long connections with much to do are served in a turn of the loop, one step each at least; then whatever else has come."""
-RESP_STEP_BYTES: Final = 64 * 1024
-"""Of what has come, taken at a time: then the clock is looked at."""
-RESP_STEP_COMMANDS: Final = 128
-"""The same of commands that do not go the short way."""
 RESP_TIMEOUT_S: Final = 5.0
 """For one message to a worker, retries included."""
 RESP_FAILOVER_HOLD_MS: Final = 3_000
@@ -619,8 +599,6 @@ RESP_REVIEW_MS: Final = 50
 RESP_BIND_S_MAX: Final = 3.0
 """How long a port that is still taken is waited for."""
 RESP_DEBUG_SLEEP_S_MAX: Final = 1_000_000.0
-RESP_LOGGED_CHARACTERS_MAX: Final = 128
-"""Of a command's name in the log."""
 RDB_SYNC_BYTES_MAX: Final = 512 * 1024 * 1024
 """The reply to SYNC, which a gateway builds in its memory."""
 RDB_REQUESTS_MAX: Final = 64
@@ -632,24 +610,11 @@ RESP_ERROR_CODES_MAX: Final = 128
 """Rows of INFO errorstats; one more for all others."""
 RESP_QUEUED_COMMANDS_MAX: Final = 1_000_000
 """Commands of one MULTI."""
-RESP_LOG_BYTES_MAX: Final = 256 * 1024
-"""Of one shard's write log in one turn of a gateway's loop."""
-RESP_LOG_LOOK_MS: Final = 100
-"""A gateway that waits for changes looks at the logs so often even if no worker rings: one that was killed cannot."""
-RESP_LOG_BLIND_MS: Final = 20
-"""So often it looks at the keys themselves when a log has no place for one more reader."""
-RESP_LOG_LINGER_S: Final = 2.0
-"""How long the logs are still read after nobody needs them any more."""
-RESP_TRIES_MAX: Final = 64
-"""Waiting clients of one key that are tried in one message."""
-RESP_SERVED_MS_MAX: Final = 100
-"""So long replies are held back until those who waited for a key have been served; a shard that does not answer must not stop the others."""
 RESP_TRACKED_KEYS_MAX: Final = 1_000_000
 """Keys of which a gateway remembers who read them; with more the oldest are said to be invalid (CONFIG SET tracking-table-max-keys)."""
 RESP_TRACKING_PREFIXES_MAX: Final = 10_000
 """CLIENT TRACKING ON BCAST PREFIX ...: of one client."""
 
-assert RESP_STEP_BYTES < RESP_UNREAD_HIGH_BYTES < RESP_PENDING_BYTES_MAX < RESP_UNREAD_BYTES_MAX
 
 MIGRATE_TIMEOUT_MS: Final = 1_000
 """For each answer of the other server, where MIGRATE says 0."""

@@ -57,7 +57,7 @@ def _whole(commands: Sequence[Args], slots: SlotMap) -> Divided:
 
 
 def transaction_steps(
-    route: LocalRoute | RouterRoute, commands: Sequence[Args], deadline: Deadline, options: RequestOptions = NO_OPTIONS
+    route: LocalRoute | RouterRoute, commands: Sequence[Args], deadline: Deadline, options: RequestOptions = NO_OPTIONS, *, by_shard: bool = False
 ) -> Generator[Step, Any, list[Any]]:
     """All commands as one transaction; raw results, errors in their places. Raises `CrossSlot`, `LimitExceeded`, and what `over_shards` does."""
     yield from route.prepare(deadline)
@@ -65,13 +65,13 @@ def transaction_steps(
         raise LimitExceeded(f"a transaction of {len(commands)} commands is over the limit of {MAX_TRANSACTION_COMMANDS}")
     slots = slots_for(route, commands)
     try:
-        divided = divide(commands, slots)
+        divided = divide(commands, slots, by_shard=by_shard)
         if len(divided.batches) > 1:
             return (yield from over_shards(route, divided, slots, deadline, options))
     except CrossSlot:
         if not slots.forwarded or not (yield from is_outdated(route, slots, deadline)):
             raise
-        return (yield from transaction_steps(route, commands, deadline, options))
+        return (yield from transaction_steps(route, commands, deadline, options, by_shard=by_shard))
     (found,) = divided.batches
     # As it came: what was split for one shard is whole.
     batch = Batch(found.shard, found.slot, list(commands), list(range(len(commands))))
@@ -83,7 +83,7 @@ def transaction_steps(
         match results:
             case [StalePlan(), *_]:
                 yield from await_new_map(route, slots, deadline, writes=not request.flags & frames.READ_ONLY)
-                return (yield from transaction_steps(route, commands, deadline, options))
+                return (yield from transaction_steps(route, commands, deadline, options, by_shard=by_shard))
             case [Wider(), *_] if batch.shard:
                 batch = replace(batch, shard=0, slot=slots.slot_of[0])
             case [NotReached(), *_]:

@@ -1,16 +1,13 @@
 """The Redis port of a primary that has lost its lease, and of the standby that takes over."""
 
-import asyncio
 import contextlib
 from dataclasses import replace
 
 import pytest
 
 from shmcache.cluster.timing import Timing
-from shmcache.errors import Moved, Unavailable
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.membership import NodeRecord, Orders, SetState
-from shmcache.server.gateway.failover.rerouting import reroute
 from shmcache.server.gateway.failover.standing import Phase, Standing, address_of
 from tests.cluster.redis_port import RESP, Raw, fields, settle, stopped
 from tests.support.instance import wait_until
@@ -53,18 +50,6 @@ def test_a_primary_that_is_silent_or_has_restarted_empty_is_down():
 )
 def test_addresses_from_etcd_are_checked(resp, address):
     assert address_of(NodeRecord(resp=resp)) == address
-
-
-def test_misrouted_commands_are_sent_again_unless_that_would_reorder_writes():
-    commands = [["SET", b"a", b"1"], ["EVAL", b"x", b"1", b"b"], ["SET", b"b", b"1"], ["MSET", b"a", b"2"]]
-    sent, moved = [], Moved("MOVED", "")
-
-    async def send(command):
-        sent.append(command)
-        return "again"
-
-    first, *others = asyncio.run(reroute(send, commands, [moved, moved, moved, "OK"]))
-    assert (type(first), others, sent) == (Unavailable, ["again", "again", "OK"], commands[1:3])
 
 
 @pytest.fixture

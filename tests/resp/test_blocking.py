@@ -11,9 +11,6 @@ import pytest
 import redis
 
 from shmcache._engine import key_slot
-from shmcache.errors import CommandFailed
-from shmcache.server.gateway.blocking import timeout_of
-from shmcache.server.gateway.rows import ROWS
 from tests.support.instance import wait_until
 
 from .conftest import Wire
@@ -48,9 +45,9 @@ def reply(*parts) -> bytes:
 
 
 @pytest.mark.parametrize(("timeout", "text"), [(b"-1", "negative"), (b"x", "not a float"), (b"nan", "not a float"), (b"1e300", "negative"), (b"1_0", "not a float")])
-def test_wrong_timeouts(timeout, text):
-    with pytest.raises(CommandFailed, match=text):
-        timeout_of(ROWS["BLPOP"], ["BLPOP", b"k", timeout])
+def test_wrong_timeouts(client, timeout, text):
+    with pytest.raises(redis.ResponseError, match=text):
+        client.execute_command("BLPOP", "k", timeout)
 
 
 def test_first_come_first_served(client, waits):

@@ -2,14 +2,10 @@
 
 import threading
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import redis
 
-from shmcache.server.gateway import gateway as _all_commands  # noqa: F401
-from shmcache.server.gateway.connection import Connection
 from tests.resp.conftest import Wire
 from tests.support.instance import running_instance, wait_until
 
@@ -184,21 +180,3 @@ def test_thousands_that_begin_to_wait_leave_others_their_turn(instance):
             client.rpush(f"awaited{number}", "x")
             assert wires[number].read(5) == b"*2\r\n$"
             wires[number].close()
-
-
-def test_what_is_left_of_a_packet_is_gone_on_with():
-    """Its connection's time may be over in the middle of one, because of others. Nothing else comes that would remind of the rest."""
-    gateway: Any = SimpleNamespace(loop=SimpleNamespace(time=lambda: 0.0), bytes_in=0, is_late=False)
-    connection: Any = Connection(gateway)
-    taken = []
-
-    def take(data: bytes) -> bool:
-        taken.append(data)
-        if len(data) > 1:
-            connection.unread.append(data[1:])
-            connection.unread_bytes += len(data) - 1
-        return False
-
-    connection._take, connection.write, connection.flush = take, lambda: None, lambda: None
-    connection.data_received(b"abc")
-    assert taken == [b"abc", b"bc", b"c"] and not connection.unread_bytes

@@ -1,15 +1,9 @@
 """Waiting for entries of streams: nobody takes them from the others, but within a group each goes to one."""
 
-import asyncio
 from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import redis
-
-from shmcache.server.gateway.blocking import Waiter, Waiters
-from shmcache.server.gateway.rows import ROWS
 
 from .conftest import Wire
 from .test_blocking import blocked, reply, waits  # noqa: F401  (a fixture)
@@ -107,24 +101,3 @@ def test_a_consumer_loses_nothing_by_a_key_without_its_group(client: redis.Redis
             break
     lag = sum(client.xinfo_groups(name)[0]["lag"] for name in names[:-1])
     assert read + lag == len(names) - 1
-
-
-def test_who_has_found_nothing_is_not_overtaken_by_his_own_group() -> None:
-    """An entry may come between two messages to the shard: it is the first one's, whom the log tells of it."""
-    asked: list[bytes] = []
-
-    async def ask(commands: list[list[Any]]) -> list[Any]:
-        asked.extend(command[3] for command in commands if command[0] == "XREADGROUP")
-        return ["stream", None] * (len(commands) // 2)
-
-    async def serve() -> None:
-        loop = asyncio.get_running_loop()
-        waiters = Waiters(SimpleNamespace(loop=loop))
-        waiters._ask = ask  # type: ignore[method-assign]
-        for group, consumer in ((b"g", b"bob"), (b"g", b"eve"), (b"h", b"ann"), (b"g", b"joe")):
-            waiter = Waiter(ROWS["XREADGROUP"], ["XREADGROUP", b"GROUP", group, consumer, b"BLOCK", b"0", b"STREAMS", b"x", b">"], loop.create_future())
-            waiters._queues.setdefault(b"x", {})[waiter] = None
-        await waiters._serve_key(b"x")
-
-    asyncio.run(serve())
-    assert asked == [b"bob", b"ann"]

@@ -220,7 +220,7 @@ def test_table_is_bounded(tracked, client):
         tracked("client tracking on", OK)
         for key in "ab":
             tracked(f"get {key}", b"_\r\n")
-        tracked("get c", invalid("a"), b"_\r\n")
+        tracked("get c", b"_\r\n", invalid("a"))
         assert client.info("stats")["tracking_total_keys"] == 2
         client.config_set("tracking-table-max-keys", 1)
         tracked("", invalid("b"))

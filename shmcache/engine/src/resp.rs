@@ -1,88 +1,8 @@
-//! Requests and replies of the Redis protocol, for the gateway: whole commands out of what was read, and reads answered at once.
-//!
-//! Only what is plainly a whole, well-formed array of bulk strings is taken. All else (inline commands, what is cut off, what is wrong) is left to
-//! the caller, who takes it up where this ends.
+//! Replies of the Redis protocol, as RESP2 or RESP3.
 
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::Reply;
 use smallvec::SmallVec;
-
-/// Arguments of one command that are taken here; longer ones go the caller's way.
-const ARGUMENTS_MAX: usize = 1024 * 1024;
-const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Digits of a length: enough for both limits.
-const DIGITS_MAX: usize = 9;
-
-/// `<mark><digits>\r\n` at a place: the number, and where it goes on.
-#[inline]
-fn length(data: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
-    if *data.get(at)? != mark {
-        return None;
-    }
-    let mut number = 0;
-    let mut place = at + 1;
-    loop {
-        match *data.get(place)? {
-            digit @ b'0'..=b'9' if place - at <= DIGITS_MAX => number = number * 10 + (digit - b'0') as usize,
-            b'\r' if place > at + 1 && *data.get(place + 1)? == b'\n' => break,
-            _ => return None,
-        }
-        place += 1;
-    }
-    // A leading zero is no number that Redis takes.
-    (data[at + 1] != b'0' || place == at + 2).then_some((number, place + 2))
-}
-
-/// The arguments of the command that begins at a place, and where the next begins; None unless it is whole and well-formed.
-#[inline]
-pub fn next_command<'a>(data: &'a [u8], at: usize, args: &mut Vec<&'a [u8]>) -> Option<usize> {
-    args.clear();
-    let (count, mut place) = length(data, at, b'*')?;
-    if count == 0 || count > ARGUMENTS_MAX {
-        return None;
-    }
-    for _ in 0..count {
-        let (bytes, begin) = length(data, place, b'$')?;
-        if bytes > BULK_BYTES_MAX {
-            return None;
-        }
-        let end = begin + bytes;
-        // Its last two bytes are a line end, or whatever the client sent: Redis does not look either.
-        if end + 2 > data.len() {
-            return None;
-        }
-        args.push(&data[begin..end]);
-        place = end + 2;
-    }
-    Some(place)
-}
-
-/// Whether what stands at a place, which is no whole command, is the beginning of one that `next_command` would take.
-pub fn may_begin_command(data: &[u8], at: usize) -> bool {
-    // Cut off anywhere in a length, there is nothing wrong with it.
-    let ends = |at: usize, mark: u8| {
-        let rest = &data[at..];
-        let digits = rest.get(1..).unwrap_or_default();
-        let digits = digits.strip_suffix(b"\r").unwrap_or(digits);
-        rest.first().is_none_or(|&byte| byte == mark) && digits.len() <= DIGITS_MAX && digits.iter().all(u8::is_ascii_digit)
-    };
-    let Some((count, mut place)) = length(data, at, b'*') else {
-        return ends(at, b'*');
-    };
-    for _ in 0..count {
-        let Some((bytes, begin)) = length(data, place, b'$') else {
-            return ends(place, b'$');
-        };
-        if bytes > BULK_BYTES_MAX || count > ARGUMENTS_MAX {
-            return false;
-        }
-        place = begin + bytes + 2;
-        if place > data.len() {
-            return true;
-        }
-    }
-    false
-}
 
 /// Writes replies as RESP2 or RESP3, each as its type says.
 pub struct RespSink {
@@ -123,6 +43,31 @@ impl RespSink {
     #[inline]
     pub fn expect(&mut self, reply: &'static Reply) {
         self.reply = reply;
+    }
+
+    /// The header of a map (`%`), set (`~`) or push (`>`) of plain values. RESP2 has arrays instead.
+    pub fn aggregate(&mut self, mark: u8, length: usize) {
+        match mark {
+            _ if self.resp3 => self.line(mark, length as i64),
+            b'%' => self.line(b'*', 2 * length as i64),
+            _ => self.line(b'*', length as i64),
+        }
+    }
+
+    pub fn nil_array(&mut self) {
+        self.out.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"*-1\r\n" });
+    }
+
+    pub fn boolean(&mut self, is_true: bool) {
+        let texts = if self.resp3 { [b"#f\r\n", b"#t\r\n"] } else { [b":0\r\n", b":1\r\n"] };
+        self.out.extend_from_slice(texts[usize::from(is_true)]);
+    }
+
+    pub fn float(&mut self, number: f64) {
+        let text = if number.is_nan() { "nan".into() } else { crate::commands::scores::format_score(number) };
+        let outer = std::mem::replace(&mut self.reply, &Reply::Score);
+        self.bytes(text.as_bytes());
+        self.reply = outer;
     }
 
     /// The type of the value that comes now.
@@ -291,20 +236,6 @@ mod tests {
     use super::*;
     use crate::commands::table::find;
 
-    fn taken(data: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
-        let mut args = Vec::new();
-        next_command(data, 0, &mut args).map(|end| (args, end))
-    }
-
-    #[test]
-    fn whole_commands_are_taken() {
-        assert_eq!(
-            taken(b"*2\r\n$3\r\nGET\r\n$2\r\n\r\n\r\n*1"),
-            Some((vec![&b"GET"[..], &b"\r\n"[..]], 21))
-        );
-        assert_eq!(taken(b"*1\r\n$0\r\n\r\n"), Some((vec![&b""[..]], 10)));
-    }
-
     #[test]
     fn replies_are_written_as_their_types_say() {
         let written = |words: &str, resp3: bool, result: &dyn Fn(&mut RespSink)| {
@@ -363,42 +294,5 @@ mod tests {
             written("XREAD STREAMS x 0", false, &streams),
             "*1 *2 $1 x *1 *2 $3 1-1 *-1 :7 "
         );
-    }
-
-    #[test]
-    fn all_else_is_left() {
-        let whole = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n";
-        for end in 0..whole.len() {
-            assert_eq!(taken(&whole[..end]), None);
-        }
-        for other in [
-            &b"PING\r\n"[..],
-            b"*0\r\n",
-            b"*-1\r\n",
-            b"*01\r\n$1\r\na\r\n",
-            b"*1\r\n$01\r\na\r\n",
-            b"*1\r\n$-1\r\n",
-            b"*1\r\n+a\r\n",
-            b"*1\r\n*1\r\n$1\r\na\r\n",
-            b"*1\r\n$9999999999999999999999\r\na\r\n",
-            b"*\r\n",
-            b"*1\n$1\na\n",
-        ] {
-            assert_eq!(taken(other), None);
-        }
-    }
-
-    #[test]
-    fn the_beginning_of_a_command_is_told_from_what_is_none() {
-        let command = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$12\r\nhello world!\r\n";
-        for end in 0..command.len() {
-            assert!(may_begin_command(&command[..end], 0), "{end}");
-            assert_eq!(next_command(&command[..end], 0, &mut Vec::new()), None);
-        }
-        // Whole, but not for `next_command`'s caller.
-        assert!(!may_begin_command(command, 0));
-        for wrong in [&b"PING\r\n"[..], b"*x", b"*1\r\n+", b"*1\r\n$x", b"*0\r\n", b"*1\r\n$1\n", b"*12345678901", b"*1\r\n$1234567890\r\n"] {
-            assert!(!may_begin_command(wrong, 0), "{wrong:?}");
-        }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 /// Taken from an epoll at a time.
 const EVENTS: usize = 256;
 pub const READABLE: u32 = libc::EPOLLIN as u32;
+pub const WRITABLE: u32 = libc::EPOLLOUT as u32;
 /// The other side sends nothing more, or the socket is broken.
 pub const ENDED: u32 = (libc::EPOLLHUP | libc::EPOLLRDHUP | libc::EPOLLERR) as u32;
 
@@ -64,6 +65,14 @@ impl Epoll {
 
     pub fn add(&self, fd: &impl AsRawFd, token: u64) -> io::Result<()> {
         watch(std::os::fd::AsFd::as_fd(&self.0), fd.as_raw_fd(), token)
+    }
+
+    /// Also report when a descriptor that was added has room.
+    pub fn add_writes(&self, fd: &impl AsRawFd, token: u64) {
+        let events = (libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET) as u32;
+        let mut event = libc::epoll_event { events, u64: token };
+        // SAFETY: as in `add`.
+        unsafe { libc::epoll_ctl(self.0.as_raw_fd(), libc::EPOLL_CTL_MOD, fd.as_raw_fd(), &mut event) };
     }
 
     /// To be called before a descriptor is closed of which there are copies: it would be told of for ever.
@@ -126,6 +135,12 @@ pub fn send(socket: &impl AsRawFd, data: &[u8]) -> io::Result<usize> {
     // SAFETY: the call reads the bytes that it is given.
     let count = unsafe { libc::send(socket.as_raw_fd(), data.as_ptr().cast(), data.len(), flags) };
     Ok(done(count)?.unwrap_or(0))
+}
+
+/// Have TCP hold back a partial packet until the socket is closed.
+pub fn cork(socket: &OwnedFd) {
+    // SAFETY: the call reads the one integer that it is given.
+    unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_CORK, std::ptr::from_ref(&1i32).cast(), 4) };
 }
 
 fn done(count: isize) -> io::Result<Option<usize>> {

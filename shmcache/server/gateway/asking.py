@@ -81,7 +81,7 @@ async def call_process(gateway: Any, part: str, call: str, timeout: float = RESP
     if not socket.exists():
         raise CommandFailed("ERR", f"this instance has no {part}")
     request = Request(0, 0, frames.CONTROL, encode_control(call, arguments))
-    await gateway.lanes.run(exchange(_ProcessRoute(f"ipc://{socket}", f"the {part}"), [request], Deadline.after(timeout)))
+    await gateway.run(exchange(_ProcessRoute(f"ipc://{socket}", f"the {part}"), [request], Deadline.after(timeout)))
     return _result(request)
 
 
@@ -93,7 +93,7 @@ async def call_workers(gateway: Any, call: str, per_shard: list[dict[str, Any]] 
         Request(shard, slot, frames.CONTROL, encode_control(call, per_shard[shard] if per_shard else arguments))
         for shard, slot in enumerate(route.slots.slot_of)
     ]
-    await gateway.lanes.run(exchange(route, requests, Patience.after(RESP_TIMEOUT_S)))
+    await gateway.run(exchange(route, requests, Patience.after(RESP_TIMEOUT_S)))
     return [_result(request) for request in requests]
 
 

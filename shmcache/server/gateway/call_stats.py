@@ -7,7 +7,6 @@ itself. One that is split over several shards counts once for each.
 from collections.abc import Mapping
 from typing import Any
 
-from ..._engine import CommandCalls
 from ..common.calls import Calls, CallsByName
 from . import asking
 from .rows import ROWS
@@ -18,14 +17,13 @@ Told = Mapping[str, Any]
 
 def _is_own(name: str) -> bool:
     row = ROWS.get(name)
-    return row is not None and row.handler is not None
+    return row is not None and not row.is_of_workers and not row.local
 
 
 class CallStats:
     """Those of one gateway process, and how to ask for the workers'."""
 
     def __init__(self) -> None:
-        self.engine = CommandCalls()
         self._own = CallsByName()
         self.note = self._own.note
         """This process has carried out a command: its name (`CONFIG|GET`), the time, whether it failed."""
@@ -41,6 +39,11 @@ class CallStats:
         """What each shard has told last, and the generation of its worker."""
         self._ended: dict[str, Calls] = {}
         """What workers had counted, since then, that there are no more."""
+
+    def add(self, called: Mapping[str, tuple[Any, ...]]) -> None:
+        """What the port has answered itself."""
+        for name, numbers in called.items():
+            self._own.setdefault(name, Calls()).add(Calls(*numbers))
 
     async def totals(self, gateway: Any) -> dict[str, Calls]:
         """By name, since CONFIG RESETSTAT. Raises ShmcacheError."""
@@ -78,11 +81,10 @@ class CallStats:
         self._latest[shard] = generation, counted
 
     async def _counted(self, gateway: Any) -> dict[Any, dict[str, Calls]]:
-        """By who counted: this process, its engine, each worker (one that was restarted has begun anew, and is another)."""
+        """By who counted: this process, each worker (one that was restarted has begun anew, and is another)."""
         told: list[Told] = await asking.call_workers(gateway, "command_calls")
-        gateway.fast_paths.count()
-        found: dict[Any, dict[str, Any]] = {"engine": self.engine.called()}
-        found |= {(shard["shard"], shard["generation"]): shard["calls"] for shard in told}
+        gateway.count()
+        found: dict[Any, dict[str, Any]] = {(shard["shard"], shard["generation"]): shard["calls"] for shard in told}
         # What the gateway asks a worker for, to answer itself, is counted here, by subcommand.
         found = {source: {name: numbers for name, numbers in calls.items() if not _is_own(name)} for source, calls in found.items()}
         found["own"] = self._own.told()

@@ -22,7 +22,6 @@ from . import (
     swapping,
     table_commands,
     tracking_commands,
-    transactions,
 )
 
 _MODULES = (
@@ -47,7 +46,6 @@ _MODULES = (
     swapping,
     table_commands,
     tracking_commands,
-    transactions,
 )
 
 

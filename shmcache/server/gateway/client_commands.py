@@ -1,65 +1,64 @@
 """CLIENT and its subcommands."""
 
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Any
 
 from ...errors import CommandFailed
 from .arguments import integer, syntax, word
-from .connection import Connection
+from .client_filters import chosen
+from .connection import Connection, State
 from .memory_figures import held_bytes
 from .replies import NO_REPLY, Verbatim
 from .rows import answers
 from .session_commands import check_name
 
-_TYPES: Final = ("NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB")
+
+def with_states(gateway: Any, clients: Iterable[Connection], own: Connection | None = None) -> list[tuple[Connection, State]]:
+    """The clients that are not being closed, and `own`, each with its state."""
+    listed = [client for client in clients if client is own or not client.is_closing]
+    states = gateway.states(client.id for client in listed)
+    return [(client, states[client.id]) for client in listed if client.id in states]
 
 
-def kind_of(client: Connection) -> str:
-    """As CLIENT LIST TYPE names it."""
-    return "PUBSUB" if client.subscriber is not None and client.subscriber.total else "NORMAL"
-
-
-def line(client: Connection) -> str:
+def line(client: Connection, state: State | None = None) -> str:
     """How CLIENT LIST shows it."""
-    return " ".join(f"{name}={value}" for name, value in fields_of(client).items())
+    return " ".join(f"{name}={value}" for name, value in fields_of(client, state or client.state).items())
 
 
-def fields_of(client: Connection) -> dict[str, Any]:
-    now = client.gateway.loop.time()
-    subscriber = client.subscriber
-    sub, psub, ssub = subscriber.counts if subscriber is not None else (0, 0, 0)
-    flags = ("O" if client.is_monitor else "") + ("P" if sub + psub + ssub else "") + ("x" if client.transaction else "")
-    flags += ("b" if client.id in client.gateway.blocked else "") + ("e" if client.no_evict else "") + ("T" if client.no_touch else "")
-    tracking = client.tracking
-    if tracking is not None:
-        flags += "t" + ("R" if tracking.is_broken else "") + ("B" if tracking.is_broadcast else "")
-    queued, total = held_bytes(client)
+def fields_of(client: Connection, state: State) -> dict[str, Any]:
+    sub, psub, ssub = map(len, state.topics)
+    tracking, is_blocked = client.tracking, state.awaited is not None or client.id in client.gateway.blocked
+    flags = "O" * client.is_monitor + "P" * any(state.topics) + "x" * (state.queued >= 0)
+    flags += "b" * is_blocked + "e" * client.no_evict + "T" * client.no_touch
+    if tracking is not None and state.tracking is not None:
+        flags += "t" + "R" * state.tracking[0] + "B" * tracking.is_broadcast
     return {
         "id": client.id,
         "addr": client.peer,
         "laddr": client.local,
         "fd": client.descriptor,
         "name": client.name.decode("latin-1"),
-        "age": int(now - client.created),
-        "idle": int(now - client.heard),
+        "age": int(client.gateway.loop.time() - client.created),
+        "idle": int(state.idle_s),
         "flags": flags or "N",
-        "db": client.database,
+        "db": state.database,
         "sub": sub,
         "psub": psub,
         "ssub": ssub,
-        "multi": len(client.transaction.commands) if client.transaction else -1,
-        "watch": len(client.watched or ()),
-        "qbuf": client.requests.waiting_bytes,
+        "multi": state.queued,
+        "watch": len(state.watched),
+        "qbuf": state.input_bytes,
         "qbuf-free": 0,
         "argv-mem": 0,
-        "multi-mem": queued,
+        "multi-mem": state.queued_bytes,
         "rbs": 0,
         "rbp": 0,
         "obl": 0,
-        "oll": len(client.pending),
-        "omem": client.transport.get_write_buffer_size(),
-        "tot-mem": total,
+        "oll": state.pending,
+        "omem": state.output_bytes,
+        "tot-mem": held_bytes(state),
         "events": "r",
-        "cmd": client.command_name,
+        "cmd": state.command if state.command == "NULL" else state.command.lower().replace(" ", "|"),
         "user": client.user,
         "redir": tracking.redirect if tracking is not None else -1,
         "resp": client.resp,
@@ -101,67 +100,19 @@ def _info(client: Connection, args: list[bytes]) -> Any:
 
 @answers("CLIENT LIST")
 def _list(client: Connection, args: list[bytes]) -> Any:
-    client.gateway.fast_paths.look()
-    # Who has just been ended is listed no more, though its socket may be there for a moment.
-    chosen = [other for other in client.gateway.clients.values() if other is client or not other.is_closing]
-    if len(args) == 4 and word(args[2]) == "TYPE":
-        kind = word(args[3])
-        if kind not in _TYPES:
-            raise CommandFailed("ERR", f"Unknown client type '{args[3].decode('utf-8', 'replace')}'")
-        chosen = [other for other in chosen if kind_of(other) == kind]
-    elif len(args) > 3 and word(args[2]) == "ID":
-        wanted = [integer(part, "Invalid client ID") for part in args[3:]]
-        chosen = [client.gateway.clients[number] for number in wanted if number in client.gateway.clients]
-    elif len(args) != 2:
-        raise syntax()
-    return Verbatim("".join(line(other) + "\n" for other in chosen))
+    listed = with_states(client.gateway, client.gateway.clients.values(), client)
+    return Verbatim("".join(line(*pair) + "\n" for pair in chosen(client, listed, args[2:], kills=False)))
 
 
 @answers("CLIENT KILL")
 def _kill(client: Connection, args: list[bytes]) -> Any:
-    if len(args) == 3:
-        address = args[2].decode("latin-1")
-        victims = [other for other in client.gateway.clients.values() if other.peer == address]
-        if not victims:
-            raise CommandFailed("ERR", "No such client")
-        _end(client, victims)
-        return "OK"
-    if len(args) % 2:
-        raise syntax()
-    victims, skip_me = list(client.gateway.clients.values()), True
-    for option, value in zip(args[2::2], args[3::2], strict=True):
-        text = value.decode("latin-1")
-        match word(option):
-            case "ID":
-                number = integer(value, "client-id should be greater than 0")
-                if number <= 0:
-                    raise CommandFailed("ERR", "client-id should be greater than 0")
-                victims = [other for other in victims if other.id == number]
-            case "TYPE":
-                if text.upper() not in _TYPES:
-                    raise CommandFailed("ERR", f"Unknown client type '{text}'")
-                victims = [other for other in victims if kind_of(other) == text.upper()]
-            case "ADDR":
-                victims = [other for other in victims if other.peer == text]
-            case "LADDR":
-                victims = [other for other in victims if other.local == text]
-            case "MAXAGE":
-                age = integer(value, "value is not an integer or out of range")
-                if age <= 0:
-                    raise CommandFailed("ERR", "maxage should be greater than 0")
-                now = client.gateway.loop.time()
-                victims = [other for other in victims if now - other.created >= age]
-            case "USER":
-                if text not in client.gateway.guard.users:
-                    raise CommandFailed("ERR", f"No such user '{text}'")
-                victims = [other for other in victims if other.user == text]
-            case "SKIPME" if text.lower() in ("yes", "no"):
-                skip_me = text.lower() == "yes"
-            case _:
-                raise syntax()
-    victims = [other for other in victims if other is not client or not skip_me]
+    listed = with_states(client.gateway, client.gateway.clients.values(), client)
+    filters = [b"ADDR", args[2], b"SKIPME", b"no"] if len(args) == 3 else args[2:]
+    victims = [other for other, _ in chosen(client, listed, filters, kills=True)]
+    if len(args) == 3 and not victims:
+        raise CommandFailed("ERR", "No such client")
     _end(client, victims)
-    return len(victims)
+    return "OK" if len(args) == 3 else len(victims)
 
 
 def _end(client: Connection, victims: list[Connection]) -> None:
@@ -169,24 +120,17 @@ def _end(client: Connection, victims: list[Connection]) -> None:
         if other is client:
             client.close_after_reply()
         else:
-            other.transport.abort()
+            other.abort()
 
 
 @answers("CLIENT REPLY")
 def _reply(client: Connection, args: list[bytes]) -> Any:
-    match word(args[2]):
-        case "ON":
-            client.muted, client.mute_next = False, 0
-            client.refresh()
-            return "OK"
-        case "OFF":
-            client.muted, client.mute_next = True, 0
-        case "SKIP":
-            if not client.muted:
-                client.mute_next = 2
-        case _:
-            raise syntax()
-    client.refresh()
+    modes = {"ON": False, "OFF": True, "SKIP": None}
+    if (mode := word(args[2])) not in modes:
+        raise syntax()
+    client.gateway.port.mute(client.id, modes[mode])
+    if mode == "ON":
+        return "OK"
     return NO_REPLY
 
 
@@ -207,13 +151,13 @@ def _pause(client: Connection, args: list[bytes]) -> Any:
     timeout = integer(args[2], "timeout is not an integer or out of range")
     if timeout < 0:
         raise CommandFailed("ERR", "timeout is negative")
-    client.gateway.pause(timeout / 1000, len(args) == 3 or word(args[3]) == "ALL")
+    client.gateway.pause.begin(timeout / 1000, len(args) == 3 or word(args[3]) == "ALL")
     return "OK"
 
 
 @answers("CLIENT UNPAUSE")
 def _unpause(client: Connection, args: list[bytes]) -> Any:
-    client.gateway.unpause()
+    client.gateway.pause.end()
     return "OK"
 
 

@@ -1,6 +1,5 @@
 """CONFIG: Redis' names for what can be set here, and for what is fixed."""
 
-from math import inf
 from typing import Any, Final
 
 from ...errors import CommandFailed, ConfigError, ProtocolError
@@ -71,10 +70,10 @@ async def _live(client: Connection) -> dict[str, str]:
         "tcp-keepalive": str(gateway.keepalive_s),
         "client-query-buffer-limit": str(gateway.unread_bytes_max),
         unsent.OPTION: unsent.shown(gateway.unsent_limits),
-        **dict.fromkeys(busy.OPTIONS, str(0 if gateway.lanes.busy_s == inf else round(gateway.lanes.busy_s * 1000))),
+        **dict.fromkeys(busy.OPTIONS, str(gateway.busy.threshold_ms)),
         "latency-tracking": "yes" if gateway.calls.is_shown else "no",
         _PERCENTILES: " ".join(map(shown_percentile, gateway.calls.percentiles)),
-        "tracking-table-max-keys": str(gateway.tracking.keys_max),
+        "tracking-table-max-keys": str(gateway.tracked_keys_max),
         live_options.NOTIFY: live_options.shown_by_hub(await notifications.current(gateway)),
         **await keeping.options(gateway),
         **needed_replicas.current(gateway),
@@ -208,8 +207,6 @@ async def _apply(client: Connection, wanted: dict[str, Any]) -> None:
         match name:
             case "maxclients":
                 gateway.clients_max = value
-                # Connections there hold descriptors that new clients may need.
-                gateway.fast_paths.clear()
             case "requirepass":
                 set_user(gateway.guard, DEFAULT, ["resetpass", ">" + value if value else "nopass"])
             case "acllog-max-len":
@@ -221,22 +218,23 @@ async def _apply(client: Connection, wanted: dict[str, Any]) -> None:
             case "client-query-buffer-limit":
                 gateway.unread_bytes_max = value
             case unsent.OPTION:
-                gateway.limit_unsent(gateway.unsent_limits | value)
+                gateway.unsent_limits = gateway.unsent_limits | value
             case _ if name in busy.OPTIONS:
-                gateway.lanes.busy_s = value / 1000 or inf
+                gateway.busy.threshold_ms = value
             case "latency-tracking":
                 gateway.calls.is_shown = value == "yes"
             case _ if name == _PERCENTILES:
                 gateway.calls.percentiles = value
             case live_options.SLOWER_THAN:
-                gateway.note_slower_than(value)
+                gateway.slowlog.threshold_us = value
             case live_options.SLOWEST:
                 gateway.slowlog.length_max = value
             case "tracking-table-max-keys":
-                gateway.tracking.limit(value)
+                gateway.tracked_keys_max = value
             case live_options.NOTIFY:
                 await notifications.change(gateway, value)
             case _ if name in of_workers or name in of_keeper or name in of_relay:
                 pass
             case _:
                 gateway.options[name] = value
+    gateway.refresh()

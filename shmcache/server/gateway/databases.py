@@ -1,7 +1,4 @@
-"""Databases after 0 (protocol/database_keys.py) for connections: what the commands become of one that chose such a database, and what concerns all keys of one.
-
-Their connections go the long way for each command; those of database 0 pay nothing.
-"""
+"""Databases after 0 (protocol/database_keys.py) for connections: what the commands become of one that chose such a database, and what concerns all keys of one."""
 
 import asyncio
 import contextlib
@@ -16,21 +13,12 @@ from ...client.local import read
 from ...errors import CommandFailed, ResponseError
 from ...limits import RESP_TIMEOUT_S
 from ...protocol import database_keys
-from ...protocol.commands import READ_ONLY, SWEEP, Args, scan_rest
+from ...protocol.commands import SWEEP, Args, scan_rest
 from ...protocol.databases import COUNT, bare
-from ...protocol.scripts import RUN_SCRIPTS
 from .arguments import integer
-from .replies import Encoder
-from .rows import Row, answers
+from .rows import Row
 
 _STEP_KEYS: Final = 1_000
-
-
-@answers("SELECT")
-def select(client: Any, args: list[bytes]) -> Any:
-    client.database = number_of(args[1])
-    client.refresh()
-    return "OK"
 
 
 def number_of(text: bytes, complaint: str = "value is not an integer or out of range") -> int:
@@ -43,25 +31,7 @@ def number_of(text: bytes, complaint: str = "value is not an integer or out of r
 
 def enter(database: int, row: Row, args: list[Any]) -> None:
     """Give the keys of a command the names that they are stored by."""
-    # A script does that itself, for each command that it calls: it is told the database.
-    if row.name not in RUN_SCRIPTS:
-        database_keys.enter(database, row, args)
-
-
-def stored_keys(database: int, row: Row, args: list[Any]) -> list[bytes]:
-    """The keys of a command that was given to `enter`, as they are stored."""
-    keys = row.keys_in(args)
-    return [DATABASE_PREFIXES[database] + key for key in keys] if row.name in RUN_SCRIPTS else keys
-
-
-def read_keys(database: int, row: Row, args: list[Any]) -> list[bytes]:
-    """Those that the command may read. Of a script these are all that it is given: what it reads of them only its worker knows."""
-    return stored_keys(database, row, args) if row.name in READ_ONLY or row.name in RUN_SCRIPTS else []
-
-
-def leaving(name: str, encode: Encoder) -> Encoder:
-    """The same for what encodes the reply."""
-    return (lambda result: encode(database_keys.leave(name, result))) if name in database_keys.NAMING_KEYS else encode
+    database_keys.enter(database, row, args)
 
 
 # --- what concerns all keys of a database --------------------------------------------------------------
@@ -124,8 +94,7 @@ async def _flushdb(gateway: Any, database: int, args: list[Any]) -> str:
         except ResponseError as error:
             if error.code != "DATABASES":
                 raise
-    await gateway.lanes.run(flush_steps(gateway.route, database, lambda: Patience.after(RESP_TIMEOUT_S)))
-    await gateway.settled()
+    await gateway.run(flush_steps(gateway.route, database, lambda: Patience.after(RESP_TIMEOUT_S)))
     return "OK"
 
 
@@ -147,6 +116,8 @@ async def _randomkey(gateway: Any, database: int, args: list[Any]) -> bytes | No
 
 async def of_whole(gateway: Any, database: int, args: list[Any]) -> Any:
     """The result of a command that concerns all keys of a database, or of all of them. Raises ShmcacheError."""
+    if args[0] == "SCAN":
+        return await scan(gateway, args)
     steps = OF_ALL_KEYS.get(args[0])
     return await (steps(gateway, database, args) if steps is not None else gateway.ask(*args))
 
@@ -157,12 +128,3 @@ OF_ALL_KEYS: Final[dict[str, Callable[[Any, int, list[Any]], Coroutine[Any, Any,
     "RANDOMKEY": _randomkey,
 }
 """Commands that take several steps where there are several databases."""
-
-
-WHOLE: Final = frozenset({"FLUSHALL", "SWAPDB", *OF_ALL_KEYS})
-"""Commands about whole databases."""
-
-
-def stands_alone(name: str, database: int) -> bool:
-    """Whether a command of a transaction can be no part of a message to the shards."""
-    return name in ("FLUSHALL", "FLUSHDB", "SWAPDB") or (database != 0 and name in OF_ALL_KEYS)

@@ -30,7 +30,7 @@ async def slowlog(client: Connection, args: list[bytes]) -> Any:
 async def _slowlog(gateway: Any, args: list[bytes]) -> Any:
     log: SlowLog = gateway.slowlog
 
-    gateway.fast_paths.count()
+    gateway.hear()
 
     async def told(*, clear: bool = False) -> list[Any]:
         return [entry for shard in await asking.call_workers(gateway, "slow_log", clear=clear) for entry in shard]
@@ -62,7 +62,7 @@ async def memory(client: Connection, args: list[bytes]) -> Any:
             return "OK"
         case "MALLOC-STATS":
             return Verbatim("The data are in shared memory pages: see MEMORY STATS.")
-    return MemoryFigures(await asking.call_workers(gateway, "stats"), gateway.clients.values()).stats()
+    return MemoryFigures(await asking.call_workers(gateway, "stats"), gateway.states().values()).stats()
 
 
 _NOTHING_TO_DO: Final = (
@@ -149,6 +149,7 @@ def _protocol(client: Connection, kind: str) -> Any:
 @answers("MONITOR")
 def monitor(client: Connection, args: list[bytes]) -> Any:
     client.is_monitor = True
+    client.refresh()
     client.gateway.monitors.add(client)
     client.gateway.refresh()
     return "OK"

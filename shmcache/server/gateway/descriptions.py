@@ -71,7 +71,7 @@ def _flags(row: Row, part: Subcommand | None) -> frozenset[str]:
     if row.family == "script":
         return _SCRIPT | (row.flags & {"readonly"})
     movable = {"movablekeys"} if row.numkeys or row.keys_after[0] or row.named[0] else set()
-    return (row.flags & _SHOWN) | movable | ({"noscript"} if row.blocking and not row.keys_after[0] else set())
+    return (row.flags & _SHOWN) | movable | ({"noscript"} if "blocking" in row.flags and not row.keys_after[0] else set())
 
 
 def _positions(row: Row, part: Subcommand | None) -> tuple[int, int, int]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ...limits import LISTED_CLIENTS_MAX
 from ..common.paths import figures_path
 from ..common.stats import process_stats
-from .client_commands import fields_of
+from .client_commands import fields_of, with_states
 
 if TYPE_CHECKING:
     from .gateway import Gateway
@@ -34,7 +34,7 @@ class Figures:
     def look(self) -> None:
         """To be called once a second."""
         gateway = self._gateway
-        gateway.fast_paths.count()
+        gateway.count()
         self._lately.append((gateway.loop.time(), gateway.commands, gateway.bytes_in, gateway.bytes_out))
 
     def rates(self) -> tuple[float, float, float]:
@@ -46,7 +46,7 @@ class Figures:
 
     def _counted(self) -> dict[str, int]:
         gateway = self._gateway
-        gateway.fast_paths.count()
+        gateway.count()
         return {
             "connections": gateway.connections,
             "rejected": gateway.rejected,
@@ -76,11 +76,11 @@ class Figures:
         return {
             "gateway": gateway.settings.number,
             **self._totals(),
-            "waited_us": int(gateway.lanes.waited_s * 1e6),
+            "waited_us": int(gateway.waited_s * 1e6),
             "clients": len(gateway.clients),
             "clients_max": gateway.clients_max,
-            "fast_clients": gateway.fast_paths.clients,
-            "blocked": len(gateway.blocked) + gateway.held_clients,
+            "fast_clients": len(gateway.clients),
+            "blocked": gateway.blocked_clients,
             "process": process_stats(),
             "users_digest": self._users_digest(),
         }
@@ -96,13 +96,11 @@ class Figures:
 
     async def _client_list(self) -> str:
         """The fields of CLIENT LIST as JSON. It is encoded in slices, so that clients are served meanwhile."""
-        self._gateway.fast_paths.look()
         clients, rows = list(self._gateway.clients.values()), []
-        for number, client in enumerate(clients[:LISTED_CLIENTS_MAX], 1):
-            if not client.is_closing:
-                rows.append(json.dumps(fields_of(client)))
-            if number % _CLIENTS_A_TURN == 0:
-                await asyncio.sleep(0)
+        for begin in range(0, min(len(clients), LISTED_CLIENTS_MAX), _CLIENTS_A_TURN):
+            some = clients[begin : min(begin + _CLIENTS_A_TURN, LISTED_CLIENTS_MAX)]
+            rows += [json.dumps(fields_of(*pair)) for pair in with_states(self._gateway, some)]
+            await asyncio.sleep(0)
         count = len(rows) + len(clients[LISTED_CLIENTS_MAX:])
         return f'{{"clients": {count}, "client_list": [{", ".join(rows)}]}}'
 

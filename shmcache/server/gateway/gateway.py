@@ -1,57 +1,68 @@
-"""What the connections of one gateway process share: the map of the instance, the lanes to its shards, clients, figures."""
+"""One gateway process: the port's I/O threads, and the clients, options and figures that Python keeps for them."""
 
 import asyncio
+import socket
 import time
-from collections import deque
-from collections.abc import Callable, Coroutine
-from functools import partial
+from collections.abc import Callable, Coroutine, Iterable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..._engine import Packer
+from ..._engine import EngineError, Port, Retired, TlsContext
 from ...client.exchange import Patience
 from ...client.hub import HubRoute, hub_steps
-from ...client.routes import Attachment, LocalRoute
+from ...client.local import read
+from ...client.loop import LoopChannels
+from ...client.routes import Attachment
 from ...client.session import command_steps
-from ...errors import InstanceNotFound, ShmcacheError, Unavailable
+from ...errors import CommandFailed, InstanceNotFound, ShmcacheError, Unavailable
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,
     RESP_KEEPALIVE_S,
+    RESP_THREADS_MAX,
     RESP_TIMEOUT_S,
-    RESP_TURN_S,
+    RESP_TRACKED_KEYS_MAX,
     RESP_UNREAD_BYTES_MAX,
+    RESP_WORKERS_PER_THREAD,
 )
 from ...protocol.commands import SlotMap
-from ...protocol.scripts import RUN_SCRIPTS
+from ...protocol.doorbell import Doorbell
+from ...protocol.streams import stream_path
 from ...protocol.subcommands import full_name
 from ..common.logs import say_unaccepted
+from ..common.paths import bell_path, ipc_endpoint
 from ..common.role import raise_descriptor_limit
 from ..common.settings import GatewaySettings
-from . import busy, monitoring, pausing, unsent, watching
-from .acl.guard import Guard
-from .blocking import Waiters
+from . import calls, leasing, monitoring, units, unsent
+from .acl.guard import PROTECTED, Guard
+from .arguments import address
+from .busy import Busy
 from .call_stats import CallStats
-from .changes import Changes
-from .demotion import Demotion
-from .fast_path import FastPaths
-from .feed import Feed
+from .connection import Connection, State
 from .figures import Figures
-from .lanes import Lanes
-from .packed import packer_for
+from .pausing import Pause
 from .replies import ERRORS
 from .rows import Row
 from .slowlog import SlowLog
 from .tls import Certificates
+from .topology import GatewayRoute, Topology
 
 if TYPE_CHECKING:
-    from .connection import Connection
     from .failover.node import Node
 
 _HOUSEKEEPING_S: Final = 1.0
+_QUESTIONS: Final = {"call": calls.call, "check": calls.check, "hub": calls.reach_hub}
+
+
+def _keep_alive(own: socket.socket, seconds: int) -> None:
+    """As in Redis, TCP probes a client that is silent for so long, and gives up after three probes."""
+    own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    options = {socket.TCP_KEEPIDLE: seconds, socket.TCP_KEEPINTVL: max(1, seconds // 3), socket.TCP_KEEPCNT: 3}
+    for option, value in options.items():
+        # The kernel takes no more than this.
+        own.setsockopt(socket.IPPROTO_TCP, option, min(value, 32_767))
 
 
 class Gateway:
-    """One process of the RESP port."""
-
     def __init__(self, settings: GatewaySettings, loop: asyncio.AbstractEventLoop, log: Any) -> None:
         self.settings, self.loop, self.log = settings, loop, log
         self.instance: str = settings.instance
@@ -61,304 +72,134 @@ class Gateway:
             from .failover import node
 
             self.node = node.Node(self)
-        self.route = LocalRoute(self.instance, False) if self.node is None else self.node.route
+        self.route = GatewayRoute(self.instance, False) if self.node is None else self.node.route
         self.hub = HubRoute(self.route)
-        self.lanes = Lanes(self.route, loop, self._delivered, self._abandon_waiting, log)
-        self.publishing = Lanes(self.hub, loop, self._delivered, self._abandon_waiting, log)
-        """Messages of many clients go to the hub together, too."""
-        self.feed = Feed(self)
+        self._channels = LoopChannels(speaks_for_many=True)
+        self._tasks: set[asyncio.Task[None]] = set()
         self.clients: dict[int, Connection] = {}
         self.guard = Guard(settings, self.clients, log)
         self.certificates = Certificates(settings.tls, log) if settings.tls else None
-        self.touched: set[Connection] = set()
         self.monitors: set[Connection] = set()
-        self.is_careful = False
-        self._paused_until = 0.0
+        self.blocked: dict[int, Callable[[bool], object]] = {}
+        """How to wake the clients that wait in Python, by their ids; the argument asks for an error."""
+        self.pause, self.busy = Pause(self), Busy(self)
         self.clients_possible = max(1, raise_descriptor_limit() - RESP_DESCRIPTORS_KEPT)
         """With the descriptors that this process may have."""
-        self.clients_max: int = min(settings.clients_max, self.clients_possible)
-        if self.clients_max < settings.clients_max:
-            log.warning(
-                "the file descriptor limit (ulimit -n) allows fewer clients than --resp-clients", clients=self.clients_max, wanted=settings.clients_max
-            )
-        self.fast_paths = FastPaths(self)
+        self.clients_max: int = settings.clients_max
         self.timeout_s: int = settings.timeout_s
-        self.output_bytes_max: int = settings.output_bytes
-        self.limit_unsent(unsent.AT_START)
+        self.unsent_limits = unsent.AT_START
         self.keepalive_s = RESP_KEEPALIVE_S
         self.unread_bytes_max = RESP_UNREAD_BYTES_MAX
+        self.tracked_keys_max: int = RESP_TRACKED_KEYS_MAX
         self.slots = SlotMap((), ())
-        self._lately: Attachment | None = None
-        self._looked_at = -1.0
-        self.packer: Packer | None = None
-        """Packs requests by `slots`."""
         self.options: dict[str, str] = {}
         """Redis' options that mean nothing here but were set, to be read back."""
+        self.is_unlimited = False
+        """`maxmemory` was set to 0: there is a limit all the same, that of the start."""
         self.started = time.time()
         self.commands = self.connections = self.rejected = self.bytes_in = self.bytes_out = 0
+        self.frames = self.frame_commands = 0
+        self.waited_s = 0.0
+        """For the workers' replies, all frames together."""
         self.unread = 0
         """Clients that were closed because they did not read."""
         self.errors = ERRORS
-        self.calls = CallStats()
-        self.figures = Figures(self)
-        self.slowlog = SlowLog()
-        self.lanes.slow = self.slowlog.note_message
-        self.lanes.busy_s, self.lanes.busy_changed = busy.THRESHOLD_MS / 1000, self.refresh
-        self.lanes.others_wait_since = self.fast_paths.waits_since
-        self.lanes.has_script_since = partial(busy.has_script_since, self)
-        self.note_slower_than(self.slowlog.threshold_us)
-        self.figures.look()
-        self._turn_ends = 0.0
-        self._later: deque[Callable[[], None]] = deque()
-        self._next_id = (settings.number << 48) + 1
-        self._paused_all = False
-        self.held_clients = 0
-        """Clients with a command that waits for the end of a pause."""
-        self.readers: set[tuple[str, bytes]] = set()
-        """What a pause of writes lets pass (`pausing.may_write`)."""
-        self._released: asyncio.Future[None] | None = None
-        self.is_unlimited = False
-        """`maxmemory` was set to 0: there is a limit all the same, that of the start."""
         self.base: dict[str, int] = {}
         """Counters of the workers at the last CONFIG RESETSTAT."""
-        self.blocked: dict[int, Any] = {}
-        """Clients that wait for a key, by their ids, and how to wake them."""
-        self.changes = Changes(self)
-        self.waiters = Waiters(self)
-        self.demotion = Demotion(self)
-        self.lanes.settle = self.settle
-        self.lanes.reroute = None if self.node is None else self.node.reroute
-        self.tracking: Any = None
-        """Who is told of keys that are changed (`tracking.Table`)."""
+        self.calls, self.figures, self.slowlog = CallStats(), Figures(self), SlowLog()
+        self._next_id = (settings.number << 48) + 1
+        self._configured: Any = None
+        self._doorbells: list[Doorbell] = []
+        self.topology = Topology(self)
 
-    # --- the map ------------------------------------------------------------------------------------
+    def start_port(self, shards: int) -> None:
+        settings = self.settings
+        threads = max(1, min(RESP_THREADS_MAX, shards // RESP_WORKERS_PER_THREAD // settings.processes))
+        # Each thread has a channel to each worker. Python has another, and each write log.
+        self.clients_possible = max(1, self.clients_possible - (threads + 2) * shards - 5 * threads)
+        if self.clients_possible < self.clients_max:
+            text = "the file descriptor limit (ulimit -n) allows fewer clients than --resp-clients"
+            self.log.warning(text, clients=self.clients_possible, wanted=self.clients_max)
+            self.clients_max = self.clients_possible
+        names = [f"gateway{settings.number}" + (f"t{thread}" if thread else "") for thread in range(threads)]
+        self._doorbells = [Doorbell(bell_path(settings.folder, self.instance, name), settings.gid) for name in names]
+        hub = stream_path(ipc_endpoint(Path(settings.folder), self.instance, "channels"))
+        self.port = Port([(name, bell.fileno()) for name, bell in zip(names, self._doorbells, strict=True)], hub)
+        self.loop.add_reader(self.port.fileno(), self.hear)
+        self.figures.look()
+        self.refresh()
+        if self.node is not None:
+            self.node.start()
+
+    # --- the instance -------------------------------------------------------------------------------
     def attachment(self, *, regions_gone: bool = False) -> Attachment | None:
         """The mapping as it is now; None while the instance is not there."""
-        route = self.route
-        attachment = route.attachment
-        if regions_gone or attachment is None or attachment.directory.version != attachment.version:
-            try:
-                attachment = route.attach(regions_gone=regions_gone)
-            except (InstanceNotFound, Unavailable):
-                return None
-        slots = route.write_slots
-        if slots is not self.slots:
-            self.slots, self.packer = slots, packer_for(slots)
-            self.refresh()
+        try:
+            attachment = self.route.attach(regions_gone=regions_gone)
+        except (InstanceNotFound, Unavailable):
+            return None
+        self.slots = self.route.write_slots
         return attachment
 
-    def attachment_lately(self, now: float) -> Attachment | None:
-        """The mapping as it was in this millisecond of the loop's clock: a worker tells if it is not the one that is meant, and so does a reader."""
-        if now != self._looked_at:
-            self._looked_at = now
-            self._lately = self.attachment()
-        return self._lately
+    def keep_up(self) -> None:
+        """Act on changes of users, role and directory."""
+        self.guard.keep_up()
+        if self.node is not None:
+            self.node.look()
+        self.refresh()
 
-    @property
-    def is_late(self) -> bool:
-        """Whether those who have much to do have had their time in this turn of the loop: each may finish its step, then it is the others' turn."""
-        now = time.monotonic()
-        if not self._turn_ends:
-            self._turn_ends = now + RESP_TURN_S
-            self.loop.call_soon(self._end_turn)
-        return now >= self._turn_ends
+    def refresh(self) -> None:
+        """Tell the port of any change that concerns all connections."""
+        checks_all = bool(self.monitors) or self.pause.is_on or self.slowlog.threshold_us == 0 or self.busy.is_on
+        checks_all |= self.node is not None and self.node.is_changing
+        most = self.settings.output_bytes
+        limits = (self.unsent_limits[kind] for kind in ("normal", "pubsub"))
+        output = [(min(hard or most, most), soft, seconds) for hard, soft, seconds in limits]
+        sizes = self.unread_bytes_max, self.timeout_s, self.slowlog.threshold_us, self.tracked_keys_max
+        if (options := (checks_all, bool(self.monitors), self.node is not None, output, *sizes)) != self._configured:
+            self._configured = options
+            self.port.configure(*options)
+        self.topology.publish()
 
-    def _end_turn(self) -> None:
-        self._turn_ends = 0.0
+    async def run(self, steps: Any) -> Any:
+        """Drive an exchange of the client package."""
+        return await self._channels.run(steps)
 
-    def in_turn(self, step: Callable[[], None]) -> None:
-        """Take a step that costs some time: now, or behind others in a later turn of the loop, if thousands of clients want the same at once."""
-        if self._later or self.is_late:
-            if not self._later:
-                self.loop.call_soon(self._go_on)
-            self._later.append(step)
-        else:
-            step()
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
-    def _go_on(self) -> None:
-        while self._later:
-            self._later.popleft()()
-            if self._later and self.is_late:
-                self.loop.call_soon(self._go_on)
-                return
+    async def ask(self, *args: Any) -> Any:
+        """The result of one command to the shards. It waits for an instance that restarts. Raises ShmcacheError."""
+        return await self.run(command_steps(self.route, args, Patience.after(RESP_TIMEOUT_S), by_shard=True))
 
-    def command_steps(self, args: Any) -> Coroutine[Any, Any, Any]:
-        """One command as a client of its own would ask it, also while the instance is not there."""
-        steps = command_steps(self.route, args, Patience.after(RESP_TIMEOUT_S), by_shard=True)
-        return self.lanes.run_script(steps) if args[0] in RUN_SCRIPTS else self.lanes.run(steps)
+    async def run_script(self, args: list[Any]) -> Any:
+        """The same for a command that may be a script: other clients are told if it takes long."""
+        with self.busy.watching():
+            return await self.ask(*args)
+
+    def read(self, args: list[Any]) -> Any:
+        """The result of a command from shared memory; None if the workers must be asked. Raises ShmcacheError."""
+        begun, attachment = time.perf_counter_ns(), self.attachment()
+        try:
+            result = None if attachment is None else read(attachment, args)
+        except EngineError as error:
+            self.attachment(regions_gone=isinstance(error, Retired))
+            return None
+        if result is not None:
+            self.calls.note(args[0], time.perf_counter_ns() - begun, failed=False)
+        return result
 
     def has_databases(self) -> bool:
         """Whether others than 0 may have keys."""
         attachment = self.attachment()
         return attachment is None or attachment.reader.has_databases
 
-    async def ask(self, *args: Any) -> Any:
-        """The result of one command to the shards. Raises ShmcacheError."""
-        found = await self.command_steps(args)
-        await self.settled()
-        return found
-
-    async def settled(self) -> None:
-        """Return when `settle` is done."""
-        if (served := self.settle()) is not None:
-            await asyncio.shield(served)
-
-    def settle(self) -> asyncio.Future[None] | None:
-        """Something may have been written, and nobody was told so far. Those who track it hear of it now; the future is done when those who waited for it have it."""
-        if not self.changes.is_needed:
-            return None
-        self.changes.drain()
-        return self.waiters.served()
-
-    def is_full(self) -> bool:
-        """Whether all shards are over their memory limits, and have nothing to evict."""
-        attachment = self.attachment_lately(self.loop.time())
-        return attachment is not None and attachment.reader.is_full
-
     async def ask_hub(self, request: Any) -> list[Any]:
         """Results of one request to the hub. Raises ShmcacheError."""
-        found: list[Any] = await self.lanes.run(hub_steps(self.hub, request, Patience.after(RESP_TIMEOUT_S)))
-        return found
-
-    def _delivered(self) -> None:
-        while self.touched:
-            self.touched.pop().deliver()
-        self.tracking.tell_answered()
-
-    def _abandon_waiting(self) -> None:
-        """Some replies will not come: which, is not known. Those who wait for any find their connection closed, and may begin anew."""
-        for client in list(self.clients.values()):
-            if client.pending:
-                client.transport.abort()
-
-    # --- clients ------------------------------------------------------------------------------------
-    def admit(self, connection: "Connection") -> bool:
-        """Take a new client, if there is a place for it."""
-        if len(self.clients) >= self.clients_max:
-            self.rejected += 1
-            say_unaccepted(f"{self.clients_max} clients are connected to this gateway (--resp-clients, CONFIG SET maxclients)")
-            return False
-        self.connections += 1
-        connection.id, connection.side = self._next_id, self._next_id & 1
-        self._next_id += 1
-        self.clients[connection.id] = connection
-        return True
-
-    def limit_unsent(self, limits: unsent.Limits) -> None:
-        """Replies and messages that may wait for a client; `--resp-output` holds in any case."""
-        self.unsent_limits = limits
-        numbers = (number for limit in limits.values() for number in limit[:2] if number)
-        self.unsent_bytes_low = min(self.output_bytes_max, *numbers)
-
-    def forget(self, connection: "Connection") -> None:
-        self.clients.pop(connection.id, None)
-        self.fast_paths.forget(connection)
-        self.tracking.leave(connection)
-        watching.forget(connection)
-        if self.node is not None:
-            self.node.forget(connection)
-        if connection in self.monitors:
-            self.monitors.discard(connection)
-            self.refresh()
-
-    def refresh(self) -> None:
-        """After any change of what concerns all connections."""
-        self.is_careful = bool(self.monitors) or self.is_paused or self.slowlog.threshold_us == 0 or self.is_busy
-        self.is_careful |= self.node is not None and self.node.is_changing
-        if self.is_careful:
-            self.fast_paths.clear()
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether clients are told that a script runs."""
-        return self.lanes.is_busy
-
-    def note_slower_than(self, threshold_us: int) -> None:
-        """Microseconds from which on the slow log has a command; negative: none."""
-        self.slowlog.threshold_us = threshold_us
-        self.lanes.slow_s = threshold_us / 1e6 if threshold_us >= 0 else float("inf")
-        self.refresh()
-
-    def note(self, connection: "Connection", row: Row, args: list[Any]) -> None:
-        """A command is about to be carried out while somebody wants to know of all of them."""
-        if self.monitors and "nomonitor" not in row.flags:
-            monitoring.show(self, connection.database, connection.peer, args, connection)
-        if not self.slowlog.threshold_us and (row.local or row.handler is not None) and row.name != "SLOWLOG":
-            self.slowlog.note(0.0, args, connection.peer, connection.name)
-
-    def refuses(self, row: Row, args: list[Any], error: ShmcacheError) -> ShmcacheError:
-        """Count a command that is answered by an error without being carried out; the error."""
-        self.calls.reject(full_name(row.name, args))
-        return error
-
-    # --- CLIENT PAUSE -------------------------------------------------------------------------------
-    def pause(self, seconds: float, everything: bool) -> None:
-        """Hold back all commands, or those that write."""
-        self._paused_until = max(self._paused_until, self.loop.time() + seconds)
-        self._paused_all = everything or (self._paused_all and self.is_careful)
-        if self._released is None or self._released.done():
-            self._released = self.loop.create_future()
-        self.refresh()
-        self.loop.call_later(seconds, self._maybe_release)
-
-    def _maybe_release(self) -> None:
-        left = self._paused_until - self.loop.time()
-        if left <= 0:
-            self.unpause()
-        else:
-            # The loop's clock goes in milliseconds: it may wake a moment early. Or the pause was made longer.
-            self.loop.call_later(left + 0.001, self._maybe_release)
-
-    def unpause(self) -> None:
-        self._paused_until = 0.0
-        self._paused_all = False
-        self.readers.clear()
-        if self._released is not None and not self._released.done():
-            self._released.set_result(None)
-        self.refresh()
-
-    def holds(self, connection: "Connection", row: Row, args: list[bytes]) -> bool:
-        """Whether this command has to wait for the end of a pause. One that is refused anyway is refused at once."""
-        if not self._paused_until or self.loop.time() >= self._paused_until or not row.takes(args):
-            return False
-        if row.name in ("CLIENT", "SHUTDOWN", "QUIT"):
-            return False
-        if self._paused_all:
-            return True
-        if row.name == "EXEC" and connection.transaction is not None:
-            return any(pausing.may_write(one.row, one.args, self.readers) for one in connection.transaction.commands)
-        return pausing.may_write(row, args, self.readers)
-
-    @property
-    def is_paused(self) -> bool:
-        return self._paused_until > self.loop.time()
-
-    async def writes_allowed(self) -> None:
-        """Wait for the end of a pause, if there is one."""
-        while self.is_paused:
-            await self.wait_released()
-
-    async def wait_as_blocked(self, row: Row, args: list[Any]) -> None:
-        """As `wait_released`, for a client whose command is held back; no longer than until it turns out that this is not to be."""
-        if not self._paused_all and await pausing.finds_reader(self, row, args):
-            return
-        self.held_clients += 1
-        try:
-            await self.wait_released()
-        finally:
-            self.held_clients -= 1
-
-    async def wait_released(self) -> None:
-        assert self._released is not None
-        await asyncio.shield(self._released)
-
-    def unblock(self, connection: "Connection", with_error: bool) -> int:
-        """End the waiting of a client that is in a blocking command; how many there were."""
-        wake = self.blocked.pop(connection.id, None)
-        if wake is None:
-            return 0
-        wake(with_error)
-        return 1
+        return list(await self.run(hub_steps(self.hub, request, Patience.after(RESP_TIMEOUT_S))))
 
     async def totals(self) -> dict[str, int]:
         """Counters of all workers, added up."""
@@ -367,41 +208,145 @@ class Gateway:
         shards = await call_workers(self, "stats")
         return {name: sum(shard.get(name, 0) for shard in shards) for name in ("hits", "misses", "expired", "evicted")}
 
-    # --- housekeeping -------------------------------------------------------------------------------
+    # --- clients ------------------------------------------------------------------------------------
+    def admit(self, own: socket.socket, tls: TlsContext | None) -> None:
+        """Give a new client to the port, or close it. Raises OSError, EngineError."""
+        local = address(own.getsockname())
+        # A client of a Unix socket has no name.
+        peer = local if own.family == socket.AF_UNIX else address(own.getpeername())
+        if own.family != socket.AF_UNIX:
+            own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self.keepalive_s:
+                _keep_alive(own, self.keepalive_s)
+        if self.node is not None:
+            self.node.look()
+        if len(self.clients) >= self.clients_max:
+            self.hear()
+        client, refusal = Connection(self, self._next_id, peer, local, own.fileno()), b""
+        self._next_id += 1
+        if len(self.clients) >= self.clients_max:
+            self.rejected += 1
+            refusal = b"-ERR max number of clients reached\r\n"
+            options = "--resp-clients, CONFIG SET maxclients"
+            say_unaccepted(f"{self.clients_max} clients are connected to this gateway ({options})")
+        elif not self.guard.welcome(client):
+            refusal = PROTECTED
+        session = self.guard.needs_login(client), self.guard.rights(client)
+        self.port.add(client.id, own.detach(), tls, *session, refusal)
+        if not refusal:
+            self.connections += 1
+            self.clients[client.id] = client
+
+    def states(self, ids: Iterable[int] | None = None) -> dict[int, State]:
+        """Of these clients, or of all, as far as the port still has them."""
+        rows = self.port.states(list(self.clients if ids is None else ids))
+        return {first[0]: State(*first, *second) for first, second in rows}
+
+    def count(self) -> None:
+        """Add what the port has done to the counters."""
+        for (commands, received, sent, frames, frame_commands), waited_s, errors, called in self.port.take_counts():
+            self.commands += commands
+            self.bytes_in += received
+            self.bytes_out += sent
+            self.frames += frames
+            self.frame_commands += frame_commands
+            self.waited_s += waited_s
+            self.calls.add(called)
+            for code, count in errors.items():
+                self.errors.note(code, count)
+
+    @property
+    def blocked_clients(self) -> int:
+        return self.port.gauges()[3] + len(self.blocked) + self.pause.held_clients
+
+    def unblock(self, client: Connection, with_error: bool) -> int:
+        """End the wait of a client that is in a blocking command. Returns how many there were."""
+        if (wake := self.blocked.pop(client.id, None)) is None:
+            return int(self.port.unpark(client.id, with_error))
+        wake(with_error)
+        return 1
+
+    def refuses(self, row: Row, args: list[Any], error: ShmcacheError) -> ShmcacheError:
+        """Count a command that is answered by an error without being executed."""
+        self.calls.reject(full_name(row.name, args))
+        return error
+
+    # --- the port's events --------------------------------------------------------------------------
+    def hear(self) -> None:
+        for name, *fields in self.port.take_events():
+            if name == "stale":
+                self.keep_up()
+                self.topology.connect()
+            elif name == "late":
+                self.busy.look()
+            elif name == "called":
+                monitoring.show(self, fields[0], "lua", fields[1])
+            elif name == "slow":
+                took_s, ago_s, number, senders = fields
+                whose = [(count, self.clients.get(id_)) for count, id_ in senders]
+                self.slowlog.note_message(took_s, number, whose, ago_s)
+            elif (client := self.clients.get(fields[0])) is None:
+                continue
+            elif name == "closed":
+                self._forget(client, fields[1])
+            elif name == "hung_up":
+                client.has_hung_up = True
+                # It must not be served an element, and may send a held write again on another connection.
+                if client.id in self.blocked or (self.node is not None and self.node.is_holding(client)):
+                    self._forget(client, "")
+                    client.abort()
+            else:
+                client.task = self.start(self._answer(client, name, fields[1:]))
+
+    async def _answer(self, client: Connection, name: str, fields: list[Any]) -> None:
+        try:
+            if name == "units":
+                return self.port.finish(client.id, await units.execute(client, fields[0]))
+            client.database, args, client.queued, client.is_in_exec = fields
+            self.port.answer(client.id, await _QUESTIONS[name](client, args))
+        except Exception:
+            self.log.exception("a command failed", client=client.peer)
+            reply = client.encode(CommandFailed("ERR", "internal error; see the server's log"))
+            if name == "units":
+                return self.port.finish(client.id, [(False, reply)] * len(fields[0]))
+            self.port.answer(client.id, reply)
+
+    def _forget(self, client: Connection, complaint: str) -> None:
+        del self.clients[client.id]
+        client.is_closing = client.is_closed = True
+        if complaint:
+            self.unread += complaint.startswith("it does not read")
+            self.log.warning(f"client closed: {complaint}", client=client.peer)
+        if client.task is not None:
+            client.task.cancel()
+        leasing.leave_all(client)
+        if self.node is not None:
+            self.node.forget(client)
+        if client in self.monitors:
+            self.monitors.discard(client)
+            self.refresh()
+
     async def housekeeping(self) -> None:
-        """Once a second: users, idle connections, figures, certificates."""
+        """Once a second: figures, users, channels, certificates."""
         while True:
             await asyncio.sleep(_HOUSEKEEPING_S)
-            now = self.loop.time()
             self.figures.look()
-            # Clients that only listen or wait bring no packet to notice it by.
-            self.guard.keep_up()
+            # Clients that only listen or wait bring no packet to notice a change by.
+            self.keep_up()
+            self.topology.connect()
             if self.certificates is not None:
                 self.certificates.review()
-            if not self.timeout_s:
-                continue
-            self.fast_paths.look()
-            for connection in list(self.clients.values()):
-                exempt = (connection.subscriber is not None and connection.subscriber.count) or connection.is_monitor or connection.busy or connection.pending
-                if now - connection.heard <= self.timeout_s or exempt:
-                    continue
-                if connection.path is not None:
-                    # It may wait for a reply there. If not, it is back at the next look.
-                    connection.path.remove(connection.id)
-                else:
-                    connection.transport.close()
 
     def close(self) -> None:
-        for connection in list(self.clients.values()):
-            connection.transport.abort()
+        self.loop.remove_reader(self.port.fileno())
+        self.port.stop()
+        for task in self._tasks:
+            task.cancel()
         if self.node is not None:
             self.node.close()
-        self.fast_paths.close()
+        for doorbell in self._doorbells:
+            doorbell.close()
         self.figures.close()
-        self.waiters.close()
-        self.changes.close()
-        self.lanes.close()
-        self.publishing.close()
-        self.feed.close()
+        self._channels.close()
         self.guard.close()
         self.route.detach()

@@ -42,7 +42,7 @@ async def info(client: Connection, args: list[bytes]) -> Any:
     by_default = not asked or "default" in asked
     chosen = [name for name in SECTIONS if asked & _ALL or name in asked or (by_default and name not in _NOT_BY_DEFAULT)]
     gateway = client.gateway
-    gateway.fast_paths.count()
+    gateway.count()
     shards = await asking.call_workers(gateway, "stats") if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
     text = []
     for name in chosen:
@@ -93,26 +93,27 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
 
 
 def _clients(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    others = client.gateway.clients.values()
+    gateway = client.gateway
+    others = gateway.states().values()
     return {
         "connected_clients": len(others),
         "cluster_connections": 0,
         "maxclients": client.gateway.clients_max,
-        "client_recent_max_input_buffer": max((other.requests.waiting_bytes for other in others), default=0),
-        "client_recent_max_output_buffer": max((other.transport.get_write_buffer_size() for other in others), default=0),
-        "blocked_clients": len(client.gateway.blocked) + client.gateway.held_clients + (client.gateway.node.held_clients if client.gateway.node else 0),
-        "tracking_clients": len(client.gateway.tracking.clients),
-        "pubsub_clients": sum(other.subscriber is not None and other.subscriber.total > 0 for other in others),
+        "client_recent_max_input_buffer": max((other.input_bytes for other in others), default=0),
+        "client_recent_max_output_buffer": max((other.output_bytes for other in others), default=0),
+        "blocked_clients": gateway.blocked_clients + (client.gateway.node.held_clients if client.gateway.node else 0),
+        "tracking_clients": sum(other.tracking is not None for other in others),
+        "pubsub_clients": sum(any(other.topics) for other in others),
         "watching_clients": sum(bool(other.watched) for other in others),
         "clients_in_timeout_table": 0,
-        "total_watched_keys": len({key for other in others for key in other.watched or ()}),
-        "total_blocking_keys": client.gateway.waiters.keys,
+        "total_watched_keys": len({key for other in others for key in other.watched}),
+        "total_blocking_keys": len({key for other in others for key in other.awaited or ()}),
         "total_blocking_keys_on_nokey": 0,
     }
 
 
 def _memory(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    found = MemoryFigures(shards, client.gateway.clients.values()).info()
+    found = MemoryFigures(shards, client.gateway.states().values()).info()
     fields: dict[str, Any] = {}
     for name, value in found.items():
         fields[name] = value
@@ -226,9 +227,7 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "active_defrag_key_misses": 0,
         "total_active_defrag_time": 0,
         "current_active_defrag_time": 0,
-        "tracking_total_keys": gateway.tracking.keys,
-        "tracking_total_items": gateway.tracking.items,
-        "tracking_total_prefixes": gateway.tracking.prefixes,
+        **dict(zip(("tracking_total_keys", "tracking_total_items", "tracking_total_prefixes"), gateway.port.gauges(), strict=False)),
         "unexpected_error_replies": 0,
         "total_error_replies": sum(gateway.errors.values()),
         "dump_payload_sanitizations": 0,
@@ -238,9 +237,9 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "io_threaded_writes_processed": 0,
         "reply_buffer_shrinks": 0,
         "reply_buffer_expands": 0,
-        "worker_batches": gateway.lanes.batches,
-        "worker_commands": gateway.lanes.commands,
-        "waited_us": int(gateway.lanes.waited_s * 1e6),
+        "worker_batches": gateway.frames,
+        "worker_commands": gateway.frame_commands,
+        "waited_us": int(gateway.waited_s * 1e6),
     }
 
 

@@ -1,4 +1,4 @@
-"""Leases of Redis connections: waits go beside the lanes, and a connection's leases end with it (docs/internals/leases.md)."""
+"""Leases of Redis connections: their waits, and their end with the connection (docs/internals/leases.md)."""
 
 import asyncio
 import contextlib
@@ -8,42 +8,33 @@ from ...client.exchange import Patience
 from ...client.session import command_steps, pipeline_steps
 from ...errors import ResponseError, ShmcacheError
 from ...limits import RESP_LEASES_MAX, RESP_TIMEOUT_S
-from ...protocol.databases import bare
 from ...protocol.numbers import integer
 from ...protocol.waits import wait_ms
-from .replies import Encoder
 
 NAMES: Final = frozenset({"LEASE", "FILL", "LEAVE"})
 
 
-def noting(client: Any, args: list[Any], encode: Encoder) -> Encoder:
-    """An encoder for one of NAMES that also keeps the connection's tokens up to date."""
-
-    def note(result: Any) -> bytes:
-        tokens = client.tokens
-        if args[0] != "LEASE":
-            if not isinstance(result, Exception):
-                tokens.pop((args[1], integer(args[2])), None)
-        elif _is_granted(result) and (len(args) == 4 or args[4].upper() != b"RENEW"):
-            tokens[args[1], result[1]] = None
-            if len(tokens) > RESP_LEASES_MAX:
-                del tokens[next(iter(tokens))]
-            if client.transport.is_closing():
-                leave_all(client)
-        return encode(result)
-
-    return note
+def note(client: Any, args: list[Any], result: Any) -> None:
+    """Keep the connection's tokens up to date after one of NAMES."""
+    tokens = client.tokens
+    if args[0] != "LEASE":
+        if not isinstance(result, Exception):
+            tokens.pop((args[1], integer(args[2])), None)
+    elif _is_granted(result) and (len(args) == 4 or args[4].upper() != b"RENEW"):
+        tokens[args[1], result[1]] = None
+        if len(tokens) > RESP_LEASES_MAX:
+            del tokens[next(iter(tokens))]
 
 
 def leave_all(client: Any) -> None:
     """End the leases of a connection that has closed."""
     if client.tokens:
-        client.gateway.lanes.start(_send(client.gateway, [("LEAVE", *lease) for lease in client.tokens]))
+        client.gateway.start(_send(client.gateway, [("LEAVE", *lease) for lease in client.tokens]))
         client.tokens.clear()
 
 
 async def wait(client: Any, args: list[Any]) -> Any:
-    """The result of a command with WAIT, or its error."""
+    """The result of LEASE or a command with WAIT, or its error."""
     gateway = client.gateway
     outcome: asyncio.Future[Any] = gateway.loop.create_future()
     is_answered = False
@@ -54,12 +45,11 @@ async def wait(client: Any, args: list[Any]) -> Any:
             return
         patience = Patience.after(RESP_TIMEOUT_S + wait_ms([args]) / 1000)
         try:
-            result = await gateway.lanes.run(command_steps(gateway.route, args, patience, by_shard=True))
-            await gateway.settled()
+            result = await gateway.run(command_steps(gateway.route, args, patience, by_shard=True))
         except ShmcacheError as error:
             result = error
         is_answered = True
-        if not outcome.done() and not client.transport.is_closing():
+        if not outcome.done() and not client.is_closed:
             outcome.set_result(result)
         elif result == "OK":
             await _send(gateway, [("DELEX", args[1], "IFEQ", args[2])])
@@ -72,16 +62,18 @@ async def wait(client: Any, args: list[Any]) -> Any:
             outcome.set_result(ResponseError("UNBLOCKED", "client unblocked via CLIENT UNBLOCK") if with_error else nothing)
 
     # A task of its own: it gives back what is granted after the client has gone.
-    gateway.lanes.start(ask())
-    client.awaited = frozenset({bare(args[1])})
-    gateway.blocked[client.id] = unblock
+    gateway.start(ask())
+    if client.has_hung_up:
+        client.abort()
+    if wait_ms([args]):
+        gateway.blocked[client.id] = unblock
     try:
         return await outcome
     finally:
         outcome.cancel()
         gateway.blocked.pop(client.id, None)
         if not is_answered:
-            gateway.lanes.start(_send(gateway, [("LEAVE", args[1], 0, "HOLDER", args[2])]))
+            gateway.start(_send(gateway, [("LEAVE", args[1], 0, "HOLDER", args[2])]))
 
 
 def _is_granted(result: Any) -> bool:
@@ -91,4 +83,4 @@ def _is_granted(result: Any) -> bool:
 async def _send(gateway: Any, commands: list[Any]) -> None:
     # If this fails, leases and locks end by their time.
     with contextlib.suppress(ShmcacheError):
-        await gateway.lanes.run(pipeline_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S), by_shard=True))
+        await gateway.run(pipeline_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S), by_shard=True))

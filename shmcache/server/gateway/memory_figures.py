@@ -7,22 +7,21 @@ that was taken from /dev/shm for both. The write logs are the replication backlo
 from collections.abc import Iterable
 from typing import Any, Final
 
-from .connection import Connection
+from .connection import State
 
 _CONNECTION_BYTES: Final = 6_000
 """Of a connection that holds nothing. Measured."""
 
 
-def held_bytes(client: Connection) -> tuple[int, int]:
-    """What a connection holds of a transaction, and in all."""
-    queued = client.transaction.size_bytes if client.transaction else 0
-    return queued, _CONNECTION_BYTES + queued + client.requests.waiting_bytes + client.transport.get_write_buffer_size()
+def held_bytes(state: State) -> int:
+    """What a connection holds in all."""
+    return _CONNECTION_BYTES + state.queued_bytes + state.input_bytes + state.output_bytes
 
 
 class MemoryFigures:
     """Of all shards together."""
 
-    def __init__(self, shards: list[dict[str, Any]], clients: Iterable[Connection]) -> None:
+    def __init__(self, shards: list[dict[str, Any]], clients: Iterable[State]) -> None:
         """`shards`: what each worker answers to `stats`."""
 
         def total(name: str) -> int:
@@ -31,7 +30,7 @@ class MemoryFigures:
         def most(name: str) -> int:
             return max((shard.get("scripts", {}).get(name, 0) for shard in shards), default=0)
 
-        self.clients = sum(held_bytes(client)[1] for client in clients)
+        self.clients = sum(map(held_bytes, clients))
         self.keys, self.used, self.limit = total("keys"), total("used_bytes"), total("memory_bytes")
         self.peak = max(self.used, total("peak_bytes"))
         self.dataset, self.index, self.backlog = total("heap_used_bytes"), total("index_bytes"), total("log_bytes")

@@ -6,15 +6,13 @@ Others may write a key meanwhile: it is deleted here only if it is still what wa
 import asyncio
 from typing import Any, Final
 
-from ...client.transactions import divide
 from ...errors import CommandFailed, ResponseError
 from ...limits import MIGRATE_TIMEOUT_MS, MIGRATE_TRIES_MAX, RESP_INLINE_BYTES_MAX
 from ...protocol.databases import bare
-from . import watching
+from . import units
 from .arguments import integer, syntax, word
 from .connection import Connection
 from .rows import ROWS, answers
-from .transactions import run_divided
 
 _OPTIONS: Final = dict(ROWS["MIGRATE"].keys_after[1])
 """With the number of their arguments."""
@@ -72,7 +70,7 @@ async def migrate(client: Connection, args: list[bytes]) -> Any:
         found[name] = args[at + 1 : at + 1 + _OPTIONS[name]]
         at += 1 + _OPTIONS[name]
     gateway = client.gateway
-    if not any(await watching.stamps(gateway, keys)):
+    if not any([await gateway.ask("KEYSTAMP", key) for key in keys]):
         return "NOKEY"
     target = _Target(timeout_ms if timeout_ms > 0 else MIGRATE_TIMEOUT_MS)
     try:
@@ -83,7 +81,7 @@ async def migrate(client: Connection, args: list[bytes]) -> Any:
         error: CommandFailed | None = None
         for key in keys:
             try:
-                await _send(gateway, target, key, copy="COPY" in found, replace="REPLACE" in found)
+                await _send(client, target, key, copy="COPY" in found, replace="REPLACE" in found)
             except CommandFailed as refused:
                 # The others go all the same.
                 error = error or refused
@@ -94,9 +92,10 @@ async def migrate(client: Connection, args: list[bytes]) -> Any:
     return "OK"
 
 
-async def _send(gateway: Any, target: _Target, key: bytes, *, copy: bool, replace: bool) -> None:
+async def _send(client: Connection, target: _Target, key: bytes, *, copy: bool, replace: bool) -> None:
+    gateway = client.gateway
     for _ in range(MIGRATE_TRIES_MAX):
-        (stamp,) = await watching.stamps(gateway, [key])
+        stamp = await gateway.ask("KEYSTAMP", key)
         left_ms, payload = await gateway.ask("PTTL", key), await gateway.ask("DUMP", key)
         if payload is None or left_ms == -2:
             return
@@ -104,8 +103,8 @@ async def _send(gateway: Any, target: _Target, key: bytes, *, copy: bool, replac
         if copy:
             return
         commands: list[list[Any]] = [["CHECKSTAMP", key, stamp], ["DEL", key]]
-        results = await run_divided(gateway, commands, divide(commands, gateway.slots, by_shard=True))
-        if not watching.is_conflict(results[0]):
+        results = await units.transaction(client, commands)
+        if not units.is_conflict(results[0]):
             for result in results:
                 if isinstance(result, Exception):
                     raise result

@@ -3,10 +3,6 @@
 import time
 from typing import Any, Final
 
-from ...protocol.databases import bare
-from ...protocol.scripts import is_told
-from .replies import Encoder
-
 
 def show(gateway: Any, database: int, source: str, args: list[Any], giver: Any = None) -> None:
     """Tell of a command. `source`: an address, or `lua`; `giver`: the connection that gave it, which is not told."""
@@ -17,22 +13,6 @@ def show(gateway: Any, database: int, source: str, args: list[Any], giver: Any =
     line = f"+{time.time():.6f} [{database} {source}] {words}\r\n".encode("latin-1", "replace")
     for monitor in told:
         monitor.push_data(line)
-
-
-def showing(gateway: Any, args: list[Any], encode: Encoder) -> Encoder:
-    """`encode` for the result of a command as it was sent to a shard: what its script called is shown first, if the worker was asked for it."""
-    return (lambda result: encode(without_calls(gateway, args, result))) if is_told(args) else encode
-
-
-def without_calls(gateway: Any, args: list[Any], result: Any) -> Any:
-    """The result itself; what the script called is shown."""
-    if not is_told(args) or type(result) is not list:
-        # It was refused before it began.
-        return result
-    calls, own = result
-    for database, *words in calls:
-        show(gateway, database, "lua", list(map(bare, words)))
-    return own
 
 
 _ESCAPES: Final = {byte: f"\\x{byte:02x}" for byte in range(256) if not 32 <= byte < 127} | {

@@ -1,57 +1,71 @@
 """The gateway process."""
 
 import asyncio
+import contextlib
 import os
 import signal
 import socket
-import ssl
 from typing import Any
 
 import uvloop
 
-from ...errors import InstanceNotFound, ShmcacheError, Unavailable
-from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_BIND_S_MAX, RESP_HANDSHAKE_S_MAX
+from ..._engine import EngineError
+from ...errors import ShmcacheError
+from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_BIND_S_MAX
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger, say_unaccepted
 from ..common.role import StopFlag, report
 from ..common.settings import GatewaySettings, TlsSettings
 from . import catalogue
-from .connection import Connection
 from .gateway import Gateway
-from .tracking import Table
+from .tls import Certificates
 
 _RETRY_S = 0.02
+_CHANNELS_S_MAX = 0.5
 
 
-async def _attached(gateway: Gateway, stop: asyncio.Event) -> None:
-    """Wait until the instance serves."""
-    while not stop.is_set():
-        try:
-            gateway.route.attach()
-            return
-        except (InstanceNotFound, Unavailable):
-            await asyncio.sleep(_RETRY_S)
+async def _start_port(gateway: Gateway, stop: asyncio.Event) -> bool:
+    """Wait until the instance serves; False if the process is stopped before."""
+    while (attachment := gateway.attachment()) is None:
+        if stop.is_set():
+            return False
+        await asyncio.sleep(_RETRY_S)
+    gateway.start_port(attachment.slots.shards)
+    until = gateway.loop.time() + _CHANNELS_S_MAX
+    while gateway.topology.openings and gateway.loop.time() < until:
+        await asyncio.sleep(0.001)
+    return True
 
 
-async def _listen(gateway: Gateway, settings: GatewaySettings | TlsSettings, context: ssl.SSLContext | None) -> asyncio.Server:
+async def _bind(gateway: Gateway, settings: GatewaySettings | TlsSettings) -> socket.socket:
     """Raises OSError if the port stays taken."""
-    patience = RESP_HANDSHAKE_S_MAX if context is not None else None
-    host, port = settings.host, settings.port
     until = gateway.loop.time() + RESP_BIND_S_MAX
     while True:
+        own = socket.socket(socket.AF_INET6 if ":" in settings.host else socket.AF_INET, socket.SOCK_STREAM)
         try:
-            own = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
             own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            own.bind((host, port))
-            return await gateway.loop.create_server(
-                lambda: Connection(gateway), sock=own, ssl=context, backlog=LISTEN_BACKLOG_CONNECTIONS, ssl_handshake_timeout=patience
-            )
+            own.bind((settings.host, settings.port))
+            return own
         except OSError:
             own.close()
             if gateway.loop.time() >= until:
                 raise
             await asyncio.sleep(0.1)
+
+
+async def _accept(gateway: Gateway, listener: socket.socket, certificates: Certificates | None) -> None:
+    with listener:
+        while True:
+            try:
+                own, _ = await gateway.loop.sock_accept(listener)
+            except OSError as error:
+                say_unaccepted(str(error))
+                await asyncio.sleep(_RETRY_S)
+                continue
+            # A client may be gone already.
+            with own, contextlib.suppress(OSError, EngineError):
+                gateway.admit(own, certificates.context if certificates else None)
 
 
 def _say(found: dict[str, Any], log: Any) -> None:
@@ -79,30 +93,28 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
     loop.set_exception_handler(lambda _, found: _say(found, log))
     catalogue.complete()
     gateway = Gateway(settings, loop, log)
-    certificates, servers = gateway.certificates, []
+    certificates = gateway.certificates
     if certificates is not None:
         loop.add_signal_handler(signal.SIGHUP, lambda: certificates.review(always=True))
-    gateway.tracking = Table(gateway)
-    await _attached(gateway, stop)
-    for at, context in ((settings, None), (settings.tls, certificates.context if certificates is not None else None)):
+    if not await _start_port(gateway, stop):
+        return exit_codes.STOPPED
+    listeners: list[tuple[socket.socket, Certificates | None]] = []
+    for at, tls in ((settings, None), (settings.tls, certificates)):
         if not at or not at.listen:
             continue
         try:
-            servers.append(await _listen(gateway, at, context))
+            listeners.append((await _bind(gateway, at), tls))
         except OSError as error:
             report(settings, error=f"resp: cannot listen at {at.listen}: {error.strerror or error}", kind="Listen")
             return exit_codes.START_FAILED
-    for fd in settings.kept_fds:
-        own = socket.socket(fileno=fd)
-        own.setblocking(False)
-        servers.append(await loop.create_unix_server(lambda: Connection(gateway), sock=own))
+    for listener, tls in (*listeners, *((socket.socket(fileno=fd), None) for fd in settings.kept_fds)):
+        listener.setblocking(False)
+        listener.listen(LISTEN_BACKLOG_CONNECTIONS)
+        gateway.start(_accept(gateway, listener, tls))
     await gateway.figures.listen()
-    housekeeping = loop.create_task(gateway.housekeeping())
+    gateway.start(gateway.housekeeping())
     report(settings, ready=True, port=settings.port)
     await stop.wait()
-    for server in servers:
-        server.close()
-    housekeeping.cancel()
     gateway.close()
     return exit_codes.STOPPED
 

@@ -1,12 +1,13 @@
 """Replies as RESP2 and RESP3 bytes. No I/O.
 
-Values are what the engine gives (None, int, bytes, str for a status, lists, ResponseError), and besides: dict, set, float, bool, `Push`, `Several`,
-`Verbatim`, `BigNumber`, `Encoded`, `Attributed`, `NIL_ARRAY`. Where the two protocols differ in the shape of a command's answer stands in `shapes`.
+Values are what the engine gives (None, int, bytes, str for a status, lists, ResponseError), and besides: dict, set, float, bool, `Push`,
+`Verbatim`, `BigNumber`, `Attributed`, `NIL_ARRAY`. Where the two protocols differ in the shape of a command's answer stands in the command table.
 """
 
 from collections.abc import Callable
 from typing import Any, Final
 
+from ..._engine import encode_result
 from ...errors import (
     CacheTimeout,
     LimitExceeded,
@@ -30,20 +31,12 @@ class Push(list[Any]):
     """Out of band in RESP3, an ordinary array in RESP2."""
 
 
-class Several(list[Any]):
-    """Messages one after another, without anything around them: also as one reply of a transaction, as Redis has it."""
-
-
 class Verbatim(str):
     """Text for people."""
 
 
 class BigNumber(int):
     """Of more than 64 bits: a type of its own in RESP3, digits in RESP2."""
-
-
-class Encoded(bytes):
-    """A reply that is written already."""
 
 
 class Attributed(tuple[Any, Any]):
@@ -63,7 +56,6 @@ NO_REPLY: Final = object()
 NIL_ARRAY: Final = _NilArray()
 """No array: `*-1` in RESP2."""
 OK: Final = b"+OK\r\n"
-QUEUED: Final = b"+QUEUED\r\n"
 _NIL: Final = b"$-1\r\n"
 _NIL3: Final = b"_\r\n"
 _SMALL: Final = {n: b":%d\r\n" % n for n in range(-10, 1000)}
@@ -165,8 +157,6 @@ def _rare(value: Any, encode: Encoder, is_resp3: bool) -> bytes:
         return _NIL3 if is_resp3 else b"*-1\r\n"
     if isinstance(value, bool):
         return (b"#t\r\n" if value else b"#f\r\n") if is_resp3 else b":%d\r\n" % value
-    if isinstance(value, Encoded):
-        return bytes(value)
     if isinstance(value, BigNumber):
         return b"(%d\r\n" % value if is_resp3 else encode(b"%d" % value)
     if isinstance(value, Attributed):
@@ -181,8 +171,6 @@ def _rare(value: Any, encode: Encoder, is_resp3: bool) -> bytes:
         return b"%b%d\r\n%b" % (b"~" if is_resp3 else b"*", len(value), b"".join(map(encode, value)))
     if isinstance(value, Push):
         return b">%d\r\n%b" % (len(value), b"".join(map(encode, value)))
-    if isinstance(value, Several):
-        return b"".join(map(encode, value))
     if isinstance(value, Verbatim):
         text = value.encode("utf-8", "replace")
         return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if is_resp3 else encode(text)
@@ -198,6 +186,6 @@ class Members(tuple[Any, ...]):
 ENCODERS: Final[dict[int, Encoder]] = {2: encode2, 3: encode3}
 
 
-def no_reply(_value: Any) -> bytes:
-    """For a client that asked for silence (CLIENT REPLY OFF)."""
-    return b""
+def shaped(resp: int, args: list[Any], result: Any) -> bytes:
+    """A result of the shards, as the command table says that Redis clients get it."""
+    return ENCODERS[resp](result) if isinstance(result, Exception) else encode_result(args, result, resp == 3)

@@ -6,35 +6,28 @@ from typing import Any, Final
 
 from ..._engine import COMMANDS, OTHERS, CommandSpec
 from ...errors import CommandFailed
-from ...protocol.commands import SINGLE_KEY, has_arity, keys_in
+from ...protocol.commands import has_arity, keys_in
+from ...protocol.scripts import RUN_SCRIPTS
 from ...protocol.subcommands import SUBCOMMANDS, help_lines
-from . import leasing
 
 Handler = Callable[[Any, list[Any]], Any]
 """(Connection, command) -> value, or a coroutine that is awaited when all earlier commands of the connection have been answered."""
+
+
+_OF_GATEWAY: Final = frozenset(spec.name for spec in OTHERS)
 
 
 class Row(CommandSpec):
     """How one command is answered: its row of the command table, and by what."""
 
     handler: Handler | None = None
-    """None: it goes to the shards."""
+    """None: the port or the shards answer it."""
     is_async = False
-    quick: Callable[[Any, list[Any]], bool] | None = None
-    """Asked before the handler: whether it has answered the command, or seen to it that its reply will come in its place."""
 
     def __init__(self, *_: Any) -> None:
         self.local = "local" in self.flags
-        self.blocking = "blocking" in self.flags
-        """It waits for a key if it finds nothing."""
-        self.single = self.name in SINGLE_KEY
-        """It has one key, its first argument."""
-        self.runs = self.single and not self.blocking and self.name not in leasing.NAMES
-        """One key, no waiting, the shards answer: it may be sent together with its like."""
-        self.always = "always" in self.flags
-        """Allowed in RESP2's subscribe mode."""
-        self.at_once = "at_once" in self.flags
-        """Not queued by MULTI."""
+        self.is_of_workers = not self.local and (self.name in RUN_SCRIPTS or self.name not in _OF_GATEWAY)
+        """The workers execute and count it."""
         self.parts: dict[str, Handler] = {}
         """What answers its subcommands."""
 
@@ -47,9 +40,8 @@ _BY_WORD: Final[dict[bytes, Row]] = {}
 _WORDS_MAX: Final = 10_000
 
 
-def answers(*names: str, quick: Callable[[Any, list[Any]], bool] | None = None) -> Callable[[Handler], Handler]:
-    """Mark what answers rows of the table, subcommands (`CONFIG SET`) too. A coroutine function is a barrier: commands of the connection before it are
-    answered first.
+def answers(*names: str) -> Callable[[Handler], Handler]:
+    """Mark what answers rows of the table, subcommands (`CONFIG SET`) too. The connection's earlier commands are answered first.
 
     That of a subcommand is asked with a right number of arguments only. HELP needs none.
     """
@@ -58,7 +50,7 @@ def answers(*names: str, quick: Callable[[Any, list[Any]], bool] | None = None) 
         for name in names:
             command, _, part = name.partition(" ")
             row = ROWS[command]
-            row.is_async, row.quick = iscoroutinefunction(handler), quick
+            row.is_async = iscoroutinefunction(handler)
             row.handler = handler
             if command in SUBCOMMANDS:
                 row.parts[part] = handler
@@ -128,12 +120,6 @@ def unknown_subcommand(args: list[Any]) -> CommandFailed:
 def wrong_form(args: list[Any]) -> CommandFailed:
     """The error for a subcommand with more arguments than it can have."""
     return CommandFailed("ERR", f"unknown subcommand or wrong number of arguments for '{_text(args[1], 128)}'. Try {_text(args[0], 128).upper()} HELP.")
-
-
-def not_subscribed(args: list[Any]) -> CommandFailed:
-    """The error for a command that a subscriber in RESP2 may not give."""
-    text = f"Can't execute '{_text(args[0], 128).lower()}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
-    return CommandFailed("ERR", text)
 
 
 def wrong_arity(name: str) -> CommandFailed:

@@ -15,7 +15,7 @@ from .rows import answers
 async def _running(client: Connection) -> list[running_script.Running]:
     gateway = client.gateway
     until = gateway.loop.time() + 2 * SCRIPT_NOTICE_S
-    while not (found := running_script.find(Path(gateway.settings.folder), gateway.instance)) and gateway.is_busy and gateway.loop.time() < until:
+    while not (found := running_script.find(Path(gateway.settings.folder), gateway.instance)) and gateway.busy.is_on and gateway.loop.time() < until:
         # Clients may have been told of it sooner than it tells of itself.
         await asyncio.sleep(SCRIPT_NOTICE_S / 20)
     return found

@@ -6,7 +6,7 @@ from typing import Any
 from ...client.exchange import Deadline
 from ...client.session import command_steps
 from ...errors import CommandFailed, ShmcacheError, Unblocked
-from ...limits import WAIT_MARGIN_MS
+from ...limits import RESP_ROLE_POLL_MS, WAIT_MARGIN_MS
 from . import asking, keeping
 from .arguments import integer, syntax, word
 from .connection import Connection
@@ -104,18 +104,18 @@ async def wait(client: Connection, args: list[bytes]) -> Any:
     replicas, timeout_ms = integer(args[1]), integer(args[2], "timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandFailed("ERR", "timeout is negative")
-    demotion, demoted = client.gateway.demotion, asyncio.Event()
-    with demotion.blocking(client):
-        demotion.watch(client, demoted.set)
-        work, unblocked = asyncio.ensure_future(_acknowledged(client, replicas, timeout_ms)), asyncio.ensure_future(demoted.wait())
-        try:
-            await asyncio.wait((work, unblocked), return_when=asyncio.FIRST_COMPLETED)
-            if not work.done():
+    gateway, work = client.gateway, asyncio.ensure_future(_acknowledged(client, replicas, timeout_ms))
+    took_writes = gateway.route.takes_writes
+    try:
+        while not (await asyncio.wait([work], timeout=RESP_ROLE_POLL_MS / 1000))[0]:
+            gateway.attachment()
+            if took_writes and (client.is_closing or not gateway.route.takes_writes):
+                # As in Redis, the connection closes when the instance becomes a replica.
+                client.close_after_reply()
                 raise Unblocked.by_demotion()
-            return work.result()
-        finally:
-            work.cancel()
-            unblocked.cancel()
+        return work.result()
+    finally:
+        work.cancel()
 
 
 async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> Any:
@@ -126,7 +126,7 @@ async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> A
             await asyncio.sleep(timeout_ms / 1000)
         return 0
     seconds = (timeout_ms or 3_600_000) / 1000 + 2 * WAIT_MARGIN_MS / 1000
-    return await client.gateway.lanes.run(command_steps(client.gateway.route, ("WAIT", replicas, timeout_ms), Deadline.after(seconds)))
+    return await client.gateway.run(command_steps(client.gateway.route, ("WAIT", replicas, timeout_ms), Deadline.after(seconds)))
 
 
 @answers("SHUTDOWN")

@@ -1,28 +1,13 @@
-"""PING, ECHO, HELLO, AUTH, RESET, QUIT: what concerns one connection only."""
+"""TIME, HELLO, AUTH, RESET, QUIT: what concerns one connection only."""
 
 import time
 from typing import Any
 
 from ...errors import CommandFailed, ResponseError
 from ..common.versions import REDIS_VERSION
-from . import watching
 from .acl.guard import HELLO_FIRST
 from .arguments import integer
-from .rows import answers, wrong_arity
-
-
-@answers("PING")
-def ping(client: Any, args: list[bytes]) -> Any:
-    if len(args) > 2:
-        raise wrong_arity("ping")
-    if client.resp == 2 and client.subscriber is not None and client.subscriber.count:
-        return [b"pong", args[1] if len(args) > 1 else b""]
-    return args[1] if len(args) > 1 else "PONG"
-
-
-@answers("ECHO")
-def echo(client: Any, args: list[bytes]) -> Any:
-    return args[1]
+from .rows import answers
 
 
 @answers("TIME")
@@ -90,17 +75,12 @@ def quit_(client: Any, args: list[bytes]) -> Any:
 
 @answers("RESET")
 def reset(client: Any, args: list[bytes]) -> Any:
-    client.transaction = None
-    watching.forget(client)
-    if client.subscriber is not None:
-        client.subscriber.close()
-        client.subscriber = None
-    client.gateway.tracking.leave(client)
-    client.gateway.monitors.discard(client)
-    client.gateway.refresh()
-    client.is_monitor = client.muted = False
-    client.mute_next = client.database = 0
-    client.no_evict = client.no_touch = client.reads_stale = False
-    client.name, client.resp = b"", 2
-    client.gateway.guard.welcome(client)
+    gateway = client.gateway
+    gateway.port.reset(client.id)
+    gateway.monitors.discard(client)
+    gateway.refresh()
+    client.is_monitor = client.no_evict = client.no_touch = client.reads_stale = False
+    client.name, client.resp, client.tracking = b"", 2, None
+    gateway.guard.welcome(client)
+    client.refresh()
     return "RESET"

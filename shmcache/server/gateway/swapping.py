@@ -15,6 +15,5 @@ async def swapdb(client: Any, args: list[bytes]) -> Any:
     gateway = client.gateway
     first, second = number_of(args[1], "invalid first DB index"), number_of(args[2], "invalid second DB index")
     if first != second and not await sweep(gateway, first, second):
-        await gateway.lanes.run(swap_steps(gateway.route, first, second, partial(Patience.after, RESP_TIMEOUT_S)))
-        await gateway.settled()
+        await gateway.run(swap_steps(gateway.route, first, second, partial(Patience.after, RESP_TIMEOUT_S)))
     return "OK"

@@ -1,28 +1,35 @@
 """TLS of the RESP port: the context for its connections, and new certificates without a restart."""
 
+import _ssl
 import os
 import ssl
 from typing import Any, Final
 
+from ..._engine import EngineError, TlsContext
 from ...errors import ConfigError
 from ...protocol.secret_files import check_private
 from ..common.settings import TlsSettings
 
 _FILES: Final = ("cert", "key")
+_LIBRARIES: Final = [getattr(_ssl, "__file__", "libssl.so"), "libssl.so.3", "libssl.so.1.1"]
+"""The `ssl` module leads to the OpenSSL that it uses, unless Python is linked statically."""
 
 
-def make_context(settings: TlsSettings) -> ssl.SSLContext:
+def make_context(settings: TlsSettings) -> TlsContext:
     """TLS 1.2 or later. With a CA, clients show a certificate that it signed: all of them, or those that want to. Raises ConfigError."""
+    # The `ssl` module tries the files first, because it says what is wrong with them.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
     _load(context, settings)
     if settings.ca:
         try:
             context.load_verify_locations(settings.ca)
         except (OSError, ssl.SSLError) as error:
             raise ConfigError(f"resp_tls_ca: {settings.ca}: {_reason(error)}") from None
-        context.verify_mode = ssl.CERT_REQUIRED if settings.clients == "required" else ssl.CERT_OPTIONAL
-    return context
+    cert, key, ca = (os.fsencode(path or "") for path in (settings.cert, settings.key, settings.ca))
+    try:
+        return TlsContext(_LIBRARIES, cert, key, ca, settings.clients == "required")
+    except EngineError as error:
+        raise ConfigError(f"resp_tls: {error}") from None
 
 
 def _load(context: ssl.SSLContext, settings: TlsSettings) -> None:
@@ -67,9 +74,7 @@ class Certificates:
             return
         self._seen = times
         try:
-            # Tried where nobody is served: a wrong pair would spoil the context.
-            make_context(self._settings)
-            _load(self.context, self._settings)
+            self.context = make_context(self._settings)
         except ConfigError as error:
             self._log.error("cannot load the new certificates; the previous ones stay in use", reason=str(error))
         else:

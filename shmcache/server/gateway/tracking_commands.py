@@ -1,6 +1,6 @@
 """CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO."""
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...errors import CommandFailed
 from ...limits import RESP_TRACKING_PREFIXES_MAX
@@ -8,7 +8,18 @@ from .arguments import integer, syntax, word
 from .connection import Connection
 from .replies import Members
 from .rows import answers
-from .tracking import Tracking
+
+
+class Tracking(NamedTuple):
+    """What a client has asked for. The port tracks its keys."""
+
+    is_broadcast: bool
+    is_optin: bool
+    is_optout: bool
+    no_loop: bool
+    redirect: int
+    """The id of the client that is told instead; 0: none."""
+    prefixes: list[bytes]
 
 
 @answers("CLIENT TRACKING")
@@ -32,9 +43,9 @@ def tracking(client: Connection, args: list[bytes]) -> Any:
             flags.add(option)
         else:
             raise syntax()
-    table = client.gateway.tracking
     if word(args[2]) == "OFF":
-        table.leave(client)
+        client.tracking = None
+        client.gateway.port.track(client.id, None)
         return "OK"
     if word(args[2]) != "ON":
         raise syntax()
@@ -54,13 +65,8 @@ def tracking(client: Connection, args: list[bytes]) -> Any:
         raise CommandFailed("ERR", text)
     if is_broadcast:
         prefixes = _checked(prefixes or ([] if former is not None else [b""]), former.prefixes if former is not None else [])
-    new = Tracking(client)
-    new.is_broadcast, new.redirect, new.prefixes = is_broadcast, redirect, prefixes
-    new.is_optin, new.is_optout, new.no_loop = "OPTIN" in flags, "OPTOUT" in flags, "NOLOOP" in flags
-    if former is not None:
-        # Without a moment in which it is not tracked.
-        new.own = former.own
-    table.join(new)
+    client.tracking = Tracking(is_broadcast, "OPTIN" in flags, "OPTOUT" in flags, "NOLOOP" in flags, redirect, prefixes)
+    client.gateway.port.track(client.id, client.tracking)
     return "OK"
 
 
@@ -95,13 +101,12 @@ def caching(client: Connection, args: list[bytes]) -> Any:
     if answer == "YES":
         if not state.is_optin:
             raise CommandFailed("ERR", "CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
-        state.caching = True
     elif answer == "NO":
         if not state.is_optout:
             raise CommandFailed("ERR", "CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
-        state.caching = False
     else:
         raise syntax()
+    client.gateway.port.set_caching(client.id, answer == "YES")
     return "OK"
 
 
@@ -117,11 +122,12 @@ def trackinginfo(client: Connection, args: list[bytes]) -> Any:
     state: Tracking | None = client.tracking
     if state is None:
         return {b"flags": Members([b"off"]), b"redirect": -1, b"prefixes": []}
+    is_broken, caching = client.state.tracking or (False, None)
     flags = [b"on"]
     flags += [b"bcast"] * state.is_broadcast
     if state.is_optin:
-        flags += [b"optin"] + [b"caching-yes"] * (state.caching is True)
+        flags += [b"optin"] + [b"caching-yes"] * (caching is True)
     if state.is_optout:
-        flags += [b"optout"] + [b"caching-no"] * (state.caching is False)
-    flags += [b"noloop"] * state.no_loop + [b"broken_redirect"] * state.is_broken
+        flags += [b"optout"] + [b"caching-no"] * (caching is False)
+    flags += [b"noloop"] * state.no_loop + [b"broken_redirect"] * is_broken
     return {b"flags": Members(flags), b"redirect": state.redirect, b"prefixes": list(state.prefixes)}

@@ -17,23 +17,3 @@ pub fn calls_dict<'py>(py: Python<'py>, calls: &CallsByCommand) -> PyResult<Boun
     }
     Ok(dict)
 }
-
-#[pyclass(name = "CommandCalls", module = "shmcache._engine")]
-#[derive(Default)]
-pub struct PyCommandCalls(pub CallsByCommand);
-
-#[pymethods]
-impl PyCommandCalls {
-    #[new]
-    fn new() -> PyCommandCalls {
-        PyCommandCalls::default()
-    }
-
-    fn called<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        calls_dict(py, &self.0)
-    }
-}
-
-pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyCommandCalls>()
-}

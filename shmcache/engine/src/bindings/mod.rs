@@ -11,7 +11,6 @@ mod dispatcher;
 mod dumps;
 mod envelopes;
 mod errors;
-mod fast_path;
 mod fetcher;
 mod hub;
 mod interrupts;
@@ -21,8 +20,8 @@ mod local;
 mod log;
 mod near;
 mod owner;
-mod packing;
 mod pages;
+mod port;
 mod parked;
 mod quick_scripts;
 mod reader;
@@ -45,12 +44,11 @@ use crate::layout;
 use crate::log::frame::MAX_FRAME_BYTES;
 use crate::owner::Policy;
 use crate::parts::PREFIX;
-use crate::resp::next_command;
 use crate::slots::slot_of;
 use convert::bytes_of;
 use errors::EngineError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyTuple};
 
 /// Arm, or with an empty name disarm, a fail point.
 #[pyfunction]
@@ -83,19 +81,6 @@ fn key_slots(keys: &Bound<PyAny>) -> PyResult<Vec<u16>> {
 #[pyo3(name = "crc32c", signature = (data, so_far = 0))]
 fn checksum(data: &[u8], so_far: u32) -> u32 {
     crc32c::crc32c_append(so_far, data)
-}
-
-/// Commands from `at` on, each a list of bytes, and where they end.
-#[pyfunction]
-fn split_requests<'py>(py: Python<'py>, data: &[u8], at: usize) -> PyResult<(Bound<'py, PyList>, usize)> {
-    let commands = PyList::empty(py);
-    let mut args = Vec::new();
-    let mut place = at;
-    while let Some(end) = next_command(data, place, &mut args) {
-        commands.append(PyList::new(py, args.iter().map(|arg| PyBytes::new(py, arg)))?)?;
-        place = end;
-    }
-    Ok((commands, place))
 }
 
 #[pymodule]
@@ -131,15 +116,12 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(key_slot, module)?)?;
     module.add_function(wrap_pyfunction!(key_slots, module)?)?;
     module.add_function(wrap_pyfunction!(checksum, module)?)?;
-    module.add_function(wrap_pyfunction!(split_requests, module)?)?;
     acl::register(module)?;
-    calls::register(module)?;
     envelopes::register(module)?;
     errors::register(module)?;
     survey::register(module)?;
     fetcher::register(module)?;
     interrupts::register(module)?;
-    fast_path::register(module)?;
     decisions::register(module)?;
     dispatcher::register(module)?;
     dumps::register(module)?;
@@ -147,7 +129,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<hub::PyHubCore>()?;
     near::register(module)?;
     owner::register(module)?;
-    packing::register(module)?;
+    port::register(module)?;
     pages::register(module)?;
     parked::register(module)?;
     reader::register(module)?;

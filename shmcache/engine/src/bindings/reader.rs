@@ -1,31 +1,23 @@
 //! `Reader`: all shards of an instance, lock-free. Its `get` is the hottest path of the project.
 
-use super::calls::PyCommandCalls;
 use super::convert::{borrow_fd, bytes_of, slot_bitmap, slot_table, to_bytes, value_object, PySink};
 use super::errors::{self, EngineError};
 use super::lines::Frame;
 use super::local::{Local, ShardWalk};
 use super::regions::header_dict;
-use super::packing::PyScope;
 use crate::commands::read::Busy;
 use crate::commands::scan;
-use crate::commands::table::{self, Command};
-use crate::commands::{reply::Sink, resolve, Args, Fail, ASK_OWNER};
-use crate::commands::latencies::CallsByCommand;
-use crate::fast_path::Answered;
+use crate::commands::table;
+use crate::commands::{resolve, Fail, ASK_OWNER};
 use crate::layout::{header, Kind};
 use crate::memory::ReaderMap;
 use crate::owner::Policy;
-use crate::packing::Packet;
 use crate::reader::digest::SlotEntry;
 use crate::reader::moment::{Moment, CHANGES};
 use crate::reader::{Glimpse, ShardReader, Unread};
-use crate::resp::{next_command, RespSink};
 use crate::slots::slot_of;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
-use smallvec::SmallVec;
-use std::time::Instant;
 
 /// How many keys before its turn an entry of MGET is fetched into the processor's cache.
 const ENTRIES_AHEAD: usize = 4;
@@ -67,72 +59,6 @@ impl PyReader {
             shard.header(header::USED_BYTES) > limit
                 && (!evicts || shard.header(header::KEYS) == 0 || shard.index_bytes() > limit)
         })
-    }
-
-    /// Answer the reads at the front of a packet, from `at` on, until there are `most` bytes of replies.
-    pub(super) fn replies(&self, packet: &Packet, at: usize, most: usize, calls: &mut CallsByCommand, out: &mut Vec<u8>) -> Answered {
-        let &Packet { data, resp3, scope } = packet;
-        let begun = Instant::now();
-        let mut sink = RespSink::behind(std::mem::take(out), resp3);
-        let mut args = Vec::new();
-        let (mut place, mut count, mut is_busy) = (at, 0, false);
-        let mut scratch = Vec::new();
-        let mut ran = SmallVec::<[(Command, u64, u64); 4]>::new();
-        while sink.out.len() < most {
-            let Some(end) = next_command(data, place, &mut args) else {
-                break;
-            };
-            let Ok(spec) = resolve(&args) else { break };
-            if spec.flags & table::LOCAL == 0 || !spec.has_keys() || scope.is_some_and(|scope| !scope.admits(spec, &args)) {
-                break;
-            }
-            let mut room = Vec::new();
-            let stored;
-            let given: &Args = match scope {
-                Some(scope) => {
-                    stored = scope.stored(spec, &args, &mut room);
-                    &stored
-                }
-                None => &args,
-            };
-            sink.expect(spec.reply_to(args.as_slice()));
-            let mark = sink.mark();
-            let mut local = Local::new(self, std::mem::take(&mut scratch));
-            let result = local.read(spec, given, &mut sink);
-            let failed = local.failed.is_some() || result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER);
-            is_busy = local.failed == Some(Unread::Busy);
-            scratch = local.scratch;
-            if failed {
-                // The caller asks the owner, or maps anew.
-                sink.rewind(mark);
-                break;
-            }
-            if !ran.last().is_some_and(|last| last.0 == spec.command) {
-                ran.push((spec.command, 0, 0));
-            }
-            let (_, times, errors) = ran.last_mut().expect("just seen");
-            *times += 1;
-            if let Err(fail) = result {
-                sink.rewind(mark);
-                sink.error(fail.code, &fail.message);
-                *errors += 1;
-            }
-            place = end;
-            count += 1;
-        }
-        if count > 0 {
-            // The clock is read once for all of them.
-            let each_ns = begun.elapsed().as_nanos() as u64 / count as u64;
-            for (command, times, errors) in ran {
-                calls.note(command, times, errors, each_ns);
-            }
-        }
-        *out = sink.out;
-        Answered {
-            end: place,
-            count,
-            is_busy,
-        }
     }
 
     #[inline]
@@ -379,29 +305,6 @@ impl PyReader {
         let Ok(header) = header.try_into() else { return Ok(None) };
         let reply = self.reply(header, payload, epoch).map_err(errors::unread)?;
         Ok(reply.map(|(header, payload)| (PyBytes::new(py, &header), PyBytes::new(py, &payload))))
-    }
-
-    /// Answer the reads at the front of what a Redis client sent: (replies, where they end, how many, whether the next one's keys are being written).
-    #[pyo3(signature = (data, at, resp3, max_bytes, calls, scope = None))]
-    #[allow(clippy::too_many_arguments)]
-    fn answer<'py>(
-        &self,
-        py: Python<'py>,
-        data: &[u8],
-        at: usize,
-        resp3: bool,
-        max_bytes: usize,
-        calls: &mut PyCommandCalls,
-        scope: Option<&PyScope>,
-    ) -> (Bound<'py, PyBytes>, usize, usize, bool) {
-        let packet = Packet {
-            data,
-            resp3,
-            scope: scope.map(|scope| &*scope.0),
-        };
-        let mut out = Vec::new();
-        let answered = self.replies(&packet, at, max_bytes, &mut calls.0, &mut out);
-        (PyBytes::new(py, &out), answered.end, answered.count, answered.is_busy)
     }
 
     #[pyo3(signature = (shard, cursor, r#match, count, kind))]

@@ -176,7 +176,7 @@ pub fn resolve(args: &Args) -> Result<&'static Spec, Fail> {
 /// Bytes of the arguments that the refusal of an unknown command repeats: whoever sent it by mistake shall recognise it.
 const SHOWN_BYTES: usize = 128;
 
-fn unknown_command(args: &Args) -> Fail {
+pub fn unknown_command(args: &Args) -> Fail {
     let shown = |text: &[u8]| String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES)]).into_owned();
     let mut message = format!(
         "unknown command '{}', with args beginning with: ",

@@ -561,7 +561,7 @@ others! {
 }
 
 /// Places of the table by name: a power of two, four times the commands or more, so that a name is found at the first look mostly.
-const PLACES: usize = 1024;
+pub const PLACES: usize = 1024;
 
 /// The number of each command plus one, by the hash of its name; one whose place is taken has the next that is free. 0 is a free place.
 static BY_NAME: [u16; PLACES] = {
@@ -581,7 +581,7 @@ static BY_NAME: [u16; PLACES] = {
 
 /// FNV-1a (Fowler, Noll and Vo) of a name, letters in either case alike.
 #[inline]
-const fn place_of(name: &[u8]) -> usize {
+pub const fn place_of(name: &[u8]) -> usize {
     let mut hash: u32 = 0x811c_9dc5;
     let mut at = 0;
     while at < name.len() {

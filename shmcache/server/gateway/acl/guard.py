@@ -1,18 +1,16 @@
 """Who the clients of one gateway are, and whether they may do what they ask for."""
 
+import asyncio
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ...._engine import Scope
 from ....errors import CommandFailed, ConfigError, ResponseError, ShmcacheError
 from ....protocol.channels import PATTERN
 from ....protocol.curve import is_loopback
-from ....protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from ...common.settings import GatewaySettings
-from ..rows import Row, wrong_part
+from ..rows import Row
 from .journal import Journal
-from .scopes import scope_of
 from .shared import SharedUsers
 from .users import DEFAULT, User
 
@@ -41,8 +39,16 @@ PROTECTED: Final = (
 _NOBODY: Final = User("")
 
 
+def _end(client: "Connection") -> None:
+    """The client that has made the change still gets its reply."""
+    if client.task is asyncio.current_task():
+        client.close_after_reply()
+    else:
+        client.abort()
+
+
 class Guard:
-    """The users of a gateway. `Connection` keeps `user`, `is_authenticated` and `restricted` for it."""
+    """The users of a gateway. `Connection` keeps `user` and `is_authenticated` for it."""
 
     def __init__(self, settings: GatewaySettings, clients: dict[int, "Connection"], log: Any) -> None:
         """Raises ConfigError."""
@@ -67,7 +73,7 @@ class Guard:
 
     # --- changes ------------------------------------------------------------------------------------
     def keep_up(self) -> None:
-        """`follow`, if there is anything. `Connection`, and `packets` for those that wait, do the same in their own words, for each packet."""
+        """`follow`, if there is anything. The port compares the same word for each packet."""
         if self.turn[0] != self.seen:
             self.follow()
 
@@ -95,24 +101,17 @@ class Guard:
             if user is before.get(client.user) and client.user != DEFAULT:
                 continue
             if user is None:
-                client.end()
+                _end(client)
                 continue
-            self.refresh(client)
-            if client.subscriber is not None and any(
-                not user.allows_channel(name, kind == PATTERN) for kind, names in client.subscriber.topics.items() for name in names
-            ):
-                client.end()
+            client.refresh()
+            subscriptions = () if user.may_everything else client.state.subscriptions
+            if any(not user.allows_channel(name, kind == PATTERN) for kind, name in subscriptions):
+                _end(client)
 
-    def refresh(self, client: "Connection") -> None:
-        """After any change of a client's user or of its rules."""
+    def rights(self, client: "Connection") -> bytes | None:
+        """What the port checks a client's commands against; None if it may do everything."""
         user = self.users.get(client.user, _NOBODY)
-        client.restricted = self.needs_login(client) or not user.may_everything
-        client.requests.is_strict = self.needs_login(client)
-        client.refresh()
-
-    def scope(self, client: "Connection") -> Scope | None:
-        """What a client may send without being looked at; None: nothing."""
-        return None if self.needs_login(client) else scope_of(self.users.get(client.user, _NOBODY), client.database)
+        return None if user.may_everything else user.for_scripts
 
     # --- clients ------------------------------------------------------------------------------------
     def welcome(self, client: "Connection") -> bool:
@@ -120,7 +119,6 @@ class Guard:
         # Who comes after a password was set, at another gateway, is no client from before.
         self.keep_up()
         client.user, client.is_authenticated = DEFAULT, self.default.is_open
-        self.refresh(client)
         return not (self._is_protected and self.default.is_open and client.peer and not client.peer.startswith("/") and not is_loopback(f"tcp://{client.peer}"))
 
     def needs_login(self, client: "Connection") -> bool:
@@ -141,49 +139,25 @@ class Guard:
                 self._log.warning("a client gave a wrong password", client=client.peer, user=text[:64], failures=self.failed)
             raise _WRONG
         client.user, client.is_authenticated = text, True
-        self.refresh(client)
+        client.refresh()
 
-    def _note(self, client: "Connection", reason: str, what: str, user: str, context: str = "") -> None:
+    def _note(self, client: "Connection", reason: str, what: str, user: str) -> None:
         from ..client_commands import line
 
-        context = context or ("multi" if client.transaction is not None else "toplevel")
+        context = "multi" if client.queued is not None or client.is_in_exec else "toplevel"
         self.journal.add(reason, context, what, user, line(client), time.time())
 
     # --- checks -------------------------------------------------------------------------------------
-    def refusal(self, client: "Connection", row: Row, args: list[Any], context: str = "") -> ShmcacheError | None:
-        """Why a client may not do this; None if it may. The number of arguments must be right. `context`: "lua" inside of a script."""
+    def refusal(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
+        """Why a client may not do this; None if it may. The number of arguments must be right."""
         if self.needs_login(client):
             return None if "no_auth" in row.flags else NOAUTH
         found = self.users.get(client.user, _NOBODY).denial(row, args)
         if found is None:
             return None
         kind, what = found
-        self._note(client, kind, what, client.user, context)
+        self._note(client, kind, what, client.user)
         return ResponseError("NOPERM", _DENIED.get(kind) or f"this user has no permissions to run the '{what}' command")
-
-    def stops(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
-        """The reply to a command that a client may not give; None: go on. A transaction that it belongs to will fail."""
-        # What there is not, nobody is refused.
-        error = wrong_part(row.name, args) or self.refusal(client, row, args)
-        if error is None:
-            return None
-        client.gateway.refuses(row, args, error)
-        if row.name == "EXEC":
-            client.transaction = client.watched = None
-            client.refresh()
-            return ResponseError("EXECABORT", f"Transaction discarded because of: {error.code} {error.message}")  # type: ignore[attr-defined]
-        if client.transaction is not None:
-            client.transaction.is_broken = True
-        return error
-
-    def signed(self, client: "Connection", row: Row, args: list[Any], database: int, *, is_told: bool = False) -> list[Any]:
-        """A command as it goes to a shard: a script takes its database with it, the rights of one who may not do everything, and whether it is to be told
-        what the script calls. It is in any case while somebody monitors.
-        """
-        if row.name not in RUN_SCRIPTS:
-            return args
-        rights = self.users.get(client.user, _NOBODY).for_scripts if client.restricted else None
-        return for_caller(args, Requester(rights, database, is_told or bool(client.gateway.monitors)))
 
     def close(self) -> None:
         self.turn.release()

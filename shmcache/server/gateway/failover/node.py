@@ -1,7 +1,6 @@
 """Holds, refuses and disconnects Redis clients as the node's role and lease change."""
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ...._engine import Pages
@@ -11,10 +10,9 @@ from ....limits import RESP_DRAIN_MS, RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, 
 from ....protocol.cluster import ClusterRegion, Word, boot_us
 from ....protocol.membership import name_of
 from ....protocol.scripts import RUN_SCRIPTS
-from .. import pausing, watching
-from ..replies import NO_REPLY, NotPrimary
+from .. import pausing
+from ..replies import NotPrimary
 from ..rows import Row
-from .rerouting import reroute
 from .route import NodeRoute
 from .sentinel import Sentinel
 from .standing import Phase, Standing
@@ -34,23 +32,21 @@ def _is_write(row: Row, args: list[Any]) -> bool:
 
 
 def _writes(client: "Connection", row: Row, args: list[Any]) -> bool:
-    if row.name == "EXEC" and client.transaction is not None:
-        return any(_is_write(one.row, one.args) for one in client.transaction.commands)
-    return _is_write(row, args)
+    return any(_is_write(*one) for one in pausing.commands_of(client, row, args))
 
 
 def _reads(client: "Connection", row: Row) -> bool:
-    return not client.reads_stale and (row.handler is None or row.name in _READ_KEYS)
+    return not client.reads_stale and (row.is_of_workers or row.local or row.name in _READ_KEYS)
 
 
 def _runs_now(client: "Connection", row: Row, args: list[Any]) -> bool:
     """False if the command is only queued, or is rejected anyway."""
-    is_queued = client.transaction is not None and row.name != "EXEC"
+    is_queued = client.queued is not None and row.name != "EXEC"
     return not is_queued and row.takes(args) and not client.gateway.guard.needs_login(client)
 
 
 class Node:
-    """One gateway's view of its node. It is checked after each packet arrives, and by a timer."""
+    """One gateway's view of its node. It looks when the port finds a change, and by a timer."""
 
     def __init__(self, gateway: "Gateway") -> None:
         """Raises InstanceNotFound, LayoutMismatch."""
@@ -59,7 +55,6 @@ class Node:
         self._body = -1
         self.route = NodeRoute(gateway.instance, self._write_error, forwards=self._forwards)
         self.sentinel = Sentinel(gateway)
-        self.reroute = partial(reroute, gateway.command_steps)
         self.standing = self._read()
         self._phase = self.standing.phase
         self._since_us = self.standing.now_us
@@ -78,7 +73,10 @@ class Node:
         self._held: dict[int, asyncio.Event] = {}
         """By client id."""
         self._leaving: set[Connection] = set()
-        self._timer = gateway.loop.call_later(0, self._poll)
+
+    def start(self) -> None:
+        """Once the gateway has its port."""
+        self._timer = self._gateway.loop.call_later(0, self._poll)
 
     def close(self) -> None:
         self._timer.cancel()
@@ -96,20 +94,12 @@ class Node:
     def is_read_only(self) -> bool:
         return self._phase in (Phase.FOLLOWING, Phase.DRAINING) and not self.route.may_forward
 
-    def fast_path_terms(self) -> tuple[tuple[Pages, int, int], Pages | None, bool]:
-        """For a new `FastPath`: a guard, `lease` and `is_read_only`."""
-        standing = self.look()
-        guard = self._region.guard(Word.ORDERS, standing.memory.orders.serial)
-        return guard, guard[0] if standing.is_primary else None, not standing.is_primary
+    def terms(self) -> tuple[tuple[Pages, int, int], Pages | None, bool]:
+        """For the port: a guard, the region if its lease counts, and `is_read_only`."""
+        guard = self._region.guard(Word.BODY, self._body)
+        return guard, guard[0] if self.standing.is_primary else None, self.is_read_only
 
     # --- the region ---
-    def check(self) -> None:
-        """`look`, but quick at a primary with a lease."""
-        region = self._region
-        is_same = self._phase is Phase.LEADING and region.word(Word.BODY) == self._body
-        if not is_same or region.lease_left_us() <= 0:
-            self.look()
-
     def look(self) -> Standing:
         """Read the region, and act on what has changed."""
         before, standing = self.standing, self._read()
@@ -198,10 +188,7 @@ class Node:
 
     def _invalidate(self) -> None:
         """Another node may write, or has lost writes: any key may have changed."""
-        self._gateway.tracking.invalidate_all()
-        for client in self._gateway.clients.values():
-            if client.watched is not None:
-                client.watched.touch()
+        self._gateway.port.invalidate_all()
 
     # --- commands ---
     def holds(self, client: "Connection", row: Row, args: list[Any]) -> bool:
@@ -219,23 +206,19 @@ class Node:
     def is_holding(self, client: "Connection") -> bool:
         return client.id in self._held
 
-    def hold(self, client: "Connection", row: Row, args: list[Any]) -> Any:
-        """A coroutine that ends when the command may be tried again, or with its last reply."""
-        # At once: the coroutine may start later, and the client may hang up before that.
+    async def hold(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
+        """Wait until the command may be tried again. Returns its error if the connection closes instead."""
+        if client.has_hung_up:
+            # Its client has timed out, and may send the write again on another connection.
+            client.abort()
         changed = self._held[client.id] = asyncio.Event()
-
-        async def wait() -> Any:
-            try:
-                while not client.is_closing and self.holds(client, row, args):
-                    changed.clear()
-                    await changed.wait()
-            finally:
-                self._held.pop(client.id, None)
-            if client.is_closing and _writes(client, row, args):
-                return self._gateway.refuses(row, args, self.not_primary())
-            return NO_REPLY
-
-        return wait()
+        try:
+            while not client.is_closing and self.holds(client, row, args):
+                changed.clear()
+                await changed.wait()
+        finally:
+            self._held.pop(client.id, None)
+        return self.not_primary() if client.is_closing and _writes(client, row, args) else None
 
     def _wake_held(self) -> None:
         for changed in self._held.values():
@@ -247,6 +230,14 @@ class Node:
 
     def admit(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
         """For a command that is not held: None, or its error, which ends the transaction of an EXEC."""
+        if (
+            client.queued is not None
+            and row.name != "EXEC"
+            and self.is_read_only
+            and row.name not in RUN_SCRIPTS
+        ):
+            # A replica refuses a write when it is queued: clients miss READONLY in EXEC's reply.
+            return self.not_primary() if _is_write(row, args) else None
         if not (self._is_overdue or self._phase is Phase.DRAINING) or not _runs_now(client, row, args):
             return None
         error: ShmcacheError
@@ -264,16 +255,7 @@ class Node:
             client.close_after_reply()
         else:
             return None
-        if row.name == "EXEC":
-            client.transaction = None
-            watching.forget(client)
-            client.refresh()
         return error
-
-    def queue_refusal(self, row: Row, args: list[Any]) -> ShmcacheError | None:
-        """A replica refuses a write when it is queued: clients do not look for READONLY in EXEC's reply."""
-        is_refused = self.is_read_only and row.name not in RUN_SCRIPTS and _is_write(row, args)
-        return self.not_primary() if is_refused else None
 
     def not_primary(self) -> NotPrimary:
         memory = self.standing.memory
@@ -298,24 +280,17 @@ class Node:
         """
         for client in self._gateway.clients.values():
             if self._must_move(client, since_s):
-                client.close_when_idle()
-                client.is_closing |= not is_gentle
+                (client.close_when_idle if is_gentle else client.close_after_reply)()
                 self._leaving.add(client)
         self._wake_held()
-        # Not at once: a connection may be in the middle of a packet.
-        self._gateway.loop.call_soon(self._close_leaving)
+        self._close_leaving()
 
     def _close_leaving(self) -> None:
         """Repeated, because a command that was begun may block later."""
-        self._leaving = {client for client in self._leaving if not client.transport.is_closing()}
-        for client in list(self._leaving):
-            if client.path is not None:
-                client.path.remove(client.id)
-            elif not client.busy:
-                client.flush()
-            elif client.is_closing and not self._gateway.demotion.unblock(client):
+        for client in self._leaving:
+            if client.is_closing and not self._gateway.port.unpark(client.id, None):
                 self._gateway.unblock(client, with_error=True)
 
     def forget(self, client: "Connection") -> None:
-        self._held.pop(client.id, None)
+        self._leaving.discard(client)
         self.sentinel.forget(client)

@@ -3,13 +3,14 @@
 from collections.abc import Callable
 
 from ....client.exchange import Request
-from ....client.routes import Attachment, LocalRoute
+from ....client.routes import Attachment
 from ....errors import OutcomeUnknown, ShmcacheError, Unavailable
 from ....protocol import frames
 from ....protocol.commands import READ_ONLY
+from ..topology import GatewayRoute
 
 
-class NodeRoute(LocalRoute):
+class NodeRoute(GatewayRoute):
     """A cluster always forwards the writes of native clients, but those of Redis clients only on request."""
 
     def __init__(self, instance: str, write_error: Callable[[], ShmcacheError | None], *, forwards: bool):

@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ResponseError, ShmcacheError
 from ....limits import RESP_REPLICAS_ASK_S, RESP_TIMEOUT_S, SWITCHOVER_S_MAX
+from ....protocol.channels import PATTERN
 from ....protocol.membership import NodeRecord, name_of, replica_id_of
 from ..arguments import word
-from ..feed import SWITCH_MASTER
-from ..replies import NIL_ARRAY
+from ..replies import NIL_ARRAY, Push
 from .agents import PrimaryAgent
 from .standing import Standing, address_of
 
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _QUORUM: Final = 1
 """The standby decides alone."""
+SWITCH_MASTER: Final = b"+switch-master"
 Entry = dict[bytes, bytes]
 
 
@@ -106,8 +107,7 @@ class Sentinel:
 
     def serves(self, client: "Connection") -> bool:
         """Whether a client uses this node as a Sentinel. A role change does not close its connection."""
-        subscriber = client.subscriber
-        return client.id in self._clients or (subscriber is not None and subscriber.wants(SWITCH_MASTER))
+        return client.id in self._clients or bool(client.state.matching(SWITCH_MASTER))
 
     def forget(self, client: "Connection") -> None:
         self._clients.discard(client.id)
@@ -118,7 +118,11 @@ class Sentinel:
         self._address = address or before
         if before and address and address != before:
             words = (standing.memory.set, *before, *address)
-            self._gateway.feed.announce(SWITCH_MASTER, " ".join(map(str, words)).encode())
+            message = [SWITCH_MASTER, " ".join(map(str, words)).encode()]
+            for state in self._gateway.states().values():
+                for kind, name in state.matching(SWITCH_MASTER):
+                    head = [b"pmessage", name] if kind == PATTERN else [b"message"]
+                    self._gateway.clients[state.id].push(Push([*head, *message]))
 
     async def answer(self, client: "Connection", standing: Standing, args: list[bytes]) -> Any:
         """Raises ShmcacheError."""

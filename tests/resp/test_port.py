@@ -1,21 +1,18 @@
-"""Connections on the fast path are served as all others: whatever happens while they are there."""
+"""The port's I/O threads: order, backpressure and statistics, and what Python changes meanwhile."""
 
 import json
 import os
 import random
-import resource
 import signal
 import socket
 import threading
 import time
-from unittest.mock import MagicMock
 
 import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from shmcache.server.gateway.fast_path import FastPaths
 from shmcache.server.gateway.figures import figures_path
 from tests.resp.conftest import Wire, stopped_disk
 from tests.resp.test_short_way import ENDS, LAST, random_command, request
@@ -31,10 +28,6 @@ def server(request):
         yield found
 
 
-def fast_clients(server) -> int:
-    return figures(server)["fast_clients"]
-
-
 def figures(server) -> dict[str, int]:
     with socket.socket(socket.AF_UNIX) as own:
         own.connect(str(figures_path(str(server.folder), server.name, 0)))
@@ -42,15 +35,8 @@ def figures(server) -> dict[str, int]:
         return json.loads(own.makefile().readline())
 
 
-def enter(server, wire: Wire, command: bytes = SET, reply: bytes = b"+OK\r\n") -> Wire:
-    """Have a connection enter the fast path."""
-    before = fast_clients(server)
-
-    def is_there() -> bool:
-        wire.ask(command, reply)
-        return fast_clients(server) > before
-
-    wait_until(is_there, 10, "the connection is on the fast path")
+def used(wire: Wire, command: bytes = SET, reply: bytes = b"+OK\r\n") -> Wire:
+    wire.ask(command, reply)
     return wire
 
 
@@ -64,33 +50,54 @@ def alone(request):
 
 @pytest.fixture
 def wire(server, alone):
-    """One that is on it."""
     opened = Wire(server.resp_port)
-    yield enter(server, opened)
+    yield used(opened)
     opened.close()
 
 
 @pytest.fixture
 def client(server, alone):
-    """One that is not."""
     with redis.Redis(port=server.resp_port, retry=Retry(NoBackoff(), 0), decode_responses=True) as found:
         yield found
 
 
-def test_plain_commands_stay_and_others_leave(server, wire):
-    before = fast_clients(server)
-    wire.ask(GET + SET + GET, b"$1\r\n1\r\n+OK\r\n$1\r\n1\r\n")
-    wire.ask(request("MSET", "a", "1", "b", "2", "c", "3") + request("MGET", "a", "b", "c"), b"+OK\r\n*3\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n3\r\n")
-    assert fast_clients(server) == before
-    wire.ask(SET + request("PING") + GET, b"+OK\r\n+PONG\r\n$1\r\n1\r\n")
-    assert fast_clients(server) == before - 1
-    enter(server, wire)
+def test_data_commands_need_no_python(server, wire):
+    """The gateway's main thread sleeps through 2,200 commands of all kinds, but for its timers."""
+    keys = [f"k{number}" for number in range(9)]
+    script = "return redis.call('incr', KEYS[1]) + redis.call('incr', KEYS[2])"
+    steps = [
+        (("SELECT", 1), b"+OK"),
+        (("MSET", *(word for key in keys for word in (key, 1))), b"+OK"),
+        (("EVAL", script, 2, "k0", "k1"), b":4"),
+        (("WATCH", "k2", "missing"), b"+OK"),
+        (("MULTI",), b"+OK"),
+        (("DEL", *keys), b"+QUEUED"),
+        (("PUBLISH", "news", "x"), b"+QUEUED"),
+        (("EXEC",), b"*2\r\n:9\r\n:0"),
+        (("RPUSH", "jobs", "x"), b":1"),
+        (("BRPOP", "other", "jobs", 0), b"*2\r\n$4\r\njobs\r\n$1\r\nx"),
+        (("PING",), b"+PONG"),
+    ]
+    packet = b"".join(request(*words) for words, _ in steps)
+    replies = b"".join(reply + b"\r\n" for _, reply in steps)
+    wire.ask(packet, replies)
+    gateway = server.child_pid("gateway")
+    before = switches(gateway)
+    for _ in range(200):
+        wire.ask(packet, replies)
+    assert switches(gateway) - before < 100
+
+
+def switches(thread: int) -> int:
+    """How often a thread has gone to sleep."""
+    with open(f"/proc/{thread}/task/{thread}/status") as lines:
+        return next(int(line.split()[1]) for line in lines if line.startswith("voluntary"))
 
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_any_stream_in_any_pieces_has_the_same_replies(server, seed, protocol):
-    """A connection that reads keys for a cache never enters the fast path."""
+    """In one piece, and by a connection with tracking, for comparison."""
     rng = random.Random(seed)
     stream = b"".join(random_command(rng) for _ in range(2000)) + request("DISCARD") + ENDS
     expected = replies(server, protocol, [stream], request("CLIENT", "TRACKING", "ON", "OPTIN"))
@@ -109,7 +116,7 @@ def replies(server, protocol: int, pieces: list[bytes], first: bytes) -> bytes:
         wire.send(request("HELLO", protocol)).socket.recv(65536)
         wire.ask(first + request("FLUSHALL"), b"+OK\r\n" * (1 + bool(first)))
         if not first:
-            enter(server, wire, GET, b"_\r\n" if protocol == 3 else b"$-1\r\n")
+            used(wire, GET, b"_\r\n" if protocol == 3 else b"$-1\r\n")
         sender = threading.Thread(target=lambda: [wire.send(piece) for piece in pieces])
         sender.start()
         found = b""
@@ -139,8 +146,8 @@ def test_a_client_that_does_not_read_gets_all_when_it_does(server, wire):
     """It holds up nobody."""
     value = b"v" * 500_000
     wire.ask(request("SET", "large", value), b"+OK\r\n")
-    enter(server, wire)
-    count, other = 40, enter(server, Wire(server.resp_port))
+    used(wire)
+    count, other = 40, used(Wire(server.resp_port))
     wire.send(request("GET", "large") * count + SET)
     other.ask(GET, b"$1\r\n1\r\n")
     other.close()
@@ -149,7 +156,7 @@ def test_a_client_that_does_not_read_gets_all_when_it_does(server, wire):
 
 
 def test_a_reply_does_not_overtake_those_that_wait_for_their_client(server, client):
-    """The kernel takes more before it says so: what the gateway keeps goes first. How much it keeps depends on the host, so several sizes are tried."""
+    """How much the kernel takes at once depends on the host, so several sizes are tried."""
     value = b"v" * 250_000
     client.mset({"large": value, "a": "1"})
     large, small = b"$250000\r\n" + value + b"\r\n", b"$1\r\n1\r\n"
@@ -174,7 +181,7 @@ def test_who_looks_at_single_commands_sees_those_behind_his_reply(server, wire, 
         assert monitor.next_command()["command"] == "SET seen 1"
 
 
-def test_a_pause_holds_for_the_fast_path(server, wire, client):
+def test_a_pause_holds_writes(server, wire, client):
     client.client_pause(300, all=False)
     begun = time.monotonic()
     wire.ask(SET, b"+OK\r\n")
@@ -186,14 +193,16 @@ def test_rights_that_are_taken_away_hold_at_once(server, client):
     wire = Wire(server.resp_port)
     try:
         wire.ask(request("AUTH", "walter", "secret"), b"+OK\r\n")
-        enter(server, wire)
-        client.acl_setuser("walter", enabled=True, passwords=["+secret"], commands=["+@all", "-set"], keys=["*"])
+        used(wire)
+        client.acl_setuser(
+            "walter", enabled=True, passwords=["+secret"], commands=["+@all", "-set"], keys=["*"]
+        )
         assert wire.send(SET).read(7) == b"-NOPERM"
     finally:
         wire.close()
     other = Wire(server.resp_port)
     other.ask(request("AUTH", "walter", "secret"), b"+OK\r\n")
-    enter(server, other, GET, b"$1\r\n1\r\n")
+    used(other, GET, b"$1\r\n1\r\n")
     client.acl_deluser("walter")
     assert other.rest() == b""
     other.close()
@@ -203,18 +212,18 @@ def test_a_killed_client_is_gone(server, client):
     wire = Wire(server.resp_port)
     wire.send(request("CLIENT", "ID"))
     number = int(wire.socket.recv(100)[1:-2])
-    enter(server, wire)
-    before = fast_clients(server)
+    used(wire)
+    before = figures(server)["clients"]
     assert client.client_kill_filter(_id=number) == 1
     assert wire.rest() == b""
     wire.close()
-    wait_until(lambda: fast_clients(server) == before - 1, 10, "it is forgotten")
+    wait_until(lambda: figures(server)["clients"] == before - 1, 10, "it is forgotten")
 
 
 def test_clients_and_commands_are_told_as_ever(server, client):
     wire = Wire(server.resp_port)
     wire.ask(request("CLIENT", "SETNAME", "plain"), b"+OK\r\n")
-    enter(server, wire)
+    used(wire)
     client.config_resetstat()
     for _ in range(20):
         wire.ask(SET, b"+OK\r\n")
@@ -282,10 +291,11 @@ def test_a_killed_worker_loses_nothing_that_was_answered():
         threads = [threading.Thread(target=count, args=(f"n{number}",)) for number in range(12)]
         for thread in threads:
             thread.start()
-        wait_until(lambda: fast_clients(server) == 12, 10, "all are on the fast path")
+        wait_until(lambda: figures(server)["commands"] > 200, 10, "they count")
         for shard in (0, 1, 0):
             server.wait_healed(shard, server.kill_worker(shard))
-            wait_until(lambda: fast_clients(server) == 12, 20, "all are back")
+            goal = figures(server)["commands"] + 200
+            wait_until(lambda goal=goal: figures(server)["commands"] > goal, 20, "they go on")
         done.set()
         for thread in threads:
             thread.join()
@@ -297,7 +307,7 @@ def test_a_killed_worker_loses_nothing_that_was_answered():
 
 def test_reads_are_answered_while_the_worker_stands_still():
     with running_instance(workers=1, resp="127.0.0.1:0") as server:
-        wire = enter(server, Wire(server.resp_port))
+        wire = used(Wire(server.resp_port))
         worker = server.worker_pid(0)
         os.kill(worker, signal.SIGSTOP)
         try:
@@ -308,24 +318,10 @@ def test_reads_are_answered_while_the_worker_stands_still():
         wire.close()
 
 
-def test_a_path_ends_when_all_are_back():
-    """Not when all have left: the last one may leave while others are taken back."""
-    news = [[1], [2]]
-    path = MagicMock(take_news=lambda: ([(id_, 1, b"", [], b"", b"") for id_ in news.pop(0)], 0, False, 0.0, False), __len__=lambda _: 0)
-    gateway = MagicMock(clients={id_: MagicMock(path=path, packets_needed=2) for id_ in (1, 2)})
-    paths = FastPaths(gateway)
-    path.take_counts.return_value = 0, (0, 0.0), 0, 0, 0.0, {}, []
-    paths._former.append(path)
-    paths._hear(path)
-    path.close.assert_not_called()
-    paths._hear(path)
-    path.close.assert_called_once()
-
-
 def test_who_waits_for_a_reply_is_not_idle(owing):
     with redis.Redis(port=owing.resp_port) as client:
         client.config_set("timeout", 1)
-    wire = enter(owing, Wire(owing.resp_port))
+    wire = used(Wire(owing.resp_port))
     with stopped_disk(owing) as written:
         wire.send(request("SET", "slow", "1"))
         written("slow", b"1")
@@ -335,31 +331,14 @@ def test_who_waits_for_a_reply_is_not_idle(owing):
     wire.close()
 
 
-def test_descriptors_are_kept_for_as_many_clients_as_may_come(server, wire, client):
-    """Each takes a second one on the fast path."""
-    before = client.config_get("maxclients")["maxclients"]
-    with pytest.raises(redis.ResponseError, match=r"try with \d+") as refused:
-        client.config_set("maxclients", 2**31 - 1)
-    client.config_set("maxclients", str(refused.value).split()[-1])
-    try:
-        for _ in range(15):
-            wire.ask(SET, b"+OK\r\n")
-            time.sleep(0.1)
-        assert not fast_clients(server)
-    finally:
-        client.config_set("maxclients", before)
-    wait_until(lambda: wire.ask(SET, b"+OK\r\n") or fast_clients(server), 10, "the connection is on the fast path")
-
-
 def test_a_client_that_rests_keeps_little_memory(server, client):
     """A large packet costs nothing when it is answered."""
     client.set("a", "1")
     gateway, count = server.child_pid("gateway"), 3000
-    wires = [enter(server, Wire(server.resp_port), GET, b"$1\r\n1\r\n") for _ in range(300)]
+    wires = [used(Wire(server.resp_port), GET, b"$1\r\n1\r\n") for _ in range(300)]
     before = own_bytes(gateway)
     for wire in wires:
         wire.ask(GET * count, b"$1\r\n1\r\n" * count)
-    assert fast_clients(server) >= len(wires)
     assert own_bytes(gateway) - before < len(wires) * 20_000
     for wire in wires:
         wire.close()
@@ -371,29 +350,11 @@ def own_bytes(pid: int) -> int:
         return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("RssAnon"))
 
 
-def test_a_gateway_without_descriptors_serves_without_the_fast_path():
-    with running_instance(workers=1, resp="127.0.0.1:0") as server:
-        gateway = server.child_pid("gateway")
-        wire = Wire(server.resp_port)
-        wire.ask(SET, b"+OK\r\n")
-        limits = resource.prlimit(gateway, resource.RLIMIT_NOFILE)
-        used = max(int(name) for name in os.listdir(f"/proc/{gateway}/fd")) + 1
-        for spare in range(2, 8):
-            resource.prlimit(gateway, resource.RLIMIT_NOFILE, (used + spare, limits[1]))
-            for _ in range(12):
-                wire.ask(SET, b"+OK\r\n")
-                time.sleep(0.1)
-        assert "could not be opened" not in server.log()
-        resource.prlimit(gateway, resource.RLIMIT_NOFILE, limits)
-        wait_until(lambda: wire.ask(SET, b"+OK\r\n") or fast_clients(server), 10, "the connection is on the fast path")
-        wire.close()
-
-
 def test_a_transaction_whose_worker_dies_in_it_is_told_as_unknown():
     with running_instance(workers=1, resp="127.0.0.1:0") as server:
         with redis.Redis(port=server.resp_port) as client:
             client.sadd("large", *range(200_000))
-        wire = enter(server, Wire(server.resp_port))
+        wire = used(Wire(server.resp_port))
         steps = [("MULTI",), *[("SORT", "large", "LIMIT", 0, 1)] * 20, ("INCR", "n"), ("EXEC",)]
         wire.send(b"".join(request(*step) for step in steps))
         time.sleep(0.1)
@@ -403,20 +364,22 @@ def test_a_transaction_whose_worker_dies_in_it_is_told_as_unknown():
         wire.close()
 
 
-def test_bytes_are_counted_once_on_entering_and_leaving(server):
+def test_bytes_are_counted_once(server):
     wire, before = Wire(server.resp_port), figures(server)
     sent = received = 0
 
-    def ask(packet: bytes, reply: bytes) -> int:
+    def ask(packet: bytes, reply: bytes) -> None:
         nonlocal sent, received
         wire.ask(packet, reply)
         sent, received = sent + len(packet), received + len(reply)
         now = figures(server)
-        assert (now["bytes_in"], now["bytes_out"]) == (before["bytes_in"] + sent, before["bytes_out"] + received)
-        return now["fast_clients"]
+        assert (now["bytes_in"], now["bytes_out"]) == (
+            before["bytes_in"] + sent,
+            before["bytes_out"] + received,
+        )
 
     # Each packet ends inside the next command.
     ask(SET + SET[:5], b"+OK\r\n")
-    wait_until(lambda: ask(SET[5:] + SET[:5], b"+OK\r\n"), 10, "the connection is on the fast path")
-    assert not ask(SET[5:] + request("CLIENT", "SETNAME", "back"), b"+OK\r\n" * 2)
+    ask(SET[5:] + SET[:5], b"+OK\r\n")
+    ask(SET[5:] + request("CLIENT", "SETNAME", "back"), b"+OK\r\n" * 2)
     wire.close()

@@ -1,0 +1,448 @@
+//! `Port`: the I/O threads of `crate::port`, for the gateway's Python. Each method releases the GIL while it waits for a thread.
+
+use super::calls::told;
+use super::convert::{borrow_fd, owned_fd, slot_table};
+use super::errors::EngineError;
+use super::local::Local;
+use super::pages::PyPages;
+use super::reader::PyReader;
+use crate::acl::Rights;
+use crate::clock::boot_us;
+use crate::commands::table::Spec;
+use crate::commands::{Args, Fail, ASK_OWNER};
+use crate::lines::Line;
+use crate::owner::fencing::LEASE_UNTIL_AT;
+use crate::plan::SlotMap;
+use crate::port::rows::ROWS;
+use crate::port::{
+    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Memory, Options, Outcome, OutputLimit, Question, Request,
+    Shared, Thread, Topology, Tracking, Verdict,
+};
+use crate::resp::RespSink;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict};
+use pyo3::IntoPyObjectExt;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct Instance {
+    reader: Py<PyReader>,
+    /// Words of shared memory, with the values that they have while nothing has changed.
+    guards: Vec<(Py<PyPages>, u64, u64)>,
+    /// The cluster region, at the primary of a cluster.
+    lease: Option<Py<PyPages>>,
+}
+
+impl Memory for Instance {
+    #[inline]
+    fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
+        let mut local = Local::new(self.reader.get(), std::mem::take(scratch));
+        let result = local.read(spec, args, out);
+        *scratch = local.scratch;
+        if scratch.capacity() > 1 << 20 {
+            *scratch = Vec::new();
+        }
+        (local.failed.is_none() && !result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER)).then_some(result)
+    }
+
+    fn is_full(&self) -> bool {
+        self.reader.get().is_full()
+    }
+
+    fn has_same_users(&self) -> bool {
+        self.guards
+            .first()
+            .is_none_or(|(pages, at, value)| pages.get().0.word(*at) == *value)
+    }
+
+    fn is_current(&self) -> bool {
+        self.guards.iter().all(|(pages, at, value)| pages.get().0.word(*at) == *value)
+            && self
+                .lease
+                .as_ref()
+                .is_none_or(|region| boot_us() < region.get().0.word(LEASE_UNTIL_AT))
+    }
+}
+
+fn failed(error: impl ToString) -> PyErr {
+    EngineError::new_err(error.to_string())
+}
+
+fn copy_of(fd: i32) -> PyResult<OwnedFd> {
+    borrow_fd(fd)?.try_clone_to_owned().map_err(failed)
+}
+
+#[pyclass(name = "TlsContext", module = "shmcache._engine", frozen)]
+struct PyTlsContext(tls::Context);
+
+#[pymethods]
+impl PyTlsContext {
+    #[new]
+    fn new(libraries: Vec<String>, cert: &[u8], key: &[u8], ca: &[u8], needs_cert: bool) -> PyResult<PyTlsContext> {
+        tls::Context::new(&libraries, cert, key, ca, needs_cert)
+            .map(PyTlsContext)
+            .map_err(failed)
+    }
+}
+
+#[pyclass(name = "Port", module = "shmcache._engine", frozen)]
+struct PyPort {
+    shared: Arc<Shared>,
+    threads: Vec<Arc<Thread>>,
+}
+
+impl PyPort {
+    fn each<T: Send>(&self, py: Python, wakes: bool, work: impl Fn(&mut Io) -> T + Sync) -> Vec<T> {
+        py.detach(|| self.threads.iter().map(|thread| thread.with(wakes, &work)).collect())
+    }
+
+    /// None if the connection is gone.
+    fn change<T: Send>(&self, py: Python, id: u64, work: impl FnOnce(&mut Connection, &mut Context) -> T + Send) -> Option<T> {
+        py.detach(|| self.threads[self.shared.thread_of(id)].with(true, |io| io.change(id, work)))
+    }
+}
+
+fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
+    match event {
+        Event::Asked {
+            id,
+            question,
+            database,
+            args,
+            queued,
+            is_in_exec,
+        } => {
+            let name = match question {
+                Question::Call => "call",
+                Question::Check => "check",
+                Question::Hub => "hub",
+            };
+            (name, id, database, args, queued, is_in_exec).into_py_any(py)
+        }
+        Event::Units(id, units) => {
+            let row = |unit: Handed| {
+                let is_lost = matches!(unit.failure, Failure::Lost);
+                let refusal = if let Failure::Refused(error) = unit.failure {
+                    Some(error)
+                } else {
+                    None
+                };
+                (unit.commands, unit.is_transaction, unit.is_blocking, is_lost, refusal)
+            };
+            ("units", id, units.into_iter().map(row).collect::<Vec<_>>()).into_py_any(py)
+        }
+        Event::Called(database, args) => ("called", database, args).into_py_any(py),
+        Event::HungUp(id) => ("hung_up", id).into_py_any(py),
+        Event::Closed(id, complaint) => ("closed", id, complaint).into_py_any(py),
+        Event::Stale => ("stale",).into_py_any(py),
+        Event::Late => ("late",).into_py_any(py),
+        Event::Slow(took, ended, number, senders) => {
+            ("slow", took.as_secs_f64(), ended.elapsed().as_secs_f64(), number, senders).into_py_any(py)
+        }
+    }
+}
+
+/// The fields of `gateway.connection.State`, in its order.
+type StateRow = (
+    (u64, u8, f64, &'static str, usize, usize, usize),
+    (i64, usize, Request, [Request; 3], Option<Request>, Option<TrackingRow>),
+);
+type TrackingRow = (bool, Option<bool>);
+
+fn state_row(own: &Connection) -> StateRow {
+    let (count, bytes) = own
+        .transaction
+        .as_ref()
+        .map_or((-1, 0), |queued| (queued.count as i64, queued.requests.len()));
+    let topics = own.topics.each_ref().map(|names| names.iter().cloned().collect());
+    let tracking = own.tracking.as_ref().map(|tracking| (tracking.is_broken, tracking.caching));
+    let sizes = (own.input.rest().len(), own.output.rest().len());
+    (
+        (
+            own.id,
+            own.database,
+            own.heard.elapsed().as_secs_f64(),
+            own.last_command,
+            sizes.0,
+            sizes.1,
+            own.pending(),
+        ),
+        (
+            count,
+            bytes,
+            own.watched.keys().cloned().collect(),
+            topics,
+            own.is_parked().then(|| own.awaited()),
+            tracking,
+        ),
+    )
+}
+
+#[pymethods]
+impl PyPort {
+    #[new]
+    fn new(doorbells: Vec<(String, i32)>, hub: PathBuf) -> PyResult<PyPort> {
+        let shared = Arc::new(Shared::new(doorbells.len()).map_err(failed)?);
+        let start = |(number, (name, fd))| Thread::start(shared.clone(), number, name, copy_of(fd)?, hub.clone()).map_err(failed);
+        let threads = doorbells.into_iter().enumerate().map(start).collect::<PyResult<_>>()?;
+        Ok(PyPort { shared, threads })
+    }
+
+    fn fileno(&self) -> i32 {
+        self.shared.told.as_raw_fd()
+    }
+
+    fn take_events(&self, py: Python) -> PyResult<Vec<Py<PyAny>>> {
+        self.shared
+            .take_events()
+            .into_iter()
+            .map(|event| event_row(py, event))
+            .collect()
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn configure(
+        &self,
+        py: Python,
+        checks_all: bool,
+        has_monitors: bool,
+        is_in_cluster: bool,
+        output: [OutputLimit; 2],
+        input_bytes_max: usize,
+        idle_timeout_s: u64,
+        slow_us: i64,
+        tracked_keys_max: usize,
+    ) {
+        let (idle_timeout, slow) = (
+            Duration::from_secs(idle_timeout_s),
+            u64::try_from(slow_us).ok().map(Duration::from_micros),
+        );
+        let options = Options {
+            checks_all,
+            has_monitors,
+            is_in_cluster,
+            output,
+            input_bytes_max,
+            idle_timeout,
+            slow,
+            tracked_keys_max,
+        };
+        self.each(py, true, |io| {
+            io.cx.options = options.clone();
+            io.cx.changes.limit(tracked_keys_max);
+        });
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn set_topology(
+        &self,
+        py: Python,
+        reader: Py<PyReader>,
+        slots: &[u8],
+        guards: Vec<(Py<PyPages>, u64, u64)>,
+        lease: Option<Py<PyPages>>,
+        is_direct: bool,
+        is_read_only: bool,
+        message_bytes: usize,
+    ) -> PyResult<()> {
+        let shards = reader.get().shards.len();
+        let slots = SlotMap::new(slot_table(slots, shards)?, shards);
+        let memory = Box::new(Instance { reader, guards, lease });
+        let topology = Arc::new(Topology {
+            memory,
+            slots,
+            is_direct,
+            is_read_only,
+            message_bytes,
+        });
+        self.each(py, false, |io| io.set_topology(topology.clone()));
+        Ok(())
+    }
+
+    fn set_logs(&self, py: Python, logs: Vec<i32>) -> PyResult<()> {
+        let logs = Arc::new(logs.into_iter().map(copy_of).collect::<PyResult<Vec<_>>>()?);
+        self.each(py, true, |io| io.cx.changes.set_logs(logs.clone()));
+        Ok(())
+    }
+
+    fn missing_lines(&self, py: Python, serving: Vec<bool>) -> Vec<Vec<usize>> {
+        self.each(py, false, |io| io.missing_lines(&serving))
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn add_line(
+        &self,
+        py: Python,
+        thread: usize,
+        shard: usize,
+        memory: i32,
+        bell: i32,
+        epoch: u32,
+        frame_bytes_max: usize,
+    ) -> PyResult<()> {
+        let (memory, bell) = (owned_fd(memory), owned_fd(bell));
+        let line = Line::peer(std::os::fd::AsFd::as_fd(&memory), bell, frame_bytes_max).map_err(failed)?;
+        py.detach(|| self.threads[thread].with(false, |io| io.add_line(shard, line, epoch)))
+            .map_err(failed)
+    }
+
+    fn invalidate_all(&self, py: Python) {
+        self.each(py, true, |io| io.cx.changes.invalidate_all(true));
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn add(
+        &self,
+        py: Python,
+        id: u64,
+        fd: i32,
+        tls: Option<&PyTlsContext>,
+        needs_login: bool,
+        rights: Option<&[u8]>,
+        refusal: &[u8],
+    ) -> PyResult<()> {
+        let socket = owned_fd(fd);
+        let tls = tls.map(|context| context.0.accept(fd)).transpose().map_err(failed)?;
+        let mut connection = Connection::new(id, socket, tls);
+        log_in(&mut connection, needs_login, rights);
+        if !refusal.is_empty() {
+            connection.push(refusal);
+            connection.closing = Closing::AfterReply;
+        }
+        py.detach(|| self.threads[self.shared.thread_of(id)].with(!refusal.is_empty(), |io| io.add(connection)))
+            .map_err(failed)
+    }
+
+    fn set_session(&self, py: Python, id: u64, resp3: bool, is_monitor: bool, needs_login: bool, rights: Option<&[u8]>) {
+        self.change(py, id, |connection, _| {
+            (connection.resp3, connection.is_monitor) = (resp3, is_monitor);
+            log_in(connection, needs_login, rights);
+        });
+    }
+
+    fn reset(&self, py: Python, id: u64) {
+        self.change(py, id, Connection::reset);
+    }
+
+    fn mute(&self, py: Python, id: u64, is_muted: Option<bool>) {
+        self.change(py, id, |connection, _| connection.mute(is_muted));
+    }
+
+    fn track(&self, py: Python, id: u64, options: Option<(bool, bool, bool, bool, u64, Request)>) {
+        let tracking = options.map(|(is_broadcast, is_optin, is_optout, no_loop, redirect, prefixes)| Tracking {
+            is_broadcast,
+            is_optin,
+            is_optout,
+            no_loop,
+            redirect,
+            prefixes,
+            ..Tracking::default()
+        });
+        self.change(py, id, |connection, cx| connection.track(cx, tracking));
+    }
+
+    fn set_caching(&self, py: Python, id: u64, caching: bool) {
+        self.change(py, id, |connection, _| {
+            connection.tracking.iter_mut().for_each(|own| own.caching = Some(caching))
+        });
+    }
+
+    fn answer(&self, py: Python, id: u64, reply: Option<&[u8]>) {
+        self.change(py, id, |connection, cx| connection.answer(cx, reply));
+    }
+
+    fn finish(&self, py: Python, id: u64, outcomes: Vec<(bool, Bound<PyBytes>)>) {
+        let outcome = |outcome: &(bool, Bound<PyBytes>)| match outcome {
+            (true, results) => Outcome::Results(results.as_bytes().to_vec()),
+            (false, reply) => Outcome::Reply(reply.as_bytes().to_vec()),
+        };
+        let outcomes = outcomes.iter().map(outcome).collect();
+        self.change(py, id, |connection, cx| connection.finish(cx, outcomes));
+    }
+
+    fn push(&self, py: Python, id: u64, data: &[u8]) {
+        self.change(py, id, |connection, _| connection.push(data));
+    }
+
+    fn unpark(&self, py: Python, id: u64, with_error: Option<bool>) -> bool {
+        let verdict = with_error.map_or(
+            Verdict::Recalled,
+            |with_error| if with_error { Verdict::Unblocked } else { Verdict::Nil },
+        );
+        self.change(py, id, |connection, cx| connection.unpark(cx, verdict)) == Some(true)
+    }
+
+    fn close(&self, py: Python, id: u64, urgency: usize) {
+        let closing = [Closing::WhenIdle, Closing::AfterReply, Closing::Now][urgency.min(2)];
+        self.change(py, id, |connection, _| connection.closing = connection.closing.max(closing));
+    }
+
+    fn states(&self, py: Python, ids: Vec<u64>) -> Vec<StateRow> {
+        let found = self.each(py, false, |io| {
+            ids.iter()
+                .filter_map(|id| io.connections.get(id))
+                .map(|own| state_row(own))
+                .collect::<Vec<_>>()
+        });
+        found.into_iter().flatten().collect()
+    }
+
+    fn gauges(&self, py: Python) -> [usize; 4] {
+        let found = self.each(py, false, |io| {
+            let (readers, parked) = (
+                &io.cx.changes.readers,
+                io.connections.values().filter(|own| own.is_parked()).count(),
+            );
+            [
+                readers.len(),
+                readers.values().map(|ids| ids.len()).sum(),
+                io.cx.changes.prefixes.len(),
+                parked,
+            ]
+        });
+        std::array::from_fn(|at| found.iter().map(|gauges| gauges[at]).sum())
+    }
+
+    fn take_counts(&self, py: Python) -> PyResult<Vec<Py<PyAny>>> {
+        let row = |counts: crate::port::Counts| {
+            let calls = PyDict::new(py);
+            for (&number, (own, rejected)) in &counts.calls {
+                let (count, failed, total_ns, steps) = told(own);
+                calls.set_item(ROWS[number as usize].name, (count, failed, total_ns, steps, rejected))?;
+            }
+            let totals = (
+                counts.commands,
+                counts.bytes_in,
+                counts.bytes_out,
+                counts.frames,
+                counts.frame_commands,
+            );
+            (totals, counts.waited.as_secs_f64(), counts.errors.0, calls).into_py_any(py)
+        };
+        self.each(py, false, |io| std::mem::take(&mut io.cx.counts))
+            .into_iter()
+            .map(row)
+            .collect()
+    }
+
+    fn stop(&self, py: Python) {
+        self.each(py, true, |io| {
+            io.is_stopping = true;
+            io.cx.changes = Default::default();
+        });
+    }
+}
+
+/// Rights that cannot be read allow nothing but a new login.
+fn log_in(connection: &mut Connection, needs_login: bool, rights: Option<&[u8]>) {
+    connection.rights = rights.and_then(Rights::unpack);
+    connection.packed_rights = rights.unwrap_or_default().to_vec();
+    connection.needs_login = needs_login || rights.is_some() && connection.rights.is_none();
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_class::<PyTlsContext>()?;
+    module.add_class::<PyPort>()
+}

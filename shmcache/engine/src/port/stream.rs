@@ -1,0 +1,98 @@
+//! A connection's socket, with or without TLS, and its buffers.
+
+use super::tls::Session;
+use crate::sockets;
+use std::io;
+use std::os::fd::OwnedFd;
+
+/// An empty buffer keeps up to this much memory, until the connection is idle.
+const KEPT_BYTES: usize = 8 << 10;
+/// Consumed bytes are dropped in steps of at least this size.
+const CONSUMED_BYTES: usize = 256 << 10;
+/// Plaintext of a TLS record.
+const RECORD_BYTES: usize = 16 << 10;
+
+#[inline]
+pub fn empty<T>(buffer: &mut Vec<T>) {
+    buffer.clear();
+    if buffer.capacity() * size_of::<T>() > KEPT_BYTES {
+        *buffer = Vec::new();
+    }
+}
+
+/// Bytes that are appended at the end and consumed from the front.
+#[derive(Default)]
+pub struct Buffer {
+    pub data: Vec<u8>,
+    at: usize,
+}
+
+impl Buffer {
+    #[inline]
+    pub fn rest(&self) -> &[u8] {
+        &self.data[self.at..]
+    }
+
+    #[inline]
+    pub fn consume(&mut self, bytes: usize) {
+        self.at += bytes;
+        if self.at == self.data.len() {
+            empty(&mut self.data);
+            self.at = 0;
+        } else if self.at >= CONSUMED_BYTES && self.at >= self.data.len() / 2 {
+            self.data.drain(..std::mem::take(&mut self.at));
+        }
+    }
+}
+
+pub struct Stream {
+    /// Before the socket, which must outlive it.
+    pub tls: Option<Session>,
+    pub socket: OwnedFd,
+    /// The socket may have bytes. Epoll reports each arrival once.
+    pub is_readable: bool,
+    /// The peer has closed its side; bytes may still be unread.
+    pub has_hung_up: bool,
+    /// The last write was incomplete, and epoll has not reported room since.
+    pub is_full: bool,
+}
+
+impl Stream {
+    /// Append what has arrived, up to the size of `room`. None: nothing; 0: the end.
+    #[inline]
+    pub fn receive(&mut self, room: &mut [u8], into: &mut Vec<u8>) -> Option<usize> {
+        let (count, may_have_more) = match &mut self.tls {
+            None => {
+                let count = sockets::receive(&self.socket, room).unwrap_or(Some(0));
+                (count, count == Some(room.len()))
+            }
+            Some(tls) => {
+                // OpenSSL reads ahead by a full record. It has emptied the socket if it returns less and keeps nothing.
+                let count = tls.receive(room);
+                (
+                    count,
+                    count.is_some_and(|count| count >= RECORD_BYTES / 2 || tls.has_pending()),
+                )
+            }
+        };
+        self.is_readable = count.is_some() && (may_have_more || self.has_hung_up);
+        into.extend_from_slice(&room[..count?]);
+        count
+    }
+
+    /// Send as much as the socket takes, and return how much that was.
+    #[inline]
+    pub fn send(&mut self, output: &mut Buffer) -> io::Result<usize> {
+        let mut sent = 0;
+        while !self.is_full && !output.rest().is_empty() {
+            let count = match &mut self.tls {
+                None => sockets::send(&self.socket, output.rest())?,
+                Some(tls) => tls.send(output.rest())?,
+            };
+            self.is_full = count == 0;
+            output.consume(count);
+            sent += count;
+        }
+        Ok(sent)
+    }
+}

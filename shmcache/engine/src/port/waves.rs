@@ -1,0 +1,450 @@
+//! Sending a connection's units, a wave at a time, and turning their results into replies.
+//!
+//! A unit that was not executed is sent again here. Python takes over when that needs a pause or a decision,
+//! and when there is no channel to a worker that takes units.
+
+use super::connection::{Closing, Connection, Verdict, Wait};
+use super::results::{KeysAt, Malformed, Results, Value};
+use super::rows;
+use super::shards::{Item, Lane, Shard};
+use super::transactions::Step;
+use super::units::{write_command, Form, Kind, State, Unit, MULTI};
+use super::{Context, Event};
+use crate::commands::reply::Sink;
+use crate::commands::reply_types::PLAIN;
+use crate::plan::{Reach, Wave};
+use crate::resp::RespSink;
+use smallvec::SmallVec;
+use std::time::Duration;
+
+const TRIES_MAX: u8 = 3;
+/// A larger transaction does not fit in a batch, so Python sends it in a frame of its own.
+const UNIT_COMMANDS_MAX: u32 = 8192;
+const WIDE_SCRIPTS_MAX: usize = 4096;
+/// A parked command that is answered this quickly has hardly waited.
+const PARKED_BRIEFLY: Duration = Duration::from_micros(300);
+
+#[derive(Clone)]
+pub enum Failure {
+    NotExecuted,
+    /// Its worker ended after it had taken the frame.
+    Lost,
+    /// The error with which the worker answered the whole frame.
+    Refused(Vec<u8>),
+}
+
+/// A unit for Python.
+pub struct Handed {
+    /// A msgpack array of its commands.
+    pub commands: Vec<u8>,
+    pub is_transaction: bool,
+    pub is_blocking: bool,
+    pub failure: Failure,
+}
+
+/// What Python has made of it.
+pub enum Outcome {
+    /// A msgpack array.
+    Results(Vec<u8>),
+    /// A reply for the whole unit, as RESP.
+    Reply(Vec<u8>),
+}
+
+impl Context {
+    fn usable(&mut self, shard: u16) -> Option<&mut Shard> {
+        let shard = self.shards.get_mut(shard as usize)?.as_mut()?;
+        (!shard.is_retired).then_some(shard)
+    }
+}
+
+impl Unit {
+    fn is_done(&self) -> bool {
+        matches!(self.state, State::Done(_))
+    }
+
+    fn is_publish(&self) -> bool {
+        matches!(self.kind, Kind::Publish { .. })
+    }
+}
+
+impl Connection {
+    /// No unit is in flight: write out the replies that are in order, and send the next wave.
+    pub(super) fn dispatch(&mut self, cx: &mut Context) {
+        let queue = &mut self.queue;
+        while let Some(Unit {
+            state: State::Done(reply),
+            ..
+        }) = queue.units.get(queue.written)
+        {
+            self.output.data.extend_from_slice(&queue.replies[reply.clone()]);
+            queue.written += 1;
+        }
+        let Some(first) = queue.units.get(queue.written) else {
+            if queue.written > 0 {
+                queue.clear();
+            }
+            return;
+        };
+        let open = (queue.written..queue.units.len()).filter(|&at| !queue.units[at].is_done());
+        let has_failed = matches!(first.state, State::Failed(_));
+        let is_alike = |&at: &usize| {
+            let unit = &queue.units[at];
+            unit.is_publish() == first.is_publish() && matches!(unit.state, State::Failed(_)) == has_failed
+        };
+        let mut wave: SmallVec<[usize; 32]> = open.take_while(is_alike).collect();
+        if first.is_publish() {
+            return self.send_messages(cx, &wave);
+        }
+        let units = &queue.units;
+        let plan = Wave::of(wave.iter().map(|&at| units[at].reach));
+        let (is_direct, bytes_max) = cx
+            .topology
+            .as_ref()
+            .map_or((false, 0), |found| (found.is_direct, found.message_bytes));
+        let shard_of = |unit: &Unit| plan.joined.unwrap_or(unit.reach.shard());
+        // A script may touch keys that it has not declared, so nothing may be in flight at another shard meanwhile.
+        let (mut has_scripts, mut is_spread, mut bytes) = (false, false, 0);
+        let fitting = wave[..plan.units].iter().take_while(|&&at| {
+            has_scripts |= units[at].has_scripts;
+            is_spread |= shard_of(&units[at]) != shard_of(first);
+            bytes += units[at].body.len();
+            at == wave[0] || !(has_scripts && is_spread) && bytes < bytes_max / 2
+        });
+        let count = fitting.count();
+        let is_sendable = |&at: &usize| {
+            let unit: &Unit = &units[at];
+            let may_repeat = matches!(unit.state, State::Unsent | State::Failed(Failure::NotExecuted)) && unit.tries < TRIES_MAX;
+            let fits = unit.commands <= UNIT_COMMANDS_MAX && unit.body.len() + 64 <= bytes_max;
+            may_repeat && fits && !unit.is_for_python && cx.usable(shard_of(unit)).is_some()
+        };
+        if !is_direct || !wave[..count].iter().all(is_sendable) {
+            return self.hand_over(cx, &wave);
+        }
+        wave.truncate(count);
+        if first.kind == Kind::Blocking && self.parks_at_once {
+            return self.park(cx, wave[0]);
+        }
+        let lane = if plan.joined.is_some() { Lane::Joined } else { Lane::Single };
+        let bytes = self.queue.units[wave[count - 1]].body.end - self.queue.units[wave[0]].body.start;
+        let mut begun: SmallVec<[u16; 8]> = SmallVec::new();
+        for &at in &wave {
+            let unit = &mut self.queue.units[at];
+            let number = shard_of(unit);
+            let shard = cx.usable(number).expect("it was checked");
+            if !begun.contains(&number) {
+                begun.push(number);
+                shard.make_room(lane, bytes);
+            }
+            let item = Item {
+                connection: self.id,
+                unit: at as u32,
+                commands: unit.commands,
+            };
+            shard.add(
+                lane,
+                item,
+                &self.queue.bodies[unit.body.clone()],
+                unit.writes,
+                unit.has_scripts,
+            );
+            (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
+        }
+        self.wait = Wait::Units(count);
+    }
+
+    /// Have a blocking command wait at its shard.
+    fn park(&mut self, cx: &mut Context, at: usize) {
+        if self.has_ended() {
+            self.closing = Closing::Now;
+            return;
+        }
+        let unit = &mut self.queue.units[at];
+        let shard = cx.usable(unit.reach.shard()).expect("it was checked");
+        let body = [b"\x91\xa4PARK", &self.queue.bodies[unit.body.clone()]].concat();
+        shard.add(
+            Lane::Parked,
+            Item {
+                connection: self.id,
+                unit: at as u32,
+                commands: 2,
+            },
+            &body,
+            unit.writes,
+            false,
+        );
+        self.wait = Wait::Parked(unit.reach.shard(), shard.send(Lane::Parked));
+        (unit.state, unit.tries, self.verdict) = (State::Sent, unit.tries + 1, Verdict::Nil);
+    }
+
+    /// End the wait of a parked command, unless it is being served. Returns whether there is one.
+    pub fn unpark(&mut self, cx: &mut Context, verdict: Verdict) -> bool {
+        let Wait::Parked(shard, number) = self.wait else {
+            return false;
+        };
+        self.verdict = verdict;
+        if let Some(Some(shard)) = cx.shards.get_mut(shard as usize) {
+            let mut body = Vec::new();
+            write_command("UNPARK", &[itoa::Buffer::new().format(number).as_bytes()], 0, &mut body);
+            shard.add(
+                Lane::Parked,
+                Item {
+                    connection: 0,
+                    unit: 0,
+                    commands: 1,
+                },
+                &body,
+                false,
+                false,
+            );
+            shard.send(Lane::Parked);
+        }
+        true
+    }
+
+    fn hand_over(&mut self, cx: &mut Context, wave: &[usize]) {
+        let handed = wave.iter().map(|&at| {
+            let unit = &mut self.queue.units[at];
+            let is_transaction = matches!(unit.kind, Kind::Transaction { .. });
+            let mut commands = Vec::new();
+            commands.array(unit.commands as usize - usize::from(is_transaction));
+            commands.extend_from_slice(&self.queue.bodies[unit.body.clone()][if is_transaction { MULTI.len() } else { 0 }..]);
+            let failure = match std::mem::replace(&mut unit.state, State::Sent) {
+                State::Failed(failure) => failure,
+                _ => Failure::NotExecuted,
+            };
+            Handed {
+                commands,
+                is_transaction,
+                is_blocking: unit.kind == Kind::Blocking,
+                failure,
+            }
+        });
+        cx.shared.tell(Event::Units(self.id, handed.collect()));
+        self.wait = Wait::Handed;
+    }
+
+    /// Python has finished the units that it was handed.
+    pub fn finish(&mut self, cx: &mut Context, outcomes: Vec<Outcome>) {
+        let handed = (0..self.queue.units.len()).filter(|&at| matches!(self.queue.units[at].state, State::Sent));
+        for (at, outcome) in handed.collect::<Vec<_>>().into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Reply(reply) => {
+                    self.doubt_stamps(cx, at);
+                    self.complete(at, |out| out.extend_from_slice(&reply));
+                }
+                Outcome::Results(payload) => {
+                    let mut results = Results(&payload);
+                    if results.array().and_then(|_| self.take_results(cx, at, &mut results)).is_err() {
+                        self.closing = Closing::Now;
+                    }
+                }
+            }
+        }
+        self.wait = Wait::Nothing;
+    }
+
+    /// A WATCH that got no stamp makes EXEC fail.
+    fn doubt_stamps(&mut self, cx: &mut Context, at: usize) {
+        if matches!(self.queue.forms.get(self.queue.units[at].forms.start), Some(Form::Watched(_))) {
+            cx.changes.touch(self.id);
+        }
+    }
+
+    /// Give a unit its reply.
+    pub(super) fn complete(&mut self, at: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        let (unit, replies) = (&mut self.queue.units[at], &mut self.queue.replies);
+        let start = replies.len();
+        write(replies);
+        if unit.is_silent {
+            replies.truncate(start);
+        }
+        unit.state = State::Done(start..replies.len());
+    }
+
+    /// One unit of the wave is no longer in flight.
+    #[inline]
+    pub(super) fn landed(&mut self, cx: &mut Context) {
+        self.wait = match self.wait {
+            Wait::Units(left @ 2..) => Wait::Units(left - 1),
+            _ => {
+                cx.due.push(self.id);
+                Wait::Nothing
+            }
+        };
+    }
+
+    pub(super) fn lose(&mut self, cx: &mut Context, at: usize, failure: Failure) {
+        self.queue.units[at].state = State::Failed(failure);
+        self.landed(cx);
+    }
+
+    /// A shard has answered a unit. `took`: how long its frame was in flight.
+    #[inline]
+    pub(super) fn take_answer(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut results: Results,
+        took: Duration,
+    ) -> Result<(), Malformed> {
+        let is_parked = self.is_parked();
+        if is_parked && results.error().is_none() {
+            results.skip(1)?;
+        }
+        let unit = &mut self.queue.units[at];
+        let is_empty = unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0);
+        if is_parked {
+            self.parks_at_once = took > PARKED_BRIEFLY;
+        }
+        let is_demoted = |message: &str| is_parked && message.starts_with("force unblock");
+        match results.error() {
+            Some(("WIDER", _)) => {
+                unit.reach = Reach::Several(0);
+                unit.state = State::Failed(Failure::NotExecuted);
+                if cx.wide_scripts.len() >= WIDE_SCRIPTS_MAX {
+                    cx.wide_scripts.clear();
+                }
+                cx.wide_scripts.insert(unit.script);
+            }
+            Some(("MOVED" | "UNAVAILABLE", _)) => unit.state = State::Failed(Failure::NotExecuted),
+            Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
+            _ if is_empty && !is_parked => {
+                (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, true);
+            }
+            _ if is_empty && self.verdict == Verdict::Recalled => self.recall(at),
+            _ if is_empty && self.verdict == Verdict::Unblocked => {
+                self.complete(at, |out| {
+                    cx.counts
+                        .errors
+                        .write("UNBLOCKED", "client unblocked via CLIENT UNBLOCK", out)
+                });
+            }
+            _ => self.take_results(cx, at, &mut results)?,
+        }
+        if is_parked {
+            self.heard = cx.now;
+        }
+        self.landed(cx);
+        Ok(())
+    }
+
+    /// The last unit is a transaction without any command for the shards.
+    pub(super) fn take_local_exec(&mut self, cx: &mut Context) {
+        self.take_results(cx, self.queue.units.len() - 1, &mut Results(b"\xa2OK"))
+            .expect("that is the result of MULTI");
+    }
+
+    fn recall(&mut self, at: usize) {
+        let mut refusal = Vec::new();
+        refusal.error("UNBLOCKED", "the role has changed");
+        self.queue.units[at].state = State::Failed(Failure::Refused(refusal));
+    }
+
+    #[inline]
+    fn take_results(&mut self, cx: &mut Context, at: usize, results: &mut Results) -> Result<(), Malformed> {
+        let unit = &self.queue.units[at];
+        let (forms, is_exec) = (unit.forms.clone(), unit.kind == Kind::Transaction { is_exec: true });
+        let is_reply = |form: &&Form| matches!(form, Form::Reply(..) | Form::Told(_) | Form::Replayed(_));
+        let mut sink = RespSink::behind(std::mem::take(&mut self.queue.replies), self.resp3);
+        let start = sink.out.len();
+        if let (Kind::Transaction { .. }, Some((code, message))) = (unit.kind, results.error()) {
+            // Nothing was done, so the port's own commands in it do not run either.
+            let replies = self.queue.forms[forms].iter().filter(is_reply).count();
+            if code == "ABORTED" {
+                sink.nil_array();
+            } else {
+                is_exec.then(|| sink.array(replies));
+                (0..replies).for_each(|_| cx.counts.errors.write(code, message, &mut sink.out));
+            }
+        } else {
+            if is_exec {
+                sink.array(self.queue.forms[forms.clone()].iter().filter(is_reply).count());
+                self.is_exec_silent = unit.is_silent;
+            }
+            let mut from = start;
+            for form in forms {
+                if let Form::Replayed(request) = &mut self.queue.forms[form] {
+                    self.replay
+                        .extend([Step::Reply(sink.out.split_off(from)), Step::Command(std::mem::take(request))]);
+                    (self.is_in_exec, from) = (true, sink.out.len());
+                } else {
+                    self.take_result(cx, form, results, &mut sink)?;
+                }
+            }
+            if self.is_in_exec && is_exec {
+                self.replay.push_back(Step::Reply(sink.out.split_off(from)));
+            }
+        }
+        if self.queue.units[at].is_silent {
+            sink.out.truncate(start);
+        }
+        self.queue.units[at].state = State::Done(start..sink.out.len());
+        self.queue.replies = sink.out;
+        Ok(())
+    }
+
+    #[inline]
+    fn take_result(
+        &mut self,
+        cx: &mut Context,
+        form: usize,
+        results: &mut Results,
+        sink: &mut RespSink,
+    ) -> Result<(), Malformed> {
+        let mut stamp = || {
+            results.value().map(|value| {
+                if let Value::Int(stamp) = value {
+                    Some(stamp as u64)
+                } else {
+                    None
+                }
+            })
+        };
+        match &mut self.queue.forms[form] {
+            Form::Reply(reply, keys) => {
+                sink.expect(reply);
+                return results.write(*keys, sink, &mut cx.counts.errors);
+            }
+            Form::Watched(key) => match stamp()? {
+                Some(stamp) => self.watched.get_mut(key).into_iter().for_each(|watched| *watched = stamp),
+                None => cx.changes.touch(self.id),
+            },
+            Form::OwnStamp => {
+                let stamp = stamp()?;
+                self.tracking
+                    .iter_mut()
+                    .for_each(|tracking| tracking.own_stamps.extend(stamp));
+            }
+            Form::Told(fresh) => {
+                if results.error().is_none() && results.array()? == 2 && !take_calls(cx, results)? {
+                    cx.changes.forget(self.id, fresh);
+                }
+                sink.expect(&PLAIN);
+                return results.write(KeysAt::default(), sink, &mut cx.counts.errors);
+            }
+            Form::Ignored | Form::Replayed(_) => results.skip(1)?,
+        }
+        Ok(())
+    }
+}
+
+/// Show monitors what a script has called. Returns whether it has read anything.
+fn take_calls(cx: &mut Context, results: &mut Results) -> Result<bool, Malformed> {
+    let mut has_read = false;
+    for _ in 0..results.array()? {
+        let (mut database, mut words) = (0, Vec::new());
+        for _ in 0..results.array()? {
+            match results.value()? {
+                Value::Int(number) => database = number as u8,
+                Value::Bytes(word) => words.push(crate::databases::bare(word).to_vec()),
+                _ => return Err(Malformed),
+            }
+        }
+        let row = words.first().and_then(|name| rows::find(name));
+        has_read |= row.is_some_and(|row| !row.writes && matches!(row.action, rows::Action::Data(_)));
+        if cx.options.has_monitors {
+            cx.shared.tell(Event::Called(database, words));
+        }
+    }
+    Ok(has_read)
+}

@@ -1,0 +1,94 @@
+"""Answers what the port asks about one command: whether it may run, and the result of its handler."""
+
+import time
+from typing import Any
+
+from ...client.hub import asking
+from ...errors import ShmcacheError
+from ...protocol.database_keys import leave
+from ...protocol.subcommands import full_name
+from ...protocol.waits import wait_ms
+from . import busy, databases, leasing, monitoring
+from .connection import Connection
+from .replies import NO_REPLY, error_line, shaped
+from .rows import Row, find
+
+
+def _row(args: list[bytes]) -> Row:
+    row = find(args[0])
+    assert row is not None, "the port has found it"
+    return row
+
+
+async def check(client: Connection, args: list[bytes]) -> bytes | None:
+    """Wait until a command may run. Returns the reply that refuses it, or None."""
+    gateway, row = client.gateway, _row(args)
+    node = gateway.node
+    gateway.keep_up()
+    while not client.is_closing and not client.is_in_exec:
+        if gateway.pause.holds(client, row, args):
+            await gateway.pause.wait(row, args)
+        elif node is not None and node.holds(client, row, args):
+            if (held := await node.hold(client, row, args)) is not None:
+                return client.encode(gateway.refuses(row, args, held))
+        else:
+            break
+        gateway.keep_up()
+    error = busy.refusal(gateway, row, args) or gateway.guard.refusal(client, row, args)
+    if error is not None and row.name == "EXEC":
+        gateway.refuses(row, args, error)
+        return client.encode(busy.discarded(error_line(error)))
+    if error is None and node is not None:
+        error = node.admit(client, row, args)
+    if error is not None:
+        return client.encode(gateway.refuses(row, args, error))
+    if gateway.monitors and "nomonitor" not in row.flags:
+        monitoring.show(gateway, client.database, client.peer, args, client)
+    if not gateway.slowlog.threshold_us and not row.is_of_workers and row.name != "SLOWLOG":
+        gateway.slowlog.note(0.0, args, client.peer, client.name)
+    return None
+
+
+async def reach_hub(client: Connection, args: list[bytes]) -> bytes | None:
+    """Wait for the hub, which may be starting. Returns the error if it does not come."""
+    try:
+        await client.gateway.ask_hub(asking(("PING",)))
+    except ShmcacheError as error:
+        return client.encode(error)
+    return None
+
+
+async def call(client: Connection, args: list[Any]) -> bytes:
+    """The reply to a command that the port does not answer itself."""
+    gateway, row = client.gateway, _row(args)
+    gateway.guard.keep_up()
+    if client.database:
+        databases.enter(client.database, row, args)
+    if row.handler is None:
+        args[0] = row.name
+        return await _of_shards(client, row, args)
+    name, begun = full_name(row.name, args), time.perf_counter_ns()
+    try:
+        value = row.handler(client, args)
+        value = await value if row.is_async else value
+    except ShmcacheError as error:
+        value = error
+    gateway.calls.note(name, time.perf_counter_ns() - begun, failed=isinstance(value, ShmcacheError))
+    return b"" if value is NO_REPLY else client.encode(value)
+
+
+async def _of_shards(client: Connection, row: Row, args: list[Any]) -> bytes:
+    """Leases, and the commands whose results are merged from all shards."""
+    gateway, result = client.gateway, None
+    try:
+        if row.local and not (client.database and row.name in databases.OF_ALL_KEYS):
+            result = gateway.read(args)
+        if row.name == "LEASE" or wait_ms([args]):
+            result = await leasing.wait(client, args)
+        elif result is None:
+            result = await databases.of_whole(gateway, client.database, args)
+    except ShmcacheError as error:
+        result = error
+    if row.name in leasing.NAMES:
+        leasing.note(client, args, result)
+    return shaped(client.resp, args, leave(row.name, result) if client.database else result)

@@ -1,0 +1,95 @@
+"""Keeps the port's view current: shared memory, role, write logs, and a channel to each worker."""
+
+import contextlib
+from typing import TYPE_CHECKING, Any
+
+from ..._engine import EngineError, Pages
+from ...client.routes import Attachment, LocalRoute
+from ...errors import InstanceNotFound
+from ...limits import MESSAGE_BYTES_MAX
+from ...protocol.lines import SCHEME, Opening
+from ...protocol.regions import opened
+from ...protocol.replication import Word
+
+if TYPE_CHECKING:
+    from .gateway import Gateway
+
+Guard = tuple[Pages, int, int]
+"""A word of shared memory, and the value that it has while nothing has changed."""
+
+
+class GatewayRoute(LocalRoute):
+    def terms(self, attachment: Attachment) -> tuple[list[Guard], bool]:
+        """Guards, and whether writes go to this host's workers as long as they hold."""
+        guards = [attachment.directory.guard(attachment.version)]
+        if (region := self._replication_region()) is not None:
+            guards += region.guards(Word.IS_REPLICA, Word.FORWARD_WRITES)
+        return guards, not self._forwards(attachment)
+
+
+class Topology:
+    def __init__(self, gateway: "Gateway") -> None:
+        self._gateway = gateway
+        self._users = Pages(gateway.guard.turn_descriptor)
+        self._told: Any = None
+        self._logs: Any = None
+        self._took_writes = False
+        self.openings: dict[tuple[int, int], Opening] = {}
+        """By thread and shard: channels that the workers have not accepted yet."""
+
+    def publish(self) -> None:
+        """Tell the port what has changed."""
+        gateway = self._gateway
+        if (attachment := gateway.attachment()) is None:
+            return
+        guards, is_direct = gateway.route.terms(attachment)
+        guards.insert(0, (self._users, 0, gateway.guard.seen))
+        lease, is_read_only = None, False
+        if gateway.node is not None:
+            guard, lease, is_read_only = gateway.node.terms()
+            guards.append(guard)
+        told = attachment.reader, [guard[2] for guard in guards], lease, is_direct, is_read_only
+        if told != self._told:
+            self._told = told
+            terms = guards, lease, is_direct, is_read_only, gateway.route.message_bytes
+            gateway.port.set_topology(attachment.reader, bytes(attachment.snapshot.slots), *terms)
+            self._give_logs(attachment)
+            self.connect()
+        took_writes, self._took_writes = self._took_writes, gateway.route.takes_writes
+        if took_writes and not self._took_writes:
+            for client in gateway.clients:
+                gateway.port.unpark(client, None)
+
+    def _give_logs(self, attachment: Attachment) -> None:
+        # A worker that takes its predecessor's place continues the same log.
+        logs = attachment.reader, attachment.snapshot.epoch
+        if logs != self._logs:
+            with contextlib.suppress(InstanceNotFound, EngineError), contextlib.ExitStack() as stack:
+                names = [shard.log_name for shard in attachment.snapshot.shards]
+                self._gateway.port.set_logs(
+                    [stack.enter_context(opened(name, writable=True)) for name in names]
+                )
+                self._logs = logs
+
+    def connect(self) -> None:
+        """Open the channels that are missing. Until then, Python sends the units of their shards."""
+        gateway = self._gateway
+        if (attachment := gateway.attachment()) is None:
+            return
+        endpoints = [target.endpoint if target else "" for target in attachment.targets]
+        missing = gateway.port.missing_lines([endpoint.startswith(SCHEME) for endpoint in endpoints])
+        for place in {(thread, shard) for thread, shards in enumerate(missing) for shard in shards}:
+            if place not in self.openings:
+                with contextlib.suppress(OSError):
+                    opening = self.openings[place] = Opening(endpoints[place[1]], waits=False, is_large=True)
+                    gateway.loop.add_reader(opening.fileno(), self._accepted, place)
+
+    def _accepted(self, place: tuple[int, int]) -> None:
+        gateway = self._gateway
+        with (
+            contextlib.closing(self.openings.pop(place)) as opening,
+            contextlib.suppress(OSError, EngineError),
+        ):
+            gateway.loop.remove_reader(opening.fileno())
+            if (descriptors := opening.descriptors()) is not None:
+                gateway.port.add_line(*place, *descriptors, gateway.route.epoch, MESSAGE_BYTES_MAX)

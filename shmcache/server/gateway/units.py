@@ -1,0 +1,165 @@
+"""Executes the units that the port could not: after a refusal or a worker's end, or by forwarding.
+
+The client's `exchange` has the retries, timeouts and redirects. The port turns the results into replies.
+"""
+
+from itertools import groupby
+from typing import Any, Final
+
+from ...client.exchange import Deadline, Patience
+from ...client.legacy import over_shards
+from ...client.policy import Next, refusal_error, silence_error
+from ...client.session import pipeline_steps
+from ...client.transactions import divide, transaction_steps
+from ...errors import (
+    CacheTimeout,
+    NotDurable,
+    NotReplicated,
+    OutcomeUnknown,
+    ReadOnly,
+    ResponseError,
+    ShmcacheError,
+    Unblocked,
+)
+from ...limits import RESP_TIMEOUT_S
+from ...protocol import codec
+from ...protocol.commands import READ_ONLY, SCRIPTED, is_repeatable
+from ...protocol.scripts import split_caller
+from . import blocking, databases
+from .connection import Connection
+from .replies import error_line
+from .rows import ROWS
+
+Handed = tuple[bytes, bool, bool, bool, bytes | None]
+"""Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal."""
+_OF_ALL_SHARDS: Final = frozenset({"SCRIPT", "FUNCTION", "SWAPDB", "FLUSHALL", *databases.OF_ALL_KEYS})
+
+
+class Unit:
+    def __init__(self, handed: Handed) -> None:
+        payload, self.is_transaction, self.is_blocking, self.is_lost, refusal = handed
+        self.commands = codec.decode_commands(payload)
+        self.refusal = None if refusal is None else codec.decode_error(refusal)
+        self.writes = any(command[0] not in READ_ONLY for command in self.commands)
+        self.result: Any = None
+        self.is_done = False
+
+    @property
+    def is_plain(self) -> bool:
+        """It can go in a pipeline."""
+        return not (self.is_transaction or self.is_blocking or self.commands[0][0] in SCRIPTED)
+
+
+def _may_have_happened(error: Any) -> bool:
+    is_in_memory = isinstance(error, NotDurable) and "executed in memory" in str(error)
+    return is_in_memory or isinstance(error, NotReplicated | OutcomeUnknown | CacheTimeout)
+
+
+async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, bytes]]:
+    """For each unit: True and its results, or False and its reply."""
+    gateway, units = client.gateway, [Unit(one) for one in handed]
+    gateway.keep_up()
+    later = None
+    for unit in reversed(units):
+        # A read that is repeated would see the writes that came after it.
+        error = later if not unit.writes else unit.refusal if _may_have_happened(unit.refusal) else None
+        if unit.is_lost and not all(map(is_repeatable, unit.commands)):
+            error = silence_error(Next.OUTCOME_UNKNOWN, 0, gateway.route.where, RESP_TIMEOUT_S)
+        elif unit.writes:
+            later = error or later
+        unit.result, unit.is_done = error, error is not None
+    for is_plain, run in groupby(
+        (unit for unit in units if not unit.is_done), key=lambda unit: unit.is_plain
+    ):
+        await (_pipeline if is_plain else _one_by_one)(client, list(run))
+    return [_outcome(client, unit) for unit in units]
+
+
+async def _pipeline(client: Connection, units: list[Unit]) -> None:
+    gateway = client.gateway
+    commands = [tuple(unit.commands[0]) for unit in units]
+    try:
+        steps = pipeline_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S), by_shard=True)
+        results = await gateway.run(steps)
+    except ShmcacheError as error:
+        results = [error] * len(units)
+    for unit, result in zip(units, results, strict=True):
+        unit.result = result
+    if any(unit.writes for unit in units):
+        # A frame may be refused for its writes (too few replicas, a full disk). Its reads are repeated.
+        failed = [unit for unit in units if not unit.writes and _is_refusal(unit.result)]
+        await _one_by_one(client, [unit for unit in failed if not _may_have_happened(unit.result)])
+
+
+def _is_refusal(result: Any) -> bool:
+    return isinstance(result, ShmcacheError) and not isinstance(result, ResponseError)
+
+
+async def _one_by_one(client: Connection, units: list[Unit]) -> None:
+    for unit in units:
+        try:
+            if unit.is_transaction:
+                unit.result = await transaction(client, unit.commands)
+            elif unit.is_blocking:
+                was_recalled = isinstance(unit.refusal, Unblocked)
+                unit.result = await blocking.wait(client, unit.commands[0], was_recalled=was_recalled)
+            else:
+                unit.result = await client.gateway.run_script(unit.commands[0])
+        except ShmcacheError as error:
+            unit.result = error
+
+
+def _outcome(client: Connection, unit: Unit) -> tuple[bool, bytes]:
+    result = unit.result
+    if unit.is_lost and unit.writes and (_is_refusal(result) or isinstance(result, ReadOnly)):
+        result = refusal_error(result, may_have_happened=True)
+    if isinstance(result, Exception):
+        return False, client.encode(result)
+    if not unit.is_transaction:
+        return True, codec.encode_results([result])
+    if result and all(map(_is_refusal, result)):
+        return False, client.encode(result[0])
+    results = [ResponseError(*error_line(one).split(" ", 1)) if _is_refusal(one) else one for one in result]
+    codes = {one.code if isinstance(one, ResponseError) else "" for one in results}
+    is_aborted = bool(results) and (codes <= {"OOM", "NOSPACE"} or is_conflict(results[0]))
+    return True, codec.encode_results([results[0] if is_aborted else "OK", *results])
+
+
+def is_conflict(result: Any) -> bool:
+    """Whether CHECKSTAMP has found a changed key."""
+    return isinstance(result, ResponseError) and result.code == "ABORTED"
+
+
+async def transaction(client: Connection, commands: list[list[Any]]) -> list[Any]:
+    """The results of a transaction. Raises ShmcacheError."""
+    gateway = client.gateway
+    if gateway.attachment() is None or gateway.slots.reaches:
+        steps = transaction_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S))
+        return list(await gateway.run(steps))
+    # Earlier releases do not coordinate. A command for all shards runs between transactions of the rest.
+    results: list[Any] = []
+    turns = [(alone, [*some]) for alone, some in groupby(commands, key=lambda one: one[0] in _OF_ALL_SHARDS)]
+    parts = [None if alone else divide(some, gateway.slots, by_shard=True) for alone, some in turns]
+    for (_, some), divided in zip(turns, parts, strict=True):
+        if divided is None:
+            results += [await _alone(client, command) for command in some]
+        elif len(divided.batches) > 1:
+            deadline = Deadline.after(RESP_TIMEOUT_S)
+            results += await gateway.run(over_shards(gateway.route, divided, gateway.slots, deadline))
+        else:
+            deadline = Patience.after(RESP_TIMEOUT_S)
+            results += await gateway.run(transaction_steps(gateway.route, some, deadline, by_shard=True))
+        if is_conflict(results[0]):
+            return results[:1] * len(commands)
+    return results
+
+
+async def _alone(client: Connection, command: list[Any]) -> Any:
+    args, requester = split_caller(command)
+    handler = ROWS[args[0]].handler
+    try:
+        return await (
+            handler(client, args) if handler else databases.of_whole(client.gateway, requester.database, args)
+        )
+    except ShmcacheError as error:
+        return error
