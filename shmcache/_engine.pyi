@@ -37,6 +37,13 @@ PART_PREFIX: Final[bytes]
 
 FLAG_TRANSACTION: Final[int]
 """Batch flag: all commands of the batch take effect as one atomic log group."""
+FLAG_SCRIPTS: Final[int]
+"""Batch flag: it may have script commands."""
+SCRIPT_NOTICE_S: Final[float]
+"""A script that runs for longer can be found, and ended, by SCRIPT KILL."""
+LIBRARIES_MAX: Final[int]
+LIBRARIES_BYTES_MAX: Final[int]
+"""Texts of all function libraries together."""
 FLAG_READ_ONLY: Final[int]
 """Batch flag: a command that may write is refused."""
 
@@ -120,79 +127,41 @@ def key_slots(keys: Sequence[bytes | str | int]) -> list[int]: ...
 def crc32c(data: bytes, so_far: int = 0) -> int:
     """CRC-32C (Castagnoli) of the data, behind what has the checksum `so_far`."""
 
-
-def search_text(text: bytes, wanted: bytes, at: int, seconds: float) -> int | None:
-    """Where `wanted` begins, from byte `at` on. Raises TimeoutError after `seconds`."""
+def library_name(text: bytes) -> str:
+    """The name in a function library's `#!` line. Raises `CommandError`."""
 
 @final
-class ScriptCalls:
-    """What scripts call with a command's words: the owner carries out what needs no look by Python.
-
-    A reply that is a number, None or short is returned; for any other, and for a `CommandError`, it is what `give` returns.
-    """
+class Scripts:
+    """Enables Lua in an owner: it then executes script commands in batches with FLAG_SCRIPTS."""
 
     def __new__(
         cls,
         owner: Owner,
-        other: Callable[..., object],
-        give: Callable[[Any], object],
-        direct: Sequence[str],
-        memory_used: Callable[[bool], int],
-        set_max_memory: Callable[[int, bool], None],
-        script_bytes_max: int,
-    ) -> ScriptCalls:
-        """`direct`: names of the commands that are for the owner alone. `other` carries out all others, and the write that opens a group, unless `QuickScripts` runs the script.
-
-        `memory_used` and `set_max_memory` are Lua's; a script may take `script_bytes_max` more than there were.
-        """
-
-    is_on: bool
-    """Else `other` carries out everything."""
-    is_timed: bool
-    """Whether it is known when the script's time is over. To set it is to `note`."""
+        *,
+        folder: str,
+        instance: str,
+        gid: int,
+        time_limit_ms: int,
+        redis_version: str,
+        run_id: str,
+        log: Callable[[int, str, str], object],
+        start_hub: Callable[[], object],
+    ) -> Scripts:
+        """`log` gets a level from 0 to 3, an event and a text. `start_hub` raises if pub/sub is turned off."""
+    def figures(self) -> dict[str, int]:
+        """scripts, script_bytes, functions, libraries and lua_bytes."""
     @property
-    def is_running(self) -> bool:
-        """Whether a script runs, with its memory limited."""
-    @property
-    def asked(self) -> list[Any] | None:
-        """The command that `QuickScripts` carries out."""
-    @property
-    def begun_us(self) -> int:
-        """Since when, by `time.monotonic`."""
-    def note(self) -> None:
-        """Something is not usual: `finish` of `QuickScripts` has to end the script."""
-    def limit(self, is_on: bool) -> None:
-        """A script begins to run, or has ended."""
-    def lift(self) -> None:
-        """Lift the limit of memory for a moment."""
-    def restore(self) -> None:
-        """The limit again, if a script runs."""
+    def library_changes(self) -> int:
+        """Counts the FUNCTION commands that may have changed the libraries."""
+    def only_reads(self, command: str, name: str) -> bool:
+        """Whether the script of EVALSHA, or the function of FCALL, exists and declares `no-writes`."""
+    def refuse_writes(self, code: str, message: str) -> None:
+        """Until `allow_writes`, writes of scripts fail with this error: MISCONF or NOREPLICAS."""
+    def allow_writes(self) -> None: ...
+    def send_messages(self) -> None:
+        """Publish the messages of a prepared part that was committed."""
     def close(self) -> None:
-        """Let go of Lua, so that it can be freed."""
-    def __call__(self, *args: bytes) -> object: ...
-
-@final
-class QuickScripts:
-    """Carries out EVALSHA where all is usual: a script that is ready and may write, few short arguments, keys of this shard."""
-
-    def __new__(
-        cls,
-        owner: Owner,
-        calls: ScriptCalls,
-        eval: Callable[..., Any],
-        finish: Callable[[str, Any], Any],
-        touch: Callable[[str], None],
-        ready: dict[bytes, str],
-        kept_max: int,
-    ) -> QuickScripts:
-        """`eval` is Lua's: (SHA-1, number of keys, keys and arguments ...). `finish`: (SHA-1, what that returned) -> result, where that is no integer and no text, true (OK) or false (None), or
-        something was noted. `touch` is told when another script is used than before. `ready`: the scripts by their SHA-1. `kept_max`: bytes of Lua's memory.
-        """
-
-    def run(self, command: list[Any], place: int) -> Any:
-        """The result of one command of a message, by its place there; it is counted. NotImplemented: it is for Python, nothing was done. Raises what `finish` does, and
-        `CommandError` if the writes were refused.
-        """
+        """Free Lua, and remove the texts that this worker shares."""
 
     def forget_last(self) -> None:
         """Scripts may have been used otherwise."""
@@ -453,9 +422,6 @@ def finish(args: Sequence[Any], result: Any, decode: bool) -> Any:
 def finish_all(commands: Sequence[Sequence[Any]], results: list[Any], decode: bool) -> list[Any]:
     """The same for the results of many commands."""
 
-def script_result(args: Sequence[Any], result: Any) -> Any:
-    """The same as a script has it that speaks RESP3."""
-
 def encode_result(args: Sequence[Any], result: Any, resp3: bool) -> bytes:
     """The same as a Redis client gets it. Raises TypeError for what no result of the engine has in it, such as an error."""
 
@@ -548,16 +514,14 @@ class Lines:
         """
 
     def serve(
-        self, owner: Owner, mode: int, epoch: int, durable: int, epoll_fd: int, wait_ms: int, scripts: Callable[[bytes, int], bytes | None]
+        self, owner: Owner, mode: int, epoch: int, durable: int, epoll_fd: int, wait_ms: int
     ) -> tuple[list[tuple[int, bytes, bytes]], int, list[int]]:
-        """Execute what has come: batches without control, unknown options or scripts, whose deadline has not passed; all else is passed on.
+        """Execute what has come: batches without control, unknown options or FUNCTION, whose deadline has not passed; all else is passed on.
         The owner ticks meanwhile, unless the shard is locked.
 
         `mode`: LINES_ANSWER; LINES_HOLD: also replies of writes without options wait for `release`, if they are behind the position `durable`;
         LINES_PASS: everything is passed on, but for transactions of other workers; LINES_HELD: these are told to ask again. When nothing comes it
         waits for whatever the epoll tells, up to `wait_ms`, and 20 ms if it has answered something. It returns after half a millisecond of work, and before if a tailer of the log is to be woken.
-
-        `scripts` carries out batches with scripts (payload, flags) if LINES_ANSWER holds and nothing else is to be looked at; what it returns None for is passed on.
 
         Returns (frames passed on, each with its line's number; how many were answered; descriptors of the epoll that were heard and are none of a line).
         """
@@ -611,15 +575,6 @@ class Owner:
         """
     def command(self, *args: bytes | str | int | float) -> Any:
         """Run one command and return its result as Python objects (a status is a `str`). Raises `CommandError`."""
-    in_script: bool
-    """Whether commands come from a script: SORT gives it sets in order."""
-    def set_script_allows_oom(self, allows: bool | None) -> None:
-        """Whether the running script has the flag `allow-oom`; None if it declares no flags."""
-    def set_time(self) -> None:
-        """Look at the clock, as each command outside of a group does."""
-    @property
-    def in_group(self) -> bool:
-        """Whether a group is open."""
     def begin_group(self, is_part: bool = False, is_transaction: bool = False) -> None:
         """Open a group: what `command` writes from now on is one atomic record of the log when the group is committed, and seen by nobody else
         before. Raises `EngineError` if one is open. Neither `execute` with FLAG_TRANSACTION nor `tick` nor `apply` may come before it is closed.
@@ -673,18 +628,11 @@ class Owner:
     def set_slots(self, bitmap: bytes | None) -> None:
         """Own only the slots whose bit is set (2048 bytes, slot s is bit s%8 of byte s//8); None owns all.
         A command on another slot is answered with the error code MOVED. FLUSHALL concerns these slots only."""
-    def flush_scripts_of_peers(self) -> None:
-        """Lock all shards for the open group, and increment their `script_flushes`. Raises `CommandError`."""
-    @property
-    def script_flushes(self) -> int:
-        """How many transactions of other workers have flushed the script cache."""
     def set_peers(
         self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None], is_stopped: Callable[[int], bool] | None = None
     ) -> None:
         """Carry out commands whose keys lie in several shards, if this one is the lowest of them. `slots`: as in the directory. `open(shard)` gives the
         descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped."""
-    def hold(self, keys: list[bytes] | None = None) -> None:
-        """Hold the shards of these keys, None: all, for the open group. Raises `CommandError`: WIDER if one of them lies before this one, UNAVAILABLE."""
     def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int:
         """As `execute`; leases that it gets end with `line` (0: none). With a `ticket` other than 0 its only command may wait.
 
@@ -734,8 +682,6 @@ class Owner:
         """The caller has waited for work: this time does not count as `busy_ns`."""
     request: int
     """To be set before a message is executed: its number, for the slow log."""
-    def note_slow(self, command: list[Any], ns: int, place: int) -> None:
-        """The caller has carried out a command by itself, the one at this place of the message. It goes into the slow log if it took long enough."""
     def slow_log(self, clear: bool = False) -> list[tuple[int, int, int, int, list[bytes]]]:
         """The latest slow commands, the newest last: end (unix us, another for each), execution time (us), `request`, place in the message, words. `clear`: forget them."""
     def spikes(self) -> dict[str, tuple[int, list[tuple[int, int]]]]:

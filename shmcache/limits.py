@@ -622,57 +622,8 @@ MIGRATE_TRIES_MAX: Final = 10
 """How often MIGRATE sends a key that is written to meanwhile."""
 
 # --- scripts ----------------------------------------------------------------------------------------
-SCRIPT_BYTES_MAX: Final = 1 << 20
-"""Text of one script or library."""
-SCRIPTS_MAX: Final = 10_000
-"""Scripts that a worker keeps; with more those that have not been used for longest go."""
-SCRIPTS_BYTES_MAX: Final = 32 << 20
-"""Their texts together."""
-SCRIPT_MEMORY_BYTES_MAX: Final = 64 << 20
-"""What the script that runs may take, beside what Lua keeps."""
-SCRIPTS_COMPILED_BYTES_MAX: Final = 4 << 20
-"""Texts of the scripts that Lua has ready: compiled they take about three times as much, and all of it is looked at when Lua collects garbage."""
-SCRIPTS_MEMORY_BYTES_MAX: Final = 128 << 20
-"""What Lua may keep in one worker, compiled scripts, libraries and garbage: with more it begins anew, and compiles again what is called."""
-SCRIPT_HOOK_INSTRUCTIONS: Final = 1_000
-"""Instructions of Lua until the first look at the clock."""
-SCRIPT_HOOK_INSTRUCTIONS_MAX: Final = 10_000
-"""Between two looks."""
-SCRIPT_LOOK_S: Final = 0.002
-"""If the instructions between two looks took longer, there are fewer until the next one: some copy megabytes."""
-SCRIPT_QUICK_STEPS: Final = 100_000
-"""A function of Lua that may do more, in characters, looks at the clock."""
-SCRIPT_GRACE_S: Final = 30.0
-"""A script that does not end by itself so long after its time ends with its worker, which is started again."""
-SCRIPT_NOTICE_S: Final = 0.05
-"""A script that runs for longer can be found, and ended, by SCRIPT KILL."""
-SCRIPT_RESULT_ITEMS_MAX: Final = 1_000_000
-"""Elements of a script's result, all levels together."""
-SCRIPT_RESULT_BYTES_MAX: Final = 64 << 20
-SCRIPT_COMMAND_BYTES_MAX: Final = 64 << 20
-"""Arguments of one command that a script calls, together: Lua has a string once however often it is named."""
-SCRIPT_PIECE_ARGUMENTS: Final = 4_000
-"""A C function of Lua takes and gives 8,000 values at most: the arguments of a longer command go in pieces."""
-SCRIPT_PUBLISHED_MAX: Final = 10_000
-"""Messages that a script, or a transaction with scripts, publishes."""
-SCRIPT_PUBLISHED_BYTES_MAX: Final = 64 << 20
-SCRIPT_PUBLISHING_S: Final = 1.0
-"""How long a worker waits for the hub."""
-SCRIPT_TOLD_BYTES_MAX: Final = 1 << 20
-"""Of what one script calls, shown to those who monitor."""
-SCRIPT_DEPTH_MAX: Final = 100
-"""Levels of a script's result, or of what cjson and cmsgpack are given."""
-SCRIPT_PATTERN_BYTES_MAX: Final = 150
-"""Lua itself searches for patterns up to this length, the engine for longer ones: Lua does it recursively, 200 levels at most."""
-SCRIPT_PATTERN_STEPS: Final = 100_000_000
-"""The engine searches where a pattern could take more: Lua cannot end a search."""
-SCRIPT_SORTED_MAX: Final = 10_000
-"""Lua itself compares the elements of a table up to this length: some orders take quadratic time."""
-SCRIPT_NESTED_MAX: Final = 190
-"""C functions of Lua that call Lua, and coroutines that resume each other: they take the stack of the worker. Redis has 200, its own ones included."""
-LIBRARIES_MAX: Final = 1_000
-LIBRARIES_BYTES_MAX: Final = 16 << 20
-"""Texts of all libraries of functions together."""
+SCRIPT_HUB_START_S: Final = 1.0
+"""How long a script's PUBLISH waits for the supervisor to start the hub."""
 LIBRARIES_LOOK_MS: Final = 100
 """How often the keeper looks whether they have changed."""
 LIBRARY_ACK_S_MAX: Final = 4.0

@@ -29,8 +29,6 @@ LAYERS = (
 CONFIG = {"options", "cluster_options", "option_values", "collection_options", "observing_options", "resp_options"}
 """Modules that belong to `config`."""
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
-FOR_WORKERS = {"scripting"}
-"""Folders of the server that belong to a process and are not in its own."""
 ENTRIES = {"__init__", "__main__", "child", "successor", "layouts"}
 """Modules beside the folders of the server: users and other releases start it by them."""
 EXCEPTIONS = {
@@ -123,12 +121,10 @@ def test_no_process_imports_another():
         used = {module[1] for module in imported(path) if module[0] == "server"} - {own, "common"}
         if own in ENTRIES:
             continue
-        assert own in PROCESSES | FOR_WORKERS | {"common"}, f"{name(path)}: a new folder: whose is it?"
+        assert own in PROCESSES | {"common"}, f"{name(path)}: a new folder: whose is it?"
         allowed = {other for file, other in EXCEPTIONS if file == path.relative_to(SERVER).as_posix()}
         if own == "supervisor":
             allowed.add("layouts")
-        if own == "worker":
-            allowed |= FOR_WORKERS
         assert not used - allowed, name(path)
 
 

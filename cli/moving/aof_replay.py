@@ -13,14 +13,13 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shmcache._engine import CommandError, Owner, read_libraries
+from shmcache._engine import LIBRARIES_BYTES_MAX, CommandError, Owner, library_name, read_libraries
 from shmcache.errors import CommandFailed
-from shmcache.limits import IMPORT_BATCH_COMMANDS, LIBRARIES_BYTES_MAX
+from shmcache.limits import IMPORT_BATCH_COMMANDS
 from shmcache.protocol.commands import TABLE, has_arity
 from shmcache.protocol.database_keys import add_prefix
 from shmcache.protocol.scripts import RUN_SCRIPTS
 from shmcache.server.common.acl.keys import WRITE, uses
-from shmcache.server.scripting.functions import library_head
 
 from .aof_commands import (
     postpone_ttls,
@@ -163,9 +162,9 @@ class Replay:
 
     def _load_library(self, code: bytes) -> None:
         try:
-            self._libraries[library_head(code)[0]] = code
-        except CommandFailed as error:
-            self.skipped[f"library that was rejected ({error})"] += 1
+            self._libraries[library_name(code)] = code
+        except CommandError as error:
+            self.skipped[f"library that was rejected ({error.message})"] += 1
 
     def _function(self, command: Command) -> None:
         match command[1].upper():

@@ -58,12 +58,6 @@ def is_told(command: Sequence[Any]) -> bool:
     return type(command[-1]) is dict and _TELL in command[-1]
 
 
-ANSWERED_ELSEWHERE: Final = frozenset(
-    ["ACL", "ASKING", "AUTH", "BGREWRITEAOF", "BGSAVE", "CLIENT", "CLUSTER", "COMMAND", "COMMANDLOG", "CONFIG", "DEBUG", "DISCARD", "EXEC", "FAILOVER", "HELLO", "HOTKEYS", "LASTSAVE", "LATENCY", "MEMORY", "MODULE", "MONITOR", "MULTI", "PSUBSCRIBE", "PSYNC", "PUBLISH", "PUBSUB", "PUNSUBSCRIBE", "QUIT", "READONLY", "READWRITE", "REPLCONF", "REPLICAOF", "RESET", "ROLE", "SAVE", "SELECT", "SENTINEL", "SHUTDOWN", "SLAVEOF", "SLOWLOG", "SPUBLISH", "SSUBSCRIBE", "SUBSCRIBE", "SUNSUBSCRIBE", "SWAPDB", "SYNC", "UNSUBSCRIBE", "UNWATCH", "WAIT", "WATCH"]
-)
-"""Commands that there are, but which no shard can carry out for a script."""
-
-
 def merge_scripts(results: list[Any]) -> Any:
     """The answer of all shards to SCRIPT. A script exists if all of them know it."""
     failed = next((result for result in results if isinstance(result, ResponseError)), None)

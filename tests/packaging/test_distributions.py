@@ -17,16 +17,16 @@ from tests.support.wheels import BUILD_S_MAX, ROOT, build, run
 
 
 def tracked(*folders: str) -> set[str]:
-    """Sources (Python, and the scripts' Lua) under the folders that belong to the package, as the wheel should name them."""
+    """Python sources under the folders that belong to the package, as the wheel should name them."""
     names = set()
     for folder in folders:
-        for path in (one for suffix in ("py", "lua") for one in (ROOT / folder).rglob(f"*.{suffix}")):
+        for path in (ROOT / folder).rglob("*.py"):
             name = path.relative_to(ROOT).as_posix()
             names.add(name if folder == "shmcache" else f"shmcache/{name}")
     return names
 
 
-EXPECTED = tracked("shmcache", "cli", "replication") | {"shmcache/_engine.pyi"}
+EXPECTED = tracked("shmcache", "cli", "replication") | {"shmcache/_engine.pyi", "shmcache/LICENSE.luajit"}
 EXPECTED |= {f"shmcache/server/metrics/page/static/{name}" for name in ("index.html", "page.css", "page.js")}
 
 
@@ -78,6 +78,7 @@ def test_sdist_builds_the_same_wheel(tmp_path: Path):
     names = {path.relative_to(source).as_posix() for path in source.rglob("*") if path.is_file()}
     assert names >= EXPECTED
     assert {"pyproject.toml", "README.md", "shmcache/engine/Cargo.toml", "shmcache/engine/Cargo.lock", "shmcache/engine/src/lib.rs"} <= names
+    assert "shmcache/engine/build.rs" in names
     assert not [name for name in names if "__pycache__" in name or "/target/" in name or name.endswith(".so")]
     rebuilt = contents(build(source, tmp_path / "wheel"))
     assert {name for name in rebuilt if ".dist-info/" not in name and not name.endswith(".so")} == EXPECTED

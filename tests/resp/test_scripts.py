@@ -65,7 +65,7 @@ SCRIPTS = [
     "#!lua flags=no-writes\nreturn redis.call('set', KEYS[1], 'a')", "#!lua flags=abc\nreturn 1", "#!foo\nreturn 1", "#!lua x=1\nreturn 1", "#!lua\nreturn 5",
     "retur 1", "return redis.sha1hex('')", "return redis.sha1hex(12)", "return redis.sha1hex()", "redis.log(1)", "redis.log(9, 'x')", "redis.setresp(4)",
     "string.x=1", "rawset(_G, 'a', 1)", "setmetatable(_G, {})", "getmetatable('').__index=1", "redis.call=1", "KEYS=1", "KEYS[1]='q' return KEYS",
-    "return print(1)", "return os.clock()", "return loadstring('return 1')()", "return loadstring('return y')()", "return _VERSION", "return {redis.REPL_SLAVE, redis.REPL_ALL, redis.LOG_WARNING}",
+    "return print(1)", "return loadstring('return 1')()", "return loadstring('return y')()", "return _VERSION", "return {redis.REPL_SLAVE, redis.REPL_ALL, redis.LOG_WARNING}",
     "return {#KEYS, #ARGV, ARGV[1], ARGV[2]}", "return redis.call('select', 0)", "return redis.replicate_commands()", "return redis.acl_check_cmd('get', 'a')",
     "return cjson.encode({1, 2, {a=1.5}, {}, cjson.null, '\\n\"/\\1'})", "return cjson.encode(cjson.decode('[1,2.5,\"x\",null,true,{},[[]]]'))", "return cjson.decode('{\"a\":{\"b\":[7]}}').a.b[1]",
     "return cjson.encode({[1]=1, [20]=2})", "return cjson.encode({a=function() end})", "return cjson.encode(1/3)", "return cjson.decode('null') == cjson.null",

@@ -49,7 +49,7 @@ class Environment:
 
     def pip(self, *words):
         command = sys.executable, "-m", "uv", "pip", *words, "--python", self.python
-        # A new Python may have no wheel of lupa yet, which takes minutes to optimise.
+        # A new Python may have no wheel of a dependency yet, which can take minutes to optimise.
         return run(*command, cwd=self.folder, timeout=3 * BUILD_S_MAX, CFLAGS="-O0 -g0")
 
     def run(self, *words, timeout=BUILD_S_MAX):

@@ -11,7 +11,7 @@ pub const PREFIX_BYTES: usize = 4;
 const MARKS: [u8; 3] = [0xff, b'D', 0xff];
 
 /// As the beginning of a pattern: the prefix of any of them.
-const ANY_OTHER: &[u8] = b"\xffD?\xff";
+pub const ANY_OTHER: &[u8] = b"\xffD?\xff";
 
 /// What stands before the keys of a database; nothing before those of database 0.
 pub fn prefix(database: u8) -> Vec<u8> {

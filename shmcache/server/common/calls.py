@@ -80,11 +80,5 @@ class CallsByName(dict[str, Calls]):
             calls = self[name] = Calls()
         return calls
 
-    def told(self, engines: dict[str, tuple[Any, ...]] | None = None) -> dict[str, tuple[Any, ...]]:
-        """`engines`: what the engine has carried out besides."""
-        found = dict(engines or {})
-        for name, calls in self.items():
-            both = Calls(*found.get(name, ()))
-            both.add(calls)
-            found[name] = both.told
-        return found
+    def told(self) -> dict[str, tuple[Any, ...]]:
+        return {name: calls.told for name, calls in self.items()}

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import msgpack
 
+from ..._engine import LIBRARIES_BYTES_MAX, LIBRARIES_MAX
 from ...errors import ConfigError
-from ...limits import LIBRARIES_BYTES_MAX, LIBRARIES_MAX
 
 NONE: Final[bytes] = msgpack.packb([])
 """What stands for no libraries."""

@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+from ..._engine import SCRIPT_NOTICE_S
 from ...errors import CommandFailed, ResponseError
-from ...limits import SCRIPT_NOTICE_S
 from ..common import running_script
 from .arguments import word
 from .connection import Connection

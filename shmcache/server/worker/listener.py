@@ -54,8 +54,6 @@ class Doors:
         """The socket's descriptor tells of a change once: until the socket was found empty nothing is waited for (see common/poller.py)."""
         self._is_routers_turn = False
         self._is_accepting = True
-        self.run_scripts: Callable[[bytes, int], bytes | None] = lambda _payload, _flags: None
-        """Carries out a batch with the flag SCRIPTS (payload, flags): its reply; None if it has to come out of `next`, and nothing was done."""
         self.served = 0
         """Messages that were answered without coming out of `next`."""
 
@@ -136,7 +134,7 @@ class Doors:
                 return self._turn_about()
             may_wait = not self._is_router_unread
             passed, served, others = self._lines.serve(
-                self._owner, mode, self._epoch, durable, self._epoll.fileno(), wait_ms if may_wait else 0, self.run_scripts
+                self._owner, mode, self._epoch, durable, self._epoll.fileno(), wait_ms if may_wait else 0
             )  # fmt: skip
             self.served += served
             # A tick may have written, too.

@@ -32,7 +32,6 @@ from ..common.histograms import latency_histograms
 from ..common.role import StopFlag
 from ..common.settings import WorkerSettings
 from ..common.stats import worker_stats
-from ..scripting.scripts import MayChangeLibraries, Scripts
 from . import refused_writes
 from .administration import Administration
 from .held_queues import HeldQueues
@@ -42,14 +41,16 @@ from .peers import PeerCalls, join
 from .prepared_parts import CALLS as TRANSACTION_CALLS
 from .prepared_parts import Aside, Preparing, is_ending
 from .replication import Refusal, Replicating, split_options
+from .scripts import enable_scripts
 from .waiters import Waiters
 
 _ENGINE_FLAGS: Final = tuple(
     (_engine.FLAG_TRANSACTION if flags & frames.TRANSACTION else 0)
     | (_engine.FLAG_READ_ONLY if flags & frames.READ_ONLY else 0)
+    | (_engine.FLAG_SCRIPTS if flags & frames.SCRIPTS else 0)
     for flags in range(256)
 )
-_PLAIN: Final = frames.TRANSACTION | frames.READ_ONLY | frames.OPTIONS | frames.HOST_CLOCK
+_PLAIN: Final = frames.TRANSACTION | frames.READ_ONLY | frames.OPTIONS | frames.HOST_CLOCK | frames.SCRIPTS
 """Flags of batches that the engine can execute by itself."""
 _NO_LEASE: Final = ("UNAVAILABLE", "this node has no primary lease; not executed")
 _PEERS: Final = bytes([_engine.PEERS_VERSION])
@@ -77,9 +78,8 @@ class Service:
         self._doors = Doors(owner, settings, lambda: self._replicating.ring_tailers(), log)
         self._replicating = Replicating(owner, settings, self._doors.watch, log)
         self._queues = HeldQueues(self._doors, self._replicating)
-        self._scripts = Scripts(owner, settings, log)
+        self._scripts = enable_scripts(owner, directory, settings, log)
         self._library_waits = LibraryWaits(settings, self._replicating)
-        self._doors.run_scripts = self._run_scripts
         self._preparing = Preparing(owner, self._scripts, self._replicating, settings, log)
         self._administration = Administration(settings, self._doors.watch, log)
         self._aside = Aside()
@@ -179,15 +179,8 @@ class Service:
     def close(self) -> None:
         """Send what is on its way, bounded by a second, and stop listening."""
         self._replicating.close()
-        self._scripts.texts.close()
+        self._scripts.close()
         self._doors.close()
-
-    def _run_scripts(self, payload: bytes, flags: int) -> bytes | None:
-        """The reply to a batch for which nobody waits but its sender; None if `_answer` has to say what is wrong with it."""
-        try:
-            return self._scripts.execute(payload, flags, keeps_libraries=self._settings.in_cluster)
-        except (ProtocolError, LimitExceeded, MayChangeLibraries):
-            return None
 
     def _supersede(self, old: Message, new: Message) -> None:
         """Answer a waiting request whose holder has asked again, unless the new one is a mere copy of it."""
@@ -236,9 +229,7 @@ class Service:
         library_changes = self._scripts.library_changes
         self._owner.request = request_id
         try:
-            if flags & frames.SCRIPTS:
-                message[-1] = self._scripts.execute(payload, flags)
-            elif (reply := self._waiters.execute(message, payload, _ENGINE_FLAGS[flags], ticket)) is not None:
+            if (reply := self._waiters.execute(message, payload, _ENGINE_FLAGS[flags], ticket)) is not None:
                 message[-1] = reply
             else:
                 return None
@@ -287,12 +278,13 @@ class Service:
         try:
             if not refused_writes.may_only_read(batch):
                 return self._refuse(message[:-2], header, *refusal)
-            if header.flags & frames.SCRIPTS:
-                reply = self._scripts.execute_without_writes(batch, header.flags, error)
-            else:
-                reply = self._owner.execute(batch, _ENGINE_FLAGS[header.flags | frames.READ_ONLY])
+            self._scripts.refuse_writes(error.code, error.message)
+            flags = header.flags if header.flags & frames.SCRIPTS else header.flags | frames.READ_ONLY
+            reply = self._owner.execute(batch, _ENGINE_FLAGS[flags])
         except (ProtocolError, LimitExceeded, _engine.CommandError):
             return self._refuse(message[:-2], header, *refusal)
+        finally:
+            self._scripts.allow_writes()
         self._replicating.ring_tailers()
         if header.flags & frames.SCRIPTS and refused_writes.is_all_refused(reply, error.code):
             return self._refuse(message[:-2], header, *refusal)
@@ -472,7 +464,7 @@ class Service:
         if call == "topology":
             return topology(self._directory.snapshot())
         if call == "stats":
-            histograms = latency_histograms(self._scripts.calls.told(self._owner.command_calls()))
+            histograms = latency_histograms(self._owner.command_calls())
             more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
             more["blocked_commands"], more["blocked_keys"] = _engine.parked_counts(self._owner)
             if self._settings.in_cluster:
@@ -481,7 +473,7 @@ class Service:
         if call == "leases":
             return {"leases": self._owner.leases, "waiters": len(self._waiters.parked)}
         if call == "command_calls":
-            calls = self._scripts.calls.told(self._owner.command_calls())
+            calls = self._owner.command_calls()
             return {"shard": self._settings.shard, "generation": self._owner.generation, "calls": calls}
         if call == "slow_log":
             return self._owner.slow_log(clear=bool(arguments.get("clear")))

@@ -22,7 +22,6 @@ from ...limits import (
 from ...protocol import codec, frames
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import outcome_at, overdue_outcome_at
-from ..scripting.scripts import Scripts
 from .replication import Refusal, Replicating, split_options
 
 _ENDING: Final = frozenset({"decide", "commit", "abandon"})
@@ -34,7 +33,7 @@ class Preparing:
     """At most one part at a time: while there is one the worker does nothing else."""
 
     def __init__(
-        self, owner: _engine.Owner, scripts: Scripts, replicating: Replicating, settings: WorkerSettings, log: Any
+        self, owner: _engine.Owner, scripts: _engine.Scripts, replicating: Replicating, settings: WorkerSettings, log: Any
     ) -> None:
         self._owner, self._scripts, self._replicating, self._log = owner, scripts, replicating, log
         self._instance: str = settings.instance
@@ -64,10 +63,9 @@ class Preparing:
             return refusal
         # What cannot be waited for is refused before anything is done.
         self._replicating.ack_of(options)
-        if flags & frames.SCRIPTS:
-            reply = self._scripts.execute(payload, flags | frames.TRANSACTION, (token, decider))
-        else:
-            reply = self._owner.prepare(payload, token, decider, _engine.FLAG_READ_ONLY if flags & frames.READ_ONLY else 0)
+        read_only = _engine.FLAG_READ_ONLY if flags & frames.READ_ONLY else 0
+        scripts = _engine.FLAG_SCRIPTS if flags & frames.SCRIPTS else 0
+        reply = self._owner.prepare(payload, token, decider, read_only | scripts)
         if not self._owner.prepared:
             return [False, reply]
         now = time.monotonic()
@@ -140,7 +138,7 @@ class Preparing:
     def _ended(self, is_committed: bool) -> None:
         self._note(self.token, is_committed)
         self.token = 0
-        self._scripts.ended(is_committed)
+        self._scripts.send_messages()
         self._replicating.ring_tailers()
 
     def _note(self, token: int, is_committed: bool) -> None:

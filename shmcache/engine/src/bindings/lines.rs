@@ -4,7 +4,7 @@ use super::convert::{borrow_fd, owned_fd};
 use super::errors::{EngineError, LineGone};
 use super::owner::{damaged, PyOwner};
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
-use crate::lines::{self, has_scripts_alone, reply_header, Bell, Gone, Header, Line, Lines, Link, Mode, Passed as Frames, Rule, Wire};
+use crate::lines::{self, Bell, Gone, Header, Line, Lines, Link, Mode, Rule, Wire};
 use crate::owner::fencing;
 use crate::owner::lease_table::SHARED_LINE;
 use crate::owner::ticks::Ticks;
@@ -194,49 +194,6 @@ impl PyLines {
             _ => others.push(fd),
         }
     }
-
-    /// Have `scripts` carry out what it can of the frames that were passed on: how many.
-    fn run_scripts(
-        &mut self,
-        owner: &Bound<PyOwner>,
-        rule: &Rule,
-        passed: &mut Vec<Frames>,
-        scripts: &Bound<PyAny>,
-    ) -> PyResult<u32> {
-        if rule.mode != Mode::Answers || owner.borrow_mut().parts()?.0.prepared() != 0 {
-            return Ok(0);
-        }
-        let mut others = Vec::new();
-        let mut served = 0;
-        for frame in passed.drain(..) {
-            let lease = owner.borrow_mut().parts()?.0.lease_epoch();
-            let is_replica = owner.borrow_mut().parts()?.0.is_replica();
-            if !has_scripts_alone(&frame.header) || lease == 0 && !is_replica {
-                others.push(frame);
-                continue;
-            }
-            let request = u64::from_le_bytes(frame.header[8..16].try_into().expect("eight bytes"));
-            owner.borrow_mut().parts()?.1.slow.request = request;
-            let reply = scripts.call1((PyBytes::new(owner.py(), &frame.payload), frame.header[1]))?;
-            let Ok(reply) = reply.cast_exact::<PyBytes>() else {
-                others.push(frame);
-                continue;
-            };
-            let mut owner = owner.borrow_mut();
-            let (owner, _) = owner.parts()?;
-            owner.take_rests();
-            let answer = reply_header(&frame.header, owner, rule);
-            if is_replica || owner.lease_epoch() == lease {
-                self.lines.reply(frame.line, &answer, reply.as_bytes());
-            } else {
-                let (answer, reply) = lines::outcome_unknown(answer);
-                self.lines.reply(frame.line, &answer, &reply);
-            }
-            served += 1;
-        }
-        *passed = others;
-        Ok(served)
-    }
 }
 
 #[pymethods]
@@ -315,7 +272,6 @@ impl PyLines {
         durable: u64,
         epoll_fd: i32,
         wait_ms: u32,
-        scripts: &Bound<'py, PyAny>,
     ) -> PyResult<(Vec<Passed<'py>>, u32, Vec<i32>)> {
         let bells = borrow_fd(epoll_fd)?;
         let mode = match mode {
@@ -328,20 +284,10 @@ impl PyLines {
         let (mut served, mut others) = (0, Vec::new());
         let mut until = None;
         loop {
-            let mut has_run = false;
-            let mut turn = {
-                let mut owner = owner.borrow_mut();
-                let (owner, latencies) = owner.parts()?;
-                self.lines.turn(owner, latencies, &rule)
-            };
-            if !turn.passed.is_empty() {
-                let ran = self.run_scripts(owner, &rule, &mut turn.passed, scripts)?;
-                turn.served += ran;
-                has_run = ran > 0;
-            }
-            served += turn.served;
             let mut owner = owner.borrow_mut();
             let (owner, latencies) = owner.parts()?;
+            let turn = self.lines.turn(owner, latencies, &rule);
+            served += turn.served;
             owner.counters.messages += u64::from(turn.served);
             let mut began = Instant::now();
             let until = until.get_or_insert(began + Duration::from_millis(wait_ms.into()));
@@ -361,8 +307,7 @@ impl PyLines {
                 *until = (*until).min(began + due_in);
             }
             let is_needed = !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
-            // The sender of scripts may have more.
-            let mut is_over = is_needed || !(turn.is_idle || has_run || self.stays_until.is_some());
+            let mut is_over = is_needed || !(turn.is_idle || self.stays_until.is_some());
             let mut wait = Duration::ZERO;
             if turn.is_idle && !is_over {
                 wait = (*until - began).min(if may_tick { self.ticks.due_in(owner, began) } else { Duration::MAX });

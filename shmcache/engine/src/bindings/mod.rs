@@ -23,7 +23,6 @@ mod owner;
 mod pages;
 mod port;
 mod parked;
-mod quick_scripts;
 mod reader;
 mod regions;
 mod results;
@@ -138,7 +137,6 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     curve::register(module)?;
     regions::register(module)?;
     samples::register(module)?;
-    quick_scripts::register(module)?;
     scripts::register(module)?;
     value_packer::register(module)?;
     log::register(module)?;

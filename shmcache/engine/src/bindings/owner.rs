@@ -240,32 +240,6 @@ impl PyOwner {
         sink.finish()
     }
 
-    fn set_time(&mut self) -> PyResult<()> {
-        self.get()?.set_time();
-        Ok(())
-    }
-
-    #[getter]
-    fn in_group(&mut self) -> PyResult<bool> {
-        Ok(self.get()?.in_group())
-    }
-
-    #[getter]
-    fn in_script(&mut self) -> PyResult<bool> {
-        Ok(self.get()?.in_script)
-    }
-
-    #[setter]
-    fn set_in_script(&mut self, in_script: bool) -> PyResult<()> {
-        self.get()?.in_script = in_script;
-        Ok(())
-    }
-
-    fn set_script_allows_oom(&mut self, allows: Option<bool>) -> PyResult<()> {
-        self.get()?.admission.script_allows_oom = allows;
-        Ok(())
-    }
-
     #[pyo3(signature = (is_part = false, is_transaction = false))]
     fn begin_group(&mut self, is_part: bool, is_transaction: bool) -> PyResult<()> {
         let owner = self.get()?;
@@ -445,32 +419,6 @@ impl PyOwner {
         Ok(())
     }
 
-    fn flush_scripts_of_peers(&mut self, py: Python<'_>) -> PyResult<()> {
-        let told = self.get()?.flush_scripts_of_peers();
-        told.map_err(|refused| errors::fail(py, refused.into()))
-    }
-
-    #[getter]
-    fn script_flushes(&mut self) -> PyResult<u64> {
-        Ok(self.get()?.script_flushes)
-    }
-
-    /// Hold the shards of these keys for the open group; None: all.
-    #[pyo3(signature = (keys = None))]
-    fn hold(&mut self, py: Python<'_>, keys: Option<Vec<Vec<u8>>>) -> PyResult<()> {
-        let owner = self.get()?;
-        let held = match keys {
-            None => owner.hold_all(),
-            Some(keys) => {
-                let mut shards: Vec<u16> = keys.iter().map(|key| owner.shard_of(key)).collect();
-                shards.sort_unstable();
-                shards.dedup();
-                owner.hold(shards.into_iter())
-            }
-        };
-        held.map_err(|refused| errors::fail(py, refused.into()))
-    }
-
     fn take_rests(&mut self) -> PyResult<Vec<u16>> {
         Ok(self.get()?.take_rests())
     }
@@ -645,12 +593,6 @@ impl PyOwner {
         self.latencies.slow.request = number;
     }
 
-    fn note_slow(&mut self, args: &Bound<PyList>, ns: u64, place: usize) -> PyResult<()> {
-        let (owner, latencies) = self.parts()?;
-        latencies.note_alone(owner, ns, place, || words(args));
-        Ok(())
-    }
-
     #[pyo3(signature = (clear = false))]
     fn slow_log<'py>(&mut self, py: Python<'py>, clear: bool) -> Vec<SlowEntry<'py>> {
         let entries = &mut self.latencies.slow.entries;
@@ -710,8 +652,8 @@ impl PyOwner {
 
     fn command_calls<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let calls = calls_dict(py, &self.latencies.commands)?;
-        if self.latencies.scripts.calls > 0 {
-            calls.set_item("EVALSHA", told(&self.latencies.scripts))?;
+        for (name, figures) in self.owner.iter().filter_map(|owner| owner.scripts.as_ref()).flat_map(|scripts| scripts.calls()) {
+            calls.set_item(name, told(figures))?;
         }
         Ok(calls)
     }

@@ -1,4 +1,4 @@
-//! Results as Python has them: for the methods of this package's clients, and for scripts that speak RESP3. And results that the gateway has as objects, as
+//! Results as Python has them: for the methods of this package's clients. And results that the gateway has as objects, as
 //! Redis clients have them. What each becomes its type says (`reply_types`).
 
 use super::convert::bytes_of;
@@ -30,25 +30,20 @@ enum For {
     Client,
     /// They become str.
     DecodingClient,
-    Script,
 }
 
 /// A value of a type.
 fn made<'py>(reply: &Reply, value: Bound<'py, PyAny>, to: For) -> PyResult<Bound<'py, PyAny>> {
     let py = value.py();
-    let is_script = to == For::Script;
     match reply {
         Reply::Plain => return plain(value, to),
-        Reply::Differs(client, wire) => return made(if is_script { wire } else { client }, value, to),
-        Reply::OrEmpty(_) if value.is_none() && !is_script => return Ok(PyList::empty(py).into_any()),
+        Reply::Differs(client, _) => return made(client, value, to),
+        Reply::OrEmpty(_) if value.is_none() => return Ok(PyList::empty(py).into_any()),
         Reply::OrNil(one) | Reply::OrEmpty(one) => return made(one, value, to),
-        Reply::Cursor if is_script && value.is_exact_instance_of::<PyInt>() => {
-            return Ok(PyBytes::new(py, value.str()?.to_str()?.as_bytes()).into_any());
-        }
-        Reply::Truth if !is_script && !value.is_instance_of::<PyException>() => {
+        Reply::Truth if !value.is_instance_of::<PyException>() => {
             return Ok(value.is_truthy()?.into_pyobject(py)?.to_owned().into_any())
         }
-        Reply::Status(done) if !is_script => {
+        Reply::Status(done) => {
             if let Ok(status) = value.cast_exact::<PyString>() {
                 return Ok(if status.to_str()? == *done {
                     true.into_pyobject(py)?.to_owned().into_any()
@@ -64,10 +59,9 @@ fn made<'py>(reply: &Reply, value: Bound<'py, PyAny>, to: For) -> PyResult<Bound
     }
     if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyString>() {
         return match reply {
-            Reply::Place if is_script => Ok(value),
             Reply::Score | Reply::Place => Ok(py.get_type::<PyFloat>().call1((value,))?),
-            Reply::Int | Reply::Cursor if !is_script => Ok(py.get_type::<PyInt>().call1((value,))?),
-            Reply::Text if !is_script => plain(value, For::DecodingClient),
+            Reply::Int | Reply::Cursor => Ok(py.get_type::<PyInt>().call1((value,))?),
+            Reply::Text => plain(value, For::DecodingClient),
             _ => plain(value, to),
         };
     }
@@ -83,7 +77,7 @@ fn array<'py>(reply: &Reply, list: &Bound<'py, PyList>, to: For) -> PyResult<Bou
     for (at, item) in list.iter().enumerate() {
         let one = match reply {
             Reply::Fields(_) if at % 2 == 1 => bytes_of(&list.get_item(at - 1)?, |name| reply.element(at, name))?,
-            Reply::Fields(_) if to != For::Script => &Reply::Text,
+            Reply::Fields(_) => &Reply::Text,
             _ => reply.element(at, b""),
         };
         items.push(made(one, item, to)?);
@@ -98,7 +92,7 @@ fn array<'py>(reply: &Reply, list: &Bound<'py, PyList>, to: For) -> PyResult<Bou
         Reply::Keyed(_) => items
             .iter()
             .try_for_each(|row| dict.set_item(row.get_item(0)?, row.get_item(1)?))?,
-        Reply::Record(names) if to != For::Script => names
+        Reply::Record(names) => names
             .iter()
             .zip(&items)
             .try_for_each(|((name, _), value)| dict.set_item(name, value))?,
@@ -189,12 +183,6 @@ fn finish_all<'py>(commands: &Bound<'py, PyAny>, results: &Bound<'py, PyList>, d
 }
 
 #[pyfunction]
-fn script_result<'py>(args: &Bound<'py, PyAny>, result: Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    let reply = spec_of(args).map_or(&Reply::Plain, |spec| spec.reply_to(&PyWords(args)));
-    made(reply, result, For::Script)
-}
-
-#[pyfunction]
 fn encode_result<'py>(args: &Bound<'py, PyAny>, result: &Bound<'py, PyAny>, resp3: bool) -> PyResult<Bound<'py, PyBytes>> {
     let mut sink = RespSink::new(resp3, 0);
     if let Some(spec) = spec_of(args) {
@@ -228,6 +216,5 @@ fn write(value: &Bound<PyAny>, out: &mut impl Sink) -> PyResult<()> {
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(finish, module)?)?;
     module.add_function(wrap_pyfunction!(finish_all, module)?)?;
-    module.add_function(wrap_pyfunction!(script_result, module)?)?;
     module.add_function(wrap_pyfunction!(encode_result, module)?)
 }

@@ -13,12 +13,15 @@ use crate::index::EXPECTED;
 use crate::owner::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::{Owner, Refused};
+use crate::scripting::{Entry, Request};
 use std::ops::Range;
 
 
 
 pub const FLAG_TRANSACTION: u32 = 1;
 pub const FLAG_READ_ONLY: u32 = 2;
+/// The batch may have the commands of `scripting`.
+pub const FLAG_SCRIPTS: u32 = 4;
 /// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
 const FULL_REPLY_BYTES: usize = 256 << 20;
 /// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
@@ -51,6 +54,8 @@ pub struct Job<'a> {
     pub(crate) is_mixed: bool,
     /// The units before this command were in a round that failed: each runs alone.
     pub(crate) alone_until: usize,
+    /// The script that was stopped last.
+    stopped: Option<usize>,
     /// The first command that has no result yet.
     pub(crate) next: usize,
     /// The reply so far.
@@ -71,12 +76,17 @@ impl<'a> Job<'a> {
         let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
         let mut out = Vec::with_capacity(64 + batch.count() * 16);
         out.array(batch.count());
-        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, next: 0, out })
+        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, stopped: None, next: 0, out })
     }
 
     /// The same job with a copy of its payload.
     pub fn into_owned(self) -> Job<'static> {
         Job { batch: self.batch.into_owned(), ..self }
+    }
+
+    /// Whether it may change the function libraries.
+    pub fn has_function_command(&self) -> bool {
+        self.flags & FLAG_SCRIPTS != 0 && (0..self.batch.count()).any(|number| self.batch.arg(number, 0).eq_ignore_ascii_case(b"FUNCTION"))
     }
 
     /// Whether it may have to wait for a lease.
@@ -221,6 +231,7 @@ impl Owner {
     }
 
     fn count_batch(&mut self, job: &Job) {
+        self.send_script_messages();
         self.counters.commands += job.batch.count() as u64;
         self.counters.batches += 1;
         self.publish_gauges();
@@ -287,7 +298,7 @@ impl Owner {
     /// The one place where a command of a batch runs, in a group or not. Pushes that follow it before `end` may run with it.
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
-        let Job { batch, flags, next, out, .. } = job;
+        let Job { batch, flags, next, out, stopped, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -299,6 +310,16 @@ impl Owner {
             Ok(requester) => requester,
             Err(fail) => return self.refuse(fail, out),
         };
+        if let Some(entry) = (*flags & FLAG_SCRIPTS != 0).then(|| Entry::of(args[0])).flatten() {
+            if let Some(slow) = watch.before(None, self.counters.errors) {
+                self.counters.slow += watch.note_slow(&slow, number, batch);
+            }
+            let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
+            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number) };
+            let ended = self.run_scripting(&mut request, watch.latencies, out);
+            *stopped = if request.was_stopped { Some(number) } else { *stopped };
+            return watch.skip_to(ended);
+        }
         let resolved = match requester {
             Some(_) => Err(Fail::err("only script commands can be executed on behalf of a user")),
             None => resolve(&args),

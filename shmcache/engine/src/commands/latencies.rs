@@ -81,8 +81,6 @@ fn step_of(ns: u64) -> usize {
 pub struct Latencies {
     families: Vec<Histogram<u32>>,
     pub commands: CallsByCommand,
-    /// EVALSHA, as far as Python had nothing to do with it.
-    pub scripts: Calls,
     /// What former owners have executed, by family.
     before: [u64; FAMILIES.len()],
     /// When the first batch was begun since somebody took this.
@@ -100,7 +98,6 @@ impl Default for Latencies {
         Latencies {
             families: FAMILIES.iter().map(|_| histogram()).collect(),
             commands: CallsByCommand::default(),
-            scripts: Calls::default(),
             before: [0; FAMILIES.len()],
             begun: None,
             ended: Instant::now(),
@@ -134,17 +131,16 @@ impl Latencies {
     pub fn run(&mut self, owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) {
         let (begun, errors) = (Instant::now(), owner.counters.errors);
         owner.run(spec, args, out);
-        self.record(spec, 1, begun.elapsed().as_nanos() as u64, owner.counters.errors - errors);
+        self.ended = Instant::now();
+        self.record(spec, 1, (self.ended - begun).as_nanos() as u64, owner.counters.errors - errors);
     }
 
-    /// Note a command that Python, or Lua, had a part in, if it was slow.
-    pub fn note_alone(&mut self, owner: &mut Owner, ns: u64, place: usize, words: impl FnOnce() -> Vec<Vec<u8>>) {
+    /// Note a script, if it was slow.
+    pub fn note_alone(&mut self, owner: &mut Owner, ns: u64, place: usize, args: &Args) {
         self.spikes.note(0, ns);
         if ns >= self.slow.threshold_ns() {
             owner.counters.slow += 1;
-            let words = words();
-            let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            self.slow.note(&args, ns, place, 1);
+            self.slow.note(args, ns, place, 1);
         }
     }
 

@@ -104,8 +104,8 @@ impl Walk for Owner {
 
     /// Outside of transactions whoever asks counts the keys of several databases by itself.
     fn size(&mut self) -> Result<u64, Busy> {
-        if !self.in_group() || !self.has_databases() {
-            return Ok(self.visible_keys());
+        if let Some(keys) = if self.in_group() { self.visible_keys_in(0) } else { Some(self.visible_keys()) } {
+            return Ok(keys);
         }
         let mut names = Names::default();
         self.all(|key| is_shown(key, None), &mut names)?;

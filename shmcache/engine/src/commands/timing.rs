@@ -50,6 +50,11 @@ impl Watch<'_> {
         }
     }
 
+    /// Leave out the time of a command that has timed itself.
+    pub fn skip_to(&mut self, now: Instant) {
+        (self.begun, self.latencies.ended) = (now, now);
+    }
+
     /// Something else follows, or nothing: note what was done since the last look. The result is for `note_slow`.
     #[inline(always)]
     pub fn before(&mut self, next: Option<&'static Spec>, errors: u64) -> Option<Slow> {

@@ -37,6 +37,7 @@ pub fn everywhere(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Si
         answers.push(owner.at(shard, args)?);
     }
     match spec.split {
+        "text" => out.bytes(crate::scripting::info::sum(&answers).as_bytes()),
         "sum" => out.int(answers.iter().map(Answer::int).sum()),
         "concat" => {
             let lists = answers.into_iter().flat_map(|answer| match answer {

@@ -13,6 +13,7 @@ use crate::commands::{resolve, Args, Fail};
 use crate::databases;
 use crate::owner::{Owner, Refused};
 use crate::plan::script_keys;
+use crate::scripting::Entry;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -73,8 +74,7 @@ struct Needs {
 }
 
 fn is_script(name: &[u8]) -> bool {
-    let names = ["EVAL", "EVALSHA", "FCALL", "EVAL_RO", "EVALSHA_RO", "FCALL_RO"];
-    names.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    Entry::of(name).is_some_and(Entry::runs_script)
 }
 
 impl Round {

@@ -13,7 +13,7 @@ pub const HOST_CLOCK: u8 = 32;
 pub const FORWARDED: u8 = 64;
 pub const SCRIPTS: u8 = 128;
 /// Those with which the engine can answer a request.
-pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK;
+pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK | SCRIPTS;
 
 pub fn deadline_us(header: &super::Header) -> u64 {
     u64::from_le_bytes(*header.last_chunk().expect("the last field"))

@@ -30,7 +30,7 @@ pub use held::Held;
 pub use link::Link;
 pub use parked::SERVED;
 pub use patience::{Patience, Spin};
-pub use serving::{has_scripts_alone, outcome_unknown, reply_header, Lines, Mode, Passed, Rule, Turn, LEASE_ENDED};
+pub use serving::{outcome_unknown, reply_header, Lines, Mode, Passed, Rule, Turn, LEASE_ENDED};
 pub use wire::Wire;
 
 /// The line has ended: the other side is gone, or does not keep to the protocol.

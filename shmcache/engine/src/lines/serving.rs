@@ -7,7 +7,7 @@ use super::held::{Held, HeldReplies};
 use super::patience::Patience;
 use super::{header, relayed, Gone, Header, Line};
 use crate::clock::{is_to_come, monotonic_us};
-use crate::commands::batch::{Job, Unfit, FLAG_READ_ONLY, FLAG_TRANSACTION};
+use crate::commands::batch::{Job, Unfit, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::commands::reply::{is_refused, Sink};
 use crate::cross;
@@ -409,7 +409,11 @@ fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, r
 #[inline]
 fn job_of<'a>(frame: &Admitted, batch: &'a [u8]) -> Result<Job<'a>, Unfit> {
     let flag = |bit: u8, flag: u32| if frame.header[1] & bit != 0 { flag } else { 0 };
-    let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY))?;
+    let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS))?;
+    if job.has_function_command() {
+        // In a cluster, Python holds the reply until the standby has the libraries.
+        return Err(Unfit::Malformed("FUNCTION is passed on"));
+    }
     job.request = request_id(&frame.header);
     job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
     Ok(job)
@@ -439,16 +443,6 @@ fn conclude(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, ow
     }
     line.send(&answer, &reply)?;
     Ok(Answered::Done)
-}
-
-/// Whether a frame that was passed on is nothing but scripts, and not late.
-pub fn has_scripts_alone(header: &Header) -> bool {
-    let deadline_us = header::deadline_us(header);
-    header[0] == header::VERSION
-        && header[1] & header::SCRIPTS != 0
-        && header[1] & !(header::SCRIPTS | header::READ_ONLY | header::HOST_CLOCK) == 0
-        && u16::from_le_bytes([header[2], header[3]]) <= header::SLOT_MAX
-        && (deadline_us == 0 || header[1] & header::HOST_CLOCK != 0 && is_to_come(deadline_us))
 }
 
 /// Another worker's transaction takes this shard.

@@ -188,6 +188,7 @@ impl Owner {
             spare_overlay: Default::default(),
             in_script: false,
             script_flushes: 0,
+            scripts: None,
             gathers: false,
             walk: None,
             now_ms: now_ms(),

@@ -7,6 +7,7 @@
 use super::admission::GroupAdmission;
 use super::overlay::{Overlay, Pending};
 use super::{Owner, Refused};
+use crate::databases;
 use crate::failpoint::{pass, FailPoint};
 use crate::index::EXPECTED;
 use crate::intents::Intents;
@@ -39,6 +40,8 @@ pub struct Group {
     /// If it is a part of a transaction over several shards.
     pub(super) mark: Option<Mark>,
     pub(super) admission: GroupAdmission,
+    /// By database: the keys that it adds, less those that it deletes. Kept from the first DBSIZE on.
+    added: Option<Box<[i64; databases::COUNT as usize]>>,
 }
 
 impl Group {
@@ -172,6 +175,7 @@ impl Owner {
                 self.free_pending(before);
                 continue;
             }
+            group.added = None;
             let overlay = &mut group.overlay;
             let (key, undone) = (SmallVec::<[u8; 64]>::from_slice(overlay.key(at)), overlay.writes[at].pending);
             match before {
@@ -279,7 +283,12 @@ impl Owner {
         }
         let hash = self.index.hash(key);
         self.index.prefetch(&self.map, hash);
+        let is_counted = self.group.as_ref().is_some_and(|group| group.added.is_some()) && !is_part_key(key);
+        let existed = is_counted.then(|| self.pending_write(hash, key).map_or_else(|| self.is_stored(hash, key), |write| write.offset.is_some()));
         let group = self.group.as_mut().expect("a group is open");
+        if let (Some(added), Some(existed)) = (&mut group.added, existed) {
+            added[databases::number_of(key)] += i64::from(offset.is_some()) - i64::from(existed);
+        }
         let overlay = &mut group.overlay;
         let mut pending = Pending { offset, origin, effect, event: self.event, existed: None };
         let latest = overlay.find(hash, key);
@@ -324,15 +333,37 @@ impl Owner {
         live.collect()
     }
 
+    fn is_stored(&self, hash: u64, key: &[u8]) -> bool {
+        let found = self.index.find(&self.map, hash, key);
+        found.is_some_and(|found| !(found.meta.has_deadline() && found.meta.is_tombstone()))
+    }
+
+    fn added_keys(&self) -> [i64; databases::COUNT as usize] {
+        let mut added = [0; databases::COUNT as usize];
+        let Some(group) = &self.group else { return added };
+        if let Some(known) = &group.added {
+            return **known;
+        }
+        for (key, write) in group.overlay.latest().filter(|(key, _)| !is_part_key(key)) {
+            added[databases::number_of(key)] += i64::from(write.pending.offset.is_some()) - i64::from(self.is_stored(write.hash, key));
+        }
+        added
+    }
+
     /// How many keys there are, as the open group sees it.
     pub fn visible_keys(&self) -> u64 {
-        let writes = self.group.iter().flat_map(|group| group.overlay.latest());
-        let more = writes.filter(|(key, _)| !is_part_key(key)).map(|(key, write)| {
-            let found = self.index.find(&self.map, write.hash, key);
-            let existed = found.is_some_and(|found| !(found.meta.has_deadline() && found.meta.is_tombstone()));
-            i64::from(write.pending.offset.is_some()) - i64::from(existed)
-        });
-        self.keys().saturating_add_signed(more.sum())
+        self.keys().saturating_add_signed(self.added_keys().iter().sum())
+    }
+
+    /// The same for one database. None while the counts are rebuilt after an attach.
+    pub fn visible_keys_in(&mut self, database: usize) -> Option<u64> {
+        let added = self.added_keys();
+        self.group.iter_mut().for_each(|group| group.added = Some(Box::new(added)));
+        let stored = match self.has_databases() {
+            false if database == 0 => self.keys(),
+            _ => self.walk.is_none().then_some(self.databases[database][0])?,
+        };
+        Some(stored.saturating_add_signed(added[database]))
     }
 
     fn linked(&self, key: &[u8]) -> Option<Offset> {
@@ -350,6 +381,7 @@ impl Owner {
     }
 
     pub fn abandon_group(&mut self) {
+        self.end_script_effects(false);
         self.drop_others();
         let Some(Group { overlay, .. }) = self.group.take() else { return };
         overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
@@ -377,6 +409,7 @@ impl Owner {
 
     /// The end of a committed group: free the entries that it has not linked.
     pub(super) fn close_group(&mut self, mut group: Group) {
+        self.end_script_effects(true);
         group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
         group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = group.overlay.recycled();

@@ -190,6 +190,8 @@ pub struct Owner {
     pub(crate) in_script: bool,
     /// How many transactions of other workers have flushed the script cache.
     pub script_flushes: u64,
+    /// None outside workers, and while a script runs.
+    pub scripts: Option<Box<crate::scripting::Scripts>>,
     /// The open group has copies of other shards' keys.
     pub(crate) gathers: bool,
     /// The walk of the index after an attach; None when it is through. `keys` and the heap's used bytes are estimates until then.

@@ -1,20 +1,21 @@
-//! Patterns of Lua 5.1 (its manual, 5.4.1), for scripts: a search that may take for ever counts its steps and ends when its time is over.
+//! Patterns of Lua 5.1 (its manual, 5.4.1). A search reports its work, so that the time limit can end it.
 //!
 //! A pattern becomes a row of items. What an item leaves open (how many characters it takes) is kept on a stack, to come back to: no recursion, however
 //! long a pattern is.
 
-use std::time::Instant;
+use std::ops::Range;
+use std::sync::LazyLock;
 
 /// Captures of one pattern at most, as in Lua.
 const CAPTURES: usize = 32;
-/// Steps between two looks at the clock: about a millisecond.
+/// Steps between two reports: about a millisecond.
 const STEPS: usize = 1 << 18;
+/// Memory that one byte of a pattern can take.
+pub const ITEM_BYTES: usize = size_of::<Item>();
 
-#[derive(Debug, PartialEq)]
-pub enum Unfound {
-    /// What is wrong with the pattern.
-    Malformed(&'static str),
-    TimeIsUp,
+pub enum Capture {
+    Text(Range<usize>),
+    Position(usize),
 }
 
 /// Characters that an item matches, one bit for each.
@@ -38,6 +39,17 @@ impl Class {
 
     /// What stands behind a `%`.
     fn escaped(letter: u8) -> Class {
+        static ALL: LazyLock<Vec<Class>> = LazyLock::new(|| (0..=255).map(Class::named).collect());
+        ALL[letter as usize]
+    }
+
+    fn single(byte: u8) -> Class {
+        let mut class = Class::default();
+        class.add(byte);
+        class
+    }
+
+    fn named(letter: u8) -> Class {
         let is_capital = letter.is_ascii_uppercase();
         Class::of(|byte| {
             let found = match letter.to_ascii_lowercase() {
@@ -83,25 +95,25 @@ enum Item {
 pub struct Pattern {
     items: Vec<Item>,
     captures: usize,
-    is_anchored: bool,
+    pub is_anchored: bool,
 }
 
 impl Pattern {
     /// `has_anchor`: `^` at the beginning is one.
-    pub fn new(text: &[u8], has_anchor: bool) -> Result<Pattern, Unfound> {
+    pub fn new(text: &[u8], has_anchor: bool) -> Result<Pattern, &'static str> {
         let is_anchored = has_anchor && text.first() == Some(&b'^');
         let mut parser = Parser {
             text,
             at: is_anchored as usize,
         };
-        let mut items = Vec::new();
+        let mut items = Vec::with_capacity(text.len());
         let mut captures = 0;
         let mut open = Vec::new();
         while let Some(byte) = parser.next() {
             let class = match byte {
                 b'(' => {
                     if captures == CAPTURES {
-                        return Err(Unfound::Malformed("too many captures"));
+                        return Err("too many captures");
                     }
                     if parser.takes(b')') {
                         items.push(Item::Here(captures));
@@ -113,16 +125,16 @@ impl Pattern {
                     continue;
                 }
                 b')' => {
-                    items.push(Item::Close(open.pop().ok_or(Unfound::Malformed("invalid pattern capture"))?));
+                    items.push(Item::Close(open.pop().ok_or("invalid pattern capture")?));
                     continue;
                 }
                 b'$' if parser.at == text.len() => {
                     items.push(Item::End);
                     continue;
                 }
-                b'%' => match parser.next().ok_or(Unfound::Malformed("malformed pattern (ends with '%')"))? {
+                b'%' => match parser.next().ok_or("malformed pattern (ends with '%')")? {
                     b'b' => {
-                        let missing = Unfound::Malformed("unbalanced pattern");
+                        let missing = "unbalanced pattern";
                         let (Some(first), Some(last)) = (parser.next(), parser.next()) else {
                             return Err(missing);
                         };
@@ -131,7 +143,7 @@ impl Pattern {
                     }
                     b'f' => {
                         if !parser.takes(b'[') {
-                            return Err(Unfound::Malformed("missing '[' after '%f' in pattern"));
+                            return Err("missing '[' after '%f' in pattern");
                         }
                         items.push(Item::Frontier(parser.set()?));
                         continue;
@@ -139,7 +151,7 @@ impl Pattern {
                     digit @ b'0'..=b'9' => {
                         let number = (digit as usize).wrapping_sub(b'1' as usize);
                         if number >= captures || open.contains(&number) {
-                            return Err(Unfound::Malformed("invalid capture index"));
+                            return Err("invalid capture index");
                         }
                         items.push(Item::Again(number));
                         continue;
@@ -148,7 +160,7 @@ impl Pattern {
                 },
                 b'[' => parser.set()?,
                 b'.' => Class([u64::MAX; 4]),
-                other => Class::of(|byte| byte == other),
+                other => Class::single(other),
             };
             items.push(match text.get(parser.at) {
                 Some(b'*') => Item::Many(class, 0, usize::MAX),
@@ -160,7 +172,7 @@ impl Pattern {
             parser.at += !matches!(items.last(), Some(Item::One(_))) as usize;
         }
         if !open.is_empty() {
-            return Err(Unfound::Malformed("unfinished capture"));
+            return Err("unfinished capture");
         }
         Ok(Pattern {
             items,
@@ -168,34 +180,17 @@ impl Pattern {
             is_anchored,
         })
     }
-
-    pub fn captures(&self) -> usize {
-        self.captures
-    }
 }
 
-/// Where `wanted` begins in `text`, from `at` on.
-pub fn find(text: &[u8], wanted: &[u8], at: usize, until: Instant) -> Result<Option<usize>, Unfound> {
-    let Some(&first) = wanted.first() else {
-        return Ok((at <= text.len()).then_some(at));
-    };
-    let mut steps = 0;
-    for place in at..(text.len() + 1).saturating_sub(wanted.len()) {
-        steps += 1;
-        if text[place] == first {
-            if text[place..].starts_with(wanted) {
-                return Ok(Some(place));
-            }
-            steps += wanted.len() / 32;
+/// Where `wanted` begins in `text`, from `at` on. `spend` gets the work done so far.
+pub fn find(text: &[u8], wanted: &[u8], at: usize, spend: &dyn Fn(usize)) -> Option<usize> {
+    spend((text.len() - at) / 256);
+    (at..(text.len() + 1).saturating_sub(wanted.len())).find(|&place| {
+        wanted.first().is_none_or(|&first| text[place] == first) && {
+            spend(1 + wanted.len() / 256);
+            text[place..].starts_with(wanted)
         }
-        if steps >= STEPS {
-            steps = 0;
-            if Instant::now() >= until {
-                return Err(Unfound::TimeIsUp);
-            }
-        }
-    }
-    Ok(None)
+    })
 }
 
 struct Parser<'a> {
@@ -217,8 +212,8 @@ impl Parser<'_> {
     }
 
     /// What stands between brackets; the first is behind.
-    fn set(&mut self) -> Result<Class, Unfound> {
-        const OPEN: Unfound = Unfound::Malformed("malformed pattern (missing ']')");
+    fn set(&mut self) -> Result<Class, &'static str> {
+        const OPEN: &str = "malformed pattern (missing ']')";
         let mut class = Class::default();
         let is_other = self.takes(b'^');
         let mut byte = self.next().ok_or(OPEN)?;
@@ -256,7 +251,7 @@ struct Choice {
 pub struct Search<'a> {
     pattern: &'a Pattern,
     text: &'a [u8],
-    until: Instant,
+    report: &'a dyn Fn(usize),
     steps: usize,
     choices: Vec<Choice>,
     /// Beginning and end of each capture.
@@ -264,84 +259,70 @@ pub struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub fn new(pattern: &'a Pattern, text: &'a [u8], until: Instant) -> Search<'a> {
+    pub fn new(pattern: &'a Pattern, text: &'a [u8], report: &'a dyn Fn(usize)) -> Search<'a> {
         Search {
             pattern,
             text,
-            until,
+            report,
             steps: 0,
             choices: Vec::new(),
             found: [(0, 0); CAPTURES],
         }
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), Unfound> {
+    fn spend(&mut self, steps: usize) {
         self.steps += steps;
         if self.steps >= STEPS {
-            self.steps = 0;
-            if Instant::now() >= self.until {
-                return Err(Unfound::TimeIsUp);
-            }
+            (self.report)(std::mem::take(&mut self.steps));
         }
-        Ok(())
     }
 
-    /// Matches from `at` on, `most` of them. Each is a row of numbers, first and last character of the whole and of each capture, as `string.sub`
-    /// takes them; a capture that is a position has -1 for its last one.
-    pub fn run(&mut self, mut at: usize, most: usize) -> Result<Vec<i64>, Unfound> {
-        let mut rows = Vec::new();
-        let mut count = 0;
-        while at <= self.text.len() && count < most {
-            self.spend(1)?;
-            let Some(end) = self.match_at(at)? else {
-                if self.pattern.is_anchored {
-                    break;
-                }
-                at += 1;
-                continue;
-            };
-            rows.extend([at as i64 + 1, end as i64]);
-            for (from, to) in &self.found[..self.pattern.captures] {
-                rows.extend([*from as i64 + 1, if *to == usize::MAX { -1 } else { *to as i64 }]);
+    /// The first match from `at` on.
+    pub fn find(&mut self, at: usize) -> Option<Range<usize>> {
+        let mut starts = (at..=self.text.len()).take(if self.pattern.is_anchored { 1 } else { usize::MAX });
+        let found = starts.find_map(|start| Some(start..self.match_at(start)?));
+        (self.report)(1 + std::mem::take(&mut self.steps) / 16);
+        found
+    }
+
+    /// The captures of the last match.
+    pub fn captures(&self) -> impl Iterator<Item = Capture> + '_ {
+        let captures = self.found[..self.pattern.captures].iter();
+        captures.map(|&(from, to)| {
+            if to == usize::MAX {
+                Capture::Position(from)
+            } else {
+                Capture::Text(from..to)
             }
-            count += 1;
-            at = if end == at { at + 1 } else { end };
-            if self.pattern.is_anchored {
-                break;
-            }
-        }
-        Ok(rows)
+        })
     }
 
     /// Where a match that begins here ends.
-    fn match_at(&mut self, start: usize) -> Result<Option<usize>, Unfound> {
+    fn match_at(&mut self, start: usize) -> Option<usize> {
         self.choices.clear();
         let (mut item, mut place) = (0, start);
         loop {
-            self.spend(1)?;
+            self.spend(1);
             let Some(&now) = self.pattern.items.get(item) else {
-                return Ok(Some(place));
+                return Some(place);
             };
-            match self.one(item, now, place)? {
+            match self.one(item, now, place) {
                 Some(next) => (item, place) = (item + 1, next),
-                None => match self.other_choice()? {
-                    Some(next) => (item, place) = next,
-                    None => return Ok(None),
-                },
+                None => (item, place) = self.other_choice()?,
             }
         }
     }
 
     /// Where the next item begins if this one matches.
-    fn one(&mut self, number: usize, item: Item, place: usize) -> Result<Option<usize>, Unfound> {
+    fn one(&mut self, number: usize, item: Item, place: usize) -> Option<usize> {
         let text = self.text;
-        Ok(match item {
+        match item {
             Item::One(class) => text.get(place).filter(|&&byte| class.has(byte)).map(|_| place + 1),
             Item::Many(class, least, most) => {
                 let rest = &text[place..];
                 let rest = &rest[..rest.len().min(most)];
                 let taken = rest.iter().position(|&byte| !class.has(byte)).unwrap_or(rest.len());
-                self.spend(taken)?;
+                self.spend(taken);
                 let end = place + taken;
                 if taken > least {
                     self.choices.push(Choice {
@@ -372,7 +353,7 @@ impl<'a> Search<'a> {
                 self.found[capture].1 = place;
                 Some(place)
             }
-            Item::Balanced(first, last) => self.balanced(first, last, place)?,
+            Item::Balanced(first, last) => self.balanced(first, last, place),
             Item::Frontier(class) => {
                 let before = if place == 0 { 0 } else { text[place - 1] };
                 let after = text.get(place).copied().unwrap_or(0);
@@ -381,21 +362,21 @@ impl<'a> Search<'a> {
             Item::Again(capture) => {
                 let (from, to) = self.found[capture];
                 let wanted = text.get(from..to).unwrap_or_default();
-                self.spend(wanted.len())?;
+                self.spend(wanted.len());
                 text[place..].starts_with(wanted).then_some(place + wanted.len())
             }
             Item::End => (place == text.len()).then_some(place),
-        })
+        }
     }
 
     /// The last item that can take another number of characters does: the item behind it, and where that begins.
-    fn other_choice(&mut self) -> Result<Option<(usize, usize)>, Unfound> {
+    fn other_choice(&mut self) -> Option<(usize, usize)> {
         while let Some(choice) = self.choices.last_mut() {
             let next = choice.item + 1;
             if let Item::Few(class) = self.pattern.items[choice.item] {
                 if self.text.get(choice.place).is_some_and(|&byte| class.has(byte)) {
                     choice.place += 1;
-                    return Ok(Some((next, choice.place)));
+                    return Some((next, choice.place));
                 }
                 self.choices.pop();
                 continue;
@@ -405,92 +386,28 @@ impl<'a> Search<'a> {
             if place == choice.least {
                 self.choices.pop();
             }
-            return Ok(Some((next, place)));
+            return Some((next, place));
         }
-        Ok(None)
+        None
     }
 
-    fn balanced(&mut self, first: u8, last: u8, place: usize) -> Result<Option<usize>, Unfound> {
+    fn balanced(&mut self, first: u8, last: u8, place: usize) -> Option<usize> {
         if self.text.get(place) != Some(&first) {
-            return Ok(None);
+            return None;
         }
         let mut depth = 1;
         for (at, &byte) in self.text.iter().enumerate().skip(place + 1) {
             if byte == last {
                 depth -= 1;
                 if depth == 0 {
-                    self.spend(at - place)?;
-                    return Ok(Some(at + 1));
+                    self.spend(at - place);
+                    return Some(at + 1);
                 }
             } else if byte == first {
                 depth += 1;
             }
         }
-        self.spend(self.text.len() - place)?;
-        Ok(None)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    fn all(pattern: &str, text: &str) -> Result<Vec<i64>, Unfound> {
-        let pattern = Pattern::new(pattern.as_bytes(), true)?;
-        Search::new(&pattern, text.as_bytes(), Instant::now() + Duration::from_millis(100)).run(0, 100)
-    }
-
-    #[test]
-    fn finds_what_lua_finds() {
-        let found: &[(&str, &str, &[i64])] = &[
-            ("b", "abcb", &[2, 2, 4, 4]),
-            ("^b", "abcb", &[]),
-            ("(%a+)=(%d*)", "x=1 yy=", &[1, 3, 1, 1, 3, 3, 5, 7, 5, 6, 8, 7]),
-            ("()ll()", "hello", &[3, 4, 3, -1, 5, -1]),
-            ("%b()", "f(a(b)c) (", &[2, 8]),
-            ("%f[%a]%a+%f[%A]", "the (quick) fox", &[1, 3, 6, 10, 13, 15]),
-            ("(['\"]).-%1", "a 'b\"c' \"d\"", &[3, 7, 3, 3, 9, 11, 9, 9]),
-            ("[^%s]+$", "a bc", &[3, 4]),
-            ("[]-a]", "`", &[1, 1]),
-            ("x*", "ab", &[1, 0, 2, 1, 3, 2]),
-            ("a?a?aa", "aa", &[1, 2]),
-            ("", "a", &[1, 0, 2, 1]),
-        ];
-        for (pattern, text, expected) in found {
-            assert_eq!(all(pattern, text).unwrap(), *expected, "{pattern}");
-        }
-    }
-
-    #[test]
-    fn ends_when_its_time_is_over() {
-        assert_eq!(
-            all(&("a?".repeat(100) + &"a".repeat(100) + "b"), &"a".repeat(100)),
-            Err(Unfound::TimeIsUp)
-        );
-        assert_eq!(all(".*.*.*.*b", &"a".repeat(10_000)), Err(Unfound::TimeIsUp));
-        let (text, until) = ("a".repeat(1 << 22), Instant::now() + Duration::from_millis(100));
-        assert_eq!(
-            find(text.as_bytes(), ("a".repeat(1 << 21) + "b").as_bytes(), 0, until),
-            Err(Unfound::TimeIsUp)
-        );
-        assert_eq!(find(b"a-b-c", b"-", 2, until), Ok(Some(3)));
-    }
-
-    #[test]
-    fn names_what_is_wrong() {
-        for (pattern, complaint) in [
-            ("a%", "ends"),
-            ("[a", "missing ']'"),
-            ("(a", "unfinished"),
-            ("a)", "invalid pattern"),
-            ("(%1)", "index"),
-            ("%bx", "unbalanced"),
-        ] {
-            assert!(
-                matches!(all(pattern, "aaa"), Err(Unfound::Malformed(text)) if text.contains(complaint)),
-                "{pattern}"
-            );
-        }
+        self.spend(self.text.len() - place);
+        None
     }
 }

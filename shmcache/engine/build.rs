@@ -1,0 +1,35 @@
+//! Builds LuaJIT's interpreter, without the JIT compiler and the FFI, as a static library.
+
+use std::env;
+
+fn main() {
+    println!("cargo:rerun-if-changed=build.rs");
+    let optimization = if env::var("OPT_LEVEL").as_deref() == Ok("0") {
+        "-O0"
+    } else {
+        "-O2"
+    };
+    // LuaJIT's Makefile takes its variables from the environment.
+    let variables = [
+        (
+            "CCOPT",
+            format!("{optimization} -fno-sanitize=undefined -DLUAJIT_DISABLE_JIT -DLUAJIT_DISABLE_FFI"),
+        ),
+        // Lua errors must run the destructors of the Rust frames that they pass: see src/scripting/lua.rs.
+        ("TARGET_FLAGS", "-funwind-tables -DLUAJIT_UNWIND_EXTERNAL".into()),
+        // Code generators run on the build machine, also when zig compiles for the target.
+        ("HOST_CC", env::var("HOST_CC").or(env::var("CC")).unwrap_or("cc".into())),
+        ("HOST_CFLAGS", "-O0".into()),
+        ("TARGET_AR", format!("{} rcs", env::var("AR").unwrap_or("ar".into()))),
+        ("TARGET_STRIP", ":".into()),
+        ("TARGET_T", "libluajit.a".into()),
+        ("MAKEFLAGS", format!("-j{}", env::var("NUM_JOBS").unwrap_or("1".into()))),
+    ];
+    for (name, value) in variables {
+        env::set_var(name, value);
+    }
+    match luajit_src::Build::new().debug(false).try_build() {
+        Ok(library) => library.print_cargo_metadata(),
+        Err(error) => panic!("cannot build LuaJIT, which needs make, ar and a C compiler: {error}"),
+    }
+}

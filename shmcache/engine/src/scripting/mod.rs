@@ -1,0 +1,439 @@
+//! Lua scripts and functions: EVAL, FCALL and their variants, SCRIPT and FUNCTION (docs/internals/scripting.md).
+//!
+//! All writes of a script form one group. A script that fails keeps its earlier writes, as in Redis; one that is stopped
+//! leaves none.
+
+mod cache;
+mod calls;
+mod cjson;
+mod cmsgpack;
+mod dialect;
+mod functions;
+pub mod info;
+mod keyspaces;
+pub mod limits;
+mod lua;
+mod patterns;
+mod publishing;
+mod redis;
+mod runtime;
+mod sandbox;
+pub mod shebang;
+mod strings;
+mod structs;
+#[cfg(test)]
+mod tests;
+mod timer;
+mod values;
+
+use crate::acl::Rights;
+use crate::commands::batch::error_code;
+use crate::commands::decode::Requester;
+use crate::commands::latencies::{Calls, Latencies};
+use crate::commands::number::parse_int;
+use crate::commands::reply::Sink;
+use crate::commands::{Args, Fail};
+use crate::cross::WIDER;
+use crate::owner::Owner;
+use crate::plan::script_keys;
+use cache::Cache;
+use calls::{Session, Told};
+use functions::Functions;
+use publishing::Publisher;
+use runtime::{Context, Program, Runtime};
+use shebang::Flags;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// What scripts need from the worker's process.
+pub trait Host: Send + Sync {
+    /// `level` is one of Redis' four, from 0 (debug) to 3 (warning).
+    fn log(&self, level: u8, event: &str, text: &str);
+    /// Asks the supervisor to start the hub. False if pub/sub is turned off.
+    fn start_hub(&self) -> bool;
+}
+
+pub struct Settings {
+    /// The runtime directory.
+    pub folder: PathBuf,
+    pub instance: String,
+    pub shard: u16,
+    pub shards: u16,
+    /// The group that may read the libraries' file.
+    pub gid: Option<u32>,
+    pub time_limit: Duration,
+    pub redis_version: String,
+    pub run_id: String,
+    pub host: Box<dyn Host>,
+}
+
+impl Settings {
+    fn path(&self, suffix: &str) -> PathBuf {
+        self.folder.join(format!("{}.{suffix}", self.instance))
+    }
+
+    fn worker_path(&self, shard: u16, suffix: &str) -> PathBuf {
+        self.path(&format!("w{shard}.{suffix}"))
+    }
+}
+
+/// A command of this module. The first six run a script.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug)]
+pub enum Entry {
+    EvalSha,
+    Eval,
+    Fcall,
+    EvalShaRo,
+    EvalRo,
+    FcallRo,
+    Script,
+    Function,
+    /// A command about a whole database: see `keyspaces.rs`.
+    Keyspace,
+}
+
+const ENTRIES: [(&str, Entry); 8] = [
+    ("EVALSHA", Entry::EvalSha),
+    ("EVAL", Entry::Eval),
+    ("FCALL", Entry::Fcall),
+    ("EVALSHA_RO", Entry::EvalShaRo),
+    ("EVAL_RO", Entry::EvalRo),
+    ("FCALL_RO", Entry::FcallRo),
+    ("SCRIPT", Entry::Script),
+    ("FUNCTION", Entry::Function),
+];
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
+
+fn lossy(text: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(text)
+}
+
+impl Entry {
+    #[inline]
+    pub fn of(name: &[u8]) -> Option<Entry> {
+        let found = ENTRIES.iter().find(|(known, _)| is(name, known)).map(|found| found.1);
+        found.or_else(|| keyspaces::is_whole(name).then_some(Entry::Keyspace))
+    }
+
+    pub fn runs_script(self) -> bool {
+        self < Entry::Script
+    }
+}
+
+/// Whether senders repeat a command that fails with this code.
+fn is_retried(code: &str) -> bool {
+    matches!(code, WIDER | "UNAVAILABLE" | "MOVED")
+}
+
+/// One worker's scripts and functions.
+pub struct Scripts {
+    runtime: Runtime,
+    cache: Cache,
+    functions: Functions,
+    publisher: Publisher,
+    /// The rules of the last restricted caller, packed and unpacked.
+    rights: Option<(Vec<u8>, Arc<Rights>)>,
+    calls: [Calls; ENTRIES.len()],
+    /// While set, writes fail with this error. So does a script whose flags declare that it may write.
+    pub write_error: Option<Fail>,
+}
+
+/// Why a command has no result of its own.
+enum Failure {
+    Error(Fail),
+    /// The open group must be abandoned.
+    Abort(Fail),
+    /// The same, because the script was stopped.
+    Stopped,
+}
+
+impl From<Fail> for Failure {
+    fn from(fail: Fail) -> Failure {
+        Failure::Error(fail)
+    }
+}
+
+/// One command, and the context of its batch.
+pub struct Request<'a> {
+    pub entry: Entry,
+    pub args: &'a Args<'a>,
+    pub requester: Requester<'a>,
+    pub may_write: bool,
+    /// The position in the batch.
+    pub place: usize,
+    /// Whether the script was stopped. If its round runs again unit by unit, it fails at once.
+    pub was_stopped: bool,
+}
+
+impl Scripts {
+    pub fn new(settings: Settings) -> Scripts {
+        // A marker of the previous worker describes no running script.
+        let _ = std::fs::remove_file(settings.worker_path(settings.shard, "script"));
+        let settings = Arc::new(settings);
+        Scripts {
+            cache: Cache::new(&settings),
+            functions: Functions::new(settings.clone()),
+            publisher: Publisher::new(settings.clone()),
+            runtime: Runtime::new(settings),
+            rights: None,
+            calls: Default::default(),
+            write_error: None,
+        }
+    }
+
+    pub fn calls(&self) -> impl Iterator<Item = (&'static str, &Calls)> {
+        ENTRIES
+            .iter()
+            .map(|entry| entry.0)
+            .zip(&self.calls)
+            .filter(|(_, calls)| calls.calls > 0)
+    }
+
+    pub fn figures(&mut self) -> [(&'static str, usize); 5] {
+        let ((scripts, script_bytes), (libraries, functions)) = (self.cache.size(), self.functions.counts());
+        let lua_bytes = self.runtime.used_bytes();
+        [
+            ("scripts", scripts),
+            ("script_bytes", script_bytes),
+            ("functions", functions),
+            ("libraries", libraries),
+            ("lua_bytes", lua_bytes),
+        ]
+    }
+
+    /// Counts the FUNCTION commands that may have changed the libraries.
+    pub fn library_changes(&self) -> u64 {
+        self.functions.changes
+    }
+
+    /// Whether a function, or a script by its SHA-1, exists and declares `no-writes`.
+    pub fn only_reads(&mut self, is_function: bool, name: &[u8], flushes: u64) -> bool {
+        self.cache.follow_flushes(flushes, &mut self.runtime);
+        let found = match is_function {
+            true => self.functions.find(&mut self.runtime, name),
+            false => self.cache.by_sha(&mut self.runtime, name),
+        };
+        found.is_ok_and(|program| program.flags.is_some_and(|flags| flags.no_writes))
+    }
+
+    fn rights(&mut self, packed: &[u8]) -> Result<Arc<Rights>, Fail> {
+        if let Some((_, rights)) = self.rights.as_ref().filter(|(known, _)| known == packed) {
+            return Ok(rights.clone());
+        }
+        let rights = Arc::new(Rights::unpack(packed).ok_or(Fail::err("the user's permissions cannot be read"))?);
+        self.rights = Some((packed.to_vec(), rights.clone()));
+        Ok(rights)
+    }
+
+    /// Finds the script or function of a command, and checks that it may run.
+    fn program(&mut self, Request { entry, args, .. }: &Request) -> Result<Program, Fail> {
+        let is_function = matches!(entry, Entry::Fcall | Entry::FcallRo);
+        match parse_int(args[2]) {
+            None if is_function => return Err(Fail::err("Bad number of keys provided")),
+            None => return Err(Fail::err("value is not an integer or out of range")),
+            Some(..0) => return Err(Fail::err("Number of keys can't be negative")),
+            Some(count) if count as usize > args.len() - 3 => {
+                return Err(Fail::err("Number of keys can't be greater than number of args"))
+            }
+            Some(_) => {}
+        }
+        self.runtime.limit_size();
+        let program = match entry {
+            Entry::Eval | Entry::EvalRo => self.cache.by_text(&mut self.runtime, args[1]),
+            _ if is_function => self.functions.find(&mut self.runtime, args[1]),
+            _ => self.cache.by_sha(&mut self.runtime, args[1]),
+        }?;
+        match (program.flags, &self.write_error) {
+            (None | Some(Flags { no_writes: true, .. }), _) => Ok(program),
+            _ if *entry >= Entry::EvalShaRo => Err(Fail::err("Can not execute a script with write flag using *_ro command.")),
+            (_, Some(fail)) => Err(Fail::new(fail.code, fail.message.clone())),
+            _ => Ok(program),
+        }
+    }
+
+    fn execute(
+        &mut self,
+        owner: &mut Owner,
+        latencies: &mut Latencies,
+        request: &Request,
+        now: Instant,
+        told: Option<&mut Told>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let Request {
+            entry, args, requester, ..
+        } = *request;
+        if entry != Entry::Keyspace && args.len() < 2 + usize::from(entry.runs_script()) {
+            return Err(Fail::err(format!(
+                "wrong number of arguments for '{}' command",
+                lossy(args[0]).to_lowercase()
+            ))
+            .into());
+        }
+        if request.was_stopped {
+            return Err(Failure::Stopped);
+        }
+        self.cache.follow_flushes(owner.script_flushes, &mut self.runtime);
+        let program = match entry {
+            Entry::Script => return self.cache.command(&mut self.runtime, owner, args, out),
+            Entry::Function => {
+                return self
+                    .functions
+                    .command(&mut self.runtime, owner, self.write_error.as_ref(), args, out)
+            }
+            Entry::Keyspace => None,
+            _ => Some(self.program(request)?),
+        };
+        let flags = program.as_ref().and_then(|program| program.flags);
+        let rights = requester.rights.map(|packed| self.rights(packed)).transpose()?;
+        let only_reads = entry.runs_script() && entry >= Entry::EvalShaRo || flags.is_some_and(|flags| flags.no_writes);
+        let mut session = Session {
+            owner,
+            latencies,
+            publisher: &mut self.publisher,
+            command: args,
+            function_counts: self.functions.counts(),
+            rights: rights.as_deref(),
+            database: requester.database as u8,
+            told,
+            may_write: request.may_write && !only_reads,
+            write_error: self.write_error.as_ref(),
+            is_resp3: false,
+            abort: None,
+        };
+        let Some(program) = program else {
+            return Ok(keyspaces::run(&mut session, args, out)?);
+        };
+        (session.owner.in_script, session.owner.admission.script_allows_oom) = (true, flags.map(|flags| flags.allow_oom));
+        let result = self.runtime.run(&program, &mut session, now, out);
+        (owner.in_script, owner.admission.script_allows_oom) = (false, None);
+        result
+    }
+}
+
+impl Owner {
+    /// Runs a command of this module and writes its result. Returns when it ended.
+    ///
+    /// Outside a group, a script gets one of its own. Inside one, it abandons the group if it is stopped or cannot lock a shard.
+    pub(crate) fn run_scripting(&mut self, request: &mut Request, latencies: &mut Latencies, out: &mut Vec<u8>) -> Instant {
+        let Request {
+            entry,
+            args,
+            requester,
+            place,
+            ..
+        } = *request;
+        let (is_inside, start) = (self.in_group(), out.len());
+        let has_own_group = !is_inside && entry.runs_script();
+        if !is_inside {
+            self.set_time();
+        }
+        let begun = if is_inside { Instant::now() } else { self.time() };
+        let mut told = None;
+        for locks_all in [false, true] {
+            told = requester.is_told.then(Told::default);
+            let mut result = if has_own_group {
+                self.open_for_script(args, locks_all)
+            } else {
+                Ok(())
+            };
+            result = result.and_then(|()| {
+                let mut scripts = self.scripts.take().ok_or(Fail::err("scripts run only in a worker"))?;
+                let result = scripts.execute(
+                    self,
+                    latencies,
+                    request,
+                    if locks_all { Instant::now() } else { begun },
+                    told.as_mut(),
+                    out,
+                );
+                self.scripts = Some(scripts);
+                result
+            });
+            if let Err(Failure::Abort(_) | Failure::Stopped) = result {
+                self.abandon_group();
+            } else if has_own_group {
+                result = self
+                    .commit_group()
+                    .map_err(|refused| Failure::Abort(refused.into()))
+                    .and(result);
+            }
+            let fail = match result {
+                Ok(()) => break,
+                Err(Failure::Error(fail) | Failure::Abort(fail)) => fail,
+                Err(Failure::Stopped) => {
+                    request.was_stopped = true;
+                    runtime::Interrupted::Stopped.into()
+                }
+            };
+            out.truncate(start);
+            if !has_own_group || locks_all || fail.code != WIDER || self.own_shard() != 0 {
+                out.error(fail.code, &fail.message);
+                break;
+            }
+        }
+        let (ended, code) = (Instant::now(), error_code(&out[start..]));
+        if code.is_some_and(is_retried) {
+            // Only the last attempt counts.
+            return ended;
+        }
+        let ns = (ended - begun).as_nanos() as u64;
+        if let Some(calls) = self
+            .scripts
+            .as_mut()
+            .and_then(|scripts| scripts.calls.get_mut(entry as usize))
+        {
+            calls.note(1, code.is_some().into(), ns);
+        }
+        latencies.note_alone(self, ns, place, args);
+        if let Some(told) = told.filter(|_| is_inside == self.in_group()) {
+            out.splice(start..start, told.finish());
+        }
+        if self.scripts.as_ref().is_some_and(|scripts| scripts.publisher.is_full()) {
+            self.send_script_messages();
+        }
+        ended
+    }
+
+    fn open_for_script(&mut self, args: &Args, locks_all: bool) -> Result<(), Failure> {
+        self.open_group();
+        let own = self.own_shard();
+        let locked = if locks_all {
+            self.hold_all()
+        } else {
+            let mut shards: Vec<u16> = script_keys(args)
+                .map(|at| self.shard_of(args[at]))
+                .filter(|&shard| shard != own)
+                .collect();
+            shards.sort_unstable();
+            shards.dedup();
+            if shards.is_empty() {
+                Ok(())
+            } else {
+                self.hold(shards.into_iter())
+            }
+        };
+        locked.map_err(|refused| Failure::Abort(refused.into()))
+    }
+
+    /// Settles what scripts did outside the shard, when their group is committed or abandoned.
+    #[inline]
+    pub(crate) fn end_script_effects(&mut self, is_committed: bool) {
+        if let Some(scripts) = &mut self.scripts {
+            scripts.publisher.end_group(is_committed);
+            scripts.functions.end_group(is_committed);
+        }
+    }
+
+    /// Publishes the messages of committed scripts. It must run before their replies are sent.
+    #[inline]
+    pub fn send_script_messages(&mut self) {
+        if let Some(scripts) = &mut self.scripts {
+            scripts.publisher.send();
+        }
+    }
+}

@@ -1,0 +1,30 @@
+"""Connects the engine's Lua (engine/src/scripting/) to a worker's settings, log and supervisor."""
+
+from functools import partial
+from typing import Any, Final
+
+from ..._engine import Owner, Scripts
+from ...limits import SCRIPT_HUB_START_S
+from ...protocol.directory import Directory
+from ..common.settings import WorkerSettings
+from ..common.supervisor_requests import ask_supervisor
+from ..common.versions import REDIS_VERSION, run_id
+
+_LEVELS: Final = ("debug", "debug", "info", "warning")
+
+
+def enable_scripts(owner: Owner, directory: Directory, settings: WorkerSettings, log: Any) -> Scripts:
+    """From here on the owner executes batches with the flag SCRIPTS."""
+    return Scripts(
+        owner,
+        folder=str(settings.folder),
+        instance=settings.instance,
+        gid=settings.gid,
+        time_limit_ms=settings.script_time_ms,
+        redis_version=REDIS_VERSION,
+        run_id=run_id(directory.snapshot()),
+        log=lambda level, event, text: getattr(log, _LEVELS[level])(event, text=text),
+        start_hub=partial(
+            ask_supervisor, settings.folder, settings.instance, "start", SCRIPT_HUB_START_S, role="hub"
+        ),
+    )
