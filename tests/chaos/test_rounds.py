@@ -46,6 +46,10 @@ def write(instance, stop):
             unknown, line = unknown + UNITS, None
             stop.wait(0.01)
             continue
+        if results == "refused":
+            # NOTDURABLE: a participant has died before its part was on the disk.
+            unknown += UNITS
+            continue
         for at in range(0, 8 * UNITS, 8):
             if results[at] == "OK":
                 assert len(set(results[at + 1 : at + 7])) == 1, results

@@ -216,7 +216,7 @@ def random_unit(chance):
             ("HDEL", one, *range(0, 400, 2)),
             ("LMOVE", one, other, "LEFT", "RIGHT"),
         ],
-        *[("EVAL", CALLS, 2, one, other, *calls)] * 0,
+        *[("EVAL", CALLS, 2, one, other, *calls)] * 6,
     ]
     return [("MULTI", 3), *chance.sample(commands, 3)] if chance.random() < 0.3 else [chance.choice(commands)]
 
@@ -254,3 +254,11 @@ def test_a_reply_waits_for_the_disk_of_another_shard(tmp_path):
             send(line, [("PING",)], flags=frames.READ_ONLY)
             assert receive(line) == ["PONG"]
         assert receive(line) == ["OK", "OK"]
+
+
+@patient
+def test_a_wrong_prediction_is_not_committed(instance):
+    """The coordinator predicts OK for a SET that the key's shard refuses."""
+    script = "return redis.pcall('SET', KEYS[2], 1).ok and redis.call('INCR', KEYS[1]) or -1"
+    commands = [("EVAL", script, 2, B, key) for key in (A, A + "x" * 70_000, A)]
+    assert run(instance, [*commands, ("GET", B)]) == [1, -1, 2, b"2"]

@@ -30,11 +30,14 @@ fn is_large(map: &OwnerMap, pending: &Pending, most: u64) -> bool {
     pending.offset.is_some_and(|offset| Meta(map.load(offset.0 + WORD)).value_bytes() > most)
 }
 
+/// The position of each write, and what it replaced.
+type Undo = SmallVec<[(usize, Option<Pending>); 8]>;
+
 #[derive(Default)]
 pub struct Group {
     pub(super) overlay: Overlay,
-    /// While a command of several writes runs inside the group: the position of each of its writes, and what that replaced.
-    undo: Option<SmallVec<[(usize, Option<Pending>); 8]>>,
+    /// While a command of several writes runs inside the group.
+    undo: Option<Undo>,
     /// The positions of the writes that the log gets, in the order of their stamps (`stage_group`).
     listed: Vec<usize>,
     /// If it is a part of a transaction over several shards.
