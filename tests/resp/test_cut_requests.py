@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from .conftest import Wire
-from .test_requests import packed
+from .test_flow import packed
 
 LENGTHS = (0, 1, 2, 40, 3000)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from shmcache.protocol.numbers import cursor, integer, real
-from tests.resp.test_requests import packed
+from tests.resp.test_flow import packed
 
 LONG = b"9" * 5_000
 ODD = (b"1_000", b"+1", b" 1", b"1 ", LONG, b"-" + LONG, "\u0663".encode(), "\u00b2".encode(), b"1e3", b"nan", b"-", b"--1", b"\0", b"\xff", b"18446744073709551616")

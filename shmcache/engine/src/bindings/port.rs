@@ -311,7 +311,7 @@ impl PyPort {
             connection.push(refusal);
             connection.closing = Closing::AfterReply;
         }
-        py.detach(|| self.threads[self.shared.thread_of(id)].with(!refusal.is_empty(), |io| io.add(connection)))
+        py.detach(|| self.threads[self.shared.thread_of(id)].with(true, |io| io.add(connection)))
             .map_err(failed)
     }
 

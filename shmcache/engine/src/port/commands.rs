@@ -89,10 +89,18 @@ impl Connection {
         }
         if let Some(transaction) = &mut self.transaction {
             transaction.is_broken = true;
-            if row.is_some_and(|row| row.name == "EXEC") {
-                self.discard(cx);
-                fail = Fail::new("EXECABORT", format!("Transaction discarded because of: {}", fail.message));
-            }
+        }
+        if row.is_some_and(|row| row.name == "EXEC") {
+            self.discard(cx);
+            let code = if fail.code == "ERR" {
+                String::new()
+            } else {
+                format!("{} ", fail.code)
+            };
+            fail = Fail::new(
+                "EXECABORT",
+                format!("Transaction discarded because of: {code}{}", fail.message),
+            );
         }
         self.fail(cx, &fail);
         Flow::Next
@@ -185,6 +193,7 @@ impl Connection {
     fn data(&mut self, cx: &mut Context, row: &'static Row, spec: &'static Spec, args: &Args, timer: &mut Timer) -> Flow {
         if spec.flags & table::BLOCKING != 0 && super::units::may_block(spec, args) {
             // `$` must mean the same in the try and in the wait, so a stream read has no separate try.
+            self.verdict = None;
             self.parks_at_once |= spec.keys_after.is_some();
             return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
         }

@@ -72,7 +72,7 @@ pub struct Connection {
     parser: Parser,
     pub(super) queue: Queue,
     pub(super) wait: Wait,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: Option<Verdict>,
     /// Its last blocking command had to wait, so the next one is parked without a try.
     pub(super) parks_at_once: bool,
     /// Messages have put it among the connections that can go on.
@@ -147,7 +147,7 @@ impl Connection {
             parser: Parser::default(),
             queue: Queue::default(),
             wait: Wait::Nothing,
-            verdict: Verdict::Nil,
+            verdict: None,
             parks_at_once: false,
             closing: Closing::No,
             has_ended: false,
@@ -182,7 +182,12 @@ impl Connection {
 
     #[inline]
     pub(super) fn is_silent(&self) -> bool {
-        self.is_muted || self.skips_reply || self.is_in_exec && self.is_exec_silent
+        self.is_muted
+            || if self.is_in_exec {
+                self.is_exec_silent
+            } else {
+                self.skips_reply
+            }
     }
 
     pub fn is_parked(&self) -> bool {

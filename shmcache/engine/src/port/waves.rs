@@ -173,7 +173,7 @@ impl Connection {
             false,
         );
         self.wait = Wait::Parked(unit.reach.shard(), shard.send(Lane::Parked));
-        (unit.state, unit.tries, self.verdict) = (State::Sent, unit.tries + 1, Verdict::Nil);
+        (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
     }
 
     /// End the wait of a parked command, unless it is being served. Returns whether there is one.
@@ -181,7 +181,7 @@ impl Connection {
         let Wait::Parked(shard, number) = self.wait else {
             return false;
         };
-        self.verdict = verdict;
+        self.verdict = Some(verdict);
         if let Some(Some(shard)) = cx.shards.get_mut(shard as usize) {
             let mut body = Vec::new();
             write_command("UNPARK", &[itoa::Buffer::new().format(number).as_bytes()], 0, &mut body);
@@ -308,11 +308,20 @@ impl Connection {
             }
             Some(("MOVED" | "UNAVAILABLE", _)) => unit.state = State::Failed(Failure::NotExecuted),
             Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
-            _ if is_empty && !is_parked => {
+            // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
+            _ if is_empty
+                && is_parked
+                && self.verdict.is_some()
+                && matches!(unit.reach, Reach::Several(_))
+                && self.verdict != Some(Verdict::Recalled) =>
+            {
+                (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, false);
+            }
+            _ if is_empty && !is_parked && self.verdict.is_none() => {
                 (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, true);
             }
-            _ if is_empty && self.verdict == Verdict::Recalled => self.recall(at),
-            _ if is_empty && self.verdict == Verdict::Unblocked => {
+            _ if is_empty && self.verdict == Some(Verdict::Recalled) => self.recall(at),
+            _ if is_empty && self.verdict == Some(Verdict::Unblocked) => {
                 self.complete(at, |out| {
                     cx.counts
                         .errors
@@ -356,6 +365,8 @@ impl Connection {
                 is_exec.then(|| sink.array(replies));
                 (0..replies).for_each(|_| cx.counts.errors.write(code, message, &mut sink.out));
             }
+        } else if unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0) {
+            sink.nil_array();
         } else {
             if is_exec {
                 sink.array(self.queue.forms[forms.clone()].iter().filter(is_reply).count());
