@@ -845,9 +845,6 @@ class DumpFile:
     def rest(self) -> tuple[int, bytes]:
         """The file offset up to which the input is parsed, and the bytes that were fed beyond it."""
 
-def dump_libraries(texts: list[bytes]) -> bytes:
-    """Libraries of functions as FUNCTION DUMP gives them."""
-
 def read_libraries(payload: bytes, max_bytes: int) -> list[bytes]:
     """What FUNCTION DUMP gave; compressed ones up to `max_bytes`. Raises `CommandError`."""
 

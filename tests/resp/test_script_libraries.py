@@ -4,11 +4,12 @@ import json
 import random
 import shutil
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 
-from tests.support.instance import running_instance
+from tests.support.instance import running_instance, wait_until
 from tests.support.real_redis import real_redis
 
 CASES = 400
@@ -211,3 +212,38 @@ def test_deep_native_calls_are_an_error(ours: redis.Redis):
     chain = "local f = function() end for _ = 1, 5e4 do f = coroutine.wrap(f) end f()"
     with pytest.raises(redis.ResponseError, match="C stack overflow"):
         ours.eval(chain, 0)
+
+
+@pytest.mark.parametrize(
+    "nested", ["string.gsub('a', 'a' .. ('b?'):rep(1e5), f)", "load(coroutine.wrap(pieces))"]
+)
+def test_nested_buffers_share_the_memory_limit(nested: str, ours: redis.Redis):
+    script = f"""
+        local big, depth, f = ('x'):rep(2^20), 0
+        local function pieces() for _ = 1, 8 do coroutine.yield(big) end f() end
+        function f() depth = depth + 1 if depth < 10 then {nested} end end
+        f()"""
+    with pytest.raises(redis.ResponseError, match="too much memory"):
+        ours.eval(script, 0)
+
+
+def test_one_kill_ends_a_script_that_shares_a_round(ours: redis.Redis):
+    """The other scripts of the round run again, and take effect once."""
+    keys, count = ["a", "b", "c", "d"], "for _, key in ipairs(KEYS) do redis.call('incr', key) end "
+    ours.delete(*keys)
+    pipe = ours.pipeline(transaction=False)
+    for ending in ("return 1", "while true do end", "return 3"):
+        pipe.eval(count + ending, len(keys), *keys)
+
+    def kill() -> bool:
+        try:
+            return bool(ours.script_kill())
+        except redis.ResponseError:
+            return False
+
+    with ThreadPoolExecutor(1) as pool:
+        results = pool.submit(pipe.execute, raise_on_error=False)
+        wait_until(kill, 30)
+        first, killed, last = results.result(30)
+    assert (first, last, "SCRIPT KILL" in str(killed)) == (1, 3, True)
+    assert ours.mget(keys) == [b"2"] * 4

@@ -300,12 +300,6 @@ fn put_besides(writing: &mut Writing, about: &Bound<PyDict>) -> PyResult<()> {
 
 /// The payload of FUNCTION DUMP with these libraries.
 #[pyfunction]
-fn dump_libraries<'py>(py: Python<'py>, texts: Vec<Bound<'py, PyBytes>>) -> Bound<'py, PyBytes> {
-    let texts: Vec<&[u8]> = texts.iter().map(|text| text.as_bytes()).collect();
-    PyBytes::new(py, &rdb::library_payload(&texts))
-}
-
-#[pyfunction]
 fn read_libraries<'py>(py: Python<'py>, payload: &[u8], max_bytes: usize) -> PyResult<Vec<Bound<'py, PyBytes>>> {
     let texts = rdb::libraries(payload, max_bytes).map_err(|fail| errors::fail(py, fail))?;
     Ok(texts.iter().map(|text| PyBytes::new(py, text)).collect())
@@ -313,7 +307,6 @@ fn read_libraries<'py>(py: Python<'py>, payload: &[u8], max_bytes: usize) -> PyR
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<PyDumpFile>()?;
-    module.add_function(wrap_pyfunction!(dump_libraries, module)?)?;
     module.add_function(wrap_pyfunction!(read_libraries, module)?)?;
     module.add_function(wrap_pyfunction!(split_dump, module)?)?;
     module.add_function(wrap_pyfunction!(read_dump, module)?)?;

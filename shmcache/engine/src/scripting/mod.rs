@@ -327,6 +327,7 @@ impl Owner {
             place,
             ..
         } = *request;
+        let is_counted = request.was_stopped;
         let (is_inside, start) = (self.in_group(), out.len());
         let has_own_group = !is_inside && entry.runs_script();
         if !is_inside {
@@ -377,8 +378,8 @@ impl Owner {
             }
         }
         let (ended, code) = (Instant::now(), error_code(&out[start..]));
-        if code.is_some_and(is_retried) {
-            // Only the last attempt counts.
+        if is_counted || code.is_some_and(is_retried) {
+            // Only one attempt counts.
             return ended;
         }
         let ns = (ended - begun).as_nanos() as u64;

@@ -25,7 +25,7 @@ pub struct Context {
     pub position: Cell<Option<(String, i32)>>,
     /// The state of math.random; None until a script uses it.
     pub random: Cell<Option<u64>>,
-    /// The size of all unfinished results of string.gsub.
+    /// The size of every `strings::Buffer` together.
     pub buffered_bytes: Cell<usize>,
     /// A buffer for the replies of redis.call.
     pub reply: Cell<Vec<u8>>,

@@ -307,16 +307,14 @@ const BASE: &[(&str, Native)] = &[
     ("load", |lua| {
         lua.check(1, Type::Function);
         lua.set_top(2);
-        let mut text = Vec::new();
+        let mut text = strings::Buffer::new(lua, 0);
         loop {
             lua.push_copy(1);
             lua.call(0, 1);
             match lua.text(3) {
-                None | Some([]) => return load_chunk(lua, &text, lua.text(2).unwrap_or(b"=(load)")),
-                Some(piece) => text.extend_from_slice(piece),
+                None | Some([]) => return load_chunk(lua, &text.bytes, lua.text(2).unwrap_or(b"=(load)")),
+                Some(piece) => text.add(piece),
             }
-            lua.check_size(text.len());
-            lua.spend(1);
             lua.pop(1);
         }
     }),

@@ -94,7 +94,7 @@ fn gsub(lua: &Lua) -> i32 {
     lua.set_top(3);
     let spend = |steps| lua.spend(steps);
     let mut search = Search::new(&pattern, text, &spend);
-    let (mut out, mut count, mut copied, mut at) = (Buffer::new(lua), 0, 0, 0);
+    let (mut out, mut count, mut copied, mut at) = (Buffer::new(lua, lua.length(2) * patterns::ITEM_BYTES), 0, 0, 0);
     while let Some(range) = (count < count_max).then(|| search.find(at)).flatten() {
         out.add(&text[copied..range.start]);
         (count, copied, at) = (count + 1, range.end, after(&range));
@@ -137,22 +137,35 @@ fn gsub(lua: &Lua) -> i32 {
     2
 }
 
-/// The result of a gsub. Replacement functions can nest them, so all share one memory limit.
-struct Buffer<'a> {
+/// Text outside Lua's heap that is built while Lua code runs. That code can start more of them, so all share one memory limit.
+pub struct Buffer<'a> {
     lua: &'a Lua,
-    bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
+    counted_bytes: usize,
 }
 
 impl Buffer<'_> {
-    fn new(lua: &Lua) -> Buffer<'_> {
-        Buffer { lua, bytes: Vec::new() }
+    /// `other_bytes`: memory that its user holds for the same time.
+    pub fn new(lua: &Lua, other_bytes: usize) -> Buffer<'_> {
+        let mut buffer = Buffer {
+            lua,
+            bytes: Vec::new(),
+            counted_bytes: 0,
+        };
+        buffer.count(other_bytes);
+        buffer
     }
 
-    fn add(&mut self, more: &[u8]) {
+    fn count(&mut self, bytes: usize) {
         let total = &self.lua.context().buffered_bytes;
-        self.lua.check_size(total.get() + more.len());
+        self.lua.check_size(total.get() + bytes);
+        total.set(total.get() + bytes);
+        self.counted_bytes += bytes;
+    }
+
+    pub fn add(&mut self, more: &[u8]) {
         self.lua.spend(1 + more.len() / 256);
-        total.set(total.get() + more.len());
+        self.count(more.len());
         self.bytes.extend_from_slice(more);
     }
 }
@@ -160,6 +173,6 @@ impl Buffer<'_> {
 impl Drop for Buffer<'_> {
     fn drop(&mut self) {
         let total = &self.lua.context().buffered_bytes;
-        total.set(total.get() - self.bytes.len());
+        total.set(total.get() - self.counted_bytes);
     }
 }

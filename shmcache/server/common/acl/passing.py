@@ -6,7 +6,8 @@ release does not know is treated as Redis treats one of a new module.
 
     msgpack [[begins with +@all, [command], {command: [first argument]}, null or [[pattern, kind]]]]     null: all keys
 
-Channels stand among the first arguments, as those of a command `&`.
+Channels stand among the first arguments, as those of a command `&`. A command `*` there says that the list covers
+all commands; in earlier releases it covers only those that their scripts can call.
 """
 
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ _NAMES: Final = frozenset(
     {*(spec.name.replace(" ", "|") for spec in (*COMMANDS, *OTHERS)), *(f"{name}|HELP" for name in SUBCOMMANDS)}
 )
 _CHANNELS: Final = "&"
+_NAMES_ALL: Final = "*"
 
 
 def packed(all_of: Sequence[Permissions]) -> bytes:
@@ -33,5 +35,6 @@ def _told(one: Permissions) -> list[Any]:
     listed = _NAMES - one.commands if one.begins_with_all else _NAMES & one.commands
     first_args = {name: sorted(map(to_bytes, words)) for name, words in one.first_args.items()}
     first_args[_CHANNELS] = [b"*"] if one.all_channels else sorted(map(to_bytes, one.channels))
+    first_args[_NAMES_ALL] = []
     patterns = None if one.all_keys else [[to_bytes(pattern), kind] for pattern, kind in one.keys]
     return [one.begins_with_all, sorted(listed), first_args, patterns]
