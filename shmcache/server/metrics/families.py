@@ -238,7 +238,7 @@ FAMILIES: Final = tuple(
             "gauge",
             ("resp_clients", "clients", "Connected Redis clients"),
             ("resp_clients_limit", "clients_max", "Maximum number of Redis clients"),
-            ("resp_clients_fast", "fast_clients", "Redis clients on the fast path, which send only plain commands"),
+            ("resp_clients_fast", "fast_clients", "Redis clients that the I/O threads serve, which are all of them"),
             ("resp_clients_blocked", "blocked", "Redis clients in a blocking command"),
         ),
         Family("keeper", "aof_state", "gauge", "", "1 for the `state` of the append-only file: " + ", ".join(_AOF_STATES) + ". Also reported while the keeper is down"),

@@ -387,8 +387,8 @@ others! {
     "CLIENT GETREDIR" 2 () "loading noscript stale" "" "" "" "Return the ID of the client that receives this connection's invalidations.";
     "CLIENT ID" 2 () "loading noscript stale" "" "" "" "Return this connection's ID.";
     "CLIENT INFO" 2 () "loading noscript stale" "" "" "" "Describe this connection in the format of CLIENT LIST.";
-    "CLIENT KILL" -3 () "admin loading noscript stale" "" "" "(<ip:port> | (ID <id> | TYPE <type> | ADDR <ip:port> | LADDR <ip:port> | USER <username> | MAXAGE <seconds> | SKIPME (YES|NO)) ...)" "Close the connections that match all filters.";
-    "CLIENT LIST" -2 () "admin loading noscript stale" "" "" "[TYPE <type> | ID <id> [<id> ...]]" "List the connections.";
+    "CLIENT KILL" -3 () "admin loading noscript stale" "" "" "(<ip:port> | (ID <id> [<id> ...] | TYPE <type> | ADDR <ip:port> | LADDR <ip:port> | IP <ip> | USER <username> | NAME <name> | LIB-NAME <name> | LIB-VER <version> | DB <db> | IDLE <seconds> | MAXAGE <seconds> | SKIPME (YES|NO)) ...)" "Close the connections that match all filters.";
+    "CLIENT LIST" -2 () "admin loading noscript stale" "" "" "[ID <id> [<id> ...] | TYPE <type> | ADDR <ip:port> | LADDR <ip:port> | IP <ip> | USER <username> | NAME <name> | LIB-NAME <name> | LIB-VER <version> | DB <db> | IDLE <seconds> | MAXAGE <seconds> | SKIPME (YES|NO)] ..." "List the connections.";
     "CLIENT NO-EVICT" 3 () "admin loading noscript stale" "" "" "(ON|OFF)" "Keep this connection open when clients use too much memory.";
     "CLIENT NO-TOUCH" 3 () "loading noscript stale" "" "" "(ON|OFF)" "Accepted for compatibility. It has no effect.";
     "CLIENT PAUSE" -3 () "admin loading noscript stale" "" "" "<milliseconds> [WRITE|ALL]" "Delay all commands, or all writes, for a time.";
