@@ -29,7 +29,6 @@ _ALSO_HUMAN: Final = frozenset(
 )
 _REFUSALS: Final = (("auth", "auth"), ("cmd", "command"), ("key", "key"), ("channel", "channel"))
 """Names in INFO, and reasons in the ACL's log."""
-_RUN_ID: Final = os.urandom(20).hex()
 
 
 def _human(size: int) -> str:
@@ -78,7 +77,7 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "gateway_processes": gateway.settings.processes,
         "process_id": os.getpid(),
         "process_supervised": "yes",
-        "run_id": _RUN_ID,
+        "run_id": _run_id(client),
         "tcp_port": gateway.settings.port,
         "server_time_usec": time.time_ns() // 1000,
         "uptime_in_seconds": uptime,
@@ -90,6 +89,11 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "config_file": "",
         "io_threads_active": 0,
     }
+
+
+def _run_id(client: Connection) -> str:
+    attachment = client.gateway.attachment() or client.gateway.route.attachment
+    return "0" * 40 if attachment is None else run_id(attachment.snapshot)
 
 
 def _clients(client: Connection, shards: list[Any]) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from typing import Any
 from ...client.exchange import Deadline
 from ...client.session import command_steps
 from ...errors import CommandFailed, ShmcacheError, Unblocked
-from ...limits import RESP_ROLE_POLL_MS, WAIT_MARGIN_MS
+from ...limits import RESP_ROLE_POLL_MS, RESP_TIMEOUT_S
 from . import asking, keeping
 from .arguments import integer, syntax, word
 from .connection import Connection
@@ -125,8 +125,8 @@ async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> A
         if replicas > 0:
             await asyncio.sleep(timeout_ms / 1000)
         return 0
-    seconds = (timeout_ms or 3_600_000) / 1000 + 2 * WAIT_MARGIN_MS / 1000
-    return await client.gateway.run(command_steps(client.gateway.route, ("WAIT", replicas, timeout_ms), Deadline.after(seconds)))
+    seconds = (timeout_ms or 3_600_000) / 1000
+    return await client.gateway.run(command_steps(client.gateway.route, ("WAIT", replicas, timeout_ms), Deadline.after(seconds + RESP_TIMEOUT_S)))
 
 
 @answers("SHUTDOWN")

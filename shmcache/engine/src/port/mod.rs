@@ -37,6 +37,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 type Map<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
+type Mailbox = Mutex<Vec<(u64, tracking::Notice)>>;
 pub type Request = Vec<Vec<u8>>;
 
 /// The instance's shared memory.
@@ -142,7 +143,7 @@ pub struct Shared {
     /// Readable while there are events.
     pub told: Alarm,
     /// By thread: its alarm, and notices for its connections from other threads.
-    mailboxes: Vec<(Alarm, Mutex<Vec<(u64, tracking::Notice)>>)>,
+    mailboxes: Vec<(Alarm, Mailbox)>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
