@@ -11,7 +11,7 @@ from ...errors import ShmcacheError
 from ...option_values import format_size
 from ...protocol import databases
 from ...protocol.info import parse_info
-from ..common.versions import OWN_VERSION, REDIS_VERSION
+from ..common.versions import OWN_VERSION, REDIS_VERSION, run_id
 from . import asking, keeping
 from .arguments import word
 from .connection import Connection
