@@ -100,9 +100,6 @@ class CommandSpec(NamedTuple):
     keys_after: tuple[str, tuple[tuple[str, int], ...]]
     """A word, and options that may stand before it with the number of their arguments: the first half of what follows the word are keys. The word is
     empty if there is none."""
-    differs: frozenset[int]
-    """In which of RESP2 and RESP3 its result may be another than the engine gives (`encode_result`)."""
-
     named: tuple[int, tuple[bytes, ...], tuple[bytes, ...]]
     """Options that name more keys: from which argument on they may stand (0: there are none), those before a key that is written to, and those before a
     pattern of keys that are read."""
@@ -162,9 +159,6 @@ class Scripts:
         """Publish the messages of a prepared part that was committed."""
     def close(self) -> None:
         """Free Lua, and remove the texts that this worker shares."""
-
-    def forget_last(self) -> None:
-        """Scripts may have been used otherwise."""
 
 @final
 class TlsContext:

@@ -562,14 +562,10 @@ ARCHIVE_SAY_S: Final = 5.0
 RESP_PROCESSES_MAX: Final = 64
 RESP_CLIENTS_MAX: Final = 100_000
 RESP_DESCRIPTORS_KEPT: Final = 128
+"""Of a gateway, for everything but its clients."""
 RESP_WORKERS_PER_THREAD: Final = 4
 RESP_THREADS_MAX: Final = 16
 """I/O threads of a gateway process: one for so many workers, and at most so many."""
-"""Of a gateway, for everything but its clients."""
-RESP_BULK_BYTES_MAX: Final = 512 * 1024 * 1024
-"""One argument of a command."""
-RESP_ARGUMENTS_MAX: Final = 1024 * 1024
-"""Arguments of one command."""
 RESP_INLINE_BYTES_MAX: Final = 64 * 1024
 """A line: an inline command, or the length of an array or argument."""
 RESP_KEEPALIVE_S: Final = 300
@@ -578,8 +574,6 @@ RESP_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """What a client may send while its blocking command waits; with more it is closed (CONFIG SET client-query-buffer-limit)."""
 RESP_QUERY_LIMIT_BYTES_MIN: Final = 1024 * 1024
 """The least that this can be set to."""
-RESP_UNREAD_LOGIN_BYTES_MAX: Final = 1024 * 1024
-"""The same of one that has not logged in."""
 RESP_TIMEOUT_S: Final = 5.0
 """For one message to a worker, retries included."""
 RESP_FAILOVER_HOLD_MS: Final = 3_000
@@ -608,8 +602,6 @@ RESP_SLOWLOG_SENDERS_MAX: Final = 256
 """Messages that took long, of which a gateway remembers who sent them."""
 RESP_ERROR_CODES_MAX: Final = 128
 """Rows of INFO errorstats; one more for all others."""
-RESP_QUEUED_COMMANDS_MAX: Final = 1_000_000
-"""Commands of one MULTI."""
 RESP_TRACKED_KEYS_MAX: Final = 1_000_000
 """Keys of which a gateway remembers who read them; with more the oldest are said to be invalid (CONFIG SET tracking-table-max-keys)."""
 RESP_TRACKING_PREFIXES_MAX: Final = 10_000
@@ -683,8 +675,6 @@ RESP_LOGIN_ARGUMENTS_MAX: Final = 10
 RESP_LOGIN_BULK_BYTES_MAX: Final = 16 * 1024
 """Bytes of one of them."""
 RESP_SECRET_BYTES_MAX: Final = 4_096
-RESP_HANDSHAKE_S_MAX: Final = 10.0
-"""For a TLS handshake of the RESP port."""
 
 # --- history and doctor -----------------------------------------------------------------------------
 HISTORY_HOUR_ROWS: Final = 360

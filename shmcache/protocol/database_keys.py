@@ -12,8 +12,6 @@ from .stream_reads import NAMES as STREAM_READS
 
 _KEY_FIRST: Final = frozenset(name for name, spec in TABLE.items() if spec.access == "RW access delete" and spec.last_key != 1)
 """They take from one of several keys: with that their replies begin."""
-NAMING_KEYS: Final = _KEY_FIRST | STREAM_READS | {"KEYS", "SCAN"}
-"""Commands whose replies have keys."""
 OF_ALL_KEYS: Final = frozenset({"DBSIZE", "FLUSHDB", "RANDOMKEY"})
 """Commands about a whole database, for which the engine knows database 0 only."""
 RANDOM_CURSOR_BITS: Final = 48

@@ -1,5 +1,6 @@
 """The port's I/O threads: order, backpressure and statistics, and what Python changes meanwhile."""
 
+import contextlib
 import json
 import os
 import random
@@ -209,6 +210,7 @@ def test_rights_that_are_taken_away_hold_at_once(server, client):
 
 
 def test_a_killed_client_is_gone(server, client):
+    client.ping()
     wire = Wire(server.resp_port)
     wire.send(request("CLIENT", "ID"))
     number = int(wire.socket.recv(100)[1:-2])
@@ -383,3 +385,61 @@ def test_bytes_are_counted_once(server):
     ask(SET[5:] + SET[:5], b"+OK\r\n")
     ask(SET[5:] + request("CLIENT", "SETNAME", "back"), b"+OK\r\n" * 2)
     wire.close()
+
+
+def test_a_transaction_with_commands_of_the_port_does_not_overtake_an_earlier_one(wire):
+    packet = b"MULTI\r\n" + SET + b"EXEC\r\nMULTI\r\nPING\r\nEXEC\r\n"
+    wire.ask(packet, b"+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n")
+
+
+def test_watch_sees_the_writes_of_its_own_pipeline(wire):
+    packet = b"WATCH brief\r\nSET brief 1\r\nDEL brief\r\nMULTI\r\nEXEC\r\n"
+    wire.ask(packet, b"+OK\r\n+OK\r\n:1\r\n+OK\r\n*-1\r\n")
+
+
+def test_a_script_that_reads_nothing_does_not_end_the_tracking_of_a_later_read(wire, client):
+    wire.send(b"HELLO 3\r\nCLIENT TRACKING ON\r\n")
+    with wire.socket.makefile("rb") as lines:
+        assert b"+OK\r\n" in iter(lines.readline, b"")
+    wire.ask(request("EVAL", "return 7", 1, "a") + GET, b":7\r\n$1\r\n1\r\n")
+    client.set("a", 2)
+    wire.ask(b"PING\r\n", b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n+PONG\r\n")
+
+
+def test_the_last_reply_arrives_although_input_is_unread(server):
+    wire = Wire(server.resp_port)
+    # More than one read takes.
+    with contextlib.suppress(ConnectionError):
+        wire.send(b"*x\r\n" + b"\n" * 70_000)
+    assert wire.rest() == b"-ERR Protocol error: invalid multibulk length\r\n"
+    wire.close()
+
+
+def test_a_fast_sender_is_slowed_down_and_not_closed(wire, client):
+    before = client.config_get("client-query-buffer-limit")["client-query-buffer-limit"]
+    client.config_set("client-query-buffer-limit", 2 << 20)
+    try:
+        wire.ask(b"*0\r\n" * (1 << 20) + b"PING\r\n", b"+PONG\r\n")
+    finally:
+        client.config_set("client-query-buffer-limit", before)
+
+
+def test_a_slow_reader_of_large_replies_is_not_closed(server, client):
+    size, count, step = 4 << 20, 8, 256 << 10
+    client.set("large", b"x" * size)
+    client.config_set("client-output-buffer-limit", f"normal {2 * size} 0 0")
+    try:
+        with socket.socket() as own:
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
+            own.settimeout(30)
+            own.connect(("127.0.0.1", server.resp_port))
+            own.sendall(request("GET", "large") * count)
+            total = count * (size + len(b"$%d\r\n\r\n" % size))
+            with own.makefile("rb") as replies:
+                for at in range(0, total, step):
+                    assert len(replies.read(min(step, total - at))) == min(step, total - at)
+                    # The gateway has a turn before more is read.
+                    client.ping()
+    finally:
+        client.config_set("client-output-buffer-limit", "normal 0 0 0")
+        client.delete("large")

@@ -170,3 +170,40 @@ def test_starts_that_are_refused(options: dict[str, str], complaint: str, author
     with pytest.raises(AssertionError, match="did not become ready") as refused, running_instance(workers=1, **all_of):
         pass
     assert complaint in str(refused.value)
+
+
+def test_small_records_that_end_with_the_read_buffer(secured: RunningInstance, authority: Authority):
+    """OpenSSL reads ahead by about 16 KB. With one of the shifts, that is a whole number of records."""
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    context = ssl.create_default_context(cafile=authority.path)
+    tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+    with socket.create_connection(("127.0.0.1", tls_port(secured)), timeout=30) as own:
+
+        def drive(step: Any) -> Any:
+            while True:
+                try:
+                    return step()
+                except ssl.SSLWantReadError:
+                    own.sendall(outgoing.read())
+                    assert incoming.write(own.recv(65536))
+
+        drive(tls.do_handshake)
+        # A record with one byte has 23.
+        for shift in range(23):
+            for part in (b" " * shift + b"\n", *[b"\n"] * 800, b"AUTH p\r\n"):
+                tls.write(part)
+            assert drive(tls.read) == b"+OK\r\n"
+
+
+def test_a_large_last_reply_is_sent_to_its_end(secured: RunningInstance, authority: Authority):
+    size, context = 12 << 20, ssl.create_default_context(cafile=authority.path)
+    with redis.Redis(port=secured.resp_port, password="p") as plain, socket.socket() as raw:
+        plain.set("last", b"x" * (size // 12))
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
+        raw.settimeout(30)
+        raw.connect(("127.0.0.1", tls_port(secured)))
+        with context.wrap_socket(raw, server_hostname="localhost") as own:
+            own.sendall(b"AUTH p\r\nSET first 1\r\nMGET" + b" last" * 12 + b"\r\n*x\r\n")
+            received = own.makefile("rb").read()
+        plain.delete("first", "last")
+    assert len(received) > size and received.endswith(b"invalid multibulk length\r\n")

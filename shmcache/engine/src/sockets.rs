@@ -143,6 +143,12 @@ pub fn cork(socket: &OwnedFd) {
     unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_CORK, std::ptr::from_ref(&1i32).cast(), 4) };
 }
 
+/// Send what is corked, and the end of the stream.
+pub fn end_writes(socket: &OwnedFd) {
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_WR) };
+}
+
 fn done(count: isize) -> io::Result<Option<usize>> {
     if count >= 0 {
         return Ok(Some(count as usize));

@@ -18,7 +18,6 @@ struct Row<'py> {
     summary: &'static str,
     numkeys: usize,
     keys_after: (&'static str, Bound<'py, PyTuple>),
-    differs: Bound<'py, PyFrozenSet>,
     named: (usize, Bound<'py, PyTuple>, Bound<'py, PyTuple>),
     group: &'static str,
     access: &'static str,
@@ -43,7 +42,6 @@ fn of_engine<'py>(py: Python<'py>, spec: &Spec) -> PyResult<Row<'py>> {
         .iter()
         .filter(|(bit, _)| spec.flags & bit != 0)
         .map(|(_, name)| *name);
-    let differs = [2, 3].into_iter().filter(|&resp| !spec.reply.is_same(resp == 3));
     Ok(Row {
         name: spec.name,
         arity: spec.arity,
@@ -56,7 +54,6 @@ fn of_engine<'py>(py: Python<'py>, spec: &Spec) -> PyResult<Row<'py>> {
         summary: spec.summary,
         numkeys: spec.numkeys,
         keys_after: keys_after(py, spec.keys_after)?,
-        differs: PyFrozenSet::new(py, differs)?,
         named: named(py, spec.named)?,
         group: spec.group,
         access: spec.access,
@@ -82,7 +79,6 @@ fn of_python<'py>(py: Python<'py>, spec: &Other) -> PyResult<Row<'py>> {
         summary: spec.summary,
         numkeys: spec.numkeys,
         keys_after: keys_after(py, spec.keys_after)?,
-        differs: PyFrozenSet::empty(py)?,
         named: named(py, None)?,
         group: spec.group,
         access: spec.access,

@@ -218,28 +218,4 @@ impl Reply {
             _ => &Plain,
         }
     }
-
-    /// Whether Redis clients get it as the engine gives it, whatever the arguments are.
-    pub fn is_same(&self, resp3: bool) -> bool {
-        match *self {
-            Plain | Status(_) | Truth | Text | Int | Nth(_) => true,
-            Cursor => false,
-            Score | Set | Map | Pairs(_) | Place => !resp3,
-            Differs(_, one) => one.is_same(resp3),
-            List(one) => one.is_same(resp3),
-            Keyed(one) => !resp3 && one.is_same(resp3),
-            OrNil(one) | OrEmpty(one) => resp3 && one.is_same(resp3),
-            If(_, one, other) | Above(_, one, other) => one.is_same(resp3) && other.is_same(resp3),
-            Row(all) | Tuple(all) => all.iter().all(|one| one.is_same(resp3)),
-            Record(all) | Part(all) => all.iter().all(|(_, one)| one.is_same(resp3)),
-            Fields(all) => !resp3 && all.iter().all(|(_, one)| one.is_same(resp3)),
-        }
-    }
-    /// With how many arguments, the name included, it is so at most. None: with none.
-    pub fn same_up_to(&self, resp3: bool) -> Option<u32> {
-        match *self {
-            Above(arguments, _, fewer) if !self.is_same(resp3) => fewer.is_same(resp3).then_some(arguments as u32),
-            _ => self.is_same(resp3).then_some(u32::MAX),
-        }
-    }
 }

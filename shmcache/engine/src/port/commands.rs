@@ -1,12 +1,13 @@
 //! The path of every command: its checks, and who answers it.
 
 use super::connection::{Connection, Flow};
-use super::rows::{self, is_one_of, shown, wrong_arity, Action, Row};
+use super::rows::{self, shown, wrong_arity, Action, Row};
 use super::units::{in_database, Kind};
 use super::{Context, Question};
+use crate::commands::leases::needs_connection;
 use crate::commands::number::int_arg;
 use crate::commands::reply::Sink;
-use crate::commands::table::{self, Command, Spec};
+use crate::commands::table::{self, Spec};
 use crate::commands::{resolve, unknown_command, Args, Fail};
 use crate::databases;
 use std::time::Instant;
@@ -50,11 +51,7 @@ pub fn database_of(word: &[u8]) -> Result<u8, Fail> {
 /// Python merges what concerns all shards, and keeps the leases of a connection.
 #[inline]
 fn needs_python(spec: &Spec, args: &Args) -> bool {
-    match spec.command {
-        Command::Lease | Command::Fill | Command::Leave => true,
-        Command::Set => args.len() > 5 && args[3..].iter().any(|arg| is_one_of(arg, &["WAIT"])),
-        _ => spec.flags & table::ALL_SHARDS != 0,
-    }
+    needs_connection(spec, args) || spec.flags & table::ALL_SHARDS != 0
 }
 
 impl Connection {

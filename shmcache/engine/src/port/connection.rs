@@ -5,7 +5,7 @@ use super::rows::Row;
 use super::stream::{Buffer, Stream};
 use super::tracking::{Notice, Tracking};
 use super::transactions::{Step, Transaction};
-use super::units::Queue;
+use super::units::{Kind, Queue};
 use super::{tls, Context, Event, Question, Request};
 use crate::acl::Rights;
 use crate::commands::{Args, Fail};
@@ -23,8 +23,8 @@ const STEP_BYTES: usize = 64 << 10;
 const OUTPUT_HIGH_BYTES: usize = 1 << 20;
 /// ...unless it has sent this much more: it may only begin to read when it has sent everything.
 const INPUT_URGENT_BYTES: usize = 64 << 20;
-/// With this much input, reading stops until the workers or Python have caught up.
-const INPUT_HIGH_BYTES: usize = 1 << 20;
+/// With this much input, reading stops until the commands have caught up. It is below the smallest query buffer limit.
+const INPUT_HIGH_BYTES: usize = 512 << 10;
 const INPUT_LOGIN_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long frees its buffers.
@@ -82,6 +82,8 @@ pub struct Connection {
     pub closing: Closing,
     /// The input has ended, or cannot be parsed any further.
     has_ended: bool,
+    /// The last turn ended before it had reached the end of the input.
+    is_behind: bool,
     /// Why the port gave up on it.
     pub(super) complaint: &'static str,
 
@@ -151,6 +153,7 @@ impl Connection {
             parks_at_once: false,
             closing: Closing::No,
             has_ended: false,
+            is_behind: false,
             complaint: "",
             resp3: false,
             database: 0,
@@ -229,7 +232,13 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        let catches_up = matches!(self.wait, Wait::Units(_) | Wait::Subscriptions(_));
+        let catches_up = match self.wait {
+            Wait::Nothing => self.is_behind && !self.is_stalled(),
+            Wait::Units(_) | Wait::Subscriptions(_) => true,
+            Wait::Handed => self.queue.units.last().is_some_and(|unit| unit.kind != Kind::Blocking),
+            // These may wait for long, and only reading shows that the client has hung up.
+            Wait::Parked(..) | Wait::Python(..) => false,
+        };
         !(self.has_ended || self.closing >= Closing::AfterReply || catches_up && self.input.rest().len() > INPUT_HIGH_BYTES)
     }
 
@@ -266,7 +275,7 @@ impl Connection {
     }
 
     fn is_stalled(&self) -> bool {
-        self.stream.is_full && self.output.rest().len() > OUTPUT_HIGH_BYTES && self.input.rest().len() < INPUT_URGENT_BYTES
+        self.output.rest().len() > OUTPUT_HIGH_BYTES && self.input.rest().len() < INPUT_URGENT_BYTES
     }
 
     /// Begin the commands that have arrived. Returns whether there may be more to do.
@@ -282,12 +291,13 @@ impl Connection {
         let checks = cx.options.checks_all || !cx.is_current();
         let (mut at, mut has_more, full) = (0, true, self.output.data.len() + STEP_BYTES);
         let mut timer = super::commands::Timer::default();
+        self.is_behind = true;
         for _ in 0..STEP_COMMANDS {
             let data = &input.rest()[at..];
             let bytes = match parser.parse(data, self.needs_login) {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => {
-                    has_more = !self.queue.units.is_empty();
+                    (has_more, self.is_behind) = (!self.queue.units.is_empty(), false);
                     break;
                 }
                 Err(complaint) => {
@@ -458,7 +468,7 @@ impl Connection {
             Ok(bytes) => cx.counts.bytes_out += bytes as u64,
             Err(_) => self.closing = Closing::Now,
         }
-        if ends && self.stream.tls.is_some() && self.stream.is_full {
+        if ends && self.stream.tls.as_ref().is_some_and(|tls| !tls.is_established()) {
             // A client that is refused gets its error after the handshake, which only writing continues.
             self.stream.is_full = false;
         }

@@ -46,7 +46,6 @@ impl Buffer {
 }
 
 pub struct Stream {
-    /// Before the socket, which must outlive it.
     pub tls: Option<Session>,
     pub socket: OwnedFd,
     /// The socket may have bytes. Epoll reports each arrival once.
@@ -55,6 +54,14 @@ pub struct Stream {
     pub has_hung_up: bool,
     /// The last write was incomplete, and epoll has not reported room since.
     pub is_full: bool,
+}
+
+impl Drop for Stream {
+    /// Closing a socket with unread input discards what is corked, so that is sent first.
+    fn drop(&mut self) {
+        self.tls = None;
+        sockets::end_writes(&self.socket);
+    }
 }
 
 impl Stream {
@@ -67,12 +74,12 @@ impl Stream {
                 (count, count == Some(room.len()))
             }
             Some(tls) => {
-                // OpenSSL reads ahead by a full record. It has emptied the socket if it returns less and keeps nothing.
+                // OpenSSL reads ahead by a full record. It has emptied the socket if it returns less, and keeps nothing
+                // before or after: with a record at hand, it does not read the socket at all.
+                let had_pending = tls.has_pending();
                 let count = tls.receive(room);
-                (
-                    count,
-                    count.is_some_and(|count| count >= RECORD_BYTES / 2 || tls.has_pending()),
-                )
+                let is_large = count.is_some_and(|count| count >= RECORD_BYTES / 2);
+                (count, had_pending || is_large || tls.has_pending())
             }
         };
         self.is_readable = count.is_some() && (may_have_more || self.has_hung_up);

@@ -112,7 +112,8 @@ impl Connection {
     }
 
     pub(super) fn exec(&mut self, cx: &mut Context) -> Result<Flow, Fail> {
-        if self.has_no_loop() && !self.queue.units.is_empty() {
+        // The client's own earlier writes may touch a watched key.
+        if (self.has_no_loop() || !self.watched.is_empty()) && !self.queue.units.is_empty() {
             return Ok(Flow::Again);
         }
         let transaction = self.transaction.take().ok_or(Fail::err("EXEC without MULTI"))?;

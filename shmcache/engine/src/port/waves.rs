@@ -370,19 +370,20 @@ impl Connection {
         } else {
             if is_exec {
                 sink.array(self.queue.forms[forms.clone()].iter().filter(is_reply).count());
-                self.is_exec_silent = unit.is_silent;
             }
-            let mut from = start;
+            // `is_in_exec` may be of a later transaction, which was answered first.
+            let (mut from, mut replays) = (start, false);
             for form in forms {
                 if let Form::Replayed(request) = &mut self.queue.forms[form] {
                     self.replay
                         .extend([Step::Reply(sink.out.split_off(from)), Step::Command(std::mem::take(request))]);
-                    (self.is_in_exec, from) = (true, sink.out.len());
+                    (replays, from) = (true, sink.out.len());
                 } else {
                     self.take_result(cx, form, results, &mut sink)?;
                 }
             }
-            if self.is_in_exec && is_exec {
+            if replays {
+                (self.is_in_exec, self.is_exec_silent) = (true, self.queue.units[at].is_silent);
                 self.replay.push_back(Step::Reply(sink.out.split_off(from)));
             }
         }
@@ -411,7 +412,8 @@ impl Connection {
                 }
             })
         };
-        match &mut self.queue.forms[form] {
+        let (earlier, later) = self.queue.forms.split_at_mut(form + 1);
+        match &mut earlier[form] {
             Form::Reply(reply, keys) => {
                 sink.expect(reply);
                 return results.write(*keys, sink, &mut cx.counts.errors);
@@ -427,7 +429,9 @@ impl Connection {
                     .for_each(|tracking| tracking.own_stamps.extend(stamp));
             }
             Form::Told(fresh) => {
-                if results.error().is_none() && results.array()? == 2 && !take_calls(cx, results)? {
+                // A later command may read the same keys.
+                let is_last = later.iter().all(|form| matches!(form, Form::OwnStamp));
+                if results.error().is_none() && results.array()? == 2 && !take_calls(cx, results)? && is_last {
                     cx.changes.forget(self.id, fresh);
                 }
                 sink.expect(&PLAIN);
