@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from tests.support.instance import running_instance, wait_until
+from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.real_redis import real_redis
+from tests.support.units import A, B, line_to, receive, send
 
 CASES = 400
 Case = tuple[object, ...]
@@ -18,11 +19,14 @@ Case = tuple[object, ...]
 
 
 @pytest.fixture(scope="module")
-def ours() -> Iterator[redis.Redis]:
-    with (
-        running_instance(workers=2, resp="127.0.0.1:0", script_time=60_000) as found,
-        redis.Redis(port=found.resp_port) as client,
-    ):
+def instance() -> Iterator[RunningInstance]:
+    with running_instance(workers=2, resp="127.0.0.1:0", script_time=60_000) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def ours(instance: RunningInstance) -> Iterator[redis.Redis]:
+    with redis.Redis(port=instance.resp_port) as client:
         yield client
 
 
@@ -172,7 +176,7 @@ def test_pubsub_in_a_script(ours: redis.Redis):
         assert ours.eval(script, 0) == [[b"news", 1], [b"news"]]
 
 
-@pytest.mark.parametrize("code", ["UNAVAILABLE", "WIDER", "MOVED"])
+@pytest.mark.parametrize("code", ["UNAVAILABLE", "WIDER", "MOVED", "REPLAN"])
 @pytest.mark.parametrize("ending", ["return {err = ARGV[1]}", "error({err = ARGV[1]})"])
 def test_an_error_of_a_script_does_not_repeat_it(code: str, ending: str, ours: redis.Redis):
     for key in "abcd":
@@ -182,16 +186,31 @@ def test_an_error_of_a_script_does_not_repeat_it(code: str, ending: str, ours: r
         assert ours.get(key) == b"1"
 
 
-def test_a_restarted_script_counts_once(ours: redis.Redis):
-    def counts() -> tuple[int, int]:
-        found = ours.info("commandstats")["cmdstat_eval"]
-        return found["calls"], found["failed_calls"]
+def counted(client: redis.Redis) -> list[int]:
+    """The calls of EVAL, its failures, and the calls of INCRBY."""
+    found = client.info("commandstats")
+    fields = [("cmdstat_eval", "calls"), ("cmdstat_eval", "failed_calls"), ("cmdstat_incrby", "calls")]
+    return [found.get(name, {}).get(field, 0) for name, field in fields]
 
-    ours.eval("return 1", 0)
-    calls, failed = counts()
+
+def test_a_restarted_script_counts_once(ours: redis.Redis):
+    evals, failed, increments = counted(ours)
+    script = "redis.call('incrby', KEYS[1], 1) for n = 1, 20 do redis.call('set', 'undeclared' .. n, 1) end"
     for key in "abcd":
-        ours.eval("for n = 1, 20 do redis.call('set', 'undeclared' .. n, 1) end", 1, key)
-    assert counts() == (calls + 4, failed)
+        ours.eval(script, 1, f"{{{key}}}restarted")
+    assert counted(ours) == [evals + 4, failed, increments + 4]
+
+
+@pytest.mark.parametrize("key_bytes", [1, 70_000], ids=["committed", "repeated"])
+def test_the_scripts_of_a_round_count_once(key_bytes: int, instance: RunningInstance, ours: redis.Redis):
+    """The other shard refuses a key that is too long, which aborts the round."""
+    evals, failed, increments = counted(ours)
+    script = ("EVAL", "return redis.call('incrby', KEYS[2], 1)", 2, B, A + "round")
+    line = line_to(instance)
+    send(line, [script, ("MSET", B, 1, A + "x" * key_bytes, 1)])
+    # A shard of a busy host may not be locked in time.
+    ran = receive(line)[0] != "UNAVAILABLE"
+    assert counted(ours) == [evals + ran, failed, increments + ran]
 
 
 def test_dbsize_follows_the_writes_of_each_database(ours: redis.Redis, original: redis.Redis):

@@ -6,6 +6,7 @@ use crate::commands::glob::matches;
 use crate::commands::keys::{KeysAfter, NamedKeys};
 use crate::commands::number::parse_int;
 use crate::commands::table::{self, COMMANDS, OTHERS};
+use crate::hub::wire::next_bytes as text;
 use rmp::decode;
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -205,16 +206,6 @@ enum Refused<'a> {
     Command,
     Key(&'a [u8]),
     Channel(&'a [u8]),
-}
-
-fn text<'a>(data: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let is_binary = matches!(data.first()?, 0xc4..=0xc6);
-    let length = if is_binary {
-        decode::read_bin_len(data)
-    } else {
-        decode::read_str_len(data)
-    };
-    data.split_off(..length.ok()? as usize)
 }
 
 fn list<'a, T>(data: &mut &'a [u8], mut item: impl FnMut(&mut &'a [u8]) -> Option<T>) -> Option<Vec<T>> {

@@ -57,10 +57,21 @@ impl PyOwner {
             .ok_or_else(|| EngineError::new_err("this owner is closed"))
     }
 
+    /// The latencies, with the commands of all committed scripts.
+    fn recorded(&mut self) -> &Latencies {
+        if let Some(owner) = &mut self.owner {
+            owner.record_script_calls(&mut self.latencies);
+        }
+        &self.latencies
+    }
+
     /// The owner, and where its latencies are noted.
     pub fn parts(&mut self) -> PyResult<(&mut Owner, &mut Latencies)> {
         match &mut self.owner {
-            Some(owner) => Ok((owner, &mut self.latencies)),
+            Some(owner) => {
+                owner.record_script_calls(&mut self.latencies);
+                Ok((owner, &mut self.latencies))
+            }
             None => Err(EngineError::new_err("this owner is closed")),
         }
     }
@@ -640,7 +651,7 @@ impl PyOwner {
 
     fn latencies<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let families = PyDict::new(py);
-        for (family, numbers) in self.latencies.summary() {
+        for (family, numbers) in self.recorded().summary() {
             let dict = PyDict::new(py);
             for (name, value) in ["count", "p50_ns", "p99_ns", "p999_ns", "max_ns"].iter().zip(numbers) {
                 dict.set_item(name, value)?;
@@ -650,8 +661,8 @@ impl PyOwner {
         Ok(families)
     }
 
-    fn command_calls<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let calls = calls_dict(py, &self.latencies.commands)?;
+    fn command_calls<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let calls = calls_dict(py, &self.recorded().commands)?;
         for (name, figures) in self.owner.iter().filter_map(|owner| owner.scripts.as_ref()).flat_map(|scripts| scripts.calls()) {
             calls.set_item(name, told(figures))?;
         }

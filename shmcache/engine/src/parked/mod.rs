@@ -43,8 +43,7 @@ fn reply_with(result: &[u8]) -> Vec<u8> {
 }
 
 fn decoded(result: &[u8]) -> Answer {
-    let all = Answer::all(&[b"\x91", result].concat());
-    all.ok().and_then(|mut all| all.pop()).unwrap_or(Answer::Nil)
+    Answer::of(result).unwrap_or(Answer::Nil)
 }
 
 impl Owner {

@@ -2,6 +2,7 @@
 
 use super::limits::TOLD_BYTES_MAX;
 use super::publishing::Publisher;
+use super::tally::Tally;
 use super::{info, is, is_retried, keyspaces, lossy};
 use crate::acl::{is_command, Denial, Rights};
 use crate::commands::batch::error_code;
@@ -10,8 +11,9 @@ use crate::commands::reply::Sink;
 use crate::commands::reply_types::{Reply, PLAIN};
 use crate::commands::table::{self, Command, Spec, COMMANDS, WRITE};
 use crate::commands::{resolve, Args, Fail};
-use crate::cross::failure_in;
+use crate::cross::{failure_in, Answer};
 use crate::owner::Owner;
+use std::time::Instant;
 
 /// Commands that scripts can call although no shard knows them, with their arities.
 const KEYLESS: [(&str, i32); 5] = [("SELECT", 2), ("SWAPDB", 3), ("PUBLISH", 3), ("SPUBLISH", 3), ("PUBSUB", -2)];
@@ -20,6 +22,7 @@ const KEYLESS: [(&str, i32); 5] = [("SELECT", 2), ("SWAPDB", 3), ("PUBLISH", 3),
 pub struct Session<'a> {
     pub owner: &'a mut Owner,
     pub latencies: &'a mut Latencies,
+    pub tally: &'a mut Tally,
     pub publisher: &'a mut Publisher,
     /// The EVAL or FCALL.
     pub command: &'a Args<'a>,
@@ -135,7 +138,7 @@ impl Session<'_> {
                 } else {
                     self.check_may_write().and_then(|()| self.publisher.publish(args))
                 };
-                self.latencies.ended = std::time::Instant::now();
+                self.latencies.ended = Instant::now();
                 answer.map(|answer| answer.write(out))
             }
         }
@@ -159,8 +162,11 @@ impl Session<'_> {
             self.write_error
                 .map_or(Ok(()), |fail| Err(Fail::new(fail.code, fail.message.clone())))?;
         }
-        self.latencies.run(self.owner, spec, args, out);
-        self.owner.counters.commands += 1;
+        let (begun, errors) = (Instant::now(), self.owner.counters.errors);
+        self.owner.run(spec, args, out);
+        self.latencies.ended = Instant::now();
+        let ns = (self.latencies.ended - begun).as_nanos() as u64;
+        self.tally.add_command(spec, self.owner.counters.errors - errors, ns);
         match error_code(&out[start..]) {
             Some(code) if is_retried(code) => Err(failure_in(&out[start..])),
             _ => Ok(()),
@@ -168,9 +174,9 @@ impl Session<'_> {
     }
 
     /// As `run`, but returns the reply or its error.
-    pub fn ask(&mut self, args: &Args) -> Result<crate::cross::Answer, Fail> {
-        let mut reply = vec![0x91];
+    pub fn ask(&mut self, args: &Args) -> Result<Answer, Fail> {
+        let mut reply = Vec::new();
         self.run(args, &mut reply)?;
-        crate::cross::Answer::all(&reply)?.remove(0).checked()
+        Answer::of(&reply)?.checked()
     }
 }

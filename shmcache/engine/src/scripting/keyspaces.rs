@@ -3,14 +3,12 @@
 
 use super::calls::Session;
 use super::is;
-use crate::acl::named_positions;
 use crate::commands::number::parse_int;
 use crate::commands::reply::Sink;
 use crate::commands::table::{Command, Spec};
 use crate::commands::{Args, Fail};
 use crate::cross::Answer;
-use crate::databases::{self, bare, prefix};
-use std::borrow::Cow;
+use crate::databases::{self, bare, in_database, prefix};
 use std::collections::HashSet;
 
 const DELETED_AT_ONCE: usize = 1_000;
@@ -131,39 +129,16 @@ fn swap(session: &mut Session, first: u8, second: u8) -> Result<(), Fail> {
 /// Runs a command in a database other than 0: adds the prefix to its keys and patterns, and removes it from the reply.
 pub fn run_in_database(session: &mut Session, spec: &Spec, args: &Args, out: &mut Vec<u8>) -> Result<(), Fail> {
     use Command::*;
-    let mut words: Vec<Cow<[u8]>> = args.iter().map(|&arg| arg.into()).collect();
-    let mut positions: Vec<usize> = spec.key_positions(args).collect();
-    let options = spec.named.into_iter().flat_map(|named| named_positions(named, args));
-    positions.extend(
-        options
-            .filter(|&(at, stores)| stores || args[at].contains(&b'*'))
-            .map(|option| option.0),
-    );
-    match spec.command {
-        Keys | Unlease => positions.push(1),
-        Scan => {
-            positions.extend((3..args.len()).step_by(2).filter(|at| is(args[at - 1], "MATCH")));
-            if positions.is_empty() {
-                words.extend([b"MATCH"[..].into(), b"*"[..].into()]);
-                positions.push(words.len() - 1);
-            }
-        }
-        _ => {}
-    }
-    let prefix = prefix(session.database);
-    positions
-        .into_iter()
-        .for_each(|at| words[at] = [&prefix, &*words[at]].concat().into());
-    let args: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
+    let database = session.database;
     // The way to the keys in the reply: an element's position, or None for all elements.
     let path: &[Option<usize>] = match spec.command {
         Keys => &[None],
         Scan => &[Some(1), None],
         Xread | Xreadgroup => &[None, Some(0)],
         Blpop | Brpop | Bzpopmin | Bzpopmax | Lmpop | Blmpop | Zmpop | Bzmpop => &[Some(0)],
-        _ => return session.run(&args, out),
+        _ => return in_database(database, spec, args, |args| session.run(args, out)),
     };
-    let mut answer = session.ask(&args)?;
+    let mut answer = in_database(database, spec, args, |args| session.ask(args))?;
     remove_prefixes(&mut answer, path);
     answer.write(out);
     Ok(())

@@ -8,9 +8,11 @@ mod calls;
 mod cjson;
 mod cmsgpack;
 mod dialect;
+mod errors;
 mod functions;
 pub mod info;
 mod keyspaces;
+mod library;
 pub mod limits;
 mod lua;
 mod patterns;
@@ -21,6 +23,7 @@ mod sandbox;
 pub mod shebang;
 mod strings;
 mod structs;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod timer;
@@ -45,6 +48,7 @@ use shebang::Flags;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tally::Tally;
 
 /// What scripts need from the worker's process.
 pub trait Host: Send + Sync {
@@ -126,7 +130,7 @@ impl Entry {
 
 /// Whether senders repeat a command that fails with this code.
 fn is_retried(code: &str) -> bool {
-    matches!(code, WIDER | "UNAVAILABLE" | "MOVED")
+    matches!(code, WIDER | "UNAVAILABLE" | "MOVED" | "REPLAN")
 }
 
 /// One worker's scripts and functions.
@@ -137,7 +141,7 @@ pub struct Scripts {
     publisher: Publisher,
     /// The rules of the last restricted caller, packed and unpacked.
     rights: Option<(Vec<u8>, Arc<Rights>)>,
-    calls: [Calls; ENTRIES.len()],
+    tally: Tally,
     /// While set, writes fail with this error. So does a script whose flags declare that it may write.
     pub write_error: Option<Fail>,
 }
@@ -180,7 +184,7 @@ impl Scripts {
             publisher: Publisher::new(settings.clone()),
             runtime: Runtime::new(settings),
             rights: None,
-            calls: Default::default(),
+            tally: Tally::default(),
             write_error: None,
         }
     }
@@ -189,7 +193,7 @@ impl Scripts {
         ENTRIES
             .iter()
             .map(|entry| entry.0)
-            .zip(&self.calls)
+            .zip(&self.tally.entries)
             .filter(|(_, calls)| calls.calls > 0)
     }
 
@@ -294,6 +298,7 @@ impl Scripts {
         let mut session = Session {
             owner,
             latencies,
+            tally: &mut self.tally,
             publisher: &mut self.publisher,
             command: args,
             function_counts: self.functions.counts(),
@@ -383,12 +388,13 @@ impl Owner {
             return ended;
         }
         let ns = (ended - begun).as_nanos() as u64;
-        if let Some(calls) = self
-            .scripts
-            .as_mut()
-            .and_then(|scripts| scripts.calls.get_mut(entry as usize))
-        {
-            calls.note(1, code.is_some().into(), ns);
+        let is_final = !self.in_group();
+        if let Some(Scripts { tally, .. }) = self.scripts.as_deref_mut() {
+            tally.add_entry(entry, code.is_some(), ns);
+            if is_final {
+                self.counters.commands += tally.end_group(true);
+            }
+            tally.record(latencies);
         }
         latencies.note_alone(self, ns, place, args);
         if let Some(told) = told.filter(|_| is_inside == self.in_group()) {
@@ -427,6 +433,15 @@ impl Owner {
         if let Some(scripts) = &mut self.scripts {
             scripts.publisher.end_group(is_committed);
             scripts.functions.end_group(is_committed);
+            self.counters.commands += scripts.tally.end_group(is_committed);
+        }
+    }
+
+    /// Adds the commands of scripts whose transaction or round was committed. It must run before `latencies` is read.
+    #[inline]
+    pub fn record_script_calls(&mut self, latencies: &mut Latencies) {
+        if let Some(scripts) = &mut self.scripts {
+            scripts.tally.record(latencies);
         }
     }
 

@@ -1,13 +1,13 @@
 //! The Lua state of a worker: compiles and runs scripts, and replaces the state when it is too large.
 
 use super::calls::Session;
-use super::functions::Function;
+use super::library::Function;
 use super::limits::STATE_BYTES_MAX;
 use super::lua::{Lua, Vm, NO_MEMORY};
 use super::sandbox::{self, Slot};
 use super::shebang::Flags;
 use super::timer::Timer;
-use super::{lossy, values, Failure, Settings};
+use super::{errors, lossy, values, Failure, Settings};
 use crate::commands::{Args, Fail};
 use crate::plan::script_keys;
 use std::cell::{Cell, RefCell};
@@ -140,7 +140,7 @@ impl Runtime {
             registered: RefCell::default(),
             last_function: Cell::default(),
         };
-        let mut vm = Vm::new(context, sandbox::describe_error)?;
+        let mut vm = Vm::new(context, errors::describe_error)?;
         vm.protect(None, sandbox::install).ok().map(|()| vm)
     }
 
