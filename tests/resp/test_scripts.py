@@ -299,6 +299,7 @@ GREEDY = [
     "return struct.pack('c99999999999', 'x')",
     "local function f() ('a'):gsub('.', f) end f()",
     "local function f() table.sort({1, 2}, f) end f()",
+    "return tostring(setmetatable({}, {__tostring = tostring}))",
     "local t = {} setmetatable(t, {__tostring = function() return ('%s'):format(t) end}) return tostring(t)",
     "local g local function f(d) if d == 0 then return coroutine.wrap(g)() end ('a'):gsub('.', function() f(d - 1) end) end function g() f(20) end g()",
     "local t = setmetatable({}, {__index = function(t, k) return t[k + 1] end}) return t[1]",

@@ -265,6 +265,17 @@ const BASE: &[(&str, Native)] = &[
         lua.insert(1);
         caught(lua, lua.try_call(0, ALL_RESULTS, 1), 1)
     }),
+    // LuaJIT's own jumps to `__tostring`. If that is tostring again, the loop never reaches the hook.
+    ("tostring", |lua| {
+        lua.check_any(1);
+        lua.set_top(1);
+        if lua.text(1).is_none() {
+            lua.push_copy(upvalue(1));
+            lua.insert(1);
+            lua.call(1, 1);
+        }
+        1
+    }),
     ("collectgarbage", |lua| {
         if lua.string(1) != Some(b"count") {
             lua.set_top(0);
