@@ -328,6 +328,20 @@ impl Connection {
         is_told
     }
 
+    /// A blocked client may consult its cache as soon as it has its reply, so it first hears of all changes so far.
+    /// Only those of the command's own keys follow the reply.
+    #[cold]
+    pub(super) fn tell_served(&mut self, cx: &mut Context, at: usize) {
+        let keys = self.queue.keys_of(&self.queue.units[at]);
+        cx.changes.drain();
+        let own = cx.changes.notices.extract_if(.., |(id, _)| *id == self.id);
+        self.late_notices.extend(own.map(|(_, notice)| notice));
+        let follows = |notice: &mut Notice| matches!(notice, Notice::Reads(key, _) if keys.contains(key));
+        let later = self.late_notices.extract_if(.., follows).collect();
+        self.release_notices(cx);
+        self.late_notices = later;
+    }
+
     pub(super) fn release_notices(&mut self, cx: &mut Context) {
         for notice in std::mem::take(&mut self.late_notices) {
             let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.resp3);

@@ -351,6 +351,9 @@ impl Connection {
 
     #[inline]
     fn take_results(&mut self, cx: &mut Context, at: usize, results: &mut Results) -> Result<(), Malformed> {
+        if self.tracking.is_some() && at == self.queue.written && self.queue.is_blocking() {
+            self.tell_served(cx, at);
+        }
         let unit = &self.queue.units[at];
         let (forms, is_exec) = (unit.forms.clone(), unit.kind == Kind::Transaction { is_exec: true });
         let is_reply = |form: &&Form| matches!(form, Form::Reply(..) | Form::Told(_) | Form::Replayed(_));
