@@ -277,3 +277,44 @@ def test_keys_of_different_slots_in_one_shard(single):
         assert wire.read(7) == b"$1\r\nd\r\n"
         wire.close()
         assert client.lrange("to", 0, -1) == [b"a", b"d"]
+
+
+@pytest.mark.parametrize(("pop", "push"), [("BLPOP", "RPUSH"), ("BRPOP", "LPUSH")])
+def test_identical_pops_of_a_pipeline_keep_their_order(client, wire, pop, push):
+    """They are tried together. Those that find nothing wait one after the other."""
+    elements = [f"{number:0100}" for number in range(303)]
+    client.execute_command(push, "jobs", *elements[:300])
+    one = wire()
+    identity = wire_id(client, one)
+    one.send(word(pop, "jobs", 0) * 304 + word("SET", "after", 1))
+    one.ask(b"", b"".join(reply("jobs", element) for element in elements[:300]))
+    wait_until(lambda: blocked(client) == 1, what="it waits")
+    assert client.client_unblock(identity, error=True)
+    one.ask(b"", b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")
+    for element in elements[300:]:
+        wait_until(lambda: blocked(client) == 1, what="the next one waits")
+        assert client.get("after") is None
+        client.execute_command(push, "jobs", element)
+        one.ask(b"", reply("jobs", element))
+    one.ask(b"", b"+OK\r\n")
+
+
+def wire_id(client, one):
+    one.ask(word("CLIENT", "SETNAME", "popping"), b"+OK\r\n")
+    return next(int(other["id"]) for other in client.client_list() if other["name"] == "popping")
+
+
+def test_each_pipelined_pop_has_its_event(client, wire):
+    elements = [f"{number:0100}" for number in range(300)]
+    client.rpush("jobs", *elements)
+    client.config_set("notify-keyspace-events", "Klg")
+    try:
+        with client.pubsub() as subscriber:
+            subscriber.subscribe("__keyspace@0__:jobs")
+            assert subscriber.get_message(timeout=10)["type"] == "subscribe"
+            popped = b"".join(b"$100\r\n%b\r\n" % element.encode() for element in reversed(elements))
+            wire().ask(word("RPOP", "jobs") * 301, popped + b"$-1\r\n")
+            events = [subscriber.get_message(timeout=10)["data"] for _ in range(301)]
+            assert events == [b"rpop"] * 300 + [b"del"]
+    finally:
+        client.config_set("notify-keyspace-events", "")

@@ -71,12 +71,13 @@ def test_who_asks_without_end_and_never_reads_is_closed():
         wait_until(lambda: "client closed: it does not read its replies" in instance.log(), 5, "it is logged")
 
 
-def test_what_a_blocked_client_sends_has_a_bound(instance):
+@pytest.mark.parametrize("first", [b"BLPOP nothing 0", b"MULTI"])
+def test_what_a_client_sends_ahead_has_a_bound(instance, first):
     with redis.Redis(port=instance.resp_port) as client:
         client.config_set("client-query-buffer-limit", "2mb")
         try:
             wire = Wire(instance.resp_port)
-            wire.send(b"BLPOP nothing 0\r\n")
+            wire.send(first + b"\r\n")
             with pytest.raises(ConnectionError):
                 for _ in range(100):
                     wire.send(packed(b"PING", LARGE))

@@ -274,29 +274,35 @@ class Gateway:
     # --- the port's events --------------------------------------------------------------------------
     def hear(self) -> None:
         for name, *fields in self.port.take_events():
-            if name == "stale":
-                self.keep_up()
-                self.topology.connect()
-            elif name == "late":
-                self.busy.look()
-            elif name == "called":
-                monitoring.show(self, fields[0], "lua", fields[1])
-            elif name == "slow":
-                took_s, ago_s, number, senders = fields
-                whose = [(count, self.clients.get(id_)) for count, id_ in senders]
-                self.slowlog.note_message(took_s, number, whose, ago_s)
-            elif (client := self.clients.get(fields[0])) is None:
-                continue
-            elif name == "closed":
-                self._forget(client, fields[1])
-            elif name == "hung_up":
-                client.has_hung_up = True
-                # It must not be served an element, and may send a held write again on another connection.
-                if client.id in self.blocked or (self.node is not None and self.node.is_holding(client)):
-                    self._forget(client, "")
-                    client.abort()
-            else:
-                client.task = self.start(self._answer(client, name, fields[1:]))
+            try:
+                self._take_event(name, fields)
+            except Exception:  # other connections wait for the later events
+                self.log.exception("an event of the port failed", kind=name)
+
+    def _take_event(self, name: str, fields: list[Any]) -> None:
+        if name == "stale":
+            self.keep_up()
+            self.topology.connect()
+        elif name == "late":
+            self.busy.look()
+        elif name == "called":
+            monitoring.show(self, fields[0], "lua", fields[1])
+        elif name == "slow":
+            took_s, ago_s, number, senders = fields
+            whose = [(count, self.clients.get(id_)) for count, id_ in senders]
+            self.slowlog.note_message(took_s, number, whose, ago_s)
+        elif (client := self.clients.get(fields[0])) is None:
+            return
+        elif name == "closed":
+            self._forget(client, fields[1])
+        elif name == "hung_up":
+            client.has_hung_up = True
+            # It must not be served an element, and may send a held write again on another connection.
+            if client.id in self.blocked or (self.node is not None and self.node.is_holding(client)):
+                self._forget(client, "")
+                client.abort()
+        else:
+            client.task = self.start(self._answer(client, name, fields[1:]))
 
     async def _answer(self, client: Connection, name: str, fields: list[Any]) -> None:
         try:

@@ -14,9 +14,8 @@ use crate::owner::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::{Owner, Refused};
 use crate::scripting::{Entry, Request};
+use smallvec::SmallVec;
 use std::ops::Range;
-
-
 
 pub const FLAG_TRANSACTION: u32 = 1;
 pub const FLAG_READ_ONLY: u32 = 2;
@@ -295,7 +294,7 @@ impl Owner {
         self.reaches() && resolve(args).is_ok_and(is_higher)
     }
 
-    /// The one place where a command of a batch runs, in a group or not. Pushes that follow it before `end` may run with it.
+    /// The one place where a command of a batch runs, in a group or not. Similar commands that follow it before `end` may run with it (`runs.rs`).
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
         let Job { batch, flags, next, out, stopped, .. } = job;
@@ -340,7 +339,7 @@ impl Owner {
             // MSET and its like touch many places.
             self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
         }
-        let mut count = self.push_run(spec, &args, (number + 1..end).map(|number| batch.args(number)), out);
+        let mut count = self.run_merged(spec, &args, (number + 1..end).map(|number| batch.args(number)), out);
         if count == 0 {
             self.run(spec, &args, out);
             count = 1;
@@ -364,22 +363,23 @@ impl Owner {
     pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve) -> Result<Vec<u8>, Unfit> {
         let Job { batch, mut out, .. } = Job::new(payload, FLAG_TRANSACTION)?;
         let outer = std::mem::replace(&mut self.admission.reserve, reserve);
-        let mut is_too_large = false;
+        let (mut is_too_large, mut expected_to) = (false, 0);
         for number in 0..batch.count() {
             if batch.has_text_name(number) {
                 self.next_unit();
             }
             let args = batch.args(number);
             if args.len() == 2 && args[0] == PEEK.as_bytes() {
+                if number >= expected_to {
+                    expected_to = self.expect_keys_from(&batch, number);
+                }
                 self.peek(args[1], &mut out);
                 continue;
             }
             match resolve(&args) {
                 Ok(spec) => {
-                    if spec.keys.1 != 1 && spec.command != table::Command::Mset && args.len() > 2 {
-                        self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
-                    } else if number.is_multiple_of(EXPECTED) && batch.count() > 1 {
-                        self.expect_keys((number..batch.count()).take(EXPECTED).map(|number| batch.arg(number, 1)));
+                    if number >= expected_to && spec.command != table::Command::Mset {
+                        expected_to = self.expect_keys_from(&batch, number);
                     }
                     self.run_as(spec, &args, if event == 0 { spec.event } else { event }, &mut out);
                 }
@@ -392,6 +392,22 @@ impl Owner {
         }
         self.end_admission(outer);
         (!is_too_large).then_some(out).ok_or_else(|| Unfit::TooLarge(REPLY_TOO_LARGE.into()))
+    }
+
+    /// Prefetch the keys of the next commands together. Returns the first command that is not covered.
+    fn expect_keys_from(&self, batch: &Batch, mut number: usize) -> usize {
+        let mut keys: SmallVec<[&[u8]; EXPECTED]> = SmallVec::new();
+        while number < batch.count() && keys.len() < EXPECTED / 2 {
+            match table::find(batch.arg(number, 0)).filter(|spec| spec.keys.1 == -1) {
+                Some(spec) => keys.extend(batch.args(number).into_iter().skip(spec.keys.0 as usize).step_by(spec.keys.2 as usize).take(EXPECTED / 2)),
+                None => keys.push(batch.arg(number, 1)),
+            }
+            number += 1;
+        }
+        if keys.len() > 1 {
+            self.expect_keys(keys.into_iter());
+        }
+        number
     }
 
     pub(crate) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {

@@ -260,6 +260,15 @@ impl Order {
         if self.lengths[block] as usize == items.len() {
             return (Position { block, index: rank }, 0);
         }
+        let mut first = self.lengths[block] as usize;
+        if rank >= first / 2 {
+            for (index, item) in items.iter().enumerate().rev() {
+                first -= item.elements();
+                if rank >= first {
+                    return (Position { block, index }, rank - first);
+                }
+            }
+        }
         for (index, item) in items.iter().enumerate() {
             if rank < item.elements() {
                 return (Position { block, index }, rank);

@@ -2,14 +2,14 @@
 
 use super::connection::{Connection, Flow};
 use super::rows::{self, shown, wrong_arity, Action, Row};
-use super::units::{in_database, Kind};
+use super::units::Kind;
 use super::{Context, Question};
 use crate::commands::leases::needs_connection;
 use crate::commands::number::int_arg;
 use crate::commands::reply::Sink;
 use crate::commands::table::{self, Spec};
 use crate::commands::{resolve, unknown_command, Args, Fail};
-use crate::databases;
+use crate::databases::{self, in_database};
 use std::time::Instant;
 
 /// Counts the commands that the port answers itself. A run of the same command reads the clock once.
@@ -190,7 +190,6 @@ impl Connection {
     fn data(&mut self, cx: &mut Context, row: &'static Row, spec: &'static Spec, args: &Args, timer: &mut Timer) -> Flow {
         if spec.flags & table::BLOCKING != 0 && super::units::may_block(spec, args) {
             // `$` must mean the same in the try and in the wait, so a stream read has no separate try.
-            self.verdict = None;
             self.parks_at_once |= spec.keys_after.is_some();
             return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
         }

@@ -119,6 +119,7 @@ pub struct Connection {
     pub(super) late_notices: Vec<Notice>,
 
     pub heard: Instant,
+    written: Instant,
     pub last_command: &'static str,
     over_soft_limit_since: Option<Instant>,
 }
@@ -178,6 +179,7 @@ impl Connection {
             late_pushes: Vec::new(),
             late_notices: Vec::new(),
             heard: Instant::now(),
+            written: Instant::now(),
             last_command: "NULL",
             over_soft_limit_since: None,
         }
@@ -314,7 +316,9 @@ impl Connection {
                 at += bytes;
                 parser.reset();
             }
-            if flow != Flow::Next || self.output.data.len() >= full || self.queue.is_full() {
+            let goes_on =
+                flow == Flow::Next || flow == Flow::Last && self.may_repeat_try() && data[bytes..].starts_with(&data[..bytes]);
+            if !goes_on || self.output.data.len() >= full || self.queue.is_full() {
                 break;
             }
         }
@@ -446,7 +450,7 @@ impl Connection {
         (self.database, self.is_monitor) = (0, false);
     }
 
-    fn give_up(&mut self, complaint: &'static str) {
+    pub(super) fn give_up(&mut self, complaint: &'static str) {
         (self.closing, self.complaint) = (Closing::Now, complaint);
     }
 
@@ -465,7 +469,11 @@ impl Connection {
         }
         let was_stalled = self.is_stalled();
         match self.stream.send(&mut self.output) {
-            Ok(bytes) => cx.counts.bytes_out += bytes as u64,
+            Ok(0) => {}
+            Ok(bytes) => {
+                cx.counts.bytes_out += bytes as u64;
+                self.written = cx.now;
+            }
             Err(_) => self.closing = Closing::Now,
         }
         if ends && self.stream.tls.as_ref().is_some_and(|tls| !tls.is_established()) {
@@ -508,7 +516,8 @@ impl Connection {
         let (idle, timeout) = (cx.now.saturating_duration_since(self.heard), cx.options.idle_timeout);
         let may_stay = self.wait != Wait::Nothing || self.is_monitor || self.is_subscribed();
         let is_unborn = self.stream.tls.as_ref().is_some_and(|tls| !tls.is_established());
-        if !timeout.is_zero() && idle > timeout && !may_stay || is_unborn && idle > HANDSHAKE_TIME {
+        let is_silent = idle.min(cx.now.saturating_duration_since(self.written)) > timeout;
+        if !timeout.is_zero() && is_silent && !may_stay || is_unborn && idle > HANDSHAKE_TIME {
             self.closing = Closing::Now;
         }
         if idle > IDLE_TIME && self.queue.units.is_empty() {

@@ -69,6 +69,10 @@ impl Connection {
                 Fail::err(format!("a transaction can have at most {QUEUED_MAX} commands")),
             );
         }
+        if transaction.requests.len() > cx.options.input_bytes_max {
+            self.give_up("its transaction is over the query buffer limit");
+            return Flow::Last;
+        }
         transaction.requests.reserve(512);
         write_request(args, &mut transaction.requests);
         transaction.count += 1;

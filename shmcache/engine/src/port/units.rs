@@ -6,15 +6,13 @@ use super::rows::{is_one_of, Row};
 use super::stream::empty;
 use super::waves::Failure;
 use super::{Context, Request};
-use crate::acl::named_positions;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::{Reply, PLAIN};
 use crate::commands::table::{self, Command, Spec};
 use crate::commands::Args;
-use crate::databases;
+use crate::databases::{self, in_database};
 use crate::plan::{script_keys, Reach};
 use rmp::encode::{write_bool, write_map_len};
-use smallvec::SmallVec;
 use std::ops::Range;
 
 /// A queue is sent when it has this many commands or bytes.
@@ -206,41 +204,6 @@ pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
 pub fn may_block(spec: &Spec, args: &Args) -> bool {
     let options = &args[..spec.key_positions(args).next().unwrap_or(0)];
     spec.keys_after.is_none() || options.iter().any(|arg| is_one_of(arg, &["BLOCK"]))
-}
-
-/// Call `with` with the command as it is stored: its keys and key patterns have the database's prefix.
-#[inline]
-pub fn in_database<T>(database: u8, spec: &Spec, args: &Args, with: impl FnOnce(&Args) -> T) -> T {
-    if database == 0 {
-        return with(args);
-    }
-    let (prefix, mut room) = (databases::prefix(database), SmallVec::<[u8; 256]>::new());
-    let mut words: SmallVec<[&[u8]; 8]> = args.into();
-    let mut places: SmallVec<[usize; 8]> = spec.key_positions(args).collect();
-    if let Some(named) = spec.named {
-        places.extend(
-            named_positions(named, args)
-                .filter(|&(at, stores)| stores || args[at].contains(&b'*'))
-                .map(|(at, _)| at),
-        );
-    }
-    match spec.command {
-        Command::Keys | Command::Unlease => places = [1][..].into(),
-        Command::Scan => {
-            words.insert_from_slice(2, &[b"MATCH", b"*"]);
-            places.extend((3..words.len()).step_by(2).filter(|&at| is_one_of(words[at - 1], &["MATCH"])));
-        }
-        _ => {}
-    }
-    for &at in &places {
-        room.extend_from_slice(&prefix);
-        room.extend_from_slice(words[at]);
-    }
-    let mut rest = &room[..];
-    for &at in &places {
-        (words[at], rest) = rest.split_at(prefix.len() + words[at].len());
-    }
-    with(&words)
 }
 
 fn keys_in_reply(spec: &Spec) -> KeysAt {

@@ -78,6 +78,7 @@ impl Connection {
         {
             self.output.data.extend_from_slice(&queue.replies[reply.clone()]);
             queue.written += 1;
+            self.verdict = None;
         }
         let Some(first) = queue.units.get(queue.written) else {
             if queue.written > 0 {
@@ -152,6 +153,12 @@ impl Connection {
         self.wait = Wait::Units(count);
     }
 
+    /// Whether the blocking command that was just queued may be tried together with an identical one. If it finds nothing, neither will that.
+    pub(super) fn may_repeat_try(&self) -> bool {
+        let is_try = |unit: &Unit| unit.kind == Kind::Blocking && matches!(unit.reach, Reach::One(_));
+        !self.parks_at_once && self.wait == Wait::Nothing && self.queue.units.first().is_some_and(is_try)
+    }
+
     /// Have a blocking command wait at its shard.
     fn park(&mut self, cx: &mut Context, at: usize) {
         if self.has_ended() {
@@ -202,7 +209,8 @@ impl Connection {
     }
 
     fn hand_over(&mut self, cx: &mut Context, wave: &[usize]) {
-        let handed = wave.iter().map(|&at| {
+        let blocking = wave.iter().position(|&at| self.queue.units[at].kind == Kind::Blocking);
+        let handed = wave[..blocking.map_or(wave.len(), |at| at + 1)].iter().map(|&at| {
             let unit = &mut self.queue.units[at];
             let is_transaction = matches!(unit.kind, Kind::Transaction { .. });
             let mut commands = Vec::new();

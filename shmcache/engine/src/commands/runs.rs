@@ -1,12 +1,12 @@
-//! Pushes to one list that follow one another in a batch, as clients send them that fill a queue through a pipeline. Their elements go to the list's parts
-//! together, so that a part is written once and not for each of them. All else is as if they ran one by one: replies, stamps, and a record in the log for
-//! each, with its event. (Nobody sees what a batch has done before its end, and of one that is killed some commands may be done and others not.)
+//! Consecutive pushes, pops or `XADD key *` on one large collection run as one, so that a part and the root are written once.
 //!
-//! Consecutive `XADD key * ...` to one stream are merged in the same way: the stream's state and root are written once.
+//! Replies, stamps, log records and events are the same as if the commands had run one by one.
 
+use super::list_changes::pop;
+use super::list_moves::check_timeout;
 use super::reply::Sink;
 use super::streams::{add_all, write_id};
-use super::table::{Command, Spec};
+use super::table::{Command, Spec, BLOCKING};
 use super::Args;
 use crate::layout::Kind;
 use crate::owner::large::Opened;
@@ -20,8 +20,8 @@ const COMMANDS: usize = 64;
 const BYTES: usize = 16 << 10;
 
 impl Owner {
-    /// Run a push and those of `next` that are like it, if its list is large. How many were run; 0 if it has to be run by itself.
-    pub(super) fn push_run<'a>(
+    /// Run a command with those of `next` that are like it. Returns how many have run; 0 if it has to run by itself.
+    pub(super) fn run_merged<'a>(
         &mut self,
         spec: &Spec,
         args: &Args<'a>,
@@ -32,6 +32,8 @@ impl Owner {
             Command::Lpush => End::Left,
             Command::Rpush => End::Right,
             Command::Xadd => return self.add_run(spec, args, next, out),
+            Command::Lpop | Command::Blpop => return self.pop_run(spec, args, End::Left, next, out),
+            Command::Rpop | Command::Brpop => return self.pop_run(spec, args, End::Right, next, out),
             _ => return 0,
         };
         // Among several writers, and in a group, a root is written anew with each change.
@@ -71,8 +73,61 @@ impl Owner {
         elements.len()
     }
 
-    /// As `push_run`, for XADD. If the run fails nothing is written, and its commands run singly.
-    fn add_run<'a>(&mut self, spec: &Spec, args: &Args<'a>, next: impl Iterator<Item = SmallVec<[&'a [u8]; 8]>>, out: &mut impl Sink) -> usize {
+    /// Identical pops of one element, while they leave the list with some. If the run fails nothing is written, and its commands run singly.
+    fn pop_run<'a>(
+        &mut self,
+        spec: &Spec,
+        args: &Args<'a>,
+        end: End,
+        next: impl Iterator<Item = SmallVec<[&'a [u8]; 8]>>,
+        out: &mut impl Sink,
+    ) -> usize {
+        let (key, is_blocking) = (args[1], spec.flags & BLOCKING != 0);
+        if args.len() != 2 + usize::from(is_blocking) || self.node() != 0 || self.in_group() {
+            return 0;
+        }
+        let count = 1 + next.take(COMMANDS - 1).take_while(|other| other[..] == *args).count();
+        if count == 1 || is_blocking && check_timeout(args[2]).is_err() || self.admit(spec, args).is_err() {
+            return 0;
+        }
+        let mut popped = Vec::new();
+        if let Ok(Opened::Large(large)) = self.open(key, Kind::List) {
+            let count = count.min(self.length(&large).saturating_sub(1));
+            // A long reply is the concern of single commands, which know its limit.
+            let ranks = if end == End::Left {
+                0..count
+            } else {
+                self.length(&large) - count..self.length(&large)
+            };
+            if self.list_range(&large, ranks).map(<[u8]>::len).sum::<usize>() <= BYTES {
+                self.event = spec.event;
+                let outer = self.begin_admission(spec, args);
+                popped = pop(self, key, end, count).ok().flatten().unwrap_or_default();
+                self.end_admission(outer);
+                self.repeat_root(key, popped.len().saturating_sub(1));
+            }
+        }
+        for element in &popped {
+            if is_blocking {
+                out.array(2);
+                out.bytes(key);
+            }
+            out.bytes(element);
+            self.sample_command(spec, args);
+        }
+        self.unpin();
+        self.event = 0;
+        popped.len()
+    }
+
+    /// The same for XADD. If the run fails nothing is written, and its commands run singly.
+    fn add_run<'a>(
+        &mut self,
+        spec: &Spec,
+        args: &Args<'a>,
+        next: impl Iterator<Item = SmallVec<[&'a [u8]; 8]>>,
+        out: &mut impl Sink,
+    ) -> usize {
         let mut bytes = 0;
         let mut joins = |other: &Args| {
             bytes += other.iter().map(|arg| arg.len() + 2).sum::<usize>();
