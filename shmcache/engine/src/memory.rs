@@ -92,8 +92,10 @@ impl Mapping {
     #[inline]
     fn copy_out(&self, at: u64, out: &mut [u8]) {
         self.check(at, padded(out.len() as u64));
-        let mut words = out.chunks_exact_mut(8);
-        let mut place = at;
+        // SAFETY: the source is in bounds, and `out` is no part of the mapping.
+        let moved = unsafe { move_block(self.base.add(at as usize), out.as_mut_ptr(), out.len()) };
+        let mut words = out[moved..].chunks_exact_mut(8);
+        let mut place = at + moved as u64;
         for chunk in &mut words {
             // An array: the compiler does not see by itself that a chunk's copy is one move.
             let chunk: &mut [u8; 8] = chunk.try_into().expect("eight bytes");
@@ -111,8 +113,10 @@ impl Mapping {
     #[inline]
     fn copy_in(&self, at: u64, data: &[u8]) {
         self.check(at, padded(data.len() as u64));
-        let mut words = data.chunks_exact(8);
-        let mut place = at;
+        // SAFETY: the destination is in bounds, and no slice of the mapping is lent while it is written.
+        let moved = unsafe { move_block(data.as_ptr(), self.base.add(at as usize), data.len()) };
+        let mut words = data[moved..].chunks_exact(8);
+        let mut place = at + moved as u64;
         for chunk in &mut words {
             let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
             self.word_unchecked(place).store(word, Ordering::Relaxed);
@@ -157,6 +161,25 @@ impl Mapping {
         #[cfg(not(target_arch = "x86_64"))]
         let _ = at;
     }
+}
+
+/// Copy the whole words of a long range with one instruction, and return their size. To the compiler that is a series of relaxed atomic
+/// words, which `memcpy` is not. The processor does not reorder it with the accesses before and after it.
+///
+/// # Safety
+/// Both ranges are valid for `bytes`, and do not overlap.
+#[inline(always)]
+unsafe fn move_block(from: *const u8, to: *mut u8, bytes: usize) -> usize {
+    #[cfg(target_arch = "x86_64")]
+    if bytes >= 1024 {
+        // SAFETY: as the caller promises.
+        unsafe {
+            std::arch::asm!("rep movsq", inout("rsi") from => _, inout("rdi") to => _, inout("rcx") bytes / 8 => _, options(nostack, preserves_flags));
+        }
+        return bytes / 8 * 8;
+    }
+    let _ = (from, to, bytes);
+    0
 }
 
 /// Out of line: a message in place would make every access keep its arguments on the stack.

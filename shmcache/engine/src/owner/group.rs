@@ -520,7 +520,9 @@ impl Owner {
             match pending.offset {
                 Some(offset) => {
                     let place = self.place_for(key).expect("buckets are reserved");
-                    self.link(place, key, offset);
+                    if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, offset)) {
+                        self.link(place, key, offset);
+                    }
                 }
                 None => {
                     if let Some(found) = self.index.find(&self.map, self.index.hash(key), key) {

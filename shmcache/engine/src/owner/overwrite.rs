@@ -49,6 +49,23 @@ impl Owner {
         place.is_some()
     }
 
+    /// The same for a string that a group has logged. Its entry is freed, so the next group finds that memory in the processor's cache.
+    #[inline]
+    pub(super) fn commit_over(&mut self, old: &Entry, key: &[u8], new: Offset) -> bool {
+        let meta = Meta(self.map.load(new.0 + WORD));
+        let (value, deadline) = (self.map.slice(new.0 + meta.value_at(), meta.value_bytes()), self.deadline_at(new, meta));
+        let place = self.place_over(old, key, Kind::String, value, deadline, meta.node());
+        let origin = Origin { stamp: self.map.load(new.0), node: meta.node() };
+        // After a kill, only a newer record with the value in it can mend the entry.
+        let can_be_redone = origin.stamp > self.stamp(old) && value.len() <= self.log.max_value_bytes();
+        let Some(place) = place.filter(|_| meta == old.meta && can_be_redone) else {
+            return false;
+        };
+        self.write_value(old, place, &SmallVec::<[u8; 256]>::from_slice(value), deadline, origin);
+        self.free_entry(new);
+        true
+    }
+
     /// Where the entry stands in the index, if the new one would differ from it only by value, deadline and stamp.
     #[inline]
     fn place_over(&self, old: &Entry, key: &[u8], kind: Kind, value: &[u8], deadline: u64, node: u16) -> Option<Place> {
@@ -196,6 +213,11 @@ mod tests {
 
     #[test]
     fn several_are_written_over_all_or_none() {
+        write_over_and_crash(false);
+        write_over_and_crash(true);
+    }
+
+    fn write_over_and_crash(in_units: bool) {
         let _turn = take_turn();
         const PAIRS: usize = 40;
         let keys: Vec<_> = (0..PAIRS).map(|number| format!("key:{number}").into_bytes()).collect();
@@ -203,7 +225,15 @@ mod tests {
             let mut args: Vec<&[u8]> = vec![b"MSET"];
             // The last one twice.
             keys.iter().chain(keys.last()).for_each(|key| args.extend([key, value]));
-            run(owner, &args);
+            if !in_units {
+                return drop(run(owner, &args));
+            }
+            owner.open_group();
+            for pair in args[1..].chunks(2) {
+                owner.next_unit();
+                run(owner, &[b"SET", pair[0], pair[1]]);
+            }
+            owner.commit_group().unwrap();
         };
         let points = [
             (FailPoint::LogWritten, false),
