@@ -382,7 +382,7 @@ impl Owner {
             self.note_removed_root(old, Some(to));
         }
         if self.is_before_walk(bucket) {
-            return;
+            return from.into_iter().for_each(|(offset, old)| self.forget_seen(offset, old));
         }
         if meta.is_collection() {
             self.collections.root_linked(&self.map, to.0);
@@ -415,7 +415,7 @@ impl Owner {
             self.note_removed_root(offset, None);
         }
         if self.is_before_walk(bucket) {
-            return;
+            return self.forget_seen(offset, meta);
         }
         if meta.is_part() && !self.committing {
             self.collections.reorder(&self.map, Some(offset.0), None, self.now_ms);
@@ -453,6 +453,15 @@ impl Owner {
             }
         } else if meta.is_tombstone() {
             self.tombstone_seen(offset);
+        }
+    }
+
+    /// An entry leaves a bucket ahead of the walk. The walk may have seen it all the same, before a split moved it there.
+    fn forget_seen(&mut self, offset: Offset, meta: Meta) {
+        if meta.is_part() {
+            self.collections.reorder(&self.map, Some(offset.0), None, self.now_ms);
+        } else if meta.is_collection() {
+            self.collections.root_unlinked(&self.map, offset.0, false);
         }
     }
 

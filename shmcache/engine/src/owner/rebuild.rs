@@ -328,6 +328,32 @@ mod tests {
     }
 
     #[test]
+    fn a_part_that_a_split_moves_ahead_of_the_walk_leaves_its_order_when_it_is_deleted() {
+        let _turn = take_turn();
+        let regions = Regions::new();
+        drop(filled(&regions));
+        let mut owner = regions.attach().expect("a sound region");
+        owner.walk_slice(owner.index.state.buckets() - 1).expect("a sound region");
+        for number in 0..40_000 {
+            run(&mut owner, &[b"SET", format!("new:{number}").as_bytes(), b"v"]);
+        }
+        // As a replica deletes them: without asking for an order.
+        let mut members = Vec::new();
+        for bucket in 0..owner.index.state.buckets() {
+            owner.index.for_each(&owner.map, bucket, |_, word| {
+                if owner.meta_of(word.offset()).kind_code() == Kind::ZsetPart as u8 {
+                    members.push(owner.key_at(word.offset()).to_vec());
+                }
+            });
+        }
+        members[10..].iter().for_each(|member| assert!(owner.remove(member)));
+        assert!(!owner.knows_parts());
+        owner.finish_walk().unwrap();
+        assert_eq!(run(&mut owner, &[b"ZCARD", b"zset"]), run(&mut owner, &[b"INCRBY", b"count", b"10"]));
+        owner.verify().unwrap();
+    }
+
+    #[test]
     fn regions_of_before_are_walked() {
         let _turn = take_turn();
         let regions = Regions::new();
