@@ -49,7 +49,7 @@ def _step(route: LocalRoute | RouterRoute, args: Args, run: Callable[[Args], Ste
     while args[0] == "SCAN" and (rest := scan_rest(args, int(cursor), len(found), route.slots.shards)):
         cursor, more = yield from run(rest)
         found += more
-    return [cursor, found]
+    return cursor, found
 
 
 def scan_steps(

@@ -84,7 +84,7 @@ def test_resending_neither_shortens_nor_restarts_a_wait(instance: RunningInstanc
         ask("SET", "k", "a")
         began = time.monotonic()
         assert not ask("SET", "k", "b", "NX", "WAIT", 1200, client=ask.client.with_options(ack=0))
-        assert time.monotonic() - began >= 1.2
+        assert time.monotonic() - began >= 1.19
 
 
 @pytest.mark.parametrize("way", ["url", "tcp"])

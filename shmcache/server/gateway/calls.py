@@ -34,6 +34,8 @@ async def check(client: Connection, args: list[bytes]) -> bytes | None:
         else:
             break
         gateway.keep_up()
+    if client.is_closing and not client.is_in_exec:
+        return None  # the port begins no further command
     error = busy.refusal(gateway, row, args) or gateway.guard.refusal(client, row, args)
     if error is not None and row.name == "EXEC":
         gateway.refuses(row, args, error)

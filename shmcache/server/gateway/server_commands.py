@@ -5,7 +5,7 @@ from typing import Any
 
 from ...client.exchange import Deadline
 from ...client.session import command_steps
-from ...errors import CommandFailed, ShmcacheError, Unblocked
+from ...errors import CommandFailed, ReadOnly, ShmcacheError, Unblocked
 from ...limits import RESP_ROLE_POLL_MS, RESP_TIMEOUT_S
 from . import asking, keeping
 from .arguments import integer, syntax, word
@@ -110,10 +110,14 @@ async def wait(client: Connection, args: list[bytes]) -> Any:
         while not (await asyncio.wait([work], timeout=RESP_ROLE_POLL_MS / 1000))[0]:
             gateway.attachment()
             if took_writes and (client.is_closing or not gateway.route.takes_writes):
-                # As in Redis, the connection closes when the instance becomes a replica.
-                client.close_after_reply()
                 raise Unblocked.by_demotion()
         return work.result()
+    except ReadOnly:
+        if not took_writes:
+            raise
+        # As in Redis, the connection closes when the instance becomes a replica.
+        client.close_after_reply()
+        raise Unblocked.by_demotion() from None
     finally:
         work.cancel()
 

@@ -19,7 +19,6 @@ from ...errors import (
     ReadOnly,
     ResponseError,
     ShmcacheError,
-    Unblocked,
 )
 from ...limits import RESP_TIMEOUT_S
 from ...protocol import codec
@@ -101,7 +100,7 @@ async def _one_by_one(client: Connection, units: list[Unit]) -> None:
             if unit.is_transaction:
                 unit.result = await transaction(client, unit.commands)
             elif unit.is_blocking:
-                was_recalled = isinstance(unit.refusal, Unblocked)
+                was_recalled = isinstance(unit.refusal, ResponseError) and unit.refusal.code == "UNBLOCKED"
                 unit.result = await blocking.wait(client, unit.commands[0], was_recalled=was_recalled)
             else:
                 unit.result = await client.gateway.run_script(unit.commands[0])

@@ -11,6 +11,7 @@ use crate::lines::{header, Header};
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const REQUEST: u8 = b'r';
 /// One request to the hub carries at most this much, or a single message.
@@ -64,13 +65,14 @@ impl Publisher {
 
     fn connect(&self) -> Result<UnixStream, Fail> {
         let connect = || UnixStream::connect(self.settings.path("stream.sock"));
-        let socket = connect().or_else(|error| {
-            if self.settings.host.start_hub() {
-                connect()
-            } else {
-                Err(error)
+        let mut socket = connect();
+        if socket.is_err() && self.settings.host.start_hub() {
+            let until = Instant::now() + HUB_TIMEOUT;
+            while socket.is_err() && Instant::now() < until {
+                std::thread::sleep(Duration::from_millis(2));
+                socket = connect();
             }
-        });
+        }
         let limited = socket.and_then(|socket| {
             socket.set_read_timeout(Some(HUB_TIMEOUT))?;
             socket.set_write_timeout(Some(HUB_TIMEOUT)).map(|()| socket)
