@@ -141,15 +141,32 @@ impl Index {
         for &hash in hashes {
             self.prefetch(map, hash);
         }
+        let mut chained = SmallVec::<[(u64, u64); EXPECTED]>::new();
         for &hash in hashes {
-            let at = self.bucket_at(self.state.bucket_of(hash));
-            for number in 0..PLACES {
-                let word = IndexWord(map.load(at + WORD * (number as u64 + 1)));
-                if word.is_link() || (word.tag() == tag_of(hash) && !word.is_empty()) {
-                    map.prefetch(word.offset().0);
-                }
+            let next = Self::expect_in(map, self.bucket_at(self.state.bucket_of(hash)), hash);
+            chained.extend(next.map(|at| (at, hash)));
+        }
+        for (at, hash) in chained {
+            Self::expect_in(map, at, hash);
+        }
+    }
+
+    /// Prefetch what one bucket of a chain has for this hash. Returns the next bucket.
+    #[inline]
+    fn expect_in(map: &OwnerMap, at: u64, hash: u64) -> Option<u64> {
+        let mut next = None;
+        for number in 0..PLACES {
+            let word = IndexWord(map.load(at + WORD * (number as u64 + 1)));
+            if word.is_link() {
+                map.prefetch(word.offset().0);
+                next = Some(word.offset().0);
+            } else if word.tag() == tag_of(hash) && !word.is_empty() {
+                // Entries are not aligned to cache lines.
+                map.prefetch(word.offset().0);
+                map.prefetch(word.offset().0 + 7 * WORD);
             }
         }
+        next
     }
 
     /// The entry of a key.

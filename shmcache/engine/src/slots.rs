@@ -55,7 +55,12 @@ fn crc16(data: &[u8]) -> u16 {
 /// The part of a key that is hashed: what stands between the first `{` and the next `}`, if that is not empty.
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else {
+    let has_brace = |word: &[u8; 8]| {
+        let marked = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'{'; 8]);
+        marked.wrapping_sub(u64::from_le_bytes([1; 8])) & !marked & u64::from_le_bytes([0x80; 8]) != 0
+    };
+    let plain = 8 * key.chunks_exact(8).take_while(|word| !word.first_chunk().is_some_and(has_brace)).count();
+    let Some(open) = key[plain..].iter().position(|&byte| byte == b'{').map(|at| plain + at) else {
         return key;
     };
     match key[open + 1..].iter().position(|&byte| byte == b'}') {
@@ -86,6 +91,9 @@ mod tests {
     #[test]
     fn hash_tags_meet() {
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"{user1000}.followers"));
+        for before in 0..40 {
+            assert_eq!(hash_tag(&[&vec![b'z'; before][..], b"{tag}.and the rest"].concat()), b"tag");
+        }
         assert_ne!(hash_tag(b"foo{}{bar}"), b"bar");
         assert_eq!(hash_tag(b"foo{{bar}}zap"), b"{bar");
         assert_eq!(hash_tag(b"foo{bar}{zap}"), b"bar");

@@ -53,7 +53,13 @@ impl Sink for Vec<u8> {
 
     #[inline]
     fn bytes(&mut self, data: &[u8]) {
-        mp::write_bin(self, data).expect("a Vec takes everything");
+        match u8::try_from(data.len()) {
+            Ok(bytes) => {
+                self.extend_from_slice(&[0xc4, bytes]);
+                self.extend_from_slice(data);
+            }
+            Err(_) => mp::write_bin(self, data).expect("a Vec takes everything"),
+        }
     }
 
     #[inline]

@@ -61,6 +61,8 @@ impl Owner {
     pub fn expect_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
         let hashes = commands.filter_map(|head| match &self.lately.large {
             Some(large) if head[1] == &self.lately.key[..] => self.part_hash(large, &head),
+            // EVAL and FCALL have their first key behind the script and a number.
+            _ if matches!(head[0], [b'E', b'V', ..] | [b'F', b'C', ..]) => Some(self.index.hash(head[3])),
             // Nearly always a command's first argument is its key.
             _ => Some(self.index.hash(head[1])),
         });

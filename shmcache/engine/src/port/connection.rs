@@ -24,7 +24,9 @@ const OUTPUT_HIGH_BYTES: usize = 1 << 20;
 /// ...unless it has sent this much more: it may only begin to read when it has sent everything.
 const INPUT_URGENT_BYTES: usize = 64 << 20;
 /// With this much input, reading stops until the commands have caught up. It is below the smallest query buffer limit.
-const INPUT_HIGH_BYTES: usize = 512 << 10;
+const INPUT_HIGH_BYTES: usize = 32 << 10;
+/// After a read of this size, the next one waits while a shard has a backlog. The data then crosses the thread within the processor's cache.
+const BULK_BYTES: usize = 8 << 10;
 const INPUT_LOGIN_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long frees its buffers.
@@ -82,6 +84,10 @@ pub struct Connection {
     pub closing: Closing,
     /// The input has ended, or cannot be parsed any further.
     has_ended: bool,
+    /// Its last read had at least `BULK_BYTES`.
+    is_bulk: bool,
+    /// It is in `Context::deferred`.
+    pub(super) is_deferred: bool,
     /// The last turn ended before it had reached the end of the input.
     is_behind: bool,
     /// Why the port gave up on it.
@@ -154,6 +160,8 @@ impl Connection {
             parks_at_once: false,
             closing: Closing::No,
             has_ended: false,
+            is_bulk: false,
+            is_deferred: false,
             is_behind: false,
             complaint: "",
             resp3: false,
@@ -236,24 +244,32 @@ impl Connection {
     fn may_read(&self) -> bool {
         let catches_up = match self.wait {
             Wait::Nothing => self.is_behind && !self.is_stalled(),
+            Wait::Units(_) if self.is_bulk => return false,
             Wait::Units(_) | Wait::Subscriptions(_) => true,
             Wait::Handed => self.queue.units.last().is_some_and(|unit| unit.kind != Kind::Blocking),
             // These may wait for long, and only reading shows that the client has hung up.
             Wait::Parked(..) | Wait::Python(..) => false,
         };
-        !(self.has_ended || self.closing >= Closing::AfterReply || catches_up && self.input.rest().len() > INPUT_HIGH_BYTES)
+        !(self.has_ended
+            || self.is_deferred
+            || self.closing >= Closing::AfterReply
+            || catches_up && self.input.rest().len() > INPUT_HIGH_BYTES)
     }
 
     fn read(&mut self, cx: &mut Context) {
         if !self.stream.is_readable || !self.may_read() {
             return;
         }
+        if self.is_bulk && !self.is_parked() && cx.has_backlog() {
+            self.is_deferred = true;
+            return cx.deferred.push_back(self.id);
+        }
         match self.stream.receive(&mut cx.room, &mut self.input.data) {
             None => {}
             Some(0) => self.has_ended = true,
             Some(bytes) => {
                 cx.counts.bytes_in += bytes as u64;
-                self.heard = cx.now;
+                (self.heard, self.is_bulk) = (cx.now, bytes >= BULK_BYTES);
             }
         }
         // A client that has hung up must not be served an element, nor have a held write executed.
@@ -294,6 +310,9 @@ impl Connection {
         let (mut at, mut has_more, full) = (0, true, self.output.data.len() + STEP_BYTES);
         let mut timer = super::commands::Timer::default();
         self.is_behind = true;
+        if self.is_bulk {
+            self.queue.bodies.reserve(input.rest().len().min(2 * STEP_BYTES));
+        }
         for _ in 0..STEP_COMMANDS {
             let data = &input.rest()[at..];
             let bytes = match parser.parse(data, self.needs_login) {

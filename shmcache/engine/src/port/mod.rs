@@ -198,6 +198,8 @@ pub struct Context {
     pub counts: Counts,
     /// Connections that can go on.
     due: Vec<u64>,
+    /// Connections whose next read waits for the end of a backlog.
+    deferred: std::collections::VecDeque<u64>,
     /// When this turn of the loop began.
     now: Instant,
     room: Box<[u8]>,

@@ -1,12 +1,16 @@
 //! One I/O thread's channel to one shard. The units of many connections share a frame.
 
 use crate::lines::{header as fields, Header, Line};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Room for the batch's msgpack array header, whose length is known last.
 const HEAD_BYTES: usize = 5;
 /// A frame with this many commands is sent without waiting for the reply to the one before.
 const FULL_COMMANDS: usize = 4096;
+/// With so many bytes that wait for the next frame, a shard has a backlog...
+const BACKLOG_BYTES: usize = 160 << 10;
+/// ...unless its worker has not answered for this long: a stalled shard must not hold up the clients of others.
+pub const BACKLOG_TIME: Duration = Duration::from_millis(5);
 
 /// Some units of one connection in a frame.
 pub struct Item {
@@ -110,6 +114,11 @@ impl Shard {
     /// A lane gathers units while a frame of it is in flight: a frame costs as much as about ten commands.
     fn is_free(&self, lane: Lane) -> bool {
         self.sent.iter().all(|frame| frame.lane != lane)
+    }
+
+    pub fn has_backlog(&self, now: Instant) -> bool {
+        let bytes: usize = self.next.iter().map(|(_, payload)| payload.len()).sum();
+        bytes > BACKLOG_BYTES && self.sent.first().is_none_or(|frame| now - frame.since < BACKLOG_TIME)
     }
 
     /// How many commands could be sent.

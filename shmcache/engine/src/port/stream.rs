@@ -7,8 +7,6 @@ use std::os::fd::OwnedFd;
 
 /// An empty buffer keeps up to this much memory, until the connection is idle.
 const KEPT_BYTES: usize = 8 << 10;
-/// Consumed bytes are dropped in steps of at least this size.
-const CONSUMED_BYTES: usize = 256 << 10;
 /// Plaintext of a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 
@@ -39,8 +37,10 @@ impl Buffer {
         if self.at == self.data.len() {
             empty(&mut self.data);
             self.at = 0;
-        } else if self.at >= CONSUMED_BYTES && self.at >= self.data.len() / 2 {
+        } else if self.at >= KEPT_BYTES && self.at >= self.data.len() / 2 {
+            // The next connection gets this memory while it is in the processor's cache.
             self.data.drain(..std::mem::take(&mut self.at));
+            self.data.shrink_to_fit();
         }
     }
 }

@@ -5,7 +5,7 @@
 use super::connection::{Closing, Connection};
 use super::pubsub::hear_hub;
 use super::results::{Malformed, Results};
-use super::shards::{Frame, Lane, Shard};
+use super::shards::{Frame, Lane, Shard, BACKLOG_TIME};
 use super::tracking::Notice;
 use super::waves::Failure;
 use super::{lock, Context, Event, Map, Shared, Topology};
@@ -80,6 +80,7 @@ impl Thread {
             wide_scripts: Default::default(),
             counts: Default::default(),
             due: Vec::new(),
+            deferred: Default::default(),
             now,
             room: vec![0; READ_BYTES].into(),
             scratch: Vec::new(),
@@ -244,6 +245,14 @@ impl Io {
         } else if std::mem::take(&mut self.hears_hub) {
             hear_hub(&mut self.cx, &mut self.connections, self.id_base, false);
         }
+        while !self.cx.deferred.is_empty() && !self.cx.has_backlog() {
+            let id = self.cx.deferred.pop_front().expect("there is one");
+            self.connections
+                .get_mut(&id)
+                .into_iter()
+                .for_each(|connection| connection.is_deferred = false);
+            self.advance(id);
+        }
         let due = std::mem::take(&mut self.cx.due);
         due.iter().for_each(|&id| self.advance(id));
         if self.cx.due.is_empty() {
@@ -272,6 +281,7 @@ impl Io {
         cx.shards.iter_mut().flatten().for_each(Shard::send_gathered);
         let is_busy = |shard: &mut Shard| shard.has_ended || !shard.is_idle() && !shard.line.may_sleep();
         if !cx.due.is_empty()
+            || !cx.deferred.is_empty() && !cx.has_backlog()
             || cx.feed.has_events() && !self.hears_hub
             || cx.shards.iter_mut().flatten().any(is_busy)
             || !cx.changes.may_sleep()
@@ -281,6 +291,7 @@ impl Io {
         let awaits_hub = cx.feed.is_waiting() || cx.hub_fd.is_none() && cx.feed.has_subscriptions();
         match () {
             _ if cx.feed.wants_write() || self.hears_hub => Some(Duration::from_millis(1)),
+            _ if !cx.deferred.is_empty() => Some(BACKLOG_TIME),
             _ if awaits_hub || cx.changes.is_open() || !cx.shards.iter().flatten().all(Shard::is_idle) => Some(TICK),
             _ => (!self.connections.is_empty()).then_some(SWEEP),
         }

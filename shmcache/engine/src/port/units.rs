@@ -189,15 +189,7 @@ pub const MULTI: &[u8] = b"\x92\xa5MULTI\xce\0\0\0\0";
 pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
     out.array(1 + args.len() + more);
     out.status(name);
-    for arg in args {
-        match u8::try_from(arg.len()) {
-            Ok(bytes) => {
-                out.extend_from_slice(&[0xc4, bytes]);
-                out.extend_from_slice(arg);
-            }
-            Err(_) => out.bytes(arg),
-        }
-    }
+    args.iter().for_each(|arg| out.bytes(arg));
 }
 
 /// XREAD and XREADGROUP block only with BLOCK, which stands before their keys.

@@ -51,6 +51,10 @@ pub enum Outcome {
 }
 
 impl Context {
+    pub(super) fn has_backlog(&self) -> bool {
+        self.shards.iter().flatten().any(|shard| shard.has_backlog(self.now))
+    }
+
     fn usable(&mut self, shard: u16) -> Option<&mut Shard> {
         let shard = self.shards.get_mut(shard as usize)?.as_mut()?;
         (!shard.is_retired).then_some(shard)
