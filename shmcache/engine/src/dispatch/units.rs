@@ -74,6 +74,8 @@ pub struct Unit {
 pub struct Frame {
     pub shard: u16,
     pub flags: u8,
+    /// Its worker needs other shards for it.
+    pub crosses: bool,
     /// Positions in the pipeline, ascending.
     pub places: SmallVec<[usize; 2]>,
 }
@@ -84,6 +86,9 @@ impl Frame {
         Frame {
             shard,
             flags: units[places.clone()].iter().fold(READ_ONLY, with),
+            crosses: units[places.clone()]
+                .iter()
+                .any(|unit| matches!(unit.reach, Reach::Several(_))),
             places: places.collect(),
         }
     }

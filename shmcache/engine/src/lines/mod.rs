@@ -29,7 +29,7 @@ pub use bell::Bell;
 pub use held::Held;
 pub use link::Link;
 pub use parked::SERVED;
-pub use patience::{Patience, Spin};
+pub use patience::{cores, Patience, Spin};
 pub use serving::{outcome_unknown, reply_header, Lines, Mode, Passed, Rule, Turn, LEASE_ENDED};
 pub use wire::Wire;
 

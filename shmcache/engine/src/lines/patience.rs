@@ -19,10 +19,10 @@ const PROBE_EVERY: u32 = 64;
 /// Looks between two looks at the clock.
 const LOOKS: u32 = 16;
 
-/// Whether this process had more than one core when it began to talk; that it keeps to one of them since changes nothing.
-fn has_cores() -> bool {
-    static CORES: OnceLock<bool> = OnceLock::new();
-    *CORES.get_or_init(|| available_parallelism().map_or(true, |cores| cores.get() > 1))
+/// How many cores this process had when it began to talk; that it keeps to one of them since changes nothing.
+pub fn cores() -> usize {
+    static CORES: OnceLock<usize> = OnceLock::new();
+    *CORES.get_or_init(|| available_parallelism().map_or(usize::MAX, usize::from))
 }
 
 pub struct Patience {
@@ -34,7 +34,7 @@ pub struct Patience {
 
 impl Default for Patience {
     fn default() -> Patience {
-        let full = if has_cores() { SPIN } else { Duration::ZERO };
+        let full = if cores() > 1 { SPIN } else { Duration::ZERO };
         Patience {
             full,
             time: full,
