@@ -16,6 +16,7 @@ LARGE = b"l" * 50_000
 POINTS = [
     *("EntryWritten", "LogTailMoved", "PreparedWritten", "GroupPrepared", "DecisionNoted", "PreparedPublished"),
     *("BucketOdd", "WordSwung", "BucketEven", "EntryFreed", "GroupHalfApplied", "Applied", "OverflowLinked"),
+    "ValueOverwritten",
 ]
 
 

@@ -14,7 +14,7 @@ use std::os::fd::BorrowedFd;
 
 pub const MIN_LOG_BYTES: u64 = 64 << 10;
 /// In a group that is too large for the ring, longer values go as references.
-const SMALL_VALUE_BYTES: usize = 1024;
+pub const SMALL_VALUE_BYTES: usize = 1024;
 
 pub struct LogWriter {
     map: SharedMap,

@@ -46,7 +46,7 @@ fn a_group_larger_than_the_ring_is_there_whole_or_not_at_all() {
     let points = [
         (FailPoint::LogWritten, 0, false),
         (FailPoint::GroupLogged, 0, true),
-        (FailPoint::WordSwung, 30, true),
+        (FailPoint::BucketOdd, 30, true),
         (FailPoint::GroupHalfApplied, 0, true),
         (FailPoint::GroupHalfApplied, 39, true),
         (FailPoint::Applied, 0, true),

@@ -14,6 +14,8 @@ use smallvec::SmallVec;
 
 /// A longer value gets an entry of its own, for readers wait while this one is written.
 const VALUE_BYTES_MAX: usize = 1024;
+// The log must have the value itself: a reference would point to the entry that `commit_over` frees.
+const _: () = assert!(VALUE_BYTES_MAX <= crate::log::writer::SMALL_VALUE_BYTES);
 
 impl Owner {
     /// The stamp of the write; None if the value cannot take the old one's place.
@@ -56,8 +58,8 @@ impl Owner {
         let (value, deadline) = (self.map.slice(new.0 + meta.value_at(), meta.value_bytes()), self.deadline_at(new, meta));
         let place = self.place_over(old, key, Kind::String, value, deadline, meta.node());
         let origin = Origin { stamp: self.map.load(new.0), node: meta.node() };
-        // After a kill, only a newer record with the value in it can mend the entry.
-        let can_be_redone = origin.stamp > self.stamp(old) && value.len() <= self.log.max_value_bytes();
+        // After a kill, only a newer record can mend the entry.
+        let can_be_redone = origin.stamp > self.stamp(old);
         let Some(place) = place.filter(|_| meta == old.meta && can_be_redone) else {
             return false;
         };
