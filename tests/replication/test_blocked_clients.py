@@ -13,6 +13,7 @@ from cli.replication import relay_call
 from shmcache.client.parking import _Wait
 from shmcache.client.readiness import Readiness
 from shmcache.errors import ReadOnly
+from tests.cluster.redis_port import stopped
 from tests.replication.pairs import pair
 from tests.support.instance import wait_until
 
@@ -95,3 +96,18 @@ def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
         with pytest.raises(redis.ReadOnlyError):
             admin.blpop(["missing"], 60)
         assert admin.xread({"missing": "0"}, block=300) == []
+
+
+def test_a_write_that_waits_for_its_replica_holds_up_no_other_redis_client():
+    options = {"workers": 1, "resp": "127.0.0.1:0", "ack": "1", "ack_timeout": 60_000}
+    with pair(options, {}) as (one, two), contextlib.ExitStack() as stack:
+        reader = stack.enter_context(redis.Redis(port=one.resp_port))
+        writers = [
+            stack.enter_context(socket.create_connection(("127.0.0.1", one.resp_port), 30)) for _ in range(3)
+        ]
+        assert reader.set("first", 1)
+        with stopped(two.child_pid("relay")):
+            for number, writer in enumerate(writers):
+                writer.sendall(b"SET k%d 1\r\n" % number)
+                wait_until(lambda key=f"k{number}": reader.exists(key), 10, "the write")
+        assert [writer.recv(100) for writer in writers] == [b"+OK\r\n"] * 3

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 const HEAD_BYTES: usize = 5;
 /// A frame with this many commands is sent without waiting for the reply to the one before.
 const FULL_COMMANDS: usize = 4096;
+/// After this time a frame that the worker has taken no longer holds up the next: its reply may wait for the disk or for replicas.
+pub const GATHER_TIME: Duration = Duration::from_millis(1);
 /// With so many bytes that wait for the next frame, a shard has a backlog...
 const BACKLOG_BYTES: usize = 160 << 10;
 /// ...unless its worker has not answered for this long: a stalled shard must not hold up the clients of others.
@@ -113,7 +115,12 @@ impl Shard {
 
     /// A lane gathers units while a frame of it is in flight: a frame costs as much as about ten commands.
     fn is_free(&self, lane: Lane) -> bool {
-        self.sent.iter().all(|frame| frame.lane != lane)
+        let is_held = |frame: &Frame| frame.end <= self.line.taken() && frame.since.elapsed() >= GATHER_TIME;
+        self.sent.iter().rfind(|frame| frame.lane == lane).is_none_or(is_held)
+    }
+
+    pub fn has_unsent(&self) -> bool {
+        self.next.iter().any(|(frame, _)| frame.commands > 0)
     }
 
     pub fn has_backlog(&self, now: Instant) -> bool {

@@ -5,7 +5,7 @@
 use super::connection::{Closing, Connection};
 use super::pubsub::hear_hub;
 use super::results::{Malformed, Results};
-use super::shards::{Frame, Lane, Shard, BACKLOG_TIME};
+use super::shards::{Frame, Lane, Shard, BACKLOG_TIME, GATHER_TIME};
 use super::tracking::Notice;
 use super::waves::Failure;
 use super::{lock, Context, Event, Map, Shared, Topology};
@@ -291,6 +291,7 @@ impl Io {
         let awaits_hub = cx.feed.is_waiting() || cx.hub_fd.is_none() && cx.feed.has_subscriptions();
         match () {
             _ if cx.feed.wants_write() || self.hears_hub => Some(Duration::from_millis(1)),
+            _ if cx.shards.iter().flatten().any(Shard::has_unsent) => Some(GATHER_TIME),
             _ if !cx.deferred.is_empty() => Some(BACKLOG_TIME),
             _ if awaits_hub || cx.changes.is_open() || !cx.shards.iter().flatten().all(Shard::is_idle) => Some(TICK),
             _ => (!self.connections.is_empty()).then_some(SWEEP),
