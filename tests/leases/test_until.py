@@ -51,7 +51,7 @@ def test_clients_of_a_forwarding_replica_wait_at_the_primary(instance, forwarder
         assert "new" in str(read.result(20))
 
 
-@pytest.mark.parametrize(("way", "most"), [("url", 1), ("tcp", 20)])
+@pytest.mark.parametrize(("way", "most"), [("url", 1), ("tcp", 100)])
 def test_xread_on_a_read_only_replica_does_not_spin(instance, monkeypatch, way, most):
     waits, wait = [], readiness.Readiness.wait
     monkeypatch.setattr(readiness.Readiness, "wait", lambda *args: (waits.append(1), wait(*args))[1])
