@@ -82,7 +82,7 @@ def test_slow_subscriber_loses_is_told_and_slows_nobody(way: str) -> None:
         assert warned == missed
         for subscriber in (slow, quick, watcher):
             subscriber.close()
-        assert "too slow" in instance.log()
+        wait_until(lambda: "too slow" in instance.log())
 
 
 def test_killed_hub_comes_back_with_its_subscriptions() -> None:

@@ -117,7 +117,7 @@ def test_two_that_are_started_to_follow_each_other() -> None:
         assert process.wait(30) == 1
         assert process.stdout is not None
         process.stdout.close()
-        assert "use switchover" in two.log()
+        wait_until(lambda: "use switchover" in two.log())
 
 
 def test_a_cycle_with_a_former_primary_of_an_older_epoch() -> None:

@@ -188,6 +188,6 @@ def test_options_that_contradict_each_other():
         assert process.wait(20) == 2
         assert process.stdout is not None
         process.stdout.close()
-        assert "peers" in one.log()
+        wait_until(lambda: "peers" in one.log())
 
 

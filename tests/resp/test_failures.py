@@ -233,4 +233,4 @@ def test_as_many_clients_as_the_hosts_limit_of_descriptors_allows():
             for one in (*wires, extra):
                 one.close()
         assert "fewer clients than --resp-clients" in instance.log()
-        assert f"{most} clients are connected" in instance.log()
+        wait_until(lambda: f"{most} clients are connected" in instance.log())

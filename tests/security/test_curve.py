@@ -81,7 +81,7 @@ def test_unknown_client_is_refused_at_once_and_counted(secured: RunningInstance,
         lambda: (f := router_figures(secured))["handshakes_failed"] >= 2 and f, what="failures are counted"
     )
     assert figures["denied"] == before + 2
-    assert keys.public("stranger") in secured.log()
+    wait_until(lambda: keys.public("stranger") in secured.log())
     assert issubclass(NotAuthorized, Unavailable)
 
 

@@ -201,7 +201,7 @@ def test_worker_that_always_dies_is_reported_and_tried_again() -> None:
             return record.state == "failed"
 
         wait_until(kill_until_failed, 20, "failed")
-        assert "crashes at every start" in instance.log()
+        wait_until(lambda: "crashes at every start" in instance.log())
         wait_until(lambda: instance.snapshot().shards[0].state == "serving", 20, "serving again")
 
 

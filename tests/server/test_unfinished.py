@@ -63,7 +63,7 @@ def test_a_message_without_an_end(limited: RunningInstance) -> None:
             client.set("k", b"v" * 900_000)
         wait_until(lambda: resident(pid) < before + 64 * MEGABYTE, what="memory is free")
         assert client.get("k") == b"v" * 900_000
-    assert "larger than --message-size" in limited.log()
+    wait_until(lambda: "larger than --message-size" in limited.log())
     assert limited.router_pid() == pid
 
 
