@@ -45,7 +45,7 @@ def test_a_replica_gets_everything_with_any_number_of_workers(ours: int, theirs:
             with shmcache.connect(two.url) as reader:
                 assert reader.get("k1") == b"v1" * 5
                 assert reader.get("counter") == b"450"
-                assert reader.dbsize() == client.dbsize()
+                wait_until(lambda: reader.dbsize() == client.dbsize(), what="expired keys are collected")
 
 
 def test_a_flush_spares_what_other_shards_wrote_after_theirs():
