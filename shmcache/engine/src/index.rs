@@ -151,22 +151,39 @@ impl Index {
         }
     }
 
+    /// The places of one bucket whose words have this hash's tag, as bits, and the next bucket of the chain. It has no branch that depends on
+    /// a word's position, which the processor could not predict.
+    #[inline(always)]
+    fn scan(map: &OwnerMap, at: u64, hash: u64) -> (u32, Option<u64>) {
+        let words = map.slice(at + WORD, WORD * PLACES as u64);
+        let word = |number: usize| IndexWord(u64::from_le_bytes(*words[8 * number..].first_chunk().expect("a word")));
+        let tagged = (0..PLACES).fold(0, |bits, number| bits | u32::from(word(number).tag() == tag_of(hash)) << number);
+        // Only the last word can be a link.
+        let last = word(PLACES - 1);
+        (tagged, last.is_link().then(|| last.offset().0))
+    }
+
+    /// The entries among the places that `scan` has found. Empty words and links have the tag 0.
+    #[inline(always)]
+    fn tagged(map: &OwnerMap, at: u64, mut bits: u32) -> impl Iterator<Item = (u64, IndexWord)> + '_ {
+        let places = std::iter::from_fn(move || {
+            let word_at = (bits != 0).then(|| at + WORD * (bits.trailing_zeros() as u64 + 1))?;
+            bits &= bits - 1;
+            Some((word_at, IndexWord(map.load(word_at))))
+        });
+        places.filter(|(_, word)| !word.is_empty() && !word.is_link())
+    }
+
     /// Prefetch what one bucket of a chain has for this hash. Returns the next bucket.
     #[inline]
     fn expect_in(map: &OwnerMap, at: u64, hash: u64) -> Option<u64> {
-        let mut next = None;
-        for number in 0..PLACES {
-            let word = IndexWord(map.load(at + WORD * (number as u64 + 1)));
-            if word.is_link() {
-                map.prefetch(word.offset().0);
-                next = Some(word.offset().0);
-            } else if word.tag() == tag_of(hash) && !word.is_empty() {
-                // Entries are not aligned to cache lines.
-                map.prefetch(word.offset().0);
-                map.prefetch(word.offset().0 + 7 * WORD);
-            }
+        let (bits, next) = Self::scan(map, at, hash);
+        for (_, word) in Self::tagged(map, at, bits) {
+            // Entries are not aligned to cache lines.
+            map.prefetch(word.offset().0);
+            map.prefetch(word.offset().0 + 7 * WORD);
         }
-        next
+        next.inspect(|&next| map.prefetch(next))
     }
 
     /// The entry of a key.
@@ -174,31 +191,24 @@ impl Index {
     pub fn find(&self, map: &OwnerMap, hash: u64, key: &[u8]) -> Option<Found> {
         self.tripwire.pass(hash);
         let bucket = self.state.bucket_of(hash);
-        let tag = tag_of(hash);
         let mut at = self.bucket_at(bucket);
         let mut steps = 0;
         loop {
             bounded(&mut steps);
-            let mut next = None;
-            for number in 0..PLACES {
-                let word_at = at + WORD * (number as u64 + 1);
-                let word = IndexWord(map.load(word_at));
-                if word.is_link() {
-                    next = Some(word.offset());
-                } else if word.tag() == tag && !word.is_empty() {
-                    let offset = word.offset();
-                    let meta = Meta(map.load(offset.0 + WORD));
-                    if meta.key_bytes() == key.len() as u64 && map.equals(offset.0 + meta.key_at(), key) {
-                        return Some(Found {
-                            place: Place { bucket, at: word_at },
-                            word,
-                            offset,
-                            meta,
-                        });
-                    }
+            let (bits, next) = Self::scan(map, at, hash);
+            for (word_at, word) in Self::tagged(map, at, bits) {
+                let offset = word.offset();
+                let meta = Meta(map.load(offset.0 + WORD));
+                if meta.key_bytes() == key.len() as u64 && map.equals(offset.0 + meta.key_at(), key) {
+                    return Some(Found {
+                        place: Place { bucket, at: word_at },
+                        word,
+                        offset,
+                        meta,
+                    });
                 }
             }
-            at = next?.0;
+            at = next?;
         }
     }
 

@@ -70,7 +70,7 @@ pub(crate) struct Unit {
 }
 
 impl<'a> Job<'a> {
-    #[inline]
+    #[inline(always)]
     pub fn new(payload: &'a [u8], flags: u32) -> Result<Job<'a>, Unfit> {
         let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
         let mut out = Vec::with_capacity(64 + batch.count() * 16);
@@ -339,7 +339,8 @@ impl Owner {
             // MSET and its like touch many places.
             self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
         }
-        let mut count = self.run_merged(spec, &args, (number + 1..end).map(|number| batch.args(number)), out);
+        let later = (number + 1..end).map(|number| batch.args(number));
+        let mut count = if later.len() == 0 { 0 } else { self.run_merged(spec, &args, later, out) };
         if count == 0 {
             self.run(spec, &args, out);
             count = 1;

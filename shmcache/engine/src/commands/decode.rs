@@ -188,7 +188,7 @@ pub struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     /// Decode all of a batch before any of it runs, so that a malformed one changes nothing.
-    #[inline]
+    #[inline(always)]
     pub fn parse(payload: &'a [u8], is_transaction: bool) -> Result<Batch<'a>, Unfit> {
         let mut decoder = Decoder { data: payload, at: 0 };
         let commands = decoder.array()?;
@@ -269,10 +269,14 @@ impl<'a> Batch<'a> {
     }
 
     /// A command's arguments, the name first.
-    #[inline]
+    #[inline(always)]
     pub fn args(&self, number: usize) -> SmallVec<[&[u8]; 8]> {
-        let (payload, arena) = (&self.payload[..], &self.arena[..]);
-        self.arguments_of(number).iter().map(|one| one.of(payload, arena)).collect()
+        let (payload, arena, all) = (&self.payload[..], &self.arena[..], self.arguments_of(number));
+        if all.len() > 8 {
+            return SmallVec::from_vec(all.iter().map(|one| one.of(payload, arena)).collect());
+        }
+        let words = std::array::from_fn(|at| all.get(at).map_or(&[][..], |one| one.of(payload, arena)));
+        SmallVec::from_buf_and_len(words, all.len())
     }
 
     /// One argument of a command; empty if it has fewer.

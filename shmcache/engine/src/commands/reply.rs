@@ -48,7 +48,10 @@ impl Sink for Vec<u8> {
 
     #[inline]
     fn int(&mut self, value: i64) {
-        mp::write_sint(self, value).expect("a Vec takes everything");
+        match value {
+            0..128 => self.push(value as u8),
+            _ => drop(mp::write_sint(self, value)),
+        }
     }
 
     #[inline]
@@ -64,12 +67,21 @@ impl Sink for Vec<u8> {
 
     #[inline]
     fn status(&mut self, text: &str) {
-        mp::write_str(self, text).expect("a Vec takes everything");
+        match text.len() {
+            bytes @ 0..32 => {
+                self.push(0xa0 | bytes as u8);
+                self.extend_from_slice(text.as_bytes());
+            }
+            _ => mp::write_str(self, text).expect("a Vec takes everything"),
+        }
     }
 
     #[inline]
     fn array(&mut self, length: usize) {
-        mp::write_array_len(self, length as u32).expect("a Vec takes everything");
+        match length {
+            0..16 => self.push(0x90 | length as u8),
+            _ => drop(mp::write_array_len(self, length as u32)),
+        }
     }
 
     fn error(&mut self, code: &str, message: &str) {
