@@ -209,8 +209,6 @@ impl PyDispatcher {
         flight.asked = (flight.line.as_ref()).and_then(|line| ask(&mut line.borrow_mut(py).line, &request, payload).ok());
         if flight.asked.is_none() {
             flight.line = None;
-        } else if flight.frame.crosses {
-            flight.asked.iter_mut().for_each(Asked::leave_cores_to_workers);
         }
     }
 
@@ -374,7 +372,6 @@ impl PyDispatcher {
         let frame = Frame {
             shard: reach.shard(),
             flags,
-            crosses: matches!(reach, Reach::Several(_)),
             places: smallvec![0],
         };
         let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(frame, slot)).flatten() else {

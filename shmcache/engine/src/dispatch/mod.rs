@@ -59,13 +59,6 @@ pub fn ask(line: &mut Link, request: &Request, payload: &[u8]) -> Result<Asked, 
 }
 
 impl Asked {
-    /// Two workers execute the request. On a host with two cores, a caller that spins would take the core of one of them.
-    pub fn leave_cores_to_workers(&mut self) {
-        if crate::lines::cores() <= 2 {
-            self.spin = Spin::default();
-        }
-    }
-
     /// Look for the answer without sleeping, some microseconds at most.
     #[inline]
     pub fn look(&mut self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {

@@ -74,8 +74,6 @@ pub struct Unit {
 pub struct Frame {
     pub shard: u16,
     pub flags: u8,
-    /// Its worker needs other shards for it.
-    pub crosses: bool,
     /// Positions in the pipeline, ascending.
     pub places: SmallVec<[usize; 2]>,
 }
@@ -86,9 +84,6 @@ impl Frame {
         Frame {
             shard,
             flags: units[places.clone()].iter().fold(READ_ONLY, with),
-            crosses: units[places.clone()]
-                .iter()
-                .any(|unit| matches!(unit.reach, Reach::Several(_))),
             places: places.collect(),
         }
     }

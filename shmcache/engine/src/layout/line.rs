@@ -52,8 +52,8 @@ pub const FRAME_HEADER_BYTES: usize = 24;
 
 const _: () = {
     assert!(
-        RING_BYTES.is_multiple_of(super::WORD)
-            && LARGE_RING_BYTES.is_multiple_of(super::WORD)
+        RING_BYTES.is_power_of_two()
+            && LARGE_RING_BYTES.is_power_of_two()
             && RINGS_AT.is_multiple_of(super::PAGE_BYTES)
     );
     assert!(REQUESTS + SPACE_WAITED < REPLIES && REPLIES + SPACE_WAITED < RINGS_AT);

@@ -29,7 +29,7 @@ pub use bell::Bell;
 pub use held::Held;
 pub use link::Link;
 pub use parked::SERVED;
-pub use patience::{cores, Patience, Spin};
+pub use patience::{Patience, Spin};
 pub use serving::{outcome_unknown, reply_header, Lines, Mode, Passed, Rule, Turn, LEASE_ENDED};
 pub use wire::Wire;
 
@@ -136,7 +136,7 @@ impl Line {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..8].copy_from_slice(&(payload.len() as u64).to_le_bytes());
         prefix[8..].copy_from_slice(header);
-        let room = if self.outbox.is_empty() { self.writer.room(&self.map)? as usize } else { 0 };
+        let room = if self.outbox.is_empty() { self.writer.room(&self.map, PREFIX_BYTES + payload.len())? } else { 0 };
         if let Some(room) = room.checked_sub(PREFIX_BYTES) {
             // The room is whole words, so only the end of the payload is padded.
             let (first, rest) = payload.split_at(payload.len().min(room));
@@ -159,7 +159,7 @@ impl Line {
     #[inline]
     pub fn push(&mut self) -> Result<(), Gone> {
         while !self.outbox.is_empty() {
-            let room = self.writer.room(&self.map)? as usize;
+            let room = self.writer.room(&self.map, self.outbox.len() - self.sent)?;
             if room == 0 {
                 break;
             }

@@ -14,7 +14,7 @@ pub const SERVED: u8 = 17;
 
 impl Lines {
     /// Do what is due for blocked commands. To be called between frames.
-    #[inline]
+    #[inline(always)]
     pub(super) fn serve_parked(&mut self, owner: &mut Owner, rule: &Rule, turn: &mut Turn) {
         while let Some((line, memory)) = self.added.pop() {
             if self.contains(line) {
@@ -26,6 +26,7 @@ impl Lines {
         }
     }
 
+    #[inline(never)]
     fn serve_due(&mut self, owner: &mut Owner, rule: &Rule, turn: &mut Turn) {
         self.end_leases(owner);
         owner.serve_parked();

@@ -30,7 +30,7 @@ pub struct Place {
 impl Place {
     #[inline]
     fn at(self, position: u64) -> u64 {
-        self.data + position % self.bytes
+        self.data + (position & (self.bytes - 1))
     }
 
     /// Bytes between two positions, of which one is the other side's.
@@ -46,11 +46,13 @@ impl Place {
 pub struct Writer {
     place: Place,
     head: u64,
+    /// The reader's position when it was last loaded.
+    tail: u64,
 }
 
 impl Writer {
     pub fn new(place: Place) -> Writer {
-        Writer { place, head: 0 }
+        Writer { place, head: 0, tail: 0 }
     }
 
     pub fn head(&self) -> u64 {
@@ -63,10 +65,13 @@ impl Writer {
         readable_to(map.word(self.place.control + TAIL)) // [F]
     }
 
-    /// Bytes that can be put now.
+    /// Bytes that can be put now; there may be more if that is at least `wanted`. Loading the reader's position costs both sides a cache miss.
     #[inline]
-    pub fn room(&self, map: &SharedMap) -> Result<u64, Broken> {
-        Ok(self.place.bytes - self.place.between(self.taken(map), self.head)?)
+    pub fn room(&mut self, map: &SharedMap, wanted: usize) -> Result<usize, Broken> {
+        if self.place.bytes - (self.head - self.tail) < wanted as u64 {
+            self.tail = self.head - self.place.between(self.taken(map), self.head)?.min(self.head);
+        }
+        Ok((self.place.bytes - (self.head - self.tail)) as usize)
     }
 
     /// Write behind the head; the last word is filled with zeros. The caller has seen the room.
@@ -113,6 +118,8 @@ impl Reader {
     /// Bytes that can be taken now.
     #[inline]
     pub fn ready(&self, map: &SharedMap) -> Result<u64, Broken> {
+        // A short frame's cache lines then arrive together with the head's, not after it.
+        (0..3).for_each(|line| map.prefetch(self.place.at(self.tail + 64 * line)));
         let head = readable_to(map.word(self.place.control + HEAD)); // pairs with [P]
         self.place.between(self.tail, head)
     }

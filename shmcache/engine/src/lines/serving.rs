@@ -210,6 +210,8 @@ impl Lines {
                         let line = number;
                         return turn.passed.insert(0, Passed { line, header, payload });
                     }
+                    Ok(Answered::Nothing) => {}
+                    Ok(Answered::Done) => turn.served += 1,
                     answered => self.note(number, answered, owner, turn),
                 }
                 break;
@@ -366,15 +368,17 @@ fn answer(
             };
             executed.ok()
         } else {
-            match job_of(&frame, batch).and_then(|mut job| Ok((owner.start(&mut job, latencies)?, job))) {
-                Ok((true, job)) => Some(job.out),
-                Ok((false, job)) => {
-                    queued.jobs.push(job.into_owned());
+            // A job is large, so it is not moved unless it has to wait.
+            let mut job = job_of(&frame, batch);
+            match job.as_mut().map(|job| (owner.start(job, latencies), job)) {
+                Ok((Ok(true), job)) => Some(std::mem::take(&mut job.out)),
+                Ok((Ok(false), _)) => {
+                    queued.jobs.extend(job.map(Job::into_owned));
                     queued.frames.push(frame);
                     queued.rest_on(owner);
                     return Ok(Answered::Queued);
                 }
-                Err(_) => None,
+                _ => None,
             }
         };
         if let Some(reply) = reply {
@@ -406,7 +410,7 @@ fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, r
     (lease != Some(0)).then_some((frame, batch))
 }
 
-#[inline]
+#[inline(always)]
 fn job_of<'a>(frame: &Admitted, batch: &'a [u8]) -> Result<Job<'a>, Unfit> {
     let flag = |bit: u8, flag: u32| if frame.header[1] & bit != 0 { flag } else { 0 };
     let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS))?;
