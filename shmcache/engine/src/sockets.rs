@@ -122,6 +122,17 @@ impl AsRawFd for Alarm {
     }
 }
 
+/// As `receive`, appending up to `most` bytes.
+pub fn append(socket: &OwnedFd, into: &mut Vec<u8>, most: usize) -> io::Result<Option<usize>> {
+    into.reserve(most);
+    // SAFETY: the call fills in at most the reserved bytes, and the length then covers only those that it has filled in.
+    unsafe {
+        let count = done(libc::recv(socket.as_raw_fd(), into.as_mut_ptr().add(into.len()).cast(), most, libc::MSG_DONTWAIT))?;
+        into.set_len(into.len() + count.unwrap_or(0));
+        Ok(count)
+    }
+}
+
 /// What is there, up to the room; None if there is nothing. Zero: the other side has ended.
 pub fn receive(socket: &OwnedFd, room: &mut [u8]) -> io::Result<Option<usize>> {
     // SAFETY: the call fills in as many bytes as it is told that there is room for.

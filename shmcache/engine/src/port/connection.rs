@@ -264,7 +264,7 @@ impl Connection {
             self.is_deferred = true;
             return cx.deferred.push_back(self.id);
         }
-        match self.stream.receive(&mut cx.room, &mut self.input.data) {
+        match self.stream.receive(&mut cx.room, &mut self.input.data, self.is_bulk) {
             None => {}
             Some(0) => self.has_ended = true,
             Some(bytes) => {

@@ -1,5 +1,6 @@
 //! One I/O thread's channel to one shard. The units of many connections share a frame.
 
+use crate::layout::line::LARGE_RING_BYTES;
 use crate::lines::{header as fields, Header, Line};
 use std::time::{Duration, Instant};
 
@@ -9,8 +10,8 @@ const HEAD_BYTES: usize = 5;
 const FULL_COMMANDS: usize = 4096;
 /// After this time a frame that the worker has taken no longer holds up the next: its reply may wait for the disk or for replicas.
 pub const GATHER_TIME: Duration = Duration::from_millis(1);
-/// With so many bytes that wait for the next frame, a shard has a backlog...
-const BACKLOG_BYTES: usize = 160 << 10;
+/// With more bytes that its worker has not taken yet, a shard has a backlog...
+const BACKLOG_BYTES: u64 = LARGE_RING_BYTES;
 /// ...unless its worker has not answered for this long: a stalled shard must not hold up the clients of others.
 pub const BACKLOG_TIME: Duration = Duration::from_millis(5);
 
@@ -124,8 +125,12 @@ impl Shard {
     }
 
     pub fn has_backlog(&self, now: Instant) -> bool {
-        let bytes: usize = self.next.iter().map(|(_, payload)| payload.len()).sum();
-        bytes > BACKLOG_BYTES && self.sent.first().is_none_or(|frame| now - frame.since < BACKLOG_TIME)
+        let gathered: usize = self.next.iter().map(|(_, payload)| payload.len()).sum();
+        match self.sent.first() {
+            Some(frame) if now - frame.since >= BACKLOG_TIME => false,
+            Some(_) => gathered as u64 + self.line.sent().saturating_sub(self.line.taken()) > BACKLOG_BYTES,
+            None => gathered as u64 > BACKLOG_BYTES,
+        }
     }
 
     /// How many commands could be sent.

@@ -7,6 +7,8 @@ use std::os::fd::OwnedFd;
 
 /// An empty buffer keeps up to this much memory, until the connection is idle.
 const KEPT_BYTES: usize = 8 << 10;
+/// Read at a time from a client that sends much.
+const BULK_READ_BYTES: usize = 128 << 10;
 /// Plaintext of a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 
@@ -65,9 +67,14 @@ impl Drop for Stream {
 }
 
 impl Stream {
-    /// Append what has arrived, up to the size of `room`. None: nothing; 0: the end.
+    /// Append what has arrived. None: nothing; 0: the end. It passes through `room` so that `into` stays small, unless much is expected.
     #[inline]
-    pub fn receive(&mut self, room: &mut [u8], into: &mut Vec<u8>) -> Option<usize> {
+    pub fn receive(&mut self, room: &mut [u8], into: &mut Vec<u8>, is_bulk: bool) -> Option<usize> {
+        if is_bulk && self.tls.is_none() {
+            let count = sockets::append(&self.socket, into, BULK_READ_BYTES).unwrap_or(Some(0));
+            self.is_readable = count.is_some_and(|count| count == BULK_READ_BYTES || self.has_hung_up);
+            return count;
+        }
         let (count, may_have_more) = match &mut self.tls {
             None => {
                 let count = sockets::receive(&self.socket, room).unwrap_or(Some(0));

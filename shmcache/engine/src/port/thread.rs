@@ -10,6 +10,7 @@ use super::tracking::Notice;
 use super::waves::Failure;
 use super::{lock, Context, Event, Map, Shared, Topology};
 use crate::hub::feed::Feed;
+use crate::layout::line::LARGE_RING_BYTES;
 use crate::lines::{header as fields, Line};
 use crate::sockets::{self, Epoll, Events, ENDED, READABLE, WRITABLE};
 use std::io;
@@ -27,7 +28,8 @@ const GATHER_TURNS: u32 = 4;
 /// While something is awaited, the thread reviews it this often.
 const TICK: Duration = Duration::from_millis(50);
 const SWEEP: Duration = Duration::from_secs(1);
-const FRAME_BYTES: usize = 1 << 20;
+/// Two frames fit into the channel, so the worker executes one while the next is written.
+const FRAME_BYTES: usize = LARGE_RING_BYTES as usize / 2;
 /// A connection's id has the gateway's number above this bit.
 const ID_BITS: u32 = 48;
 
