@@ -1,17 +1,20 @@
-//! Predicted results for the scripts of a round, which would otherwise wait a round trip for each call to another shard.
+//! Predicted results for scripts, which would otherwise wait a round trip for each call to another shard.
 //!
-//! The request that locks a shard also fetches the short strings among the scripts' declared keys. A simple command on such a key gets its result from
-//! that copy, and is deferred. Its shard executes it like any other, and the outbox compares the real result before anything is decided: a wrong
-//! prediction only aborts the round.
+//! A command with a predicted result is deferred. Its shard executes it like any other, and the outbox compares the real result before anything is
+//! decided. After a difference the group is abandoned, and the script runs again without predictions.
+//!
+//! There are two sources. The request that locks a shard for a round also fetches the short strings among the scripts' declared keys, from which
+//! the results of simple commands follow. Other results come from `history.rs`.
 
-use super::Answer;
+use super::history::{Call, History};
+use super::{Answer, Peers};
 use crate::commands::number::parse_int;
 use crate::commands::reply::Sink;
 use crate::commands::table::{Command, Spec, WRITE};
-use crate::commands::Args;
+use crate::commands::{Args, Fail};
 use crate::layout::Kind;
 use crate::owner::collections::IdHasher;
-use crate::owner::Owner;
+use crate::owner::{Owner, Refused};
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
@@ -34,6 +37,13 @@ pub struct Forecast {
     keys: HashMap<u64, Option<Known>, BuildHasherDefault<IdHasher>>,
     /// The shard and hash of each PEEK in the outboxes.
     peeked: Vec<(u16, u64)>,
+    /// The transaction is a round of several units, which run again one by one if it fails.
+    pub is_repeatable: bool,
+    history: History,
+    /// The running script, if it has a history.
+    script: Option<u64>,
+    may_guess: bool,
+    has_guessed: bool,
 }
 
 /// A command's result, and what the key is afterwards if that changes.
@@ -77,8 +87,9 @@ fn predicted(command: Command, args: &Args, known: &Known) -> Option<(Answer, Op
 
 impl Forecast {
     pub fn clear(&mut self) {
+        self.is_repeatable = false;
         if self.keys.capacity() > 0 {
-            *self = Forecast::default();
+            (self.keys, self.peeked) = Default::default();
         }
     }
 }
@@ -135,16 +146,75 @@ impl Owner {
         let key = args.get(1).filter(|_| !self.peers().forecast.keys.is_empty())?;
         let (hash, peers) = (self.hash_key(key), self.peers());
         let shard = peers.shard_of(key);
-        let outbox = &mut peers.outboxes[shard as usize];
-        let known = peers.forecast.keys.get_mut(&hash)?.as_mut().filter(|_| !outbox.is_full())?;
+        let known = peers
+            .forecast
+            .keys
+            .get_mut(&hash)?
+            .as_mut()
+            .filter(|_| !peers.outboxes[shard as usize].is_full())?;
         let (answer, changed) = predicted(spec.command, args, known)?;
         changed.into_iter().for_each(|changed| *known = changed);
-        let writes = spec.flags & WRITE != 0;
+        Some(self.defer_with(answer, shard, spec, args))
+    }
+
+    fn defer_with(&mut self, answer: Answer, shard: u16, spec: &Spec, args: &Args) -> Answer {
+        let (peers, writes) = (self.peers(), spec.flags & WRITE != 0);
+        let outbox = &mut peers.outboxes[shard as usize];
         outbox.add(peers.unit, spec.name, &args[1..], writes);
         answer.write(&mut outbox.predicted);
+        peers.has_deferred = true;
         if writes {
             self.note_write();
         }
-        Some(answer)
+        answer
+    }
+
+    /// Run a command whose keys lie in one other shard, or defer it if a script calls it and its history predicts the result.
+    pub(super) fn call_at(&mut self, shard: u16, spec: &Spec, args: &Args) -> Result<Answer, Fail> {
+        let peers = self.peers();
+        let Some(call) = peers.forecast.script.map(|script| Call::of(script, spec, args)) else {
+            return self.at(shard, args);
+        };
+        let may_guess = peers.forecast.may_guess && !peers.outboxes[shard as usize].is_full();
+        if let Some(answer) = peers.forecast.history.predict(call).filter(|_| may_guess).cloned() {
+            peers.forecast.has_guessed = true;
+            self.forget_forecast(spec, args);
+            return Ok(self.defer_with(answer, shard, spec, args));
+        }
+        let answer = self.at(shard, args);
+        let peers = self.peers();
+        if peers.failed.is_none() {
+            peers.forecast.history.observe(call, answer.as_ref().ok());
+        }
+        answer
+    }
+
+    /// A script with a history begins. `is_repeatable`: its caller runs it again after a wrong guess.
+    #[inline]
+    pub(crate) fn begin_guessing(&mut self, script: u64, is_repeatable: bool) {
+        if let Some(Peers { forecast, .. }) = self.peers.as_deref_mut() {
+            (forecast.script, forecast.may_guess) = (Some(script), is_repeatable || forecast.is_repeatable);
+        }
+    }
+
+    /// It has ended. Returns whether it got results from its history.
+    #[inline]
+    pub(crate) fn end_guessing(&mut self) -> bool {
+        self.peers.as_deref_mut().is_some_and(|Peers { forecast, .. }| {
+            (forecast.script, forecast.may_guess) = (None, false);
+            std::mem::take(&mut forecast.has_guessed)
+        })
+    }
+
+    /// Verify the running script's guesses now, and give it no more.
+    pub(crate) fn confirm_guesses(&mut self) -> Result<(), Refused> {
+        let Some(peers) = self.peers.as_deref_mut() else {
+            return Ok(());
+        };
+        peers.forecast.may_guess = false;
+        match peers.has_predicted() {
+            true => self.hold(std::iter::empty()),
+            false => Ok(()),
+        }
     }
 }

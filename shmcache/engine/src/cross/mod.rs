@@ -11,6 +11,7 @@ mod answer;
 mod asked;
 pub(crate) mod forecast;
 mod gather;
+mod history;
 mod message;
 mod outbox;
 mod parts;
@@ -114,7 +115,7 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
     }
     owner.note_time();
     if let ([shard], false) = (&shards[..], spec.named.is_some()) {
-        return owner.at(*shard, args).map(|answer| answer.write(out));
+        return owner.call_at(*shard, spec, args).map(|answer| answer.write(out));
     }
     use Command::*;
     if matches!(spec.command, Del | Unlink | Exists | Touch | Mget | Mset | Checkstamp) {
@@ -186,6 +187,12 @@ impl Owner {
         self.peers().hold(shards)
     }
 
+    /// Have the open group lock these shards with its first request to any. If it makes none, they stay free.
+    pub fn hold_later(&mut self, shard: u16) {
+        let peers = self.peers();
+        (peers.outboxes[shard as usize].is_due, peers.has_deferred) = (true, true);
+    }
+
     pub fn hold_all(&mut self) -> Result<(), Refused> {
         let shards = self.peers().shards();
         self.hold(0..shards)
@@ -206,7 +213,9 @@ impl Owner {
     /// Have each shard execute its outbox, this one while the others do. `event`: what the changes are called, 0: as the commands say.
     fn flush_outboxes(&mut self, event: u8) -> Result<(), Fail> {
         self.note_time();
-        let reserve = self.granted_reserve();
+        // Predicted commands must not get the reserve of a later one. If that lacks it, the script runs again without predictions.
+        let is_lowered = self.granted_reserve() != Reserve::None && self.peers().has_predicted();
+        let reserve = if is_lowered { Reserve::None } else { self.granted_reserve() };
         let peers = self.peers();
         (peers.reserve, peers.event) = (reserve, event);
         peers.post_due();
@@ -223,14 +232,23 @@ impl Owner {
         if !is_run {
             peers.failed = Some(Refused::GroupTooLarge);
         }
+        let guess = peers.guess.clone().filter(|_| peers.failed.is_none());
+        if let Some(mark) = guess.filter(|mark| self.has_writes() && mark.as_ref().is_none_or(|mark| self.fits(mark))) {
+            // The other shards are writing their records now. After a refusal the commit tries again, and reports it.
+            let _ = self.write_group(mark);
+        }
+        let peers = self.peers();
         let collected = peers.collect();
         (peers.reserve, peers.event) = (Reserve::None, 0);
+        if is_lowered && collected.is_ok() && peers.outboxes.iter().any(|outbox| outbox.lacked_memory()) {
+            return Err((*peers.failed.insert(Refused::Unavailable)).into());
+        }
         Ok(collected?)
     }
 
-    /// Before commands that run at once join the outboxes. Predicted commands must not get their event or their reserve.
+    /// Before commands that run at once join the outboxes. Predicted commands must not get their event.
     fn flush_predicted(&mut self, event: u8) -> Result<(), Refused> {
-        if event == 0 && self.granted_reserve() == Reserve::None {
+        if event == 0 || !self.peers().has_predicted() {
             return Ok(());
         }
         self.hold(std::iter::empty())
@@ -283,6 +301,13 @@ impl Owner {
     /// Commit the open group in all shards that it holds.
     pub(crate) fn commit_with_others(&mut self) -> Result<(), Refused> {
         let peers = self.peers();
+        peers.outboxes.iter_mut().for_each(|outbox| outbox.is_due = outbox.bytes() > 0);
+        if peers.failed.is_none() && peers.has_predicted() {
+            self.prepare_with_flush();
+            // A failure stays in `failed`.
+            let _ = self.flush_outboxes(0);
+        }
+        let peers = self.peers();
         if let Some(refused) = peers.failed.or_else(|| peers.confirm_reads().err()) {
             self.abandon_group();
             return Err(refused);
@@ -294,7 +319,7 @@ impl Owner {
         }
         pass(FailPoint::OthersAsked);
         let (guess, are_prepared) = (peers.guess.take(), peers.are_prepared());
-        let mark = match guess.filter(|mark| are_prepared && mark.as_ref().is_none_or(|mark| self.fits(mark))) {
+        let mark = match guess.filter(|mark| are_prepared && (self.is_written() || mark.as_ref().is_none_or(|mark| self.fits(mark)))) {
             Some(mark) => mark,
             None => {
                 let mark = self.mark_for(&written);

@@ -1,5 +1,6 @@
 //! The commands that a transaction has yet to send to one shard, as a batch, and that shard's latest results.
 
+use crate::commands::batch::error_code;
 use crate::commands::decode::Decoder;
 use crate::commands::reply::Sink;
 use crate::commands::Args;
@@ -114,6 +115,15 @@ impl Outbox {
         }
         let start = std::mem::replace(&mut self.read, decoder.at);
         Some(&self.results[start..self.read])
+    }
+
+    /// Whether an unread result is a refusal for memory.
+    pub fn lacked_memory(&self) -> bool {
+        let mut decoder = Decoder {
+            data: &self.results,
+            at: self.read,
+        };
+        std::iter::from_fn(|| decoder.value().ok()).any(|result| matches!(error_code(result), Some("OOM" | "NOSPACE")))
     }
 
     /// The transaction has ended.

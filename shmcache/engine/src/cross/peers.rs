@@ -69,6 +69,8 @@ pub struct Peers {
     pub(super) forecast: Forecast,
     /// The number of the running unit in its round, from 1; 0 outside of rounds.
     pub(super) unit: u32,
+    /// The transaction has deferred a command or a lock.
+    pub(super) has_deferred: bool,
     /// Ascending.
     posted: Vec<Posted>,
     /// For the next requests, as in `Message`.
@@ -106,6 +108,7 @@ impl Peers {
             outboxes: (0..shards).map(|_| Outbox::new(size_of::<u64>() + shards * size_of::<u16>())).collect(),
             forecast: Forecast::default(),
             unit: 0,
+            has_deferred: false,
             posted: Vec::new(),
             reserve: Reserve::None,
             event: 0,
@@ -138,7 +141,12 @@ impl Peers {
 
     /// Whether a transaction is under way.
     pub fn holds(&self) -> bool {
-        !self.held.is_empty() || self.failed.is_some() || self.unit != 0
+        !self.held.is_empty() || self.failed.is_some() || self.unit != 0 || self.has_deferred
+    }
+
+    /// Whether commands with predicted results are yet to be sent.
+    pub fn has_predicted(&self) -> bool {
+        self.has_deferred && self.outboxes.iter().any(|outbox| !outbox.predicted.is_empty())
     }
 
     pub fn holds_any(&self) -> bool {
@@ -507,7 +515,7 @@ impl Peers {
 
     /// End the transaction: give all that is held back as it was.
     pub fn drop_all(&mut self) {
-        (self.failed, self.guess, self.unit) = (None, None, 0);
+        (self.failed, self.guess, self.unit, self.has_deferred) = (None, None, 0, false);
         self.outboxes.iter_mut().for_each(Outbox::reset);
         self.forecast.clear();
         for held in std::mem::take(&mut self.held) {

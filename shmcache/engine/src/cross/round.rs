@@ -291,6 +291,7 @@ impl Owner {
                 .iter()
                 .for_each(|&shard| peers.outboxes[shard as usize].is_due = true);
             peers.outboxes.iter_mut().for_each(|outbox| outbox.is_due |= round.locks_all);
+            peers.forecast.is_repeatable = round.units.len() > 1;
         }
         round.must_flush = round.is_remote;
         if round.units.len() > 1 {

@@ -6,6 +6,7 @@
 
 use super::admission::GroupAdmission;
 use super::overlay::{Overlay, Pending};
+use super::prepared::Written;
 use super::{Owner, Refused};
 use crate::databases;
 use crate::failpoint::{pass, FailPoint};
@@ -42,6 +43,8 @@ pub struct Group {
     listed: Vec<usize>,
     /// If it is a part of a transaction over several shards.
     pub(super) mark: Option<Mark>,
+    /// Its records lie behind the log's head (`prepared.rs`).
+    pub(super) written: Option<Written>,
     pub(super) admission: GroupAdmission,
     /// By database: the keys that it adds, less those that it deletes. Kept from the first DBSIZE on.
     added: Option<Box<[i64; databases::COUNT as usize]>>,
@@ -386,6 +389,7 @@ impl Owner {
     pub fn abandon_group(&mut self) {
         self.end_script_effects(false);
         self.drop_others();
+        self.unwrite_group();
         let Some(Group { overlay, .. }) = self.group.take() else { return };
         overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
         overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
@@ -427,17 +431,16 @@ impl Owner {
 
     /// See that nothing can refuse the open group's commit any more; else it is abandoned.
     pub(super) fn check_group(&mut self) -> Result<(), Refused> {
-        // The group stays open meanwhile, so that making room does not evict what it is about to change.
-        let pending = self.group.as_ref().map_or(0, |group| group.overlay.writes.len());
-        if pending == 0 {
-            // Reads need no memory.
-            return Ok(());
+        self.reserve_for_group().inspect_err(|_| self.abandon_group())
+    }
+
+    pub(super) fn reserve_for_group(&mut self) -> Result<(), Refused> {
+        self.unwrite_group();
+        // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
+        match self.group.as_ref().map_or(0, |group| group.overlay.writes.len()) {
+            0 => Ok(()),
+            pending => self.reserve(pending, Owner::group_bytes),
         }
-        let checked = self.reserve(pending, Owner::group_bytes);
-        if checked.is_err() {
-            self.abandon_group();
-        }
-        checked
     }
 
     /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.

@@ -34,9 +34,14 @@ use std::os::fd::BorrowedFd;
 pub struct Prepared {
     token: u64,
     intents: Intents,
-    /// The log's end once it is committed.
+}
+
+/// The records of an open group that lie behind the log's head.
+#[derive(Clone, Copy)]
+pub struct Written {
+    /// The log's end once they are committed.
     end: u64,
-    /// The log's last sequence number before it.
+    /// The log's last sequence number before them.
     seq: u64,
 }
 
@@ -48,25 +53,13 @@ impl Owner {
 
     /// Make the open group one that can be committed whatever happens; also once more. If that is refused, nothing of it is done.
     pub fn prepare_group(&mut self, token: u64, decider: u64, mark: Option<Mark>) -> Result<(), Refused> {
-        if let Some(before) = self.prepared.take() {
+        if self.prepared.take().is_some() {
             // Once more, with another mark.
             self.map.publish(header::PREPARED_TOKEN, 0);
-            self.log.seq = before.seq;
-        }
-        if let Some(group) = &mut self.group {
-            group.mark.clone_from(&mark);
         }
         self.check_admitted()?;
-        self.check_group()?;
-        if mark.as_ref().is_some_and(|mark| mark.stamp <= self.last_stamp) {
-            // To make room took more deletions than there are stamps for.
-            self.abandon_group();
-            return Err(Refused::Unavailable);
-        }
-        let (head, seq) = (self.log.head(), self.log.seq);
-        let mut group = self.group.take().unwrap_or_default();
-        let end = if self.stage_group(&mut group) { self.log.write() } else { head };
-        let intents = self.group.insert(group).intents();
+        let end = self.write_group(mark).inspect_err(|_| self.abandon_group())?;
+        let (head, intents) = (self.log.head(), self.group.get_or_insert_default().intents());
         pass(FailPoint::PreparedWritten);
         if decider != self.map.load(header::SHARD) {
             // Before the decider decides: who sees its part must not find the state before it here.
@@ -76,9 +69,42 @@ impl Owner {
         self.map.store(header::PREPARED_FROM, head);
         self.map.store(header::PREPARED_TO, end);
         self.map.publish(header::PREPARED_TOKEN, token);
-        self.prepared = Some(Prepared { token, intents, end, seq });
+        self.prepared = Some(Prepared { token, intents });
         pass(FailPoint::GroupPrepared);
         Ok(())
+    }
+
+    /// Write the open group's records behind the log's head, unless they are there with this mark. Returns their end. The group must get no
+    /// further writes.
+    pub(crate) fn write_group(&mut self, mark: Option<Mark>) -> Result<u64, Refused> {
+        let group = self.group.get_or_insert_default();
+        if let Some(written) = group.written.filter(|_| group.mark == mark) {
+            return Ok(written.end);
+        }
+        let stamp = mark.as_ref().map(|mark| mark.stamp);
+        group.mark = mark;
+        self.reserve_for_group()?;
+        if stamp.is_some_and(|stamp| stamp <= self.last_stamp) {
+            // To make room took more deletions than there are stamps for.
+            return Err(Refused::Unavailable);
+        }
+        let (mut group, seq) = (self.group.take().unwrap_or_default(), self.log.seq);
+        let end = if self.stage_group(&mut group) { self.log.write() } else { self.log.head() };
+        self.group.insert(group).written = Some(Written { end, seq });
+        Ok(end)
+    }
+
+    /// Whether the open group's records lie behind the log's head.
+    pub(crate) fn is_written(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| group.written.is_some())
+    }
+
+    /// Forget the records that `write_group` has written.
+    #[inline]
+    pub(super) fn unwrite_group(&mut self) {
+        if let Some(written) = self.group.as_mut().and_then(|group| group.written.take()) {
+            self.log.seq = written.seq;
+        }
     }
 
     /// As the decider, say that nothing is decided of this transaction yet. To be done before any other shard prepares its part: its worker may be killed, and the
@@ -111,14 +137,14 @@ impl Owner {
             pass(FailPoint::DecisionNoted);
         }
         let group = self.group.take().unwrap_or_default();
-        let has_records = prepared.end != self.log.head();
-        if has_records {
-            self.log.publish(prepared.end);
+        let end = group.written.map(|written| written.end).filter(|&end| end != self.log.head());
+        if let Some(end) = end {
+            self.log.publish(end);
             pass(FailPoint::PreparedPublished);
         }
         self.map.publish(header::PREPARED_TOKEN, 0);
         tell(self);
-        if has_records {
+        if end.is_some() {
             self.link_all(&group.listed());
             self.applied();
         }
@@ -128,9 +154,10 @@ impl Owner {
 
     /// Forget the prepared group.
     pub fn abandon_prepared(&mut self) {
-        let Some(prepared) = self.prepared.take() else { return };
+        if self.prepared.take().is_none() {
+            return;
+        }
         self.map.publish(header::PREPARED_TOKEN, 0);
-        self.log.seq = prepared.seq;
         self.abandon_group();
         self.set_intents(Intents::default());
     }

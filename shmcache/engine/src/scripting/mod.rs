@@ -173,6 +173,14 @@ pub struct Request<'a> {
     pub was_stopped: bool,
 }
 
+/// One run of a script.
+#[derive(Clone, Copy)]
+struct Attempt {
+    now: Instant,
+    /// It runs again if a result that it got from `cross/history.rs` was wrong.
+    may_guess: bool,
+}
+
 impl Scripts {
     pub fn new(settings: Settings) -> Scripts {
         // A marker of the previous worker describes no running script.
@@ -264,7 +272,7 @@ impl Scripts {
         owner: &mut Owner,
         latencies: &mut Latencies,
         request: &Request,
-        now: Instant,
+        attempt: Attempt,
         told: Option<&mut Told>,
         out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
@@ -314,7 +322,13 @@ impl Scripts {
             return Ok(keyspaces::run(&mut session, args, out)?);
         };
         (session.owner.in_script, session.owner.admission.script_allows_oom) = (true, flags.map(|flags| flags.allow_oom));
-        let result = self.runtime.run(&program, &mut session, now, out);
+        // A function could keep a wrong guess in its library's variables.
+        if !program.is_function {
+            session
+                .owner
+                .begin_guessing(xxhash_rust::xxh3::xxh3_64(program.name.as_bytes()), attempt.may_guess);
+        }
+        let result = self.runtime.run(&program, &mut session, attempt.now, out);
         (owner.in_script, owner.admission.script_allows_oom) = (false, None);
         result
     }
@@ -339,8 +353,9 @@ impl Owner {
             self.set_time();
         }
         let begun = if is_inside { Instant::now() } else { self.time() };
-        let mut told = None;
-        for locks_all in [false, true] {
+        let mut told;
+        let (mut locks_all, mut may_guess, mut now) = (false, has_own_group, begun);
+        loop {
             told = requester.is_told.then(Told::default);
             let mut result = if has_own_group {
                 self.open_for_script(args, locks_all)
@@ -349,17 +364,12 @@ impl Owner {
             };
             result = result.and_then(|()| {
                 let mut scripts = self.scripts.take().ok_or(Fail::err("scripts run only in a worker"))?;
-                let result = scripts.execute(
-                    self,
-                    latencies,
-                    request,
-                    if locks_all { Instant::now() } else { begun },
-                    told.as_mut(),
-                    out,
-                );
+                let attempt = Attempt { now, may_guess };
+                let result = scripts.execute(self, latencies, request, attempt, told.as_mut(), out);
                 self.scripts = Some(scripts);
                 result
             });
+            let has_guessed = self.end_guessing();
             if let Err(Failure::Abort(_) | Failure::Stopped) = result {
                 self.abandon_group();
             } else if has_own_group {
@@ -368,19 +378,25 @@ impl Owner {
                     .map_err(|refused| Failure::Abort(refused.into()))
                     .and(result);
             }
-            let fail = match result {
+            let (fail, is_aborted) = match result {
                 Ok(()) => break,
-                Err(Failure::Error(fail) | Failure::Abort(fail)) => fail,
+                Err(Failure::Error(fail)) => (fail, false),
+                Err(Failure::Abort(fail)) => (fail, has_own_group),
                 Err(Failure::Stopped) => {
                     request.was_stopped = true;
-                    runtime::Interrupted::Stopped.into()
+                    (runtime::Interrupted::Stopped.into(), false)
                 }
             };
             out.truncate(start);
-            if !has_own_group || locks_all || fail.code != WIDER || self.own_shard() != 0 {
+            if has_own_group && !locks_all && fail.code == WIDER && self.own_shard() == 0 {
+                locks_all = true;
+            } else if is_aborted && has_guessed {
+                may_guess = false;
+            } else {
                 out.error(fail.code, &fail.message);
                 break;
             }
+            now = Instant::now();
         }
         let (ended, code) = (Instant::now(), error_code(&out[start..]));
         if is_counted || code.is_some_and(is_retried) {
@@ -408,23 +424,16 @@ impl Owner {
 
     fn open_for_script(&mut self, args: &Args, locks_all: bool) -> Result<(), Failure> {
         self.open_group();
-        let own = self.own_shard();
-        let locked = if locks_all {
-            self.hold_all()
-        } else {
-            let mut shards: Vec<u16> = script_keys(args)
-                .map(|at| self.shard_of(args[at]))
-                .filter(|&shard| shard != own)
-                .collect();
-            shards.sort_unstable();
-            shards.dedup();
-            if shards.is_empty() {
-                Ok(())
-            } else {
-                self.hold(shards.into_iter())
+        if locks_all {
+            return self.hold_all().map_err(|refused| Failure::Abort(refused.into()));
+        }
+        for at in script_keys(args) {
+            let shard = self.shard_of(args[at]);
+            if shard != self.own_shard() {
+                self.hold_later(shard);
             }
-        };
-        locked.map_err(|refused| Failure::Abort(refused.into()))
+        }
+        Ok(())
     }
 
     /// Settles what scripts did outside the shard, when their group is committed or abandoned.

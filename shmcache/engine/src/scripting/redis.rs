@@ -199,6 +199,8 @@ fn log(lua: &Lua) -> i32 {
         lua.fail("Invalid debug level.");
     }
     lua.check_time();
+    // A log line cannot be taken back.
+    lua.confirm_guesses();
     let parts = (2..=lua.top())
         .filter_map(|at| lua.text(at))
         .flat_map(|part| b" ".iter().chain(part));

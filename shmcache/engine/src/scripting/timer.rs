@@ -1,6 +1,6 @@
 //! The time limit of a script, and the marker files for BUSY and SCRIPT KILL (`server/common/running_script.py`).
 
-use super::limits::{GRACE, NOTICE};
+use super::limits::{GRACE, GUESSING_TIME, NOTICE};
 use super::lua::{set_alarm, Lua};
 use super::Settings;
 use crate::clock::monotonic_us;
@@ -75,6 +75,9 @@ impl Timer {
     /// Stops the script if its time is over or a client has asked for that.
     fn check(&self, lua: &Lua, now: Instant) -> Duration {
         let elapsed = now - self.begun.get();
+        if !self.is_stopped.get() && elapsed >= GUESSING_TIME.min(self.limit) {
+            lua.confirm_guesses();
+        }
         if self.is_stopped.get() || elapsed >= self.limit {
             lua.stop();
         }
@@ -130,6 +133,17 @@ impl Lua {
         timer.set_pace(self, 1);
         self.push("the script was stopped");
         self.throw()
+    }
+
+    /// Stops the script if a predicted result that it has got was wrong.
+    pub fn confirm_guesses(&self) {
+        let is_aborted = self.with_session(|session| {
+            let confirmed = session.owner.confirm_guesses();
+            confirmed.map_err(|refused| session.abort = Some(refused.into())).is_err()
+        });
+        if is_aborted == Some(true) {
+            self.stop();
+        }
     }
 
     pub fn check_time(&self) {
