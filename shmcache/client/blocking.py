@@ -98,7 +98,8 @@ class Client(ClientCore):
 
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Any:
         try:
-            return self._call(args, self.timeout if timeout is None else timeout)
+            call = self._call  # CPython is slow at a method call on an instance attribute.
+            return call(args, self.timeout if timeout is None else timeout)
         except Detour as detour:
             sent = detour.args
         # Behind the block, so that an error does not name the detour as its context.

@@ -116,7 +116,7 @@ fn put_caller(out: &mut Vec<u8>, caller: &Bound<PyDict>) -> PyResult<()> {
     Ok(())
 }
 
-#[inline]
+#[inline(always)]
 fn kind_of(args: &Bound<PyTuple>) -> PyResult<Kind> {
     match args.get_borrowed_item(0)?.cast_exact::<PyString>() {
         Ok(name) => name.to_str().ok().and_then(Kind::of).map_or_else(detour, Ok),
@@ -145,7 +145,7 @@ impl Flight {
 
 impl PyDispatcher {
     /// Packs a command. Returns its reach, and its slot if it has one key. `is_raw`: it may end with a caller map.
-    #[inline]
+    #[inline(always)]
     fn pack(&self, out: &mut Vec<u8>, kind: Kind, args: &Bound<PyTuple>, is_raw: bool) -> PyResult<(Reach, Option<u16>)> {
         out.array(args.len());
         out.status(args.get_borrowed_item(0)?.cast_exact::<PyString>()?.to_str()?);
@@ -180,7 +180,7 @@ impl PyDispatcher {
     }
 
     /// A flight with an idle line to the frame's worker, if there is one.
-    #[inline]
+    #[inline(always)]
     fn flight(&self, frame: Frame, slot: Option<u16>) -> Option<Flight> {
         let (pool, _) = self.instance.ways[frame.shard as usize].as_ref()?;
         Some(Flight {
@@ -197,7 +197,7 @@ impl PyDispatcher {
         way.as_ref().expect("a flight has its line from a way")
     }
 
-    #[inline]
+    #[inline(always)]
     fn send(&self, py: Python, flight: &mut Flight, epoch: u32, until_us: u64, payload: &[u8]) {
         let request = Request {
             flags: flight.frame.flags,
@@ -214,7 +214,7 @@ impl PyDispatcher {
 
     /// Waits until all flights have their replies, one line has ended, or `WAIT` is over. A flight that is parked at its worker
     /// `sleeps` that long instead. An event loop only spins. Raises what a signal handler raises.
-    #[inline]
+    #[inline(always)]
     fn wait(&self, py: Python, flights: &mut [Flight], sleeps: Option<Duration>) -> PyResult<()> {
         let mut began = None;
         for flight in flights.iter_mut() {
@@ -243,7 +243,7 @@ impl PyDispatcher {
     }
 
     /// Returns the lines to their pools. Their next users drop replies that are still due.
-    #[inline]
+    #[inline(always)]
     fn release(&self, py: Python, flights: &mut [Flight]) {
         for flight in flights {
             let is_reusable = |line: &Py<PyLine>| self.instance.in_loop || flight.asked.is_none() || line.borrow(py).line.is_pushed();

@@ -16,6 +16,7 @@ use crate::reader::digest::SlotEntry;
 use crate::reader::moment::{Moment, CHANGES};
 use crate::reader::{Glimpse, ShardReader, Unread};
 use crate::slots::slot_of;
+use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 
@@ -107,10 +108,11 @@ impl PyReader {
                     map.read(glimpse.offset.0 + glimpse.meta.value_at(), buffer);
                     Ok(())
                 });
-                (glimpse.meta.kind_code(), bytes)
+                // A `PyResult` is too large to pass through the lookup in registers.
+                (glimpse.meta.kind_code(), bytes.ok())
             });
             match bytes.map_err(errors::unread)? {
-                Some((kind, bytes)) => Some((kind, bytes?.into_any())),
+                Some((kind, bytes)) => Some((kind, bytes.ok_or_else(|| PyMemoryError::new_err(()))?.into_any())),
                 None => None,
             }
         };

@@ -40,7 +40,7 @@ pub struct Request {
     pub ahead_us: i64,
 }
 
-#[inline]
+#[inline(always)]
 pub fn ask(line: &mut Link, request: &Request, payload: &[u8]) -> Result<Asked, Gone> {
     let number = NUMBERS.fetch_add(1, Relaxed);
     let mut header: Header = [0; size_of::<Header>()];

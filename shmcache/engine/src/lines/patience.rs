@@ -10,33 +10,39 @@ use std::sync::OnceLock;
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
-const SPIN: Duration = Duration::from_micros(80);
-const SPIN_MIN: Duration = Duration::from_micros(20);
-/// So many times what it took of late: what comes late is still caught, and little is lost when nothing comes any more.
+// Times are nanoseconds, which keeps a `Spin` small and its arithmetic cheap.
+const SPIN: u32 = 80_000;
+const SPIN_MIN: u32 = 20_000;
+/// A spin lasts so many times as long as answers took lately.
 const MARGIN: u32 = 8;
 const PROBE_EVERY: u32 = 64;
-/// Looks between two looks at the clock.
+/// Polls between two clock readings.
 const LOOKS: u32 = 16;
 /// A spin yields after this time, or at once if the last one shared its core.
-const YIELD_AFTER: Duration = Duration::from_micros(8);
+const YIELD_AFTER: u32 = 8_000;
 /// A yield of this length has run another process. One that outlasts `SPIN` was no better than a sleep.
-const YIELD_SWITCHED: Duration = Duration::from_nanos(2500);
+const YIELD_SWITCHED: u32 = 2_500;
 /// A yield of this length has given a whole time slice away.
-const YIELD_SLICE: Duration = Duration::from_micros(700);
-/// The waits without yields after a long one. Only lost time slices make them grow.
+const YIELD_SLICE: u32 = 700_000;
+/// The waits without yields after a long one. Each lost time slice quadruples them; about 350 useful yields undo that.
 const SUSPENSION_MIN: u32 = 16;
 const SUSPENSION_MAX: u32 = 8192;
+const SUSPENSION_DECAY: u32 = 256;
 
-/// How many cores this process had when it began to talk; that it keeps to one of them since changes nothing.
+/// How many cores this process had at its first wait. Pinning it later changes nothing.
 fn cores() -> usize {
     static CORES: OnceLock<usize> = OnceLock::new();
     *CORES.get_or_init(|| available_parallelism().map_or(usize::MAX, usize::from))
 }
 
+fn nanoseconds(time: Duration) -> u32 {
+    time.as_nanos().try_into().unwrap_or(u32::MAX)
+}
+
 pub struct Patience {
-    /// What it is at full length: nothing with one core.
-    full: Duration,
-    time: Duration,
+    /// The longest spin: zero with one core.
+    full: u32,
+    time: u32,
     waits: u32,
     shares_core: bool,
     /// The waits that are left without yields, and the length of the next such suspension.
@@ -46,26 +52,26 @@ pub struct Patience {
 
 impl Default for Patience {
     fn default() -> Patience {
-        Patience::of(if cores() > 1 { SPIN } else { Duration::ZERO })
+        Patience::of(if cores() > 1 { SPIN } else { 0 })
     }
 }
 
 /// One wait.
 #[derive(Default)]
 pub struct Spin {
-    /// When somebody had looked in vain: until then nobody needs a clock.
+    /// The time of the first poll in vain.
     began: Option<Instant>,
-    /// How long it had lasted when the clock was looked at last.
-    lasted: Duration,
-    time: Duration,
+    /// As of the last clock reading.
+    lasted: u32,
+    time: u32,
     looks: u32,
-    /// None: it does not yield.
-    yields_after: Option<Duration>,
-    longest_yield: Duration,
+    /// `u32::MAX`: never.
+    yields_after: u32,
+    longest_yield: u32,
 }
 
 impl Patience {
-    fn of(full: Duration) -> Patience {
+    fn of(full: u32) -> Patience {
         Patience {
             full,
             time: full,
@@ -79,51 +85,53 @@ impl Patience {
     #[inline]
     pub fn begin(&mut self) -> Spin {
         self.waits = self.waits.wrapping_add(1);
-        if self.waits.is_multiple_of(PROBE_EVERY) {
+        if self.waits.is_multiple_of(PROBE_EVERY) || self.suspended == 1 {
             self.time = self.full;
         }
+        self.suspended = self.suspended.saturating_sub(1);
         Spin {
             time: self.time,
-            yields_after: (self.suspended == 0).then_some(if self.shares_core { Duration::ZERO } else { YIELD_AFTER }),
+            yields_after: match self.suspended {
+                0 if self.shares_core => 0,
+                0 => YIELD_AFTER,
+                _ => u32::MAX,
+            },
             ..Spin::default()
         }
     }
 
-    /// `came`: what was waited for is there.
+    /// `came`: the answer is there.
     #[inline]
     pub fn end(&mut self, spin: &Spin, came: bool) {
-        // Where nobody looked a second time nothing was learned.
+        // An answer at the first poll says nothing about waiting.
         if spin.began.is_none() {
             return;
         }
         self.review_yields(spin.longest_yield);
         self.time = if came {
-            let enough = (spin.lasted * MARGIN).clamp(SPIN_MIN, self.full);
+            let enough = spin.lasted.saturating_mul(MARGIN).clamp(SPIN_MIN, self.full);
             enough.max((self.time * 7 + enough) / 8)
         } else if self.time <= SPIN_MIN {
-            Duration::ZERO
+            0
         } else {
             self.time / 2
         };
     }
 
     #[inline]
-    fn review_yields(&mut self, longest: Duration) {
+    fn review_yields(&mut self, longest: u32) {
         self.shares_core = longest >= YIELD_SWITCHED;
-        if longest >= YIELD_SLICE {
-            (self.suspended, self.suspension) = (self.suspension, (self.suspension * 4).min(SUSPENSION_MAX));
-        } else if longest >= SPIN {
-            self.suspended = SUSPENSION_MIN;
-        } else if self.shares_core {
-            self.suspension = (self.suspension - self.suspension.div_ceil(16)).max(SUSPENSION_MIN);
-        } else {
-            self.suspended = self.suspended.saturating_sub(1);
+        match longest {
+            YIELD_SLICE.. => (self.suspended, self.suspension) = (self.suspension, (self.suspension * 4).min(SUSPENSION_MAX)),
+            SPIN.. => self.suspended = SUSPENSION_MIN,
+            YIELD_SWITCHED.. => self.suspension = (self.suspension - self.suspension.div_ceil(SUSPENSION_DECAY)).max(SUSPENSION_MIN),
+            _ => {}
         }
     }
 }
 
 impl Spin {
-    /// When it began, if anybody has looked in vain since.
+    /// The time of the first poll in vain, if there was one.
     #[inline]
     pub fn waited_from(&self) -> Option<Instant> {
         self.began
@@ -134,19 +142,19 @@ impl Spin {
         self.looks
     }
 
-    /// Whether to look once more.
+    /// Whether to poll once more.
     #[inline(always)]
     pub fn lasts(&mut self) -> bool {
-        if self.time.is_zero() {
+        if self.time == 0 {
             return false;
         }
         let began = *self.began.get_or_insert_with(Instant::now);
         self.looks += 1;
         std::hint::spin_loop();
-        if self.yields_after.is_some_and(|after| self.lasted >= after) {
+        if self.lasted >= self.yields_after {
             self.give_way(began);
         } else if self.looks.is_multiple_of(LOOKS) {
-            self.lasted = began.elapsed();
+            self.lasted = nanoseconds(began.elapsed()).min(u32::MAX - 1);
         }
         self.lasted < self.time
     }
@@ -156,7 +164,8 @@ impl Spin {
         let before = Instant::now();
         std::thread::yield_now();
         let after = Instant::now();
-        (self.lasted, self.longest_yield) = (after - began, self.longest_yield.max(after - before));
+        self.lasted = nanoseconds(after - began);
+        self.longest_yield = self.longest_yield.max(nanoseconds(after - before));
         self.looks += LOOKS;
     }
 }
@@ -167,13 +176,17 @@ mod tests {
 
     #[test]
     fn it_is_lost_where_nothing_comes_and_found_again_where_something_does() {
-        let mut patience = Patience::of(SPIN);
+        // Yields would make the result depend on the host's load.
+        let mut patience = Patience {
+            suspended: u32::MAX,
+            ..Patience::of(SPIN)
+        };
         for _ in 0..8 {
             let mut spin = patience.begin();
             while spin.lasts() {}
             patience.end(&spin, false);
         }
-        assert_eq!(patience.time, Duration::ZERO);
+        assert_eq!(patience.time, 0);
         assert!(!patience.begin().lasts());
         for _ in 0..PROBE_EVERY + 100 {
             let mut spin = patience.begin();
@@ -189,10 +202,10 @@ mod tests {
     #[test]
     fn beside_a_busy_process_few_waits_yield() {
         let mut patience = Patience::of(SPIN);
-        let mut yielding = |waits: usize, took: Duration| {
+        let mut yielding = |waits: usize, took: u32| {
             let yields = |_: &usize| {
-                let yields = patience.begin().yields_after.is_some();
-                patience.review_yields(if yields { took } else { Duration::ZERO });
+                let yields = patience.begin().yields_after != u32::MAX;
+                patience.review_yields(if yields { took } else { 0 });
                 yields
             };
             (0..waits).filter(yields).count()
@@ -200,6 +213,6 @@ mod tests {
         assert!(yielding(100_000, YIELD_SLICE) < 20);
         yielding(SUSPENSION_MAX as usize, YIELD_SWITCHED);
         assert_eq!(yielding(1000, YIELD_SWITCHED), 1000);
-        assert_eq!(yielding(1700, SPIN), 100);
+        assert_eq!(yielding(1600, SPIN), 100);
     }
 }
