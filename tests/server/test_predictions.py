@@ -97,14 +97,41 @@ def test_a_wrong_prediction_is_not_logged(instance, cache):
 
 
 def test_a_function_keeps_no_wrong_prediction(cache):
-    cache.function_load(f"""#!lua name=seen
+    cache.function_load("""#!lua name=seen
         local seen = ''
-        redis.register_function('see', function() seen = seen .. redis.call('GET', '{A}') return seen end)""")
-    cache.set(A, "a")
-    for _ in range(RUNS):
-        cache.fcall("see", 1, B)
-    cache.set(A, "b")
-    assert cache.fcall("see", 1, B) == b"a" * RUNS + b"b"
+        redis.register_function('see', function(keys)
+            seen = seen .. redis.call('GET', keys[1])
+            seen = seen .. redis.call('HGET', keys[2], 'f')
+            return seen
+        end)""")
+    commands = [("EVAL", fresh("redis.call('SET', KEYS[1], redis.call('HGET', KEYS[2], 'f'))"), 2, B, A)]
+    commands.append(("FCALL", "see", 2, B, A))
+    cache.hset(A, "f", "a")
+    for command in commands * RUNS:
+        cache.execute_command(*command)
+    cache.hset(A, "f", "b")
+    assert together(cache, commands, False)[1] == b"aa" * RUNS + b"bb"
+
+
+@pytest.mark.parametrize("key", [B + "filled", C])
+def test_a_fill_is_not_lost_to_a_wrong_prediction(cache, key):
+    script = fresh(
+        f"redis.call('FILL', '{key}', ARGV[1], 'loaded') return redis.call('SADD', '{A}', ARGV[2])"
+    )
+    for member in [*range(RUNS), 0]:
+        cache.delete(key)
+        cache.eval(script, 1, B, cache.execute_command("LEASE", key, "holder", 5000)[1], member)
+        assert cache.get(key) == b"loaded"
+
+
+def test_no_lease_is_taken_on_a_wrong_prediction(cache):
+    script = fresh(
+        f"if not redis.call('GET', '{A}') and ARGV[1] then redis.call('LEASE', KEYS[1], 'ghost', 5000) end"
+    )
+    train(cache, script)
+    cache.set(A, 1)
+    cache.eval(script, 1, B, "lease")
+    assert cache.execute_command("LEASE", B, "holder", 5000)[0] != "BUSY"
 
 
 def test_predicted_writes_get_the_memory_that_real_ones_get(cache):

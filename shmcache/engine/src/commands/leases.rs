@@ -23,6 +23,12 @@ pub const MAX_FAILURE_BYTES: usize = 1024;
 pub const MAX_DETAIL_BYTES: usize = 16 << 10;
 const ANY: RangeInclusive<u64> = 0..=i64::MAX as u64;
 
+/// An abandoned group does not undo these commands.
+#[inline]
+pub fn changes_leases(spec: &Spec) -> bool {
+    matches!(spec.command, Command::Lease | Command::Fill | Command::Leave | Command::Unlease)
+}
+
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     owner.leases.expire();
     let key = args[1];

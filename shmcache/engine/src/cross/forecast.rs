@@ -37,7 +37,7 @@ pub struct Forecast {
     keys: HashMap<u64, Option<Known>, BuildHasherDefault<IdHasher>>,
     /// The shard and hash of each PEEK in the outboxes.
     peeked: Vec<(u16, u64)>,
-    /// The transaction is a round of several units, which run again one by one if it fails.
+    /// The transaction is a round of several units, which run again one by one if it fails, and none of them is a function.
     pub is_repeatable: bool,
     history: History,
     /// The running script, if it has a history.
@@ -206,13 +206,14 @@ impl Owner {
         })
     }
 
-    /// Verify the running script's guesses now, and give it no more.
+    /// The running script is about to do something that an abort would not undo. Lock its shards and verify the guesses now, and make no more
+    /// in this transaction.
     pub(crate) fn confirm_guesses(&mut self) -> Result<(), Refused> {
         let Some(peers) = self.peers.as_deref_mut() else {
             return Ok(());
         };
-        peers.forecast.may_guess = false;
-        match peers.has_predicted() {
+        (peers.forecast.may_guess, peers.forecast.is_repeatable) = (false, false);
+        match peers.has_deferred {
             true => self.hold(std::iter::empty()),
             false => Ok(()),
         }

@@ -6,6 +6,7 @@
 use super::split::{is_one_shard, is_separable};
 use super::{failure_in, WIDER};
 use crate::commands::batch::{error_code, is_check, Job, Unit, FLAG_READ_ONLY, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use crate::commands::leases::changes_leases;
 use crate::commands::reply::Sink;
 use crate::commands::table::{self, Command, Spec, ALL_SHARDS, WRITE};
 use crate::commands::timing::Watch;
@@ -55,6 +56,8 @@ pub(crate) struct Round {
     /// The shard of each key.
     key_shards: Vec<u16>,
     locks_all: bool,
+    /// It may have an FCALL, which must not see a guessed result (`history.rs`).
+    has_function: bool,
     /// Whether it is known to need other shards.
     is_remote: bool,
     /// Shards are yet to be locked or prepared, or steps are deferred.
@@ -132,7 +135,8 @@ impl Round {
     /// Note the shards of a command's keys. Returns its row, if the engine's table has one, and whether it may write.
     fn add_keys(&mut self, owner: &Owner, args: &Args, in_transaction: bool, needs: &mut Needs) -> (Option<&'static Spec>, bool) {
         use Command::*;
-        if is_script(args[0]) {
+        if let Some(entry) = Entry::of(args[0]).filter(|entry| entry.runs_script()) {
+            self.has_function |= entry.is_function();
             self.key_shards
                 .extend(args[script_keys(args)].iter().map(|key| owner.shard_of(key)));
             return (None, true);
@@ -149,10 +153,7 @@ impl Round {
             self.locks_all |= in_transaction;
             self.is_remote |= in_transaction && owner.has_peers();
         }
-        needs.runs_alone |= matches!(
-            spec.command,
-            Lease | Fill | Leave | Unlease | Append | Setrange | Setbit | Bitfield
-        );
+        needs.runs_alone |= changes_leases(spec) || matches!(spec.command, Append | Setrange | Setbit | Bitfield);
         (Some(spec), spec.flags & WRITE != 0)
     }
 
@@ -291,7 +292,7 @@ impl Owner {
                 .iter()
                 .for_each(|&shard| peers.outboxes[shard as usize].is_due = true);
             peers.outboxes.iter_mut().for_each(|outbox| outbox.is_due |= round.locks_all);
-            peers.forecast.is_repeatable = round.units.len() > 1;
+            peers.forecast.is_repeatable = round.units.len() > 1 && !round.has_function;
         }
         round.must_flush = round.is_remote;
         if round.units.len() > 1 {

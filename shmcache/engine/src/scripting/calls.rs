@@ -7,6 +7,7 @@ use super::{info, is, is_retried, keyspaces, lossy};
 use crate::acl::{is_command, Denial, Rights};
 use crate::commands::batch::error_code;
 use crate::commands::latencies::Latencies;
+use crate::commands::leases::changes_leases;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::{Reply, PLAIN};
 use crate::commands::table::{self, Command, Spec, COMMANDS, WRITE};
@@ -161,6 +162,9 @@ impl Session<'_> {
             self.check_may_write()?;
             self.write_error
                 .map_or(Ok(()), |fail| Err(Fail::new(fail.code, fail.message.clone())))?;
+        }
+        if changes_leases(spec) {
+            self.owner.confirm_guesses()?;
         }
         let (begun, errors) = (Instant::now(), self.owner.counters.errors);
         self.owner.run(spec, args, out);

@@ -123,6 +123,10 @@ impl Entry {
         found.or_else(|| keyspaces::is_whole(name).then_some(Entry::Keyspace))
     }
 
+    pub fn is_function(self) -> bool {
+        matches!(self, Entry::Fcall | Entry::FcallRo)
+    }
+
     pub fn runs_script(self) -> bool {
         self < Entry::Script
     }
@@ -243,7 +247,7 @@ impl Scripts {
 
     /// Finds the script or function of a command, and checks that it may run.
     fn program(&mut self, Request { entry, args, .. }: &Request) -> Result<Program, Fail> {
-        let is_function = matches!(entry, Entry::Fcall | Entry::FcallRo);
+        let is_function = entry.is_function();
         match parse_int(args[2]) {
             None if is_function => return Err(Fail::err("Bad number of keys provided")),
             None => return Err(Fail::err("value is not an integer or out of range")),
@@ -358,7 +362,7 @@ impl Owner {
         loop {
             told = requester.is_told.then(Told::default);
             let mut result = if has_own_group {
-                self.open_for_script(args, locks_all)
+                self.open_for_script(entry, args, locks_all)
             } else {
                 Ok(())
             };
@@ -422,7 +426,7 @@ impl Owner {
         ended
     }
 
-    fn open_for_script(&mut self, args: &Args, locks_all: bool) -> Result<(), Failure> {
+    fn open_for_script(&mut self, entry: Entry, args: &Args, locks_all: bool) -> Result<(), Failure> {
         self.open_group();
         if locks_all {
             return self.hold_all().map_err(|refused| Failure::Abort(refused.into()));
@@ -432,6 +436,10 @@ impl Owner {
             if shard != self.own_shard() {
                 self.hold_later(shard);
             }
+        }
+        if entry.is_function() {
+            // An abort does not restore its library's variables.
+            self.confirm_guesses().map_err(|refused| Failure::Abort(refused.into()))?;
         }
         Ok(())
     }
