@@ -24,5 +24,5 @@ def test_turns_are_short_and_nothing_else_changes() -> None:
     assert (took, is_usual, nice) == ("True", "True", str(min(19, os.nice(0) + 3)))
     version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
     if told and version >= (6, 12):
-        assert told == ["500000"]
+        assert told == ["100000"]
     assert lines[1] == "False True"

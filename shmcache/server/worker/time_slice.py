@@ -1,7 +1,7 @@
 """A worker's place among the processes of a busy host.
 
 Who takes a short turn at a core is given it soon: Linux' scheduler (EEVDF, from 6.12 on) lets a process that wakes up go before one that asked for longer turns,
-and its share of the time stays the same. A worker answers within microseconds and many wait for it, so it asks for short turns. Without, a SET
+and its share of the time stays the same. A worker answers within microseconds and many wait for it, so it asks for the shortest turns there are. Without, a SET
 waits for whatever else runs on the core, for instance a full copy for a replica (`shmcache bench replication`).
 
 Sources: sched_setattr(2); Documentation/scheduler/sched-eevdf.rst of the kernel.
@@ -12,8 +12,8 @@ import os
 import struct
 from typing import Final
 
-_TURN_NS: Final = 500_000
-"""Below the kernel's default of 0.7 to 3 ms. A yield forfeits one turn, so with much shorter turns a worker would have to yield many times before a client on its core runs."""
+_TURN_NS: Final = 100_000
+"""The kernel grants no less."""
 _ATTRIBUTES: Final = struct.Struct("@IIQiIQQQ")
 """struct sched_attr: size, policy, flags, nice, priority, runtime, deadline, period."""
 _SYSCALLS: Final = {"x86_64": 314, "aarch64": 274}
