@@ -20,6 +20,7 @@ from .suite import Row, missing
 GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "port": tuple(port_rows.WORKS),
     "sparse": ("set",),
+    "contended": ("get", "set"),
     "queues": tuple(queue_rows.QUEUES),
     "client": tuple(client_rows.CALLS),
 }
@@ -79,4 +80,6 @@ def _measure(
         return queue_rows.queue(among, name, seconds, rounds, settings.libraries)
     if group == "client":
         return client_rows.client(among, name, seconds, rounds)
+    if group == "contended":
+        return port_rows.contended(among, name, seconds, rounds)
     return port_rows.sparse(among, seconds, rounds)

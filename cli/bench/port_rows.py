@@ -1,20 +1,23 @@
-"""The rows `port` and `sparse`: each kind of command through the Redis port, at peak and fixed rates."""
+"""The rows `port`, `sparse` and `contended`: commands through the Redis port, at peak and fixed rates."""
 
 import contextlib
 import dataclasses
+import functools
 import math
 import random
 import re
 import subprocess
+import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from . import load
 from .contest import HOST, OURS, RunFailed, Sample, Server, alternate, compare, median
 from .peers import PeerMissing, free_port, program
 from .resp import CLIENTS
 from .suite import Row, missing
+from .timing import percentiles
 
 KEYS_MAX: Final = 100_000
 PREPARED_BYTES_MAX: Final = 2 << 20
@@ -231,3 +234,33 @@ def sparse(among: list[Server], seconds: float, rounds: int) -> list[Row]:
         return Sample(cpu_us, cpu_us, result.p99_us)
 
     return compare("CPU time, one SET per ms", "us", ">= 0.45x", alternate(among, rounds, measure))
+
+
+def contended(among: list[Server], name: str, seconds: float, rounds: int) -> list[Row]:
+    """A client's GET or SET, once per millisecond, while MSETs of the same keys saturate the server."""
+    import redis
+
+    import shmcache
+
+    def measure(server: Server) -> Sample:
+        connect: Any = shmcache.connect if server.name == OURS else redis.Redis.from_url
+        options = f"-h {HOST} -p {server.port} -c {CLIENTS} -P 16 -n {1 << 30} -r {KEYS_MAX}"
+        command = [program("redis-benchmark"), *options.split(), *WORKS["mset"].commands[0]]
+        with connect(server.url) as client, subprocess.Popen(command, stdout=subprocess.DEVNULL) as msets:
+            try:
+                call = client.get if name == "get" else functools.partial(client.set, value=_VALUE)
+                client.mset(dict.fromkeys(map(str, range(FILL_BATCH)), _VALUE))
+                times = []
+                for key in random.choices(range(KEYS_MAX), k=math.ceil(2 * seconds * SPARSE_PER_S)):
+                    time.sleep(1 / SPARSE_PER_S)
+                    began = time.perf_counter_ns()
+                    call(f"key:{key:012}")
+                    times.append(time.perf_counter_ns() - began)
+                if msets.poll() is not None:
+                    raise RunFailed(f"redis-benchmark at {server.name} ended early")
+                return Sample(percentiles(times).p99_us, 0)
+            finally:
+                msets.kill()
+
+    rows = compare(f"p99 of {name.upper()} beside MSETs", "us", "<= 2000", alternate(among, rounds, measure))
+    return [dataclasses.replace(row, cpu_us=None, peer_cpu_us=None) for row in rows]

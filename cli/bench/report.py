@@ -35,7 +35,7 @@ SECTIONS: Final = {
     "commands": Section(
         "Single commands",
         "One Python client waits for each reply; redis-py uses a Unix socket.",
-        "--rows set,idle,crowded,remote,port,sparse,queues,client",
+        "--rows set,idle,crowded,remote,port,sparse,contended,queues,client",
         "--seconds 0.005 --rounds 1",
     ),
     "network": Section(
@@ -81,6 +81,10 @@ GROUPS: Final = {
         "processes per request. For `p99 at half`, all servers get a fixed rate: half of shmcache's peak.",
     ),
     "sparse": ("Sparse writes", "One connection to the Redis port."),
+    "contended": (
+        "Latency beside cross-shard writes",
+        "One Python client makes a call per millisecond, while 50 connections send pipelines of MSETs.",
+    ),
     "queues": (
         "Job queues",
         "Empty jobs through the Redis port, ten at a time. BullMQ is its Python package.",

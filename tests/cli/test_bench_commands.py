@@ -16,7 +16,7 @@ from shmcache.cli.bench.contest import RunFailed
 @pytest.mark.parametrize(
     "rows",
     [
-        "port:multi,port:brpop,sparse,client:delete",
+        "port:multi,port:brpop,sparse,contended:set,client:delete",
         pytest.param(",".join(groups.GROUPS), marks=pytest.mark.long),
     ],
 )
@@ -29,7 +29,8 @@ def test_rows_have_a_ratio_and_cpu_times(
     measured = [row for row in found if not row["note"].startswith(("peer missing", "skipped"))]
     assert {"MULTI of 5 SETs", "BRPOP with data", "delete of 3"} <= {row["work"] for row in measured}, found
     for row in measured:
-        assert row["ratio"] is not None and row["cpu_us"] > 0 and row["peer_cpu_us"] > 0, row
+        assert row["ratio"] is not None, row
+        assert row["group"] == "contended" or min(row["cpu_us"], row["peer_cpu_us"]) > 0, row
         assert (row["group"] == "port") == (row["half_p99_us"] is not None), row
 
 
