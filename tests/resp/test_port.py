@@ -14,10 +14,12 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+import shmcache
 from shmcache.server.gateway.figures import figures_path
 from tests.resp.conftest import Wire, stopped_disk
 from tests.resp.test_short_way import ENDS, LAST, random_command, request
 from tests.support.instance import running_instance, wait_until
+from tests.support.units import A, B
 
 SET, GET = request("SET", "a", "1"), request("GET", "a")
 
@@ -443,3 +445,39 @@ def test_a_slow_reader_of_large_replies_is_not_closed(server, client):
     finally:
         client.config_set("client-output-buffer-limit", "normal 0 0 0")
         client.delete("large")
+
+
+def test_pipelined_scripts_keep_their_order_whichever_keys_they_touch(server):
+    """The port sends the first script to all shards at once, and the others shard by shard."""
+    declared = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
+    others = ["return redis.call('RPUSH', ARGV[2], ARGV[1])", f"KEYS[1] = ARGV[2] {declared}"]
+    chance, keys = random.Random(1), [f"ordered{number}" for number in range(6)]
+    with redis.Redis(port=server.resp_port, socket_timeout=30) as client:
+        for script in (declared, *others):
+            client.delete(*keys)
+            pipe, expected = client.pipeline(transaction=False), {key: [] for key in keys}
+            for number in range(400):
+                chosen, (key, hidden) = chance.choice((declared, script)), chance.sample(keys, 2)
+                pipe.eval(chosen, 1, key, number, hidden)
+                expected[key if chosen == declared else hidden].append(b"%d" % number)
+                if number % 20 == 19:
+                    pipe.execute()
+            assert {key: client.lrange(key, 0, -1) for key in keys} == expected
+
+
+def test_a_confined_script_does_not_wait_for_another_shard():
+    script = "return redis.call('INCR', KEYS[1])"
+    with (
+        running_instance(workers=3, resp="127.0.0.1:0", worker_timeout=0) as server,
+        redis.Redis(port=server.resp_port, socket_timeout=30, single_connection_client=True) as client,
+        shmcache.connect(server.url) as local,
+    ):
+        assert [client.eval(script, 1, key) for key in (A, B)] == [1, 1]
+        commands = [("EVAL", script, 1, key) for key in (A, B)]
+        os.kill(server.worker_pid(2), signal.SIGSTOP)
+        try:
+            client.connection.send_packed_command([b"".join(client.connection.pack_commands(commands))])
+            wait_until(lambda: local.get(B) == b"2")
+        finally:
+            os.kill(server.worker_pid(2), signal.SIGCONT)
+        assert [client.connection.read_response() for _ in commands] == [2, 2]

@@ -173,7 +173,7 @@ struct PyLines {
 }
 
 /// How long those who ring may wait while others keep the worker busy without ringing.
-const LOOK: Duration = Duration::from_millis(1);
+const LOOK: Duration = Duration::from_micros(400);
 /// Unless it stays, `serve` returns so soon after something was answered.
 const BUSY: Duration = Duration::from_millis(20);
 

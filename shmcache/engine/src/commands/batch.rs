@@ -55,6 +55,8 @@ pub struct Job<'a> {
     pub(crate) alone_until: usize,
     /// The script that was stopped last.
     stopped: Option<usize>,
+    /// No script so far could touch an undeclared key.
+    pub is_confined: bool,
     /// The first command that has no result yet.
     pub(crate) next: usize,
     /// The reply so far.
@@ -75,7 +77,7 @@ impl<'a> Job<'a> {
         let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
         let mut out = Vec::with_capacity(64 + batch.count() * 16);
         out.array(batch.count());
-        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, stopped: None, next: 0, out })
+        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, stopped: None, is_confined: true, next: 0, out })
     }
 
     /// The same job with a copy of its payload.
@@ -114,7 +116,7 @@ impl<'a> Job<'a> {
     /// Answer the commands up to `end` with an error.
     pub(crate) fn fail_up_to(&mut self, end: usize, fail: &Fail) {
         (self.next..end).for_each(|_| self.out.error(fail.code, &fail.message));
-        self.next = end;
+        (self.next, self.is_confined) = (end, false);
     }
 
     /// The sender repeats a unit that was refused with UNAVAILABLE or WIDER, so no later unit may take effect before it.
@@ -297,7 +299,7 @@ impl Owner {
     /// The one place where a command of a batch runs, in a group or not. Similar commands that follow it before `end` may run with it (`runs.rs`).
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
-        let Job { batch, flags, next, out, stopped, .. } = job;
+        let Job { batch, flags, next, out, stopped, is_confined, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -307,16 +309,20 @@ impl Owner {
         let args = batch.args(number);
         let requester = match batch.requester(number).transpose() {
             Ok(requester) => requester,
-            Err(fail) => return self.refuse(fail, out),
+            Err(fail) => {
+                *is_confined = false;
+                return self.refuse(fail, out);
+            }
         };
         if let Some(entry) = (*flags & FLAG_SCRIPTS != 0).then(|| Entry::of(args[0])).flatten() {
             if let Some(slow) = watch.before(None, self.counters.errors) {
                 self.counters.slow += watch.note_slow(&slow, number, batch);
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
-            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number) };
+            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false };
             let ended = self.run_scripting(&mut request, watch.latencies, out);
             *stopped = if request.was_stopped { Some(number) } else { *stopped };
+            *is_confined &= request.is_confined;
             return watch.skip_to(ended);
         }
         let resolved = match requester {

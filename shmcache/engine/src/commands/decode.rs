@@ -263,6 +263,11 @@ impl<'a> Batch<'a> {
         self.ends.len()
     }
 
+    /// The names and arguments of all commands.
+    pub fn words(&self) -> usize {
+        self.arguments.len()
+    }
+
     #[inline]
     fn arguments_of(&self, number: usize) -> &[Argument] {
         &self.arguments[number.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[number]]

@@ -12,8 +12,10 @@ pub const OPTIONS: u8 = 16;
 pub const HOST_CLOCK: u8 = 32;
 pub const FORWARDED: u8 = 64;
 pub const SCRIPTS: u8 = 128;
+/// In a request: tell whether all its scripts can only touch their declared keys. A reply says so with SCRIPTS.
+pub const ASKS_CONFINED: u8 = 64;
 /// Those with which the engine can answer a request.
-pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK | SCRIPTS;
+pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK | SCRIPTS | ASKS_CONFINED;
 
 pub fn deadline_us(header: &super::Header) -> u64 {
     u64::from_le_bytes(*header.last_chunk().expect("the last field"))

@@ -24,6 +24,8 @@ const TURN_TIME: Duration = Duration::from_micros(500);
 
 /// So many frames wait for common rounds at most.
 const QUEUED_MAX: usize = 256;
+/// The same for their arguments, which then take about half a millisecond. Single-shard frames wait meanwhile.
+const QUEUED_ARGUMENTS_MAX: usize = 1024;
 
 pub const LEASE_ENDED: &str = "the primary lease ended during the write; it may be lost in a failover";
 
@@ -90,6 +92,8 @@ struct Admitted {
     lease: Option<u64>,
     /// The log's position before it.
     before: u64,
+    /// Its reply says that its scripts are confined.
+    is_confined: bool,
 }
 
 /// Frames that have come to a unit that needs other shards, and later frames of their lines.
@@ -102,6 +106,10 @@ struct Queue {
 }
 
 impl Queue {
+    fn is_full(&self) -> bool {
+        self.jobs.len() >= QUEUED_MAX || self.jobs.iter().map(|job| job.batch.words()).sum::<usize>() >= QUEUED_ARGUMENTS_MAX
+    }
+
     fn rest_on(&mut self, owner: &mut Owner) {
         self.rests.append(&mut owner.take_rests());
         self.rests.sort_unstable();
@@ -199,7 +207,7 @@ impl Lines {
             let number = self.awake[at];
             while let Some(line) = self.lines.get_mut(&number) {
                 match answer(number, line, owner, latencies, rule, &self.held, &mut self.queue) {
-                    Ok(Answered::Queued) if self.queue.jobs.len() < QUEUED_MAX => continue,
+                    Ok(Answered::Queued) if !self.queue.is_full() => continue,
                     Ok(Answered::Queued) => self.run_queue(owner, latencies, rule, turn),
                     Ok(Answered::Blocked) => {
                         self.run_queue(owner, latencies, rule, turn);
@@ -357,7 +365,7 @@ fn answer(
         latencies.ended = Instant::now();
         return answered;
     }
-    if let Some((frame, batch)) = admitted {
+    if let Some((mut frame, batch)) = admitted {
         // What is malformed changes nothing, and is passed on to who can say what is wrong with it.
         // So is a command that has to wait.
         let reply = if let Some(command) = parked::command_of(batch) {
@@ -371,7 +379,10 @@ fn answer(
             // A job is large, so it is not moved unless it has to wait.
             let mut job = job_of(&frame, batch);
             match job.as_mut().map(|job| (owner.start(job, latencies), job)) {
-                Ok((Ok(true), job)) => Some(std::mem::take(&mut job.out)),
+                Ok((Ok(true), job)) => {
+                    frame.is_confined = job.is_confined && header[1] & header::ASKS_CONFINED != 0;
+                    Some(std::mem::take(&mut job.out))
+                }
                 Ok((Ok(false), _)) => {
                     queued.jobs.extend(job.map(Job::into_owned));
                     queued.frames.push(frame);
@@ -406,7 +417,7 @@ fn request_id(header: &Header) -> u64 {
 fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, rule: &Rule, held: &HeldReplies) -> Option<(Admitted, &'a [u8])> {
     let (queue, batch) = plain(header, payload, rule.mode, held).filter(|_| matches!(rule.mode, Mode::Answers | Mode::Holds))?;
     let lease = (header[1] & header::READ_ONLY == 0 && !owner.is_replica()).then(|| owner.recent_lease_epoch());
-    let frame = Admitted { line, header: *header, queue, lease, before: owner.log_position() };
+    let frame = Admitted { line, header: *header, queue, lease, before: owner.log_position(), is_confined: false };
     (lease != Some(0)).then_some((frame, batch))
 }
 
@@ -426,7 +437,8 @@ fn job_of<'a>(frame: &Admitted, batch: &'a [u8]) -> Result<Job<'a>, Unfit> {
 /// Send the reply to an executed frame, unless it has to wait. `rests`: other shards that it may have written in.
 #[inline]
 fn conclude(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, owner: &mut Owner, rule: &Rule) -> Result<Answered, Gone> {
-    let answer = reply_header(&frame.header, owner, rule);
+    let mut answer = reply_header(&frame.header, owner, rule);
+    answer[1] = if frame.is_confined { header::SCRIPTS } else { 0 };
     if frame.lease.is_some_and(|epoch| owner.lease_epoch() != epoch) {
         let (answer, reply) = outcome_unknown(answer);
         line.send(&answer, &reply)?;

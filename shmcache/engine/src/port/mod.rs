@@ -31,7 +31,7 @@ use crate::owner::collections::IdHasher;
 use crate::plan::SlotMap;
 use crate::resp::RespSink;
 use crate::sockets::Alarm;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -193,8 +193,8 @@ pub struct Context {
     subscribers: Map<u64>,
     /// Subscriptions to take back after the feed has reported its events.
     unsubscribed: Vec<(u32, u8, Vec<u8>)>,
-    /// Hashes of the scripts that have needed more shards than their keys have.
-    wide_scripts: HashSet<u64>,
+    /// What workers have told of scripts, by their hashes.
+    scripts: Map<waves::Known>,
     pub counts: Counts,
     /// Connections that can go on.
     due: Vec<u64>,

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 const HEAD_BYTES: usize = 5;
 /// A frame with this many commands is sent without waiting for the reply to the one before.
 const FULL_COMMANDS: usize = 4096;
+/// The same for the size of a cross-shard frame, which keeps the single-shard units of several workers waiting.
+const JOINED_BYTES_MAX: usize = 48 << 10;
 /// After this time a frame that the worker has taken no longer holds up the next: its reply may wait for the disk or for replicas.
 pub const GATHER_TIME: Duration = Duration::from_millis(1);
 /// With more bytes that its worker has not taken yet, a shard has a backlog...
@@ -39,7 +41,8 @@ pub struct Frame {
     pub items: Vec<Item>,
     pub commands: usize,
     pub writes: bool,
-    pub has_scripts: bool,
+    /// As in a `Unit`.
+    scripts: u8,
     /// The channel's position behind it; `u64::MAX` until it is sent.
     pub end: u64,
 }
@@ -53,7 +56,7 @@ impl Frame {
             items: Vec::with_capacity(items),
             commands: 0,
             writes: false,
-            has_scripts: false,
+            scripts: 0,
             end: u64::MAX,
         }
     }
@@ -99,18 +102,23 @@ impl Shard {
     #[inline]
     pub fn make_room(&mut self, lane: Lane, bytes: usize) {
         let (frame, payload) = &self.next[lane as usize];
-        if frame.commands >= FULL_COMMANDS || payload.len() + bytes > self.bytes_max {
+        let bytes_max = if lane == Lane::Joined {
+            self.bytes_max.min(JOINED_BYTES_MAX)
+        } else {
+            self.bytes_max
+        };
+        if frame.commands >= FULL_COMMANDS || payload.len() + bytes > bytes_max {
             self.send(lane);
         }
     }
 
     #[inline]
-    pub fn add(&mut self, lane: Lane, item: Item, body: &[u8], writes: bool, has_scripts: bool) {
+    pub fn add(&mut self, lane: Lane, item: Item, body: &[u8], writes: bool, scripts: u8) {
         let (frame, payload) = &mut self.next[lane as usize];
         payload.extend_from_slice(body);
         frame.commands += item.commands as usize;
         frame.writes |= writes;
-        frame.has_scripts |= has_scripts;
+        frame.scripts |= scripts;
         frame.items.push(item);
     }
 
@@ -160,7 +168,7 @@ impl Shard {
         self.number += 1;
         payload[0] = 0xdd;
         payload[1..HEAD_BYTES].copy_from_slice(&(frame.commands as u32).to_be_bytes());
-        self.header[1] = if frame.writes { 0 } else { fields::READ_ONLY } | if frame.has_scripts { fields::SCRIPTS } else { 0 };
+        self.header[1] = if frame.writes { 0 } else { fields::READ_ONLY } | frame.scripts;
         self.header[8..16].copy_from_slice(&self.number.to_le_bytes());
         self.has_ended |= self.line.send(&self.header, payload).is_err();
         payload.truncate(HEAD_BYTES);

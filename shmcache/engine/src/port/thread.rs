@@ -7,7 +7,7 @@ use super::pubsub::hear_hub;
 use super::results::{Malformed, Results};
 use super::shards::{Frame, Lane, Shard, BACKLOG_TIME, GATHER_TIME};
 use super::tracking::Notice;
-use super::waves::Failure;
+use super::waves::{Failure, Known};
 use super::{lock, Context, Event, Map, Shared, Topology};
 use crate::hub::feed::Feed;
 use crate::layout::line::LARGE_RING_BYTES;
@@ -79,7 +79,7 @@ impl Thread {
             hub_fd: None,
             subscribers: Map::default(),
             unsubscribed: Vec::new(),
-            wide_scripts: Default::default(),
+            scripts: Default::default(),
             counts: Default::default(),
             due: Vec::new(),
             deferred: Default::default(),
@@ -418,6 +418,11 @@ impl Io {
             // The worker has something to do while these replies go out.
             shard.send_gathered();
             let (header, payload) = shard.line.frame(place);
+            for item in frame.items.iter().filter(|_| header[1] & fields::SCRIPTS != 0) {
+                if let Some(connection) = self.connections.get(&item.connection) {
+                    self.cx.learn(&connection.queue.units[item.unit as usize], Known::Confined);
+                }
+            }
             if header[1] & fields::ERROR != 0 {
                 self.lose(&frame, Failure::Refused(payload.to_vec()));
             } else if self.deliver(&frame, Results(payload)).is_err() {

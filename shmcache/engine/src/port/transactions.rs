@@ -10,6 +10,7 @@ use crate::commands::reply::Sink;
 use crate::commands::reply_types::PLAIN;
 use crate::commands::{Args, Fail};
 use crate::databases;
+use crate::lines::header::{ASKS_CONFINED, SCRIPTS};
 use crate::owner::Refused;
 use crate::plan::Reach;
 
@@ -202,7 +203,7 @@ impl Connection {
                         .as_ref()
                         .map_or(Reach::Any, |topology| topology.slots.everywhere());
                     unit.writes |= row.writes;
-                    unit.has_scripts = true;
+                    unit.scripts = SCRIPTS | ASKS_CONFINED;
                     unit.is_for_python |= is_of_scripts;
                 }
                 Action::Data(spec) => self.write_command(cx, unit, row, Some(spec), args, database),

@@ -4,13 +4,14 @@ use super::connection::{Connection, Flow};
 use super::results::{KeysAt, Results, Value};
 use super::rows::{is_one_of, Row};
 use super::stream::empty;
-use super::waves::Failure;
+use super::waves::{Failure, Known};
 use super::{Context, Request};
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::{Reply, PLAIN};
 use crate::commands::table::{self, Command, Spec};
 use crate::commands::Args;
 use crate::databases::{self, in_database};
+use crate::lines::header::{ASKS_CONFINED, SCRIPTS};
 use crate::plan::{script_keys, Reach};
 use rmp::encode::{write_bool, write_map_len};
 use std::ops::Range;
@@ -68,7 +69,8 @@ pub struct Unit {
     pub commands: u32,
     pub reach: Reach,
     pub writes: bool,
-    pub has_scripts: bool,
+    /// Header flags: SCRIPTS, and ASKS_CONFINED while a script of it may touch undeclared keys.
+    pub scripts: u8,
     /// The hash of its last script.
     pub script: u64,
     /// It has SCRIPT or FUNCTION commands, which Python sends.
@@ -99,7 +101,7 @@ impl Queue {
             commands: 0,
             reach: Reach::Any,
             writes: false,
-            has_scripts: false,
+            scripts: 0,
             script: 0,
             is_for_python: false,
             is_silent,
@@ -292,11 +294,17 @@ impl Connection {
             };
             return self.queue.forms.push(Form::Reply(spec.reply_to(args), keys));
         }
-        (unit.has_scripts, unit.script) = (true, xxhash_rust::xxh3::xxh3_64(args[1]));
+        // A function's name must not stand for a script.
+        unit.script = xxhash_rust::xxh3::xxh3_64_with_seed(args[1], row.name.starts_with("FCALL").into());
+        let known = cx.scripts.get(&unit.script).copied();
+        unit.scripts |= SCRIPTS | if known == Some(Known::Confined) { 0 } else { ASKS_CONFINED };
         if let Some(slots) = slots {
             let reach = slots.of_keys(args[script_keys(args)].iter().copied());
-            let is_wide = !cx.wide_scripts.is_empty() && cx.wide_scripts.contains(&unit.script);
-            unit.reach = unit.reach.and(if is_wide { slots.everywhere() } else { reach });
+            unit.reach = unit.reach.and(if known == Some(Known::Wide) {
+                slots.everywhere()
+            } else {
+                reach
+            });
         }
         let is_told = cx.options.has_monitors || !fresh.is_empty();
         write_for_caller(

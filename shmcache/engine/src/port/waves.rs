@@ -12,6 +12,7 @@ use super::units::{write_command, Form, Kind, State, Unit, MULTI};
 use super::{Context, Event};
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::PLAIN;
+use crate::lines::header::ASKS_CONFINED;
 use crate::plan::{Reach, Wave};
 use crate::resp::RespSink;
 use smallvec::SmallVec;
@@ -20,7 +21,7 @@ use std::time::Duration;
 const TRIES_MAX: u8 = 3;
 /// A larger transaction does not fit in a batch, so Python sends it in a frame of its own.
 const UNIT_COMMANDS_MAX: u32 = 8192;
-const WIDE_SCRIPTS_MAX: usize = 4096;
+const SCRIPTS_MAX: usize = 4096;
 /// A parked command that is answered this quickly has hardly waited.
 const PARKED_BRIEFLY: Duration = Duration::from_micros(300);
 
@@ -31,6 +32,15 @@ pub enum Failure {
     Lost,
     /// The error with which the worker answered the whole frame.
     Refused(Vec<u8>),
+}
+
+/// What a worker has told of a script.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Known {
+    /// It can only touch its declared keys.
+    Confined,
+    /// It has needed more shards than its keys have.
+    Wide,
 }
 
 /// A unit for Python.
@@ -53,6 +63,17 @@ pub enum Outcome {
 impl Context {
     pub(super) fn has_backlog(&self) -> bool {
         self.shards.iter().flatten().any(|shard| shard.has_backlog(self.now))
+    }
+
+    /// Remember something about a unit's last script, if it has one.
+    pub(super) fn learn(&mut self, unit: &Unit, known: Known) {
+        if self.scripts.len() >= SCRIPTS_MAX {
+            self.scripts.clear();
+        }
+        // A transaction may have ended before its script ran.
+        if unit.scripts != 0 && (known == Known::Wide || unit.kind == Kind::Command) {
+            self.scripts.insert(unit.script, known);
+        }
     }
 
     fn usable(&mut self, shard: u16) -> Option<&mut Shard> {
@@ -107,10 +128,10 @@ impl Connection {
             .as_ref()
             .map_or((false, 0), |found| (found.is_direct, found.message_bytes));
         let shard_of = |unit: &Unit| plan.joined.unwrap_or(unit.reach.shard());
-        // A script may touch keys that it has not declared, so nothing may be in flight at another shard meanwhile.
+        // While a script may touch undeclared keys, nothing may be in flight at another shard.
         let (mut has_scripts, mut is_spread, mut bytes) = (false, false, 0);
         let fitting = wave[..plan.units].iter().take_while(|&&at| {
-            has_scripts |= units[at].has_scripts;
+            has_scripts |= units[at].scripts & ASKS_CONFINED != 0;
             is_spread |= shard_of(&units[at]) != shard_of(first);
             bytes += units[at].body.len();
             at == wave[0] || !(has_scripts && is_spread) && bytes < bytes_max / 2
@@ -145,13 +166,7 @@ impl Connection {
                 unit: at as u32,
                 commands: unit.commands,
             };
-            shard.add(
-                lane,
-                item,
-                &self.queue.bodies[unit.body.clone()],
-                unit.writes,
-                unit.has_scripts,
-            );
+            shard.add(lane, item, &self.queue.bodies[unit.body.clone()], unit.writes, unit.scripts);
             (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
         }
         self.wait = Wait::Units(count);
@@ -181,7 +196,7 @@ impl Connection {
             },
             &body,
             unit.writes,
-            false,
+            0,
         );
         self.wait = Wait::Parked(unit.reach.shard(), shard.send(Lane::Parked));
         (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
@@ -205,7 +220,7 @@ impl Connection {
                 },
                 &body,
                 false,
-                false,
+                0,
             );
             shard.send(Lane::Parked);
         }
@@ -313,10 +328,7 @@ impl Connection {
             Some(("WIDER", _)) => {
                 unit.reach = Reach::Several(0);
                 unit.state = State::Failed(Failure::NotExecuted);
-                if cx.wide_scripts.len() >= WIDE_SCRIPTS_MAX {
-                    cx.wide_scripts.clear();
-                }
-                cx.wide_scripts.insert(unit.script);
+                cx.learn(unit, Known::Wide);
             }
             Some(("MOVED" | "UNAVAILABLE", _)) => unit.state = State::Failed(Failure::NotExecuted),
             Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),

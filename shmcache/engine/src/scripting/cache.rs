@@ -63,6 +63,7 @@ impl Compiled {
             Program {
                 name: lossy(sha).into(),
                 is_function: false,
+                is_confined: super::confined::is_confined(code),
                 number: self.count,
                 flags,
             },

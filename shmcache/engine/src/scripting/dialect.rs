@@ -3,6 +3,7 @@
 //! * Lua 5.1 ignores the backslash of an unknown escape, as in `'user\:'`.
 //! * Lua 5.1 gives a vararg function that does not use `...` a table `arg`.
 
+use super::tokens::tokens;
 use std::borrow::Cow;
 
 const DECLARATION: &[u8] = b" local arg={n=_G.select('#',...),...};";
@@ -19,26 +20,6 @@ struct Function {
     needs_no_table: bool,
 }
 
-/// The end of the long string or comment that starts at `at`, if one does.
-fn long_bracket_end(text: &[u8], at: usize) -> Option<usize> {
-    let level = text[at..]
-        .strip_prefix(b"[")?
-        .iter()
-        .take_while(|&&byte| byte == b'=')
-        .count();
-    let body = text[at + 1 + level..].strip_prefix(b"[")?;
-    let mut opened = None;
-    for (position, &byte) in body.iter().enumerate() {
-        match byte {
-            b']' if opened.is_some_and(|start| position - start == level + 1) => return Some(at + level + position + 3),
-            b']' => opened = Some(position),
-            b'=' => {}
-            _ => opened = None,
-        }
-    }
-    Some(text.len())
-}
-
 fn is_known_escape(rest: &[u8]) -> bool {
     match rest {
         [b'x', high, low, ..] => high.is_ascii_hexdigit() && low.is_ascii_hexdigit(),
@@ -51,36 +32,14 @@ pub fn rewrite(text: &[u8]) -> Cow<'_, [u8]> {
     // Positions where a backslash goes (false) or the declaration comes (true).
     let mut edits: Vec<(usize, bool)> = Vec::new();
     let mut functions: Vec<Function> = Vec::new();
-    let (mut at, mut previous) = (0, &text[..0]);
-    let run = |from: usize, test: fn(&u8) -> bool| from + text[from..].iter().take_while(|byte| test(byte)).count();
-    while let Some(&byte) = text.get(at) {
-        let start = at;
-        at = match byte {
-            b'-' if text[at..].starts_with(b"--") => {
-                at = long_bracket_end(text, at + 2).unwrap_or_else(|| run(at, |byte| !b"\r\n".contains(byte)));
-                continue;
-            }
-            b' ' | 9..=13 => {
-                at += 1;
-                continue;
-            }
-            b'\'' | b'"' => {
-                at += 1;
-                while at < text.len() && text[at] != byte {
-                    if text[at] == b'\\' {
-                        at += 1;
-                        edits.extend((!is_known_escape(&text[at..])).then_some((at - 1, false)));
-                    }
-                    at += 1;
-                }
-                text.len().min(at + 1)
-            }
-            b'[' => long_bracket_end(text, at).unwrap_or(at + 1),
-            b'.' => run(at, |&byte| byte == b'.').min(at + 3),
-            b'0'..=b'9' => run(at, |&byte| byte.is_ascii_alphanumeric() || byte == b'.'),
-            _ => run(at, |&byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte > 127).max(at + 1),
-        };
-        let token = &text[start..at];
+    let mut previous = &text[..0];
+    for place in tokens(text) {
+        let (token, at) = (&text[place.clone()], place.end);
+        let mut inside = place.filter(|_| matches!(token[0], b'\'' | b'"'));
+        while let Some(backslash) = inside.find(|&at| text[at] == b'\\') {
+            inside.next();
+            edits.extend((!is_known_escape(&text[backslash + 1..])).then_some((backslash, false)));
+        }
         let is_field = matches!(std::mem::replace(&mut previous, token), b"." | b":");
         if token == b"function" {
             functions.push(Function::default());

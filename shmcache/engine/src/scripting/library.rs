@@ -106,6 +106,7 @@ pub fn register(lua: &Lua) -> i32 {
     let program = Program {
         name: lossy(name).into(),
         is_function: true,
+        is_confined: false,
         number,
         flags: Some(Flags::of(&flags)),
     };

@@ -7,6 +7,7 @@ mod cache;
 mod calls;
 mod cjson;
 mod cmsgpack;
+mod confined;
 mod dialect;
 mod errors;
 mod functions;
@@ -27,6 +28,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod tokens;
 mod values;
 
 use crate::acl::Rights;
@@ -175,6 +177,8 @@ pub struct Request<'a> {
     pub place: usize,
     /// Whether the script was stopped. If its round runs again unit by unit, it fails at once.
     pub was_stopped: bool,
+    /// Set if it is a script that can only touch its declared keys.
+    pub is_confined: bool,
 }
 
 /// One run of a script.
@@ -275,7 +279,7 @@ impl Scripts {
         &mut self,
         owner: &mut Owner,
         latencies: &mut Latencies,
-        request: &Request,
+        request: &mut Request,
         attempt: Attempt,
         told: Option<&mut Told>,
         out: &mut Vec<u8>,
@@ -304,6 +308,7 @@ impl Scripts {
             Entry::Keyspace => None,
             _ => Some(self.program(request)?),
         };
+        request.is_confined = program.as_ref().is_some_and(|program| program.is_confined);
         let flags = program.as_ref().and_then(|program| program.flags);
         let rights = requester.rights.map(|packed| self.rights(packed)).transpose()?;
         let only_reads = entry.runs_script() && entry >= Entry::EvalShaRo || flags.is_some_and(|flags| flags.no_writes);

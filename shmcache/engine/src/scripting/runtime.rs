@@ -40,6 +40,8 @@ pub struct Program {
     /// The SHA-1 or the function's name.
     pub name: Arc<str>,
     pub is_function: bool,
+    /// It can only touch its declared keys (`confined.rs`).
+    pub is_confined: bool,
     /// Its position in `Slot::Scripts` or `Slot::Functions`.
     pub number: i32,
     /// None for a script without a `#!` line.
