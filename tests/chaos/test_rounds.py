@@ -1,5 +1,6 @@
 """A worker dies at a fail point of a round: no unit is partial, and no acknowledged write is lost."""
 
+import array
 import contextlib
 import os
 import threading
@@ -92,7 +93,7 @@ def test_a_round_is_whole_or_absent(tmp_path, point, shard, workers, kept):
         pairs.replica(instance, workers=2) if kept == "replica" else contextlib.nullcontext() as replica,
         ThreadPoolExecutor(2) as pool,
     ):
-        slots = instance.snapshot().slots
+        slots = array.array("H", instance.snapshot().slots)
         first, *others = sorted({slots[_engine.key_slot(key)] for key in (A, B, C)})
         with contextlib.ExitStack() as stack, shmcache.connect(instance.url, timeout=30) as cache:
             stack.callback(stop.set)
