@@ -107,7 +107,8 @@ fn positions_and_lengths_that_cannot_be_end_the_line() {
         map.store(REQUESTS + HEAD, head);
         assert_eq!(owner.next_frame(), Err(Gone), "head {head}");
         map.store(REPLIES + line::TAIL, head);
-        assert_eq!(owner.send(&header(0), b"x"), Err(Gone), "tail {head}");
+        // The tail is loaded only when the known room is too small.
+        assert_eq!(owner.send(&header(0), &[0; RING_BYTES as usize]), Err(Gone), "tail {head}");
     }
     for bytes in [FRAME_BYTES_MAX as u64 + 1, u64::MAX, 1 << 63] {
         let (_client, mut owner, object) = pair();
