@@ -5,7 +5,13 @@ import re
 from pydantic import Field, field_validator
 
 from .errors import ConfigError
-from .limits import ETCD_URLS_MAX, FAILOVER_AFTER_MS, FAILOVER_AFTER_MS_MAX, FAILOVER_AFTER_MS_MIN
+from .limits import (
+    CLUSTER_SETS_MAX,
+    ETCD_URLS_MAX,
+    FAILOVER_AFTER_MS,
+    FAILOVER_AFTER_MS_MAX,
+    FAILOVER_AFTER_MS_MIN,
+)
 from .option_values import Duration, TextList
 from .options import Group
 from .protocol.names import check_address
@@ -27,6 +33,11 @@ class ClusterConfig(Group):
     cluster: str = Field(default="", description="Name of the cluster to join; empty: no automatic failover.")
     replica_set: str = Field(
         default="", description="Name of this node's replica set: one primary and its replicas."
+    )
+    initial_sets: TextList = Field(
+        default=(),
+        description="The replica sets that share the slots of a new cluster; empty: only this node's set. "
+        "Give every node the same list.",
     )
     node_name: str = Field(default="", description="Unique name of this node; empty: the host name.")
     advertise: str = Field(
@@ -66,6 +77,15 @@ class ClusterConfig(Group):
     @classmethod
     def _name(cls, value: str) -> str:
         return value and check_name(value)
+
+    @field_validator("initial_sets")
+    @classmethod
+    def _initial_sets(cls, value: tuple[str, ...]) -> tuple[str, ...]:
+        if len(set(map(check_name, value))) < len(value):
+            raise ValueError("a set is named twice")
+        if len(value) > CLUSTER_SETS_MAX:
+            raise ValueError(f"at most {CLUSTER_SETS_MAX} sets")
+        return value
 
     @field_validator("advertise")
     @classmethod

@@ -4,11 +4,11 @@ import json
 from dataclasses import dataclass
 from typing import Final, Self
 
-from .._engine import SLOT_COUNT
 from ..errors import ConfigError
 from ..limits import CLUSTER_ENDED_IDS_MAX, CLUSTER_NODES_MAX, REPLICAS_MAX
 from ..protocol.cluster import Memory
 from ..protocol.membership import SCHEMA, NodeRecord, SetState, canonical
+from ..protocol.slot_owners import SlotOwners
 
 FORMAT: Final = 2
 """The write log format of a new cluster."""
@@ -27,13 +27,12 @@ class Registry:
     format: int
     nodes: dict[str, NodeRecord]
     sets: dict[str, SetState]
-    owners: dict[str, str]
-    """Slot ranges by set."""
+    owners: SlotOwners
 
     @classmethod
     def parse(cls, values: dict[str, str]) -> Self:
         """Raises ConfigError if a value is not one of shmcache's."""
-        cluster_id, log_format, nodes, sets, owners = "", FORMAT, {}, {}, {}
+        cluster_id, log_format, nodes, sets, owners = "", FORMAT, {}, {}, SlotOwners()
         for key, text in values.items():
             kind, _, name = key.partition("/")
             if kind not in ("cluster", "node", "set", "slots"):
@@ -49,7 +48,7 @@ class Registry:
                 elif kind == "set":
                     sets[name] = SetState.parse(text)
                 else:
-                    owners = dict(value["owners"])
+                    owners = SlotOwners.from_json(value)
             except (ValueError, TypeError, KeyError) as error:
                 raise ConfigError(f"etcd: the key {key} has an invalid value: {error!r}") from None
         return cls(values, cluster_id, log_format, nodes, sets, owners)
@@ -66,10 +65,15 @@ class Registry:
                 "in. Check --etcd. If etcd has lost its data, `shmcache cluster recover` on this node "
                 "restores its cluster; --cold joins the other one and discards this node's data"
             )
-        if self.owners and memory.set not in self.owners:
+        if self.owners.ranges and memory.set not in self.owners.ranges:
             raise ConfigError(
-                f"replica_set: cluster {memory.cluster!r} has the set {', '.join(self.owners)}, "
-                "and this release supports one replica set per cluster"
+                f"replica_set: the sets of cluster {memory.cluster!r} are {', '.join(self.owners.sets)}, and "
+                "this release cannot add one to a running cluster"
+            )
+        if self.owners.ranges and memory.owners.ranges not in ({}, self.owners.ranges):
+            raise ConfigError(
+                f"initial_sets: this node has divided the slots among {', '.join(memory.owners.sets)}, but "
+                f"etcd divides them differently, among {', '.join(self.owners.sets)}. Start it with --cold"
             )
         if node.formats < self.format:
             raise ConfigError(f"cluster: {memory.cluster!r} needs a later release (log format {self.format})")
@@ -95,6 +99,7 @@ class Registry:
             missing[key] = canonical(kept | node.to_json())
         if not self.cluster_id:
             missing["cluster"] = canonical({"id": memory.cluster_id or new_id, "format": FORMAT})
-        if not self.owners:
-            missing["slots"] = canonical({"owners": {memory.set: f"0-{SLOT_COUNT - 1}"}, "version": 1})
+        if not self.owners.ranges:
+            owners = memory.owners if memory.owners.ranges else SlotOwners.initial([memory.set])
+            missing["slots"] = canonical(owners.to_json())
         return missing

@@ -7,7 +7,8 @@ Only the agent writes it. It lives as long as the data regions, so a restarted w
     8       4       layout version
     12      52      zero
     64      64 x 8  words, uint64: see `Word`
-    576     524288  two bodies (bodies.py) with a `Memory`
+    576     2048    the slots of this node's set, as bits (`SlotOwners.bitmap`)
+    2624    524288  two bodies (bodies.py) with a `Memory`
 
 Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended.
 """
@@ -24,13 +25,15 @@ from .bodies import Bodies
 from .membership import NodeRecord, Orders, SetState
 from .names import cluster_name
 from .regions import mapped, opened, taken
+from .slot_owners import SlotOwners
 
-CLUSTER_LAYOUT_VERSION: Final = 1
+CLUSTER_LAYOUT_VERSION: Final = 2
 FOREVER_US: Final = 1 << 62
 _MAGIC: Final = b"SHMCCLUS"
 _HEADER: Final = struct.Struct("<8sI")
 _WORDS_AT: Final = 64
-_BODIES_AT: Final = _WORDS_AT + 64 * 8
+OWN_SLOTS_AT: Final = _WORDS_AT + 64 * 8
+_BODIES_AT: Final = OWN_SLOTS_AT + 2048
 _BODY_BYTES: Final = 1 << 18
 _BYTES: Final = _BODIES_AT + 2 * _BODY_BYTES
 _U64: Final = struct.Struct("@Q")
@@ -83,6 +86,10 @@ class Memory:
     """All nodes of the cluster by name, as etcd last had them."""
     state: SetState = field(default_factory=SetState)
     """The newest that this node has seen."""
+    owners: SlotOwners = field(default_factory=SlotOwners)
+    """They are stored before any process of the node starts, and do not change while it runs."""
+    other_sets: dict[str, SetState] = field(default_factory=dict)
+    """By name, as etcd last had them."""
     pending: Pending | None = None
     heartbeat_us: int = 0
     """When the latest successful put of this node was first sent."""
@@ -116,6 +123,11 @@ class Memory:
         """The nodes of this node's set, itself included."""
         return [node for node in self.nodes.values() if node.set == self.set]
 
+    def states(self) -> dict[str, SetState]:
+        """Of all sets, this node's first. A set that has not started yet has version 0."""
+        others = (name for name in self.owners.sets if name != self.set)
+        return {self.set: self.state} | {name: self.other_sets.get(name) or SetState() for name in others}
+
     def record_of(self, node_id: str) -> NodeRecord | None:
         """None if no node has this id now."""
         return next((node for node in self.nodes.values() if node.id == node_id), None)
@@ -125,6 +137,8 @@ class Memory:
             "node": self.node.to_json(),
             "nodes": [node.to_json() for node in self.nodes.values()],
             "state": self.state.text,
+            "owners": self.owners.to_json(),
+            "other_sets": {name: state.text for name, state in self.other_sets.items()},
             "pending": self.pending and [self.pending.state.text, self.pending.sent_us],
             "orders": self.orders.to_json(),
         }
@@ -139,7 +153,10 @@ class Memory:
             "state": SetState.parse(found["state"]),
             "pending": pending and Pending(SetState.parse(pending[0]), pending[1]),
             "orders": Orders.from_json(found["orders"]),
+            "other_sets": {name: SetState.parse(text) for name, text in found.get("other_sets", {}).items()},
         }
+        if "owners" in found:
+            parsed["owners"] = SlotOwners.from_json(found["owners"])
         return cls(**plain | parsed)
 
 
@@ -200,6 +217,9 @@ class ClusterRegion:
         """Empty until the first agent has stored it."""
         found = self._bodies.read()
         return Memory() if found is None else Memory.from_json(found)
+
+    def store_own_slots(self, bitmap: bytes) -> None:
+        self._map[OWN_SLOTS_AT:_BODIES_AT] = bitmap
 
     def store_memory(self, memory: Memory) -> None:
         self._bodies.write(memory.to_json())

@@ -90,17 +90,24 @@ def _is_alive(process: psutil.Process) -> bool:
 
 @contextlib.contextmanager
 def replica_set(
-    etcd: EtcdCluster, workers: Sequence[int] = (2, 1, 3), *, starts: bool = True, **options: Any
+    etcd: EtcdCluster,
+    workers: Sequence[int] = (2, 1, 3),
+    *,
+    starts: bool = True,
+    prefix: str = "",
+    **options: Any,
 ) -> Iterator[ReplicaSet]:
     """Nodes a, b, c... of a new cluster, whose set is `s0`. If the test fails, their logs are printed."""
     name = f"c{uuid.uuid4().hex[:10]}"
     common = {"cluster": name, "replica_set": "s0", "etcd": etcd.option, "log_level": "info"} | options
     with contextlib.ExitStack() as stack:
         nodes = {
-            letter: stack.enter_context(instance_folder(**common, node_name=letter, workers=count))
+            prefix + letter: stack.enter_context(
+                instance_folder(**common, node_name=prefix + letter, workers=count)
+            )
             for letter, count in zip("abcde", workers, strict=False)
         }
-        found = ReplicaSet(name, nodes)
+        found = ReplicaSet(common["cluster"], nodes)
         try:
             if starts:
                 found.start()

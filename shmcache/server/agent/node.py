@@ -133,6 +133,10 @@ class Node:
         memory.etcd_error, memory.cluster_id = "", outcome.cluster_id or memory.cluster_id
         view.see_etcd(outcome.state_of(memory.set), result.asked_us, now_us)
         self._adopt_nodes(outcome)
+        other_sets = {name: state for name, state in outcome.sets.items() if name != memory.set}
+        # If etcd has lost data, the sets' last known primaries are the best guess.
+        if (other_sets := memory.other_sets | other_sets) != memory.other_sets:
+            memory.other_sets = other_sets
         self._registry = None if memory.is_superseded else outcome
 
     def _adopt_nodes(self, registry: Registry) -> None:

@@ -20,12 +20,17 @@ _NO_LEASE: Final = "UNAVAILABLE", "this node has no primary lease, so its data m
 def describe(memory: Memory) -> dict[str, Any]:
     """The `cluster` field of a `topology` reply (docs/internals/protocol.md)."""
     state = memory.state
-    standby = name_of(state.standby) if state.has_standby else ""
+    sets = {
+        name: {"epoch": one.epoch, "primary": name_of(one.primary), "standby": name_of(one.standby)}
+        for name, one in memory.states().items()
+    }
     return {
         "id": memory.cluster_id,
         "version": state.version,
         "failover_ms": state.failover_ms,
-        "sets": {memory.set: {"epoch": state.epoch, "primary": name_of(state.primary), "standby": standby}},
+        "set": memory.set,
+        "sets": sets,
+        "slots": memory.owners.to_json(),
         "node": memory.node.name,
         "role": memory.role,
         "nodes": {

@@ -4,7 +4,7 @@ import contextlib
 import hashlib
 import os
 import time
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +21,7 @@ from ...protocol.names import cluster_name
 from ...protocol.regions import unlink_region
 from ...protocol.replication import ReplicationRegion, new_identity
 from ...protocol.security import Security, security_settings
+from ...protocol.slot_owners import SlotOwners
 from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings
 from ..common.versions import OWN_VERSION
@@ -28,6 +29,15 @@ from .node_names import node_name
 from .plan import Plan
 
 _WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
+
+
+@dataclass(frozen=True, slots=True)
+class Joined:
+    """What a starting node has learned of its cluster."""
+
+    epoch: int
+    """Of its set in etcd; 0 if that is not known."""
+    owners: SlotOwners
 
 
 def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
@@ -66,6 +76,8 @@ def check_options(config: Config) -> None:
     needed = {"etcd": options.etcd, "replica-set": options.replica_set, "listen": config.network.listen}
     if missing := [f"--{name}" for name, value in needed.items() if not value]:
         raise ConfigError(f"cluster: a node also needs {' and '.join(missing)}")
+    if options.initial_sets and options.replica_set not in options.initial_sets:
+        raise ConfigError(f"initial_sets: the list lacks this node's set, {options.replica_set}")
     excluded = {
         "replica-of": (replication.replica_of, "the cluster decides which node it follows"),
         "peers": (replication.peers, "active-active replication has no primary"),
@@ -162,11 +174,8 @@ def _former_memory(config: Config) -> Memory | None:
     return None
 
 
-def check_cluster(config: Config, settings: AgentSettings, log: Any) -> int:
-    """Whether this node may join. It changes nothing, here or in etcd. Raises ConfigError, Unavailable.
-
-    Returns the set's epoch in etcd; 0 if that is not known.
-    """
+def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
+    """Whether this node may join. It changes nothing, here or in etcd. Raises ConfigError, Unavailable."""
     # Most instances need neither these nor the HTTP library.
     from ...cluster.etcd import Etcd
     from ...cluster.registry import Registry, prefix_of
@@ -184,14 +193,17 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> int:
             except Unavailable as error:
                 if memory.state.version:
                     log.warning("starting without etcd, in the previous role", reason=str(error))
-                    return 0
+                    return Joined(0, memory.owners)
                 if time.monotonic() >= until:
                     raise
                 time.sleep(0.2)
     registry.check(memory)
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
         _check_unused(found, memory, settings)
-    return registry.state_of(memory.set).epoch
+    initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
+    # The agent writes them to an etcd that has none, and takes no role if another node has written others.
+    owners = next(one for one in (registry.owners, memory.owners, initial) if one.ranges)
+    return Joined(registry.state_of(memory.set).epoch, owners)
 
 
 def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
@@ -207,13 +219,13 @@ def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) ->
         )
 
 
-def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, epoch: int) -> None:
+def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined: Joined | None) -> None:
     """Before any process starts, so that the workers are fenced from their first request.
 
     `is_complete`: every shard has kept its memory. Otherwise the node gets a new id, and so does not count as
     the primary or standby that it was: an empty primary never empties its replicas.
     """
-    if not config.cluster.cluster:
+    if joined is None:
         with contextlib.suppress(FileNotFoundError):
             unlink_region(cluster_name(plan.instance))
         return
@@ -229,7 +241,9 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, epoch:
             replication.store_identity(identity)
         memory = _memory(config, former, identity.replica_id)
         if memory.state.version:
-            memory.epoch_min = max(memory.epoch_min, epoch)
+            memory.epoch_min = max(memory.epoch_min, joined.epoch)
+        memory.owners = joined.owners
+        region.store_own_slots(joined.owners.bitmap(memory.set))
         region.store_lease(0, 0)
         if memory is not former:
             # The promises of a former server in this place are not known.

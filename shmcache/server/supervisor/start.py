@@ -104,7 +104,7 @@ def _run(config: Config, launch: Launch | None) -> int:
     # Given back in the reverse order, the name of the instance last: the next start finds all the rest free.
     with contextlib.ExitStack() as held:
         directory = _take_name(config, plan, held, Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE))
-        set_epoch = max((check_cluster(config, agent, log) for agent in settings[AGENT]), default=0)
+        joined = next((check_cluster(config, agent, log) for agent in settings[AGENT]), None)
         remove_sockets(plan.folder, plan.instance)
         recorder = held.enter_context(Recorder(plan, log))
         if plan.instance == DEFAULT_INSTANCE:
@@ -131,7 +131,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         if launch and is_local_only(config) and not begins[RELAY]:
             begins[ROUTER] = begins[HUB] = False
         begin_as_replica(config, plan, found)
-        take_cluster_region(config, plan, is_complete=found.is_complete, epoch=set_epoch)
+        take_cluster_region(config, plan, is_complete=found.is_complete, joined=joined)
         with uninterrupted():
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}
 
