@@ -21,6 +21,10 @@ class RespConfig(Group):
         default="",
         description="Accept Redis clients at `HOST:PORT`, at a port of 127.0.0.1 (0 takes a free one), at `unix:///PATH`, or at a port and a socket separated by a comma.",
     )
+    resp_cluster: bool = Field(
+        default=False,
+        description="With `--cluster`: the Redis port speaks Redis Cluster. Required with several replica sets.",
+    )
     resp_processes: int = Field(
         default=1, ge=1, le=RESP_PROCESSES_MAX, description="Processes that serve this port; the kernel divides the connections among them."
     )

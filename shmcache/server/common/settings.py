@@ -245,6 +245,7 @@ class GatewaySettings(Settings):
     policy: str
     data_dir: str
     in_cluster: bool = False
+    resp_cluster: bool = False
     forward_writes: bool = False
     """As the operator gave it. In a cluster the replication region always says yes, for native clients."""
 

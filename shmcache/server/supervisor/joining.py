@@ -46,6 +46,8 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
     if not options.cluster:
         if given := sorted(name for name in options.model_fields_set if getattr(options, name)):
             raise ConfigError(f"{given[0]}: this option needs --cluster NAME")
+        if config.resp.resp_cluster:
+            raise ConfigError("resp_cluster: this option needs --cluster NAME")
         return []
     check_options(config)
     settings = AgentSettings(
@@ -78,6 +80,9 @@ def check_options(config: Config) -> None:
         raise ConfigError(f"cluster: a node also needs {' and '.join(missing)}")
     if options.initial_sets and options.replica_set not in options.initial_sets:
         raise ConfigError(f"initial_sets: the list lacks this node's set, {options.replica_set}")
+    if config.resp.resp_cluster and replication.forward_writes:
+        raise ConfigError("resp_cluster: it cannot be combined with --forward-writes: replicas answer MOVED")
+    _check_redis_port(config, SlotOwners.initial(options.initial_sets or [options.replica_set]))
     excluded = {
         "replica-of": (replication.replica_of, "the cluster decides which node it follows"),
         "peers": (replication.peers, "active-active replication has no primary"),
@@ -88,6 +93,15 @@ def check_options(config: Config) -> None:
     for name, (value, reason) in excluded.items():
         if value:
             raise ConfigError(f"cluster: it cannot be combined with --{name}: {reason}")
+
+
+def _check_redis_port(config: Config, owners: SlotOwners) -> None:
+    resp = config.resp
+    if owners.is_sharded and (resp.resp or resp.resp_tls) and not resp.resp_cluster:
+        raise ConfigError(
+            f"resp: the keys are divided among the replica sets {', '.join(owners.sets)}, so Redis clients "
+            "must be redirected: add --resp-cluster, and use a Redis Cluster client"
+        )
 
 
 def etcd_settings(options: ClusterConfig) -> EtcdSettings:
@@ -193,6 +207,7 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
             except Unavailable as error:
                 if memory.state.version:
                     log.warning("starting without etcd, in the previous role", reason=str(error))
+                    _check_redis_port(config, memory.owners)
                     return Joined(0, memory.owners)
                 if time.monotonic() >= until:
                     raise
@@ -203,6 +218,7 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
     initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
     # The agent writes them to an etcd that has none, and takes no role if another node has written others.
     owners = next(one for one in (registry.owners, memory.owners, initial) if one.ranges)
+    _check_redis_port(config, owners)
     return Joined(registry.state_of(memory.set).epoch, owners)
 
 

@@ -304,6 +304,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         policy=config.memory.policy,
         data_dir=str(data_folder(config)),
         in_cluster=bool(config.cluster.cluster),
+        resp_cluster=options.resp_cluster,
         forward_writes=config.replication.forward_writes,
         gid=plan.gid,
         log_level=config.log.log_level,
