@@ -622,6 +622,8 @@ class Owner:
     def set_slots(self, bitmap: bytes | None) -> None:
         """Own only the slots whose bit is set (2048 bytes, slot s is bit s%8 of byte s//8); None owns all.
         A command on another slot is answered with the error code MOVED. FLUSHALL concerns these slots only."""
+    def set_replica_set(self, bitmap: bytes) -> None:
+        """The slots of this node's replica set, as in `set_slots`. A unit with a key of another gets WRONGSET."""
     def set_peers(
         self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None], is_stopped: Callable[[int], bool] | None = None
     ) -> None:
@@ -727,9 +729,10 @@ def region_info(data_fd: int) -> dict[str, Any]:
 class Reader:
     """Lock-free, read-only view of all shards of one instance on this host. Thread-safe; survives fork."""
 
-    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False) -> None:
+    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False, set_slots: bytes | None = None) -> None:
         """`shards`: (data_fd, hints_fd) of shard 0, 1, ..., each mapped before the next is taken; `slots`: 16384 little-endian uint16, slot -> shard.
-        `decode`: values come back as `str` (UTF-8, strict) instead of `bytes`. The descriptors may be closed afterwards."""
+        `decode`: values come back as `str` (UTF-8, strict) instead of `bytes`. The descriptors may be closed afterwards.
+        `set_slots`: as in `Owner.set_replica_set`; a read of another set's key raises `Busy`."""
     def get(self, key: bytes | str | int, /) -> Any:
         """Value or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""
     def mget(self, keys: Sequence[bytes | str | int], /) -> list[Any]:

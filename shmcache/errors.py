@@ -35,6 +35,7 @@ ShmcacheError
     ├── OutOfMemory
     ├── CrossSlot
     ├── Moved
+    ├── WrongSet
     ├── Wider
     ├── NotReached
     ├── ReadOnly
@@ -250,6 +251,15 @@ class Moved(ResponseError):
     default_code = "MOVED"
 
 
+class WrongSet(ResponseError):
+    """WRONGSET: a key belongs to another replica set of the cluster.
+
+    Nothing of the command, or of its transaction, was executed.
+    """
+
+    default_code = "WRONGSET"
+
+
 class Wider(ResponseError):
     """WIDER: a command or script needs more shards than its keys name. The client handles this itself."""
 
@@ -311,7 +321,7 @@ class OverLimit(ResponseError, LimitExceeded):
 _BY_CODE: dict[str, type[ResponseError]] = {
     cls.default_code: cls
     for cls in (CommandFailed, WrongType, OutOfMemory, CrossSlot, Moved, Wider, NotReached, ReadOnly, ShardFull, OverLimit)
-} | {cls.default_code: cls for cls in (StalePlan, ScriptLacksReplicas, ScriptNotDurable)}
+} | {cls.default_code: cls for cls in (WrongSet, StalePlan, ScriptLacksReplicas, ScriptNotDurable)}
 _REFUSALS: dict[str, type[ShmcacheError]] = {
     "PROTOCOL": ProtocolError,
     "LIMIT": LimitExceeded,

@@ -45,11 +45,22 @@ def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client:
         raise Unavailable(f"instance {snapshot.instance!r}: {error}") from error
 
 
+def set_slots_of(snapshot: DirectorySnapshot) -> bytes | None:
+    """The slots of a sharded node's replica set, as a bitmap; None for any other instance."""
+    if not snapshot.is_sharded:
+        return None
+    # Most clients never need this module.
+    from .cluster import ClusterRegion
+
+    with contextlib.closing(ClusterRegion.open(snapshot.instance)) as region:
+        return region.own_slots()
+
+
 def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader | None) -> Reader:
     with _sharing:
         # An inode number is not used again while its object is mapped.
         inodes = [os.lstat(f"/dev/shm{name}").st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
-        key = (snapshot.instance, bytes(snapshot.slots), decode, *inodes)
+        key = (snapshot.instance, bytes(snapshot.slots), set_slots_of(snapshot), decode, *inodes)
         reader = _shared[key]() if key in _shared else None
         if reader is None or reader is replaces:
             reader = _new_reader(snapshot, decode, as_client=True)
@@ -61,7 +72,7 @@ def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader |
 
 def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -> Reader:
     with contextlib.closing(_descriptors(snapshot, as_client)) as shards:
-        return Reader(shards, snapshot.slots, decode)
+        return Reader(shards, snapshot.slots, decode, set_slots_of(snapshot))
 
 
 def _descriptors(snapshot: DirectorySnapshot, as_client: bool) -> Generator[tuple[int, int], None, None]:

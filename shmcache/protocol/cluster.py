@@ -218,6 +218,9 @@ class ClusterRegion:
         found = self._bodies.read()
         return Memory() if found is None else Memory.from_json(found)
 
+    def own_slots(self) -> bytes:
+        return self._map[OWN_SLOTS_AT:_BODIES_AT]
+
     def store_own_slots(self, bitmap: bytes) -> None:
         self._map[OWN_SLOTS_AT:_BODIES_AT] = bitmap
 

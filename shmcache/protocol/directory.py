@@ -5,7 +5,7 @@ any release can retire what another one left behind.
 
     offset size  header
     0      8     magic "SHMCDIR\\0"
-    8      4     layout version
+    8      4     layout version: 2, or 3 on a node of a cluster with several replica sets
     12     4     retired: 0, or 1 for good once the instance has stopped or a successor took over
     16     8     version: grows with every change; its lowest bit names the body in force
     24     8     body size in bytes
@@ -15,7 +15,7 @@ any release can retire what another one left behind.
     64           body 0, body 1
 
     offset size  body
-    0      4     crc32 of the rest of the body
+    0      4     crc32 of the rest of the body; inverted in layout version 3
     4      4     state: 0 starting, 1 serving, 2 stopping
     8      4     epoch of the slot table
     12     4     supervisor's pid
@@ -52,6 +52,9 @@ The supervisor writes the body that is not in force, then the version word: a re
 time, also when the supervisor dies half way. Only a reader that is overtaken by two changes sees a mixture;
 the
 checksum tells it, and it reads again.
+
+Version 3 keeps out earlier releases, which would report the keys of other sets as missing. The supervisor
+switches to it in the state `starting`; the inverted checksum stops those that have mapped the region by then.
 """
 
 import contextlib
@@ -73,6 +76,7 @@ from .names import directory_name, instance_of, region_name
 from .regions import create_region, is_current, is_locked, mapped, not_permitted, opened, unlink_region
 
 DIRECTORY_LAYOUT_VERSION: Final = 2
+SHARDED_LAYOUT_VERSION: Final = 3
 SLOTS: Final = 16384
 SHARDS_MAX: Final = 1024
 ROUTER_ENDPOINTS_MAX: Final = 8
@@ -88,6 +92,7 @@ _STATES: Final = get_args(State)
 _SHARD_STATES: Final = get_args(ShardState)
 _MAGIC: Final = b"SHMCDIR\0"
 _HEADER: Final = struct.Struct("<8sIIQQ32x")
+_LAYOUT_AT: Final = 8
 _RETIRED_AT: Final = 12
 _VERSION_AT: Final = 16
 _TRAITS_AT: Final = 32
@@ -99,6 +104,7 @@ _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
 _U32: Final = struct.Struct("<I")
 # Native, so that the version word is read and written in one move, not byte by byte.
 _U64: Final = struct.Struct("@Q")
+_INVERTED: Final = 0xFFFFFFFF
 _READ_ATTEMPTS_MAX: Final = 100
 _READ_PAUSE_S: Final = 0.001
 _SHM: Final = "/dev/shm"
@@ -155,6 +161,8 @@ class DirectorySnapshot:
     """Control and messages by ipc, then by tcp if there is any; empty without pub/sub."""
     hub_pid: int = 0
     hub_generation: int = 0
+    is_sharded: bool = False
+    """Whether it is a node of a cluster with several replica sets. Not known while it is `starting`."""
 
 
 def even_slots(shards: int) -> bytes:
@@ -238,7 +246,7 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
     endpoints = _pack_endpoints(snapshot.hub_endpoints, HUB_ENDPOINTS_MAX)
     rest.append(_HUB.pack(snapshot.hub_pid, len(snapshot.hub_endpoints), snapshot.hub_generation, endpoints))
     body = b"".join(rest)
-    return _U32.pack(zlib.crc32(body)) + body
+    return _U32.pack(zlib.crc32(body) ^ (_INVERTED if snapshot.is_sharded else 0)) + body
 
 
 def _absence(instance: str) -> str:
@@ -252,7 +260,10 @@ def _absence(instance: str) -> str:
 
 def unpack_body(data: bytes) -> DirectorySnapshot | None:
     """The snapshot in a body; None if the bytes are not one whole body."""
-    if len(data) < _BODY.size or _U32.unpack_from(data)[0] != zlib.crc32(memoryview(data)[4:]):
+    if len(data) < _BODY.size:
+        return None
+    difference = _U32.unpack_from(data)[0] ^ zlib.crc32(memoryview(data)[4:])
+    if difference not in (0, _INVERTED):
         return None
     _, state, epoch, pid, started_ms, shards, routers, instance, endpoints, slots = _BODY.unpack_from(data)
     records = []
@@ -289,6 +300,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
         hub_endpoints=_unpack_endpoints(hub_endpoints, hub_count),
         hub_pid=hub_pid,
         hub_generation=hub_generation,
+        is_sharded=bool(difference),
     )
 
 
@@ -304,7 +316,7 @@ class Directory:
         self.uid = os.fstat(fd).st_uid
         self._map = mapped(
             fd, _MAGIC, DIRECTORY_LAYOUT_VERSION, _HEADER.size, whose, "use the same release of shmcache on both sides",
-            writable=writable,
+            writable=writable, also=SHARDED_LAYOUT_VERSION,
         )  # fmt: skip
         self._body_bytes = _HEADER.unpack_from(self._map)[4]
         self.traits = _traits(fd)
@@ -499,6 +511,11 @@ class DirectoryWriter:
     def update(self, **changes: Any) -> None:
         """Publish the current snapshot with some fields changed."""
         self.publish(replace(self._current, **changes))
+
+    def mark_sharded(self) -> None:
+        """Before any process starts, and after the cluster region has the set's slots."""
+        _U32.pack_into(self._map, _LAYOUT_AT, SHARDED_LAYOUT_VERSION)
+        self.update(is_sharded=True)
 
     def update_shard(self, shard: int, **changes: Any) -> None:
         """Publish the current snapshot with some fields of one shard's record changed."""

@@ -162,15 +162,20 @@ def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: 
         os.close(fd)
 
 
-def mapped(fd: int, magic: bytes, layout: int, least_bytes: int, whose: str, advice: str, *, writable: bool = False) -> mmap.mmap:
-    """All of an open object. Raises InstanceNotFound if it is shorter than `least_bytes`, LayoutMismatch; `whose` begins the messages."""
+def mapped(
+    fd: int, magic: bytes, layout: int, least_bytes: int, whose: str, advice: str, *, writable: bool = False, also: int | None = None
+) -> mmap.mmap:
+    """All of an open object, whose version is `layout` or `also`.
+
+    Raises InstanceNotFound if it is shorter than `least_bytes`, LayoutMismatch; `whose` begins the messages.
+    """
     size = os.fstat(fd).st_size
     if size < least_bytes:
         raise InstanceNotFound(f"{whose} is not ready")
     # To read from, the engine's pages are as good as Python's, and keep no descriptor in a client's program.
     region = mmap.mmap(fd, size, access=mmap.ACCESS_WRITE) if writable else cast(mmap.mmap, Pages(fd))
     found_magic, found = _START.unpack_from(region)
-    if found_magic != magic or found != layout:
+    if found_magic != magic or found not in (layout, also):
         region.close()
         raise LayoutMismatch(f"{whose} has layout version {found}, this release needs {layout}: {advice}")
     return region

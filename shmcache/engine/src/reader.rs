@@ -21,6 +21,7 @@ use crate::memory::{object_bytes, ReaderMap};
 use crate::owner::OwnError;
 use crate::presence;
 use crate::samples::{rings_at, Countdown, Samples};
+use crate::set_slots::SetSlots;
 use crate::sync::Ordering;
 use std::os::fd::{AsFd, BorrowedFd};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -31,7 +32,7 @@ const YIELDS: u32 = 20;
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub enum Unread {
-    /// The bucket kept changing, or its owner died in the middle of a change.
+    /// The bucket kept changing, or its owner died in the middle of a change; or the key is of another replica set.
     Busy,
     /// This region is no longer the instance's.
     Retired,
@@ -61,6 +62,8 @@ pub struct ShardReader {
     seed: u64,
     index_base: u64,
     heap_base: u64,
+    /// None unless the cluster has several replica sets.
+    pub replica_set: Option<SetSlots>,
 }
 
 impl ShardReader {
@@ -99,6 +102,7 @@ impl ShardReader {
             seed,
             index_base,
             heap_base,
+            replica_set: None,
         })
     }
 
@@ -167,10 +171,15 @@ impl ShardReader {
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<(Option<T>, Ticket), Unread> {
         let (found, ticket) = self.find::<T, true>(hash, key, copy)?;
-        let value = found.map(|(value, place)| {
-            self.touch(place);
-            value
-        });
+        let value = match found {
+            Some((value, place)) => {
+                self.touch(place);
+                Some(value)
+            }
+            // A node holds no key of another set, so a hit needs no check.
+            None if self.replica_set.as_ref().is_some_and(|set| !set.has(key)) => return Err(Unread::Busy),
+            None => None,
+        };
         self.sample(hash, key, value.is_some());
         Ok((value, ticket))
     }

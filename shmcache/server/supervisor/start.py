@@ -132,6 +132,8 @@ def _run(config: Config, launch: Launch | None) -> int:
             begins[ROUTER] = begins[HUB] = False
         begin_as_replica(config, plan, found)
         take_cluster_region(config, plan, is_complete=found.is_complete, joined=joined)
+        if joined is not None and joined.owners.is_sharded:
+            directory.mark_sharded()
         with uninterrupted():
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}
 

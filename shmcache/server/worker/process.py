@@ -6,6 +6,7 @@ from typing import Any
 from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
+from ...protocol.attach import set_slots_of
 from ...protocol.directory import Directory
 from ...protocol.names import cluster_name
 from ...protocol.regions import opened
@@ -28,8 +29,10 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
     log = logger(process="worker", instance=settings.instance, shard=settings.shard, pid=os.getpid())
     take_short_turns()
     directory = Directory.open(settings.instance)
-    slots = directory.snapshot().slots
+    snapshot = directory.snapshot()
+    slots = snapshot.slots
     try:
+        set_slots = set_slots_of(snapshot)
         begin_restoring(settings)
         fds = open_regions(settings)
         owner = own(settings, fds, log)
@@ -48,6 +51,8 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
         peers = PeerLines(directory)
         owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped)
+    if set_slots is not None:
+        owner.set_replica_set(set_slots)
     if settings.in_cluster:
         with opened(cluster_name(settings.instance)) as fd:
             owner.set_fence(fd)

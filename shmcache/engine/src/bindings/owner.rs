@@ -1,7 +1,7 @@
 //! `Owner`: the one writer of a shard.
 
 use super::calls::{calls_dict, told};
-use super::convert::{borrow_fd, to_bytes, PySink};
+use super::convert::{borrow_fd, slot_bitmap, to_bytes, PySink};
 use super::errors::{self, EngineError};
 use super::workers::PyWorkers;
 use crate::commands::batch::Unfit;
@@ -14,6 +14,7 @@ use crate::layout::SLOT_COUNT;
 use crate::log::mark::Mark;
 use crate::owner::lease_table::Caller;
 use crate::owner::{Options, Owner, Policy, MIN_CAPACITY_BYTES};
+use crate::set_slots::SetSlots;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use std::time::Duration;
@@ -401,6 +402,11 @@ impl PyOwner {
             }
         };
         self.get()?.set_slots(slots);
+        Ok(())
+    }
+
+    fn set_replica_set(&mut self, bitmap: &[u8]) -> PyResult<()> {
+        self.get()?.replica_set = Some(SetSlots::new(slot_bitmap(bitmap)?));
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use crate::owner::Policy;
 use crate::reader::digest::SlotEntry;
 use crate::reader::moment::{Moment, CHANGES};
 use crate::reader::{Glimpse, ShardReader, Unread};
+use crate::set_slots::SetSlots;
 use crate::slots::slot_of;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
@@ -186,11 +187,14 @@ fn copy_value(map: &ReaderMap, glimpse: Glimpse) -> Vec<u8> {
 #[pymethods]
 impl PyReader {
     #[new]
-    #[pyo3(signature = (shards, slots, decode = false))]
-    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool) -> PyResult<PyReader> {
+    #[pyo3(signature = (shards, slots, decode = false, set_slots = None))]
+    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool, set_slots: Option<&[u8]>) -> PyResult<PyReader> {
+        let replica_set = set_slots.map(slot_bitmap).transpose()?.map(SetSlots::new);
         let open = |pair: PyResult<Bound<PyAny>>| {
             let (data, hints) = pair?.extract()?;
-            ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)
+            let mut shard = ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)?;
+            shard.replica_set = replica_set.clone();
+            Ok(shard)
         };
         let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;
         let slots = slot_table(slots, shards.len())?;

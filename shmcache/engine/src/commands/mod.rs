@@ -236,6 +236,9 @@ impl Owner {
     /// Whether this shard takes the command at present.
     #[inline]
     fn admit(&self, spec: &Spec, args: &Args) -> Result<(), Fail> {
+        if let Some(set) = &self.replica_set {
+            set.check_command(spec, args)?;
+        }
         if self.is_replica() && spec.flags & table::WRITE != 0 {
             return Err(Fail::new("READONLY", self.refusal()));
         }

@@ -40,6 +40,7 @@ const CODES: &[&str] = &[
     "READONLY",
     "UNAVAILABLE",
     "WIDER",
+    "WRONGSET",
     "WRONGTYPE",
 ];
 

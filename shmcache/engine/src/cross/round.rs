@@ -15,6 +15,7 @@ use crate::databases;
 use crate::owner::{Owner, Refused};
 use crate::plan::script_keys;
 use crate::scripting::Entry;
+use crate::set_slots::{SetSlots, WRONG_SET};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -66,6 +67,8 @@ pub(crate) struct Round {
     settled: usize,
     /// The time spent on the deferred steps.
     deferred_ns: u64,
+    /// Its only unit has a key of another replica set, and no steps.
+    refusal: Option<Fail>,
 }
 
 /// What one unit adds to a round.
@@ -80,10 +83,30 @@ fn is_script(name: &[u8]) -> bool {
     Entry::of(name).is_some_and(Entry::runs_script)
 }
 
+/// Check the keys that the commands of a unit declare.
+#[inline(never)]
+fn check_unit(set: &SetSlots, job: &Job, unit: &Unit) -> Result<(), Fail> {
+    unit.commands.clone().try_for_each(|number| {
+        let args = job.batch.args(number);
+        match table::find(args[0]) {
+            Some(spec) if spec.arity_fits(args.len()) => set.check_command(spec, &args),
+            None if is_script(args[0]) => set.check(args[script_keys(&args)].iter().copied()),
+            _ => Ok(()),
+        }
+    })
+}
+
 impl Round {
     /// Add the steps of a unit. `written`: by shard, the keys that the round writes.
     fn add(&mut self, owner: &Owner, at: usize, job: &Job, unit: Unit, written: &mut [usize]) -> Needs {
         let (mut needs, own, reaches) = (Needs::default(), owner.own_shard(), owner.reaches());
+        if let Some(fail) = owner.replica_set.as_ref().and_then(|set| check_unit(set, job, &unit).err()) {
+            // Behind other units it ends the round, and begins the next one.
+            self.refusal = self.units.is_empty().then_some(fail);
+            self.units.push((at, unit, self.steps.len()));
+            needs.runs_alone = true;
+            return needs;
+        }
         let has_check = unit.is_transaction && !unit.commands.is_empty() && is_check(&[job.batch.arg(unit.commands.start, 0)]);
         for number in if has_check {
             unit.commands.clone()
@@ -224,7 +247,7 @@ impl Owner {
         let (_, unit, _) = &round.units[0];
         if round.units.len() == 1 {
             let is_lower = round.key_shards.iter().any(|&shard| shard < self.own_shard());
-            if unit.is_transaction || matches!(round.steps[0].way, Way::Deferred(_)) && !is_lower {
+            if unit.is_transaction || round.refusal.is_some() || matches!(round.steps[0].way, Way::Deferred(_)) && !is_lower {
                 return self.run_alone(&mut jobs[0], round, watch, Owner::commit_group);
             }
             // A script, or a command that asks step by step, opens its own group.
@@ -256,6 +279,10 @@ impl Owner {
         end: impl Fn(&mut Owner) -> Result<(), Refused>,
     ) {
         let (results, before) = (round.units[0].1.results.clone(), job.out.len());
+        if let Some(fail) = round.refusal {
+            self.counters.errors += 1;
+            return job.fail_up_to(results.end, &fail);
+        }
         while let Err(fail) = self.try_round(std::slice::from_mut(job), &mut round, watch, &end) {
             job.out.truncate(before);
             job.next = results.start;
@@ -406,7 +433,12 @@ impl Owner {
         let refused = self.peers.as_ref().and_then(|peers| peers.failed);
         // A script abandons the group at its time limit. A lone command that fails after a write must leave nothing, unless it is a script.
         let is_half = || !unit.is_transaction && self.has_written() && !is_script(job.batch.arg(unit.commands.start, 0));
-        if refused.is_some() || !self.in_group() || error_code(&job.out[before..]).is_some() && is_half() {
+        // A pattern of SORT has led to another replica set. A script can return any code.
+        let is_foreign = |code: &str| code == WRONG_SET && !is_script(job.batch.arg(job.next - 1, 0));
+        if refused.is_some()
+            || !self.in_group()
+            || error_code(&job.out[before..]).is_some_and(|code| is_half() || is_foreign(code))
+        {
             self.time_up_to(job, watch);
             return Err(refused.map_or_else(|| failure_in(&job.out[before..]), Fail::from));
         }

@@ -232,6 +232,7 @@ impl Owner {
             primary: String::new(),
             stale_to: 0,
             slots: None,
+            replica_set: None,
             held_slots: map.load(header::HELD_SLOTS),
             counters: Counters::load(&map),
             work: Work::begin(),

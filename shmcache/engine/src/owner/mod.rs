@@ -253,6 +253,8 @@ pub struct Owner {
     stale_to: u64,
     /// Owned slots, a bit each; None = all.
     slots: Option<Box<[u8; SLOT_COUNT / 8]>>,
+    /// None unless the cluster has several replica sets.
+    pub replica_set: Option<crate::set_slots::SetSlots>,
     /// As in the header.
     held_slots: u64,
     pub counters: Counters,

@@ -14,6 +14,7 @@ use crate::commands::table::{self, Command, Spec, COMMANDS, WRITE};
 use crate::commands::{resolve, Args, Fail};
 use crate::cross::{failure_in, Answer};
 use crate::owner::Owner;
+use crate::set_slots::WRONG_SET;
 use std::time::Instant;
 
 /// Commands that scripts can call although no shard knows them, with their arities.
@@ -85,6 +86,15 @@ impl Session<'_> {
                     "CROSSSLOT",
                     "Script attempted to access a key of another shard: declare all keys, with one {hash tag}",
                 ),
+                // WRONGSET would tell the caller that nothing was executed, but the script keeps its earlier writes.
+                WRONG_SET => {
+                    let slot = fail.message.split(':').next().unwrap_or_default();
+                    let advice = "declare all keys, with one {hash tag}";
+                    out.error(
+                        "CROSSSLOT",
+                        &format!("Script attempted to access a non local key ({slot}): {advice}"),
+                    );
+                }
                 code if is_retried(code) => self.abort = Some(fail),
                 code => out.error(code, &fail.message),
             }
@@ -172,7 +182,7 @@ impl Session<'_> {
         let ns = (self.latencies.ended - begun).as_nanos() as u64;
         self.tally.add_command(spec, self.owner.counters.errors - errors, ns);
         match error_code(&out[start..]) {
-            Some(code) if is_retried(code) => Err(failure_in(&out[start..])),
+            Some(code) if is_retried(code) || code == WRONG_SET => Err(failure_in(&out[start..])),
             _ => Ok(()),
         }
     }

@@ -107,9 +107,10 @@ fn swap(session: &mut Session, first: u8, second: u8) -> Result<(), Fail> {
         .each_ref()
         .map(|keys| keys.iter().map(|key| bare(key)).collect::<HashSet<_>>());
     let is_free = |name: &Vec<u8>| names.iter().all(|names| !names.contains(&name[..]));
+    let is_own = |name: &Vec<u8>| session.owner.replica_set.as_ref().is_none_or(|set| set.has(name));
     let spare = (0..)
         .map(|number| format!("SWAPDB {number}").into_bytes())
-        .find(is_free)
+        .find(|name| is_free(name) && is_own(name))
         .unwrap_or_default();
     let spare = [&prefixes[0][..], &spare].concat();
     for &name in names[0].union(&names[1]) {

@@ -355,6 +355,12 @@ impl Owner {
             place,
             ..
         } = *request;
+        if let Some(set) = self.replica_set.as_ref().filter(|_| entry.runs_script()) {
+            if let Err(fail) = set.check(args[script_keys(args)].iter().copied()) {
+                out.error(fail.code, &fail.message);
+                return Instant::now();
+            }
+        }
         let is_counted = request.was_stopped;
         let (is_inside, start) = (self.in_group(), out.len());
         let has_own_group = !is_inside && entry.runs_script();
