@@ -1028,7 +1028,11 @@ class HubCore:
     @property
     def patterns(self) -> int: ...
     def set_linked(self, is_linked: bool) -> None:
-        """Whether there is an upstream, for which `flush` reports forward, subscribe, unsubscribe and probe."""
+        """Whether there are other hubs, for which `flush` reports forward, subscribe, unsubscribe and probe."""
+    def set_own_slots(self, bitmap: bytes) -> None:
+        """Refuse the shard channels of all other slots (`SlotOwners.bitmap`)."""
+    def shard_refusal(self, channel: bytes) -> tuple[str, str] | None:
+        """An error's code and text if the shard channel belongs to another replica set."""
     def listen(self, listener_fd: int, outer_fd: int) -> None:
         """Accept at a copy of the listener from the next `tick` on. `serve` returns when `outer_fd` is readable."""
     def serve(self, timeout_s: float) -> tuple[int, bytes] | None:
@@ -1049,6 +1053,8 @@ class HubCore:
         """Deliver another hub's message unless it was here before. `origin`: generation, number, hops, unix ms."""
     def skip(self, topic: bytes, count: int) -> None:
         """Leave a gap in a topic's sequence numbers."""
+    def skip_channel(self, channel: bytes, count: int) -> None:
+        """As `skip`, for a channel and all patterns that match it."""
     def count_dropped(self, topic: bytes, count: int) -> None: ...
     def subscribe(self, topic: bytes) -> None:
         """A topic, prefix or probe of a ZeroMQ socket."""

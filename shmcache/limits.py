@@ -478,6 +478,20 @@ CHANNEL_LINK_S: Final = 1.0
 again.
 """
 CHANNEL_LINK_LOST_S: Final = 4.0
+CHANNEL_BACKLOG_S: Final = 10.0
+CHANNEL_BACKLOG_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Messages that wait for another replica set's hub. Beyond either limit the oldest are lost."""
+assert CHANNEL_MESSAGE_BYTES_MAX < CHANNEL_BACKLOG_BYTES_MAX
+CHANNEL_BROADCAST_BYTES_MAX: Final = 512 * 1024
+"""Of one call to that hub, unless it is a single message."""
+CHANNEL_BROADCAST_RETRY_S: Final = 0.1
+"""The pause after that hub has answered that it is not the primary's."""
+CHANNEL_MISSED_MAX: Final = 10_000
+CHANNEL_MISSED_BATCH_MAX: Final = 128
+"""Channels whose losses a hub remembers for another set, and reports in one call."""
+assert CHANNEL_MISSED_BATCH_MAX * CHANNEL_NAME_BYTES_MAX <= CHANNEL_BROADCAST_BYTES_MAX
+CHANNEL_ORIGINS_MAX: Final = 4_096
+"""Hubs of other sets whose latest message number is remembered."""
 CHANNEL_TAIL_MS: Final = 5
 """Between two reads of the write logs, for near caches, or for key events while writes keep coming."""
 CHANNEL_RECEIVE_MESSAGES: Final = 10_000

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, final
 
 import zmq
 
-from ..errors import CacheTimeout, LimitExceeded, ShmcacheError
+from ..errors import CacheTimeout, LimitExceeded, ShmcacheError, WrongSet
 from ..limits import (
     CHANNEL_CHECK_S,
     CHANNEL_PROBE_S,
     CHANNEL_PROBES_MAX,
     CHANNEL_SUBSCRIPTIONS_MAX,
 )
-from ..protocol.channels import CHANNEL, PATTERN, SHARD, name_of, topic_of
+from ..protocol.channels import CHANNEL, FOREIGN, PATTERN, SHARD, name_of, topic_of
 from .arguments import Key
 from .exchange import Deadline
 from .hub import HubRoute, as_bytes, calling, hub_steps
@@ -220,6 +220,12 @@ class PubSubCore:
                 if time.monotonic() >= until:
                     break
                 yield Readable(until)
+        if foreign := [name_of(t) for t in topics if entries[t].refused & FOREIGN]:
+            raise WrongSet(
+                "WRONGSET",
+                f"shard channel {foreign[0]!r} belongs to another replica set than {self._hub.where}; "
+                "use one subscriber for each set's shard channels",
+            )
         refused = [name_of(t) for t in topics if entries[t].refused]
         if refused:
             raise LimitExceeded(f"{self._hub.where} has reached its subscription limit: {refused[0]!r} refused")

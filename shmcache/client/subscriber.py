@@ -53,7 +53,8 @@ class Entry:
     last: int | None = None
     """Sequence number of the topic up to which all came or was reported as missed."""
     confirmed: bool = False
-    refused: bool = False
+    refused: int = 0
+    """The flags of the hub's refusal."""
     holds: bool = False
     """Live messages wait until older ones have been fetched."""
     held: list[Message] = field(default_factory=list)
@@ -162,7 +163,7 @@ class Subscriber:
         if entry is None:
             return
         if message.flags & REFUSED:
-            entry.refused = True
+            entry.refused = message.flags
             return
         # It comes in order with the messages: what has not come before it never will.
         if not entry.holds and entry.last is not None and message.topic_seq > entry.last:

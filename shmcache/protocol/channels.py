@@ -9,7 +9,7 @@ One frame carries one or more messages of one topic:
     0      1     version, 1
     1      1     kind: `c` channel, `p` pattern, `s` shard channel, `?` answer to a probe
     2      1     hops: hubs that the message has passed before this one
-    3      1     flags: 1 = the subscription is over a limit (only in answers to probes)
+    3      1     flags, in answers to probes: 1 = refused, 2 = as a shard channel of another replica set
     4      2     length of the channel name that follows
     6      2     zero
     8      4     length of the payload
@@ -38,6 +38,7 @@ END: Final = b"\0"
 """Ends every topic. No name contains it, so that no topic is the beginning of another."""
 VERSION: Final = 1
 REFUSED: Final = 1
+FOREIGN: Final = 2
 NONCE_BYTES: Final = 8
 
 EVENTS_CHANNEL: Final = b"__shmcache__:events"

@@ -35,7 +35,8 @@ from .keyevents import TAILER_NAME, LogEvents
 from .listener import Side
 from .losses import Losses
 from .near import NearSessions
-from .requests import Requests
+from .requests import Forwarded, Requests
+from .sets import OtherSets, SetLink
 from .upstream import UpstreamLink
 
 _NOW: Final = int(zmq.NOBLOCK)
@@ -86,14 +87,20 @@ class Hub:
         self._link = UpstreamLink(
             self._context, self._selector, self.core, self._security, settings.message_bytes, log
         )
-        self._near = NearSessions(self._directory, log, ClusterRegion.open(settings.instance) if settings.in_cluster else None)
+        cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
+        self._sets: OtherSets | None = None
+        if cluster is not None and cluster.memory().owners.is_sharded:
+            connect = partial(SetLink, self._context, self._selector, self._security, settings.message_bytes, log)
+            self._sets = OtherSets(cluster, self.core, connect)
+        forward = self._link.forward if self._sets is None else self._forward
+        self._near = NearSessions(self._directory, log, cluster)
         self._requests = Requests(
-            self.core, settings.message_bytes, self._link.forward, self.set_upstreams, self._figures, self.notify,
-            self._flush, self._near, self._losses,
+            self.core, settings.message_bytes, forward, self.set_upstreams, self._figures, self.notify,
+            self._flush, self._near, self._losses, self._sets,
         )  # fmt: skip
         self._handlers: dict[str, Callable[[Any], None]] = {
             "frame": self._send_frame,
-            "forward": self._link.forward,
+            "forward": forward,
             "subscribe": self._link.subscribe,
             "unsubscribe": self._link.unsubscribe,
             "probe": self._probe,
@@ -110,8 +117,16 @@ class Hub:
         a time. Raises ConfigError: no key for one of them.
         """
         self._security.check((), endpoints)
-        self._link.set_upstreams(list(endpoints))
-        self._requests.forwards = bool(endpoints)
+        self._link.set_routers(list(endpoints))
+        self._requests.forwards = bool(endpoints) or self._sets is not None
+        self.core.set_linked(self._requests.forwards)
+
+    def _forward(self, entry: Forwarded) -> None:
+        """In a cluster of several sets."""
+        assert self._sets is not None
+        if self._link.endpoints:
+            self._link.forward(entry)
+        self._sets.forward(entry)
 
     def notify(self, letters: str | None) -> str:
         """Set what is told of keys from now on, if it is not None; the letters in force."""
@@ -167,6 +182,8 @@ class Hub:
             self._flush()
             if self._requests.forwards:
                 self._link.flush()
+                if self._sets is not None:
+                    self._sets.flush()
             asked = self.core.serve(0 if stop.set else self._sleep_s())
             self._flush()
             if asked is not None and (reply := self._requests.answer([b"", *split_request(asked[1])])) is not None:
@@ -230,6 +247,8 @@ class Hub:
 
     def _tick(self, now: float) -> None:
         self._link.tick(now)
+        if self._sets is not None:
+            self._sets.tick(now)
         self._near.tick(now)
         for side in self._sides:
             for counter in side.counters:
@@ -252,7 +271,7 @@ class Hub:
             "upstream": self._link.figures(),
             "near": self._near.figures(),
             "log_missed_bytes": self._events.missed_bytes if self._events else 0,
-        } | process_stats()
+        } | process_stats() | ({} if self._sets is None else {"sets": self._sets.figures()})
 
     def close(self) -> None:
         """Send what is on its way, bounded by a second, and stop listening."""
@@ -260,6 +279,8 @@ class Hub:
             self._events.close()
         self._near.close()
         self._link.close()
+        if self._sets is not None:
+            self._sets.close()
         self._flush()
         self.core.close()
         remove_socket(self._stream_path)

@@ -6,8 +6,8 @@ control calls of its own (docs/internals/protocol.md). No sockets here.
 import math
 import time
 from collections import Counter
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final
 
 from ..._engine import HubCore
 from ...errors import BadChannel, ConfigError, LimitExceeded, ProtocolError, ResponseError
@@ -22,6 +22,9 @@ from ...protocol import codec, frames
 from ...protocol.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
 from .losses import Losses
 from .near import NearSessions
+
+if TYPE_CHECKING:
+    from .sets import OtherSets
 
 _PUBLISHING: Final = {"PUBLISH": CHANNEL, "SPUBLISH": SHARD}
 _KINDS: Final = frozenset({CHANNEL, SHARD})
@@ -47,14 +50,15 @@ class Requests:
         flush: Callable[[], None],
         near: NearSessions,
         losses: Losses,
+        sets: "OtherSets | None",
     ) -> None:
         """`flush` sends what was published: subscribers wait for it, the publisher only for its reply."""
         self._core, self._message_bytes_max, self._flush = core, message_bytes_max, flush
         self._forward, self._set_upstreams, self._figures, self._notify = forward, set_upstreams, figures, notify
-        self._near, self._losses = near, losses
+        self._near, self._losses, self._sets = near, losses, sets
         self._counts: Counter[str] = Counter()
         self.forwards = False
-        """Whether there is an upstream hub at present."""
+        """Whether there is an upstream hub at present, or another replica set."""
 
     def answer(
         self, message: list[bytes], local: bool = True, send: Callable[[list[bytes]], None] | None = None
@@ -144,6 +148,8 @@ class Requests:
         if what in ("NUMSUB", "SHARDNUMSUB"):
             return [part for name in words for part in (name, core.subscribers(topic_of(kind, name)))]
         if what in ("RECEIVERS", "SHARDRECEIVERS") and len(words) == 1:
+            if kind == SHARD and (refusal := core.shard_refusal(words[0])):
+                return ResponseError(*refusal)
             # What PUBLISH would answer: scripts ask first, and publish when their writes are done.
             return core.subscribers(topic_of(kind, words[0])) + (core.pattern_subscribers(words[0]) if kind == CHANNEL else 0)
         if what == "NUMPAT" and not words:
@@ -173,6 +179,8 @@ class Requests:
             return True
         if call == "forward":
             return self._forwarded(arguments.get("messages"))
+        if call == "broadcast" and self._sets is not None:
+            return self._broadcast(self._sets, arguments.get("messages"), arguments.get("missed"))
         if call == "notify":
             if "letters" in arguments:
                 if not local:
@@ -225,25 +233,10 @@ class Requests:
 
     def _forwarded(self, messages: Any) -> int:
         """Messages that were published at a downstream hub; how many of them were new here."""
-        if not isinstance(messages, list):
-            raise ProtocolError("forward: `messages` is not an array")
         new = 0
-        for entry in messages:
-            match entry:
-                case [bytes() as kind, bytes() as name, bytes() as payload, *numbers] if kind in (
-                    CHANNEL,
-                    SHARD,
-                ):
-                    if len(numbers) != 4 or not all(type(n) is int and 0 <= n < _U64 for n in numbers):
-                        raise ProtocolError("forward: malformed numbers")
-                case _:
-                    raise ProtocolError("forward: malformed message")
-            origin, number, hops, unix_ms = numbers
-            try:
-                check_name(name)
-            except (BadChannel, LimitExceeded) as error:
-                raise ProtocolError(f"forward: {error}") from None
-            if is_local(name) or len(payload) > self._message_bytes_max or hops > 255:
+        for kind, name, payload, origin, number, hops, unix_ms in _entries("forward", messages):
+            is_foreign = kind == SHARD and self._core.shard_refusal(name)
+            if is_foreign or is_local(name) or len(payload) > self._message_bytes_max or hops > 255:
                 self._counts["cut"] += 1
                 continue
             if self._core.take(kind, name, payload, (origin, number, hops, unix_ms)):
@@ -251,6 +244,55 @@ class Requests:
                 if self.forwards:
                     self._forward((kind, name, payload, origin, number, hops + 1, unix_ms))
         return new
+
+    def _broadcast(self, sets: "OtherSets", messages: Any, missed: Any) -> bool:
+        """Messages of another replica set, and the losses before them. False, and nothing done, at a replica."""
+        entries, losses = list(_entries("broadcast", messages)), list(_losses(missed))
+        if not sets.is_primary():
+            return False
+        for name, count in losses:
+            self._core.skip_channel(name, count)
+        for kind, name, payload, origin, number, hops, unix_ms in entries:
+            if kind != CHANNEL or is_local(name) or not sets.is_next(origin, number):
+                self._counts["cut"] += 1
+            elif len(payload) > self._message_bytes_max:
+                self._core.skip_channel(name, 1)
+            else:
+                self._core.take(kind, name, payload, (origin, number, hops, unix_ms))
+        return True
+
+
+def _entries(call: str, messages: Any) -> Iterator[Forwarded]:
+    """The `messages` of a call from another hub. Raises ProtocolError."""
+    if not isinstance(messages, list):
+        raise ProtocolError(f"{call}: `messages` is not an array")
+    for entry in messages:
+        match entry:
+            case [bytes() as kind, bytes() as name, bytes() as payload, *numbers] if kind in _KINDS:
+                if len(numbers) != 4 or not all(type(n) is int and 0 <= n < _U64 for n in numbers):
+                    raise ProtocolError(f"{call}: malformed numbers")
+            case _:
+                raise ProtocolError(f"{call}: malformed message")
+        origin, number, hops, unix_ms = numbers
+        yield kind, _checked(call, name), payload, origin, number, hops, unix_ms
+
+
+def _losses(missed: Any) -> Iterator[tuple[bytes, int]]:
+    if not isinstance(missed, list):
+        raise ProtocolError("broadcast: `missed` is not an array")
+    for entry in missed:
+        match entry:
+            case [bytes() as name, int() as count] if 0 < count < _U64 and not is_local(name):
+                yield _checked("broadcast", name), count
+            case _:
+                raise ProtocolError("broadcast: malformed loss")
+
+
+def _checked(call: str, name: bytes) -> bytes:
+    try:
+        return check_name(name)
+    except (BadChannel, LimitExceeded) as error:
+        raise ProtocolError(f"{call}: {error}") from None
 
 
 def _bytes(value: Any) -> bytes:

@@ -3,26 +3,18 @@ comes down.
 
 Messages are delivered at home at once, whatever the network does; each carries its origin, so that the
 copy which comes
-back is cut. The upstream hub is found through its router and looked up again when it stops answering.
+back is cut.
 """
 
 import os
 import time
-from functools import partial
 from typing import Any
 
 import zmq
 
 from ..._engine import HubCore
-from ...errors import ConfigError, ProtocolError
-from ...limits import (
-    CHANNEL_CONFIRM_S,
-    CHANNEL_FORWARDS_MAX,
-    CHANNEL_LINK_LOST_S,
-    CHANNEL_LINK_S,
-    HIGH_WATER_MESSAGES,
-)
-from ...protocol import codec, frames
+from ...errors import ProtocolError
+from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, HIGH_WATER_MESSAGES
 from ...protocol.channels import (
     NONCE_BYTES,
     PATTERN,
@@ -33,17 +25,15 @@ from ...protocol.channels import (
     name_of,
     probe_topic,
     probed_topic,
-    seen_from,
     unpack_messages,
 )
 from ...protocol.security import Security
 from ..common.poller import Selector
+from .connection import HubConnection, Socket
 from .requests import Forwarded
 
-Socket = zmq.Socket[bytes]
 
-
-class UpstreamLink:
+class UpstreamLink(HubConnection):
     """The way to the upstream hub, or the search for it."""
 
     def __init__(
@@ -55,17 +45,9 @@ class UpstreamLink:
         message_bytes: int,
         log: Any,
     ) -> None:
-        self._context, self._selector, self._core, self._log = context, selector, core, log
-        self._security = security
-        self._message_bytes = message_bytes
-        self.endpoints: list[str] = []
-        self._turn = 0
-        self._router: Socket | None = None
-        self._control: Socket | None = None
+        super().__init__(context, selector, security, message_bytes, log)
+        self._core = core
         self._sub: Socket | None = None
-        self._asked_at = self._heard_at = 0.0
-        self.up = False
-        self.unforwarded = self.forwarded = 0
         self._outbox: list[Forwarded] = []
         self._generation = 0
         self._last: dict[bytes, int] = {}
@@ -74,21 +56,6 @@ class UpstreamLink:
         """Topics whose subscription upstream has not confirmed, and until when it is waited for."""
         self._held: list[tuple[bytes, bytes]] = []
         """(topic, probe) of our subscribers who wait for that."""
-
-    def set_upstreams(self, endpoints: list[str]) -> None:
-        """Join the instance behind these routers (one is used), or none."""
-        if endpoints != self.endpoints:
-            self._drop()
-            self.endpoints, self._turn, self._asked_at = list(endpoints), 0, 0.0
-            self._core.set_linked(bool(endpoints))
-
-    def figures(self) -> dict[str, Any]:
-        return {
-            "endpoints": self.endpoints,
-            "up": self.up,
-            "forwarded": self.forwarded,
-            "unforwarded": self.unforwarded,
-        }
 
     # --- subscriptions ---------------------------------------------------------------------------
     def subscribe(self, topic: bytes) -> None:
@@ -152,10 +119,8 @@ class UpstreamLink:
     def _received(self, socket: Socket, message: list[bytes]) -> None:
         if socket is self._sub:
             self._take(message[0])
-        elif socket is self._control:
-            self._pong(message)
-        elif socket is self._router:
-            self._found(message)
+        else:
+            super()._received(socket, message)
 
     def _take(self, frame: bytes) -> None:
         try:
@@ -202,113 +167,18 @@ class UpstreamLink:
             del self._confirming[topic]
         if expired:
             self._release()
-        if not self.endpoints or now - self._asked_at < CHANNEL_LINK_S:
-            return
-        self._asked_at = now
-        if self._control is not None:
-            if now - self._heard_at <= CHANNEL_LINK_LOST_S:
-                self._call(self._control, "ping")
-                return
-            self._log.warning("lost the connection to the upstream hub", endpoint=self.endpoints[self._turn])
-            self._drop()
-        if self._router is not None:
-            self._close(self._router)
-            self._turn = (self._turn + 1) % len(self.endpoints)
-        try:
-            self._router = self._open(zmq.DEALER, self.endpoints[self._turn])
-        except ConfigError as error:
-            # The keys were there when the endpoint was set.
-            self._router = None
-            self._log.warning("cannot connect to the upstream hub", endpoint=self.endpoints[self._turn], reason=str(error))
-            return
-        self._call(self._router, "channels", wait=True)
+        super().tick(now)
 
-    def _found(self, message: list[bytes]) -> None:
-        answer = _result(message)
-        endpoints = answer.get("endpoints") if isinstance(answer, dict) else None
-        if (
-            not isinstance(endpoints, list)
-            or len(endpoints) != 2
-            or not all(isinstance(e, str) for e in endpoints)
-        ):
-            return
-        router = self.endpoints[self._turn]
-        assert self._router is not None
-        self._close(self._router)
-        self._router = None
-        control, messages = (seen_from(endpoint, router) for endpoint in endpoints)
-        try:
-            self._control = self._open(zmq.DEALER, control)
-            self._sub = self._open(zmq.SUB, messages)
-        except (zmq.ZMQError, ConfigError) as error:
-            self._log.warning("upstream hub's endpoint is unusable", endpoint=control, reason=str(error))
-            self._drop()
-            return
+    def _opened(self, messages: str) -> None:
+        self._sub = self._open(zmq.SUB, messages)
         for topic in self._core.topics():
             self.subscribe(topic)
-        self._heard_at = time.monotonic()
-        self._call(self._control, "ping", wait=True)
-
-    def _pong(self, message: list[bytes]) -> None:
-        answer = _result(message)
-        if answer is None:
-            return
-        self._heard_at = time.monotonic()
-        if isinstance(answer, dict) and not self.up:
-            self.up = True
-            self._log.info("connected to an upstream hub", endpoint=self.endpoints[self._turn])
 
     def _drop(self) -> None:
-        for socket in (self._router, self._control, self._sub):
-            if socket is not None:
-                self._close(socket)
-        self._router = self._control = self._sub = None
-        self.up = False
+        super()._drop()
+        if self._sub is not None:
+            self._close(self._sub)
+        self._sub = None
         self._last.clear()
         self._confirming.clear()
         self._release()
-
-    def _open(self, kind: int, endpoint: str) -> Socket:
-        socket = self._context.socket(kind)
-        socket.linger = 0
-        socket.maxmsgsize = 2 * self._message_bytes + (1 << 20)
-        socket.rcvhwm = socket.sndhwm = HIGH_WATER_MESSAGES
-        socket.reconnect_ivl, socket.reconnect_ivl_max = 50, 1000
-        try:
-            self._security.client(socket, endpoint)
-            socket.connect(endpoint)
-        except (zmq.ZMQError, ConfigError):
-            socket.close(linger=0)
-            raise
-        self._selector.add(socket, partial(self._received, socket))
-        return socket
-
-    def _close(self, socket: Socket) -> None:
-        self._selector.remove(socket)
-        socket.close(linger=0)
-
-    def _call(self, socket: Socket, call: str, wait: bool = False, **arguments: Any) -> bool:
-        """Send a control call, unless it may `wait` for the connection only over a link that is up."""
-        if not wait and not self.up:
-            return False
-        header = frames.pack_header(flags=frames.CONTROL, request_id=1)
-        try:
-            socket.send_multipart([header, codec.encode_control(call, arguments)], zmq.NOBLOCK)
-        except zmq.Again:
-            return False
-        self._selector.used(socket)
-        return True
-
-    def close(self) -> None:
-        self._drop()
-
-
-def _result(message: list[bytes]) -> Any:
-    """Result of a control call; None if it was refused or is none."""
-    try:
-        if len(message) != 2 or frames.unpack_header(message[0]).flags & frames.ERROR:
-            return None
-        results = codec.decode_results(message[1])
-    except ProtocolError:
-        return None
-    return results[0] if results and not isinstance(results[0], Exception) else None

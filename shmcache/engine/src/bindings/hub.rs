@@ -5,6 +5,7 @@ use crate::clock::now_ms;
 use crate::commands::glob;
 use crate::hub::wire::{self, Origin, CHANNEL, SHARD};
 use crate::hub::{Hub, Limits, Work};
+use crate::set_slots::SetSlots;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict, PyTuple};
 use pyo3::IntoPyObjectExt;
@@ -45,6 +46,16 @@ impl PyHubCore {
 
     fn set_linked(&mut self, is_linked: bool) {
         self.0.channels.is_linked = is_linked;
+    }
+
+    fn set_own_slots(&mut self, bitmap: &[u8]) -> PyResult<()> {
+        self.0.channels.own_slots = Some(SetSlots::new(bitmap.try_into()?));
+        Ok(())
+    }
+
+    fn shard_refusal(&self, channel: &[u8]) -> Option<(&'static str, String)> {
+        let fail = self.0.channels.check_set(SHARD, channel).err()?;
+        Some((fail.code, fail.message.into_owned()))
     }
 
     fn listen(&mut self, listener_fd: RawFd, outer_fd: RawFd) -> PyResult<()> {
@@ -132,6 +143,10 @@ impl PyHubCore {
 
     fn skip(&mut self, topic: &[u8], count: u64) {
         self.0.channels.skip(topic, count);
+    }
+
+    fn skip_channel(&mut self, channel: &[u8], count: u64) {
+        self.0.channels.skip_channel(channel, count);
     }
 
     fn count_dropped(&mut self, topic: &[u8], count: u64) {

@@ -5,10 +5,12 @@
 use super::peers::Peers;
 use super::replay::Replay;
 use super::table::{Table, TOPIC_BYTES_MAX};
-use super::wire::{self, Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, PROBE, PROBE_BYTES};
+use super::wire::{self, Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, PROBE, PROBE_BYTES, SHARD};
 use super::{Limits, Names, Work};
 use crate::clock::now_ms;
 use crate::commands::Fail;
+use crate::set_slots::{SetSlots, WRONG_SET};
+use crate::slots::slot_of;
 use hashlink::LinkedHashSet;
 use std::io;
 use std::mem::take;
@@ -43,8 +45,10 @@ pub struct Counts {
 pub struct Channels {
     pub limits: Limits,
     pub generation: u64,
-    /// Whether the hub has an upstream.
+    /// Whether the hub passes messages on to other hubs.
     pub is_linked: bool,
+    /// In a cluster of several replica sets: the slots of this one.
+    pub own_slots: Option<SetSlots>,
     pub table: Table,
     /// By topic, oldest first.
     pub tracked: Names<Channel>,
@@ -72,6 +76,7 @@ impl Channels {
             limits,
             generation,
             is_linked: false,
+            own_slots: None,
             table: Table::default(),
             tracked: Names::default(),
             replay: Replay::default(),
@@ -89,9 +94,24 @@ impl Channels {
         })
     }
 
+    /// Whether this is a shard channel of another replica set.
+    fn is_foreign(&self, kind: u8, channel: &[u8]) -> bool {
+        kind == SHARD && self.own_slots.as_ref().is_some_and(|slots| !slots.has(channel))
+    }
+
+    /// Whether a client may publish to this channel here.
+    pub fn check_set(&self, kind: u8, channel: &[u8]) -> Result<(), Fail> {
+        if self.is_foreign(kind, channel) {
+            let text = format!("the shard channel's slot {} belongs to another replica set", slot_of(channel));
+            return Err(Fail::new(WRONG_SET, text));
+        }
+        Ok(())
+    }
+
     /// Publishes a client's message and returns the number of subscriptions that it matched.
     pub fn publish(&mut self, kind: u8, channel: &[u8], payload: &[u8], unix_ms: u64) -> Result<u64, Fail> {
         wire::check_name(channel)?;
+        self.check_set(kind, channel)?;
         if channel.starts_with(RESERVED_PREFIX.as_bytes()) {
             return Err(Fail::err(format!("channels that begin with {RESERVED_PREFIX} are reserved")));
         }
@@ -147,6 +167,15 @@ impl Channels {
             return;
         };
         *seq = seq.wrapping_add(count);
+    }
+
+    /// As `skip`, for a channel and all patterns that match it.
+    pub fn skip_channel(&mut self, channel: &[u8], count: u64) {
+        self.skip(&wire::topic_of(CHANNEL, channel), count);
+        for pattern in self.table.matching(channel, &self.limits).iter() {
+            let entry = &mut self.table.topics[&**pattern];
+            entry.seq = entry.seq.wrapping_add(count);
+        }
     }
 
     /// Counts messages that a subscriber has lost.
@@ -286,6 +315,8 @@ impl Channels {
         let is_probe = topic.first() == Some(&PROBE);
         let holders = if is_probe {
             from.map(|_| self.probes.entry(topic.to_vec()).or_insert_with(Vec::new))
+        } else if wire::is_whole(topic) && self.is_foreign(topic[0], wire::name_of(topic)) {
+            return;
         } else if let Some(entry) = self.table.add(topic, &self.limits) {
             entry.remote += from.is_none() as u64;
             if entry.count == 1 && self.is_linked {
@@ -376,7 +407,11 @@ impl Channels {
         record.extend_from_slice(probe);
         let answer = Message {
             kind: PROBE,
-            flags: if entry.is_some() { 0 } else { wire::REFUSED },
+            flags: match entry {
+                Some(_) => 0,
+                None if self.is_foreign(topic[0], wire::name_of(topic)) => wire::REFUSED | wire::FOREIGN,
+                None => wire::REFUSED,
+            },
             seq,
             topic_seq: seq,
             generation: self.generation,

@@ -25,6 +25,8 @@ pub const PREFIX_BYTES: usize = 5;
 pub const PROBE_BYTES: usize = 9;
 /// Flag in the answer to a probe: the subscription is over a limit.
 pub const REFUSED: u8 = 1;
+/// Beside `REFUSED`: the shard channel belongs to another replica set.
+pub const FOREIGN: u8 = 2;
 /// Subscribing to this declares that the connection carries many clients. Older hubs ignore it as a probe without a topic.
 pub const MULTIPLEXED: &[u8] = b"?multiple\0";
 
