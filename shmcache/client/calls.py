@@ -14,6 +14,7 @@ from ..protocol.commands import READ_ONLY, SINGLE_KEY, Args
 from ..protocol.database_keys import leave
 from ..protocol.frames import ERROR, FORWARDED, request_id_of
 from ..protocol.plans import with_epoch
+from .access import Access
 from .arguments import plain
 from .databases import entered
 from .exchange import Deadline, Reply, Request, Step, batch_bytes, exchange
@@ -43,8 +44,9 @@ class Pools(Protocol):
     """The channels of a client, as the dispatcher needs them."""
 
     in_loop: bool
-    dispatcher: tuple[object, Dispatcher] | None
-    """What was known of the instance, and the dispatcher for that. The client's views share it."""
+    access: Access | None
+    dispatchers: dict[object, tuple[object, Dispatcher]]
+    """By route: what was known of the instance, and the dispatcher for that. The client's views share it."""
 
     def has_lines(self, endpoint: str) -> bool: ...
 
@@ -62,17 +64,17 @@ def dispatcher(route: LocalRoute | RouterRoute, pools: Pools, decode: bool) -> D
     known = route.attachment if isinstance(route, LocalRoute) else route.known
     if not route.ready:
         return None
-    kept = pools.dispatcher
+    kept = pools.dispatchers.get(route)
     if kept is not None and kept[0] is known and kept[1].is_current:
         return kept[1]
     found = _of_instance(route, pools) if isinstance(route, LocalRoute) else _of_router(route, pools)
     if found is None:
-        pools.dispatcher = None
+        pools.dispatchers.pop(route, None)
         return None
     table, instance = found
     instance |= {"frame_bytes": batch_bytes(route), "frame_commands": BATCH_COMMANDS_MAX}
     new = Dispatcher(table, **instance, decode=decode, in_loop=pools.in_loop)
-    pools.dispatcher = known, new
+    pools.dispatchers[route] = known, new
     return new
 
 

@@ -111,16 +111,17 @@ class Channels:
     in_loop = False
 
     def __init__(self, access: Access | None = None) -> None:
-        self._access = access
+        self.access = access
         self._free: defaultdict[str, list[AnyChannel]] = defaultdict(list)
         self._lines: defaultdict[str, LinePool] = defaultdict(BUDGET.new_pool)
         """Those that are in no call. The dispatcher takes them from there as well."""
         self._closed = False
-        self.dispatcher: tuple[object, Dispatcher] | None = None
+        self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
 
     def has_lines(self, endpoint: str) -> bool:
         """Whether requests go there without a socket of ZeroMQ: to workers, and to routers without CURVE."""
-        return endpoint.startswith(LINE) or (self._access is None and endpoint.startswith(ZMTP) and not endpoint.endswith(_PLAIN_PROBE))
+        is_plain = self.access is None or not endpoint.startswith("tcp://")
+        return endpoint.startswith(LINE) or (is_plain and endpoint.startswith(ZMTP) and not endpoint.endswith(_PLAIN_PROBE))
 
     def lines(self, endpoint: str) -> LinePool:
         """The lines to one worker, or router; those to its predecessors will not be used again."""
@@ -204,7 +205,7 @@ class Channels:
             self._close_predecessors(endpoint)
         if self.has_lines(endpoint):
             return LineChannel(endpoint)
-        return StreamChannel(endpoint) if endpoint.startswith(SCHEME) else _Channel(endpoint, self._access)
+        return StreamChannel(endpoint) if endpoint.startswith(SCHEME) else _Channel(endpoint, self.access)
 
     def _close_predecessors(self, endpoint: str) -> None:
         """Lines to workers that this one has replaced will not be used again."""
@@ -241,7 +242,7 @@ class Channels:
 
     def close(self) -> None:
         """Close what is in no call; the others are closed at their call's end."""
-        self._closed, self.dispatcher = True, None
+        self._closed, self.dispatchers = True, {}
         for pool in list(self._lines.values()):
             pool.close()
         for channels in self._free.values():

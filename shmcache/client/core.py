@@ -9,12 +9,12 @@ from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired
 from ..errors import CommandFailed, ConfigError, ResponseError, TooStale
 from ..limits import CLIENT_TIMEOUT_S
-from ..protocol.commands import LOCAL
+from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.needs import Ack
@@ -33,6 +33,9 @@ from .server_methods import ServerMethods
 from .session import command_steps
 from .unsupported import explain_missing
 from .url import OPTIONS, Url, given_url, parse
+
+if TYPE_CHECKING:
+    from .sets import Sets
 
 if DEBUG_BUILD:
     warnings.warn("shmcache's engine is a debug build, which is many times slower", RuntimeWarning, stacklevel=2)
@@ -84,6 +87,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _call_many: Callable[[list[Any], float, bool], list[Any]]
     _dispatcher: Dispatcher | None
     _channels: Pools
+    _known_sets: "Sets | None"
+    _after_move = staticmethod(_after_move)
 
     def __init__(
         self,
@@ -105,6 +110,9 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self._database = db
         url = given_url(url)
         address = parse(url)
+        self._keys = keys
+        self._is_pinned = address.is_direct
+        """Whether all commands take `_route`, also in a cluster of several replica sets."""
         self.timeout = timeout
         self.decode_responses = decode_responses
         self._access: Access | None = None
@@ -165,10 +173,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         given: dict[str, Any] = {"ack": ack, "ack_timeout": ack_timeout, "max_staleness": max_staleness}
         view = copy.copy(self)
         view._options = replace(self._options, **{name: value for name, value in given.items() if value is not None})
-        view._leave_reader()
-        view._use_reader()
-        _clients.add(weakref.ref(view, _clients.discard))
-        return view
+        return view._as_new_view()
 
     def wait(self, num_replicas: int, timeout: int) -> Any:
         """Wait until `num_replicas` replicas have all writes so far. Return how many have them.
@@ -202,6 +207,9 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     def _read_now(self, args: tuple[Any, ...]) -> Any:
         """The finished result if the shared memory answers at once, else NOT_READ. Raises ResponseError."""
         route = self._route
+        if route.layout is not None and (sets := self._sets) is not None:
+            client = sets.sole_client(args) if args[0] in LOCAL else None
+            return NOT_READ if client is None else client._read_now(args)
         if self._database and args[0] in OF_ALL_KEYS:
             return NOT_READ
         if args[0] in LOCAL and isinstance(route, LocalRoute) and route.attachment is not None:
@@ -229,38 +237,92 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             return self._about_itself(args)
         deadline = self._deadline(timeout)
         route = self._route
+        if (route.layout is not None or not route.ready) and (sets := (yield from self._discover(deadline))):
+            self._use_reader()
+            return self._finished(args, (yield from sets.command_steps(args, deadline)))
         if args[0] in CURSOR_AT and isinstance(route, RouterRoute):
             return (yield from scan_steps(route, args, deadline, partial(self._remote_steps, deadline)))
+        return self._finished(args, (yield from self._raw_steps(args, deadline)))
+
+    def _raw_steps(self, args: Args, deadline: Deadline) -> Generator[Step, Any, Any]:
+        """Run a command on this client's own route."""
+        route = self._route
         if self._database and args[0] in OF_ALL_KEYS:
-            result = yield from all_keys_steps(route, args[0], self._database, deadline, self._options)
-            return self._finished(args, result)
+            return (yield from all_keys_steps(route, args[0], self._database, deadline, self._options))
+        stored = self._entered((*args,))
         if args[0] in LOCAL and isinstance(route, LocalRoute):
             yield from route.prepare(deadline)
             self._check_fresh()
-            result = yield from read_steps(route, self._entered(args), deadline, self._options)
+            result = yield from read_steps(route, stored, deadline, self._options)
         else:
             try:
-                result = yield from command_steps(route, self._entered(args), deadline, self._options)
+                result = yield from command_steps(route, stored, deadline, self._options)
             except ResponseError as error:
                 if error.code != "DATABASES":
                     raise
                 # Other databases have keys, which FLUSHDB must leave alone.
                 result = yield from all_keys_steps(route, args[0], self._database, deadline, self._options)
         self._use_reader()
-        return self._finished(args, result)
+        return result
 
     def _rest_steps(self, args: tuple[Any, ...], rest: Rest) -> Generator[Step, Any, Any]:
         """Continue a command that the dispatcher has sent; returns the finished result."""
+        sets = self._sets
+        client = (sets and sets.sole_client(args)) or self
         try:
-            result = yield from rest.command_steps(self._route, self._entered(args), self._options)
+            result = yield from rest.command_steps(client._route, self._entered(args), self._options)
         finally:
-            self._use_reader()
+            client._use_reader()
         return self._finished(args, result)
 
     def _remote_steps(self, deadline: Deadline, args: tuple[Any, ...]) -> Generator[Step, Any, Any]:
         result = yield from command_steps(self._route, self._entered(args), deadline, self._options)
         self._use_reader()
         return self._finished(args, result)
+
+    @property
+    def _sets(self) -> "Sets | None":
+        """The routing among replica sets. None if there is only one, the client is pinned, or it is not connected."""
+        layout = self._route.layout
+        if layout is None or self._is_pinned:
+            return None
+        sets = self._known_sets
+        if sets is None or sets.layout is not layout:
+            # Imported here, so that other clients do not pay for it.
+            from .sets import Sets
+
+            sets = self._known_sets = Sets(self._pinned_to(self._route), layout)
+        return sets
+
+    def _discover(self, deadline: Deadline) -> Generator[Step, Any, "Sets | None"]:
+        """Return `_sets`, after connecting if necessary. Known sets stay usable while the first node is down."""
+        route = self._route
+        if not self._is_pinned:
+            if route.layout is not None and route.layout.is_outdated:
+                route.detach()
+                self._leave_reader()
+            if route.layout is None and not route.ready:
+                yield from route.prepare(deadline)
+        return self._sets
+
+    def _client_of(self, *keys: Any) -> Self:
+        """The pinned client of the keys' set, or this client if it does not route. Raises CrossSlot."""
+        sets = self._sets
+        return self if sets is None else sets.client_of(keys)
+
+    def _pinned_to(self, route: LocalRoute | RouterRoute) -> Self:
+        """A view that sends everything by one route."""
+        view = copy.copy(self)
+        view._is_pinned = True
+        if route is not self._route:
+            view._route, view._hub = route, HubRoute(route)
+        return view._as_new_view()
+
+    def _as_new_view(self) -> Self:
+        self._leave_reader()
+        self._use_reader()
+        _clients.add(weakref.ref(self, _clients.discard))
+        return self
 
     def _about_itself(self, args: tuple[Any, ...]) -> Any:
         """CLIENT, of which the server knows nothing. Raises CommandFailed."""
@@ -286,8 +348,14 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self._reader_get = self._reader_mget = _not_attached
         self._reader_hget = self._reader_sismember = self._reader_zscore = _no_pair_attached
         self._dispatcher, self._call, self._call_many = None, no_call, no_call
+        self._known_sets = None
 
     def _use_dispatcher(self) -> None:
+        if self._route.layout is not None and (sets := self._sets) is not None:
+            self._dispatcher, self._call, self._call_many = None, sets.call, no_call
+            return
+        if self._known_sets is not None:
+            self._leave_reader()
         native = dispatcher(self._route, self._channels, self.decode_responses and not self._database)
         if native is self._dispatcher:
             return

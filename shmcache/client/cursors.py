@@ -15,7 +15,7 @@ from .routes import LocalRoute, RouterRoute
 
 CURSOR_AT: Final = {"SCAN": 1, "HSCAN": 2, "SSCAN": 2, "ZSCAN": 2}
 _BITS: Final = 64
-_DIGITS_MAX: Final = 30
+_DIGITS_MAX: Final = 36
 
 
 def _mark(target: Target | None) -> int:
@@ -24,17 +24,16 @@ def _mark(target: Target | None) -> int:
     return 1 + crc32c(f"{target.epoch} {target.node.name}".encode())
 
 
+def read_cursor(cursor: Any) -> Any:
+    """A string of digits as a number; anything else as it is."""
+    is_number = isinstance(cursor, str | bytes) and cursor.isascii() and cursor.isdigit()
+    return int(cursor) if is_number and len(cursor) <= _DIGITS_MAX else cursor
+
+
 def for_server(route: LocalRoute | RouterRoute, args: Args) -> Args:
     """The command with a cursor that the current node understands."""
     at = CURSOR_AT[args[0]]
-    cursor: Any = args[at] if at < len(args) else 0
-    if (
-        isinstance(cursor, str | bytes)
-        and cursor.isascii()
-        and cursor.isdigit()
-        and len(cursor) <= _DIGITS_MAX
-    ):
-        cursor = int(cursor)
+    cursor = read_cursor(args[at]) if at < len(args) else 0
     if not isinstance(route, RouterRoute) or route.nodes is None or type(cursor) is not int:
         return args
     mark, position = divmod(cursor, 1 << _BITS)

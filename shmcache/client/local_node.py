@@ -1,6 +1,11 @@
 """What a local client knows of its instance's cluster, from the cluster region."""
 
+from typing import TYPE_CHECKING
+
 from ..protocol.cluster import ClusterRegion, Word
+
+if TYPE_CHECKING:
+    from .set_routes import Layout
 
 
 class LocalNode:
@@ -9,6 +14,15 @@ class LocalNode:
         self.region = ClusterRegion.open(instance)
         self._seen = -1, 0
         """The body's version and its epoch, replaced together."""
+
+    def layout(self, known: "Layout | None") -> "Layout | None":
+        """None unless the cluster has several sets; `known` if that is still true."""
+        memory = self.region.memory()
+        if not memory.owners.is_sharded:
+            return None
+        from .set_routes import Layout
+
+        return known if known and known.describes(memory.cluster_id, memory.set) else Layout.of_memory(memory)
 
     def epoch(self) -> int:
         seen, epoch = self._seen

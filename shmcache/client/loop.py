@@ -245,12 +245,12 @@ class LoopChannels:
     in_loop = True
 
     def __init__(self, access: Access | None = None, *, speaks_for_many: bool = False) -> None:
-        self._access, self._speaks_for_many = access, speaks_for_many
+        self.access, self._speaks_for_many = access, speaks_for_many
         self._channels: dict[str, Channel] = {}
         self._pools: dict[str, LinePool] = {}
         self._calls = 0
         self.loop: asyncio.AbstractEventLoop | None = None
-        self.dispatcher: tuple[object, Dispatcher] | None = None
+        self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
 
     def has_lines(self, endpoint: str) -> bool:
         return endpoint.startswith(LINE)
@@ -402,7 +402,7 @@ class LoopChannels:
             elif endpoint.startswith(STREAM):
                 channel = LoopStream(endpoint, loop)
             else:
-                channel = _Channel(endpoint, loop, self._access)
+                channel = _Channel(endpoint, loop, self.access)
             self._channels[endpoint] = channel
         return channel
 
@@ -418,7 +418,7 @@ class LoopChannels:
         for channel in self._channels.values():
             channel.close()
         self._channels.clear()
-        self.dispatcher = None
+        self.dispatchers = {}
 
 
 def _next_review(until: float, used: dict[str, Channel]) -> float:

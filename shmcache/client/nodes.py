@@ -28,6 +28,15 @@ _KEY_CHARACTERS: Final = 40
 _AGE_S_MAX: Final = CLIENT_ANSWER_AGE_MS_MAX / 1000
 
 
+def members_of(nodes: Mapping[str, Any], name: str) -> dict[str, bytes | None]:
+    """The routers of one set with their public keys, from the `nodes` of a `topology` reply."""
+    return {
+        address: node["key"].encode() if len(node["key"]) == _KEY_CHARACTERS else None
+        for node in nodes.values()
+        if node["set"] == name and (address := router_address(node["router"]))
+    }
+
+
 @dataclass(frozen=True, slots=True)
 class Answer:
     """A cluster node's `topology` reply."""
@@ -50,11 +59,7 @@ class Answer:
         try:
             cluster = topology["cluster"]
             name, state = next(iter(cluster["sets"].items()))
-            members = {
-                address: node["key"].encode() if len(node["key"]) == _KEY_CHARACTERS else None
-                for node in cluster["nodes"].values()
-                if node["set"] == name and (address := router_address(node["router"]))
-            }
+            members = members_of(cluster["nodes"], name)
             takes_writes = cluster["has_lease"] and "write_slots" not in topology
             identity = f"{cluster['id']}/{name}"
             hub = tuple(map(str, cluster["hub"]))
@@ -169,14 +174,18 @@ class Nodes:
         return answer
 
     def _learn(self, answer: Answer) -> None:
-        known = dict(self.known)
+        known = self.known
         if answer.takes_writes:
             # Only the primary is sure to know which nodes were removed.
             known = {
                 address: node for address, node in known.items() if node.is_seed or node.answer is answer
             }
-        shared_key = self.seeds[0].server_key
-        for address, key in list(answer.members.items())[:CLIENT_NODES_MAX]:
+        self._meet(answer.members, known)
+
+    def _meet(self, members: Mapping[str, bytes | None], kept: Mapping[str, Node]) -> None:
+        """Know these members from now on, besides the nodes that are `kept`."""
+        known, shared_key = dict(kept), self.seeds[0].server_key
+        for address, key in list(members.items())[:CLIENT_NODES_MAX]:
             node = self.known.get(address) or Node(address, shared_key)
             if not node.is_seed and self._only_loopback and not is_loopback(address):
                 continue

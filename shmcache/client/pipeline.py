@@ -1,19 +1,20 @@
 """Commands that are collected and sent together: the part without waiting."""
 
+import copy
 from collections.abc import Generator, Sequence, Set
 from functools import partial
 from itertools import chain, groupby
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from .._engine import Detour, EngineError
-from ..errors import DataError, ResponseError
-from ..protocol.commands import LOCAL, Args
+from ..errors import DataError, ResponseError, ShmcacheError
+from ..protocol.commands import LOCAL, SINGLE_KEY, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import bare
 from .arguments import Key, Value, all_plain
 from .calls import Rest
 from .core import ClientCore
-from .cursors import for_server
+from .cursors import CURSOR_AT, for_server
 from .databases import all_keys_steps
 from .exchange import Deadline, Step
 from .hub import PUBLISHING, publish_command, publisher, publishing_steps
@@ -26,9 +27,15 @@ from .transactions import transaction_steps
 from .unsupported import explain_missing
 from .watching import guarded_steps
 
+if TYPE_CHECKING:
+    from .sets import Division, Sets
+
 
 class PipelineCore(CommandMethods):
     """Every method adds its command and returns the pipeline; `execute` runs them."""
+
+    _shared: tuple[Sequence[Args], Any] = (), None
+    """In a cluster of several sets: the latest commands, and their `_share`."""
 
     def __init__(self, client: ClientCore, transaction: bool) -> None:
         self._client = client
@@ -58,6 +65,8 @@ class PipelineCore(CommandMethods):
     def _run_scan(self, args: tuple[Any, ...], timeout: float | None) -> Self:
         if self._runs_at_once and timeout is None:
             return self._client._run_scan(args, None)  # type: ignore[no-any-return]
+        if self._client._sets is not None:
+            return self._run(args, timeout)
         return self._run(tuple(for_server(self._client._route, args)), timeout)
 
     # GET and SET are shorter than the inherited way, because pipelines are used where speed counts.
@@ -100,8 +109,9 @@ class PipelineCore(CommandMethods):
     def _watched(self, stamps: dict[Any, int]) -> None:
         if self._commands:
             raise DataError("Cannot issue a WATCH after a MULTI")
+        route = self._client._client_of(*self._stamps, *stamps)._route
         if not self._stamps:
-            self._epoch = self._client._route.set_epoch
+            self._epoch = route.set_epoch
         self._stamps |= stamps
         # The short ways do not look whether commands run at once; only a pipeline that watches pays for that.
         self.__dict__.update(get=partial(CommandMethods.get, self), set=partial(CommandMethods.set, self))
@@ -153,6 +163,10 @@ class PipelineCore(CommandMethods):
             return None
         if not isinstance(route, LocalRoute) or route.attachment is None:
             return None
+        # The reader refuses keys of other sets, but DBSIZE and the replica's age concern only this one.
+        is_routed = route.layout is not None and self._client._sets is not None
+        if is_routed and (not names <= SINGLE_KEY or self._client._options.max_staleness is not None):
+            return None
         self._client._check_fresh()
         try:
             if names == {"GET"} and all(len(command) == 2 for command in commands):
@@ -164,6 +178,10 @@ class PipelineCore(CommandMethods):
     def _call(self, commands: list[Any], names: Set[str], timeout: float) -> list[Any] | Rest | None:
         """Raw results by the native dispatcher, or what it has left to do; None if it has sent nothing."""
         route = self._client._route
+        if route.layout is not None and (sets := self._client._sets) is not None:
+            share = self._share(sets, commands, names)
+            is_native = isinstance(share, PipelineCore) and names.isdisjoint(CURSOR_AT)
+            return share._call(commands, names, timeout) if is_native else None  # type: ignore[union-attr]
         is_read = names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute)
         if is_read or (self._is_guarded and self._epoch not in (None, route.set_epoch)):
             return None
@@ -177,6 +195,58 @@ class PipelineCore(CommandMethods):
     ) -> Generator[Step, Any, list[Any]]:
         client = self._client
         deadline = Deadline.after(timeout) if rest is None else rest.deadline
+        route = client._route
+        if (route.layout is not None or not route.ready) and not names <= PUBLISHING:
+            try:
+                sets = client._sets if rest else (yield from client._discover(deadline))
+            except ShmcacheError as error:
+                if self._is_whole or not names <= LOCAL or not isinstance(route, LocalRoute):
+                    raise
+                return [error] * len(commands)
+            if sets is not None:
+                client._use_reader()
+                return (yield from self._steps_in_sets(sets, commands, names, deadline, rest))
+        return (yield from self._own_steps(commands, names, deadline, rest))
+
+    def _share(self, sets: "Sets", commands: Sequence[Args], names: Set[str]) -> "Self | Division | None":
+        """This pipeline on the pinned client that executes all commands, else their division. None: it publishes."""
+        if self._shared[0] is not commands:
+            self._shared = commands, self._new_share(sets, commands, names)
+        return self._shared[1]  # type: ignore[no-any-return]
+
+    def _new_share(self, sets: "Sets", commands: Sequence[Args], names: Set[str]) -> "Self | Division | None":
+        name: str | None
+        if self._is_whole:
+            name = sets.of_transaction(commands)
+        elif not names.isdisjoint(PUBLISHING):
+            return None
+        elif (name := (division := sets.divide(commands)).sole_set) is None:
+            return division
+        pinned = copy.copy(self)
+        pinned._client, pinned._shared = sets.client(name), ((), None)
+        return pinned
+
+    def _steps_in_sets(
+        self, sets: "Sets", commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
+    ) -> Generator[Step, Any, list[Any]]:
+        share = self._share(sets, commands, names)
+        if share is None:
+            return self._steps_with_messages(commands, deadline)
+        if not isinstance(share, PipelineCore):
+            return sets.divided_steps(share, deadline)
+        if rest is None and not names.isdisjoint(CURSOR_AT):
+            commands = [for_server(share._client._route, args) if args[0] in CURSOR_AT else args for args in commands]
+        return share._own_steps(commands, names, deadline, rest)
+
+    def _batch_steps(self, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+        """One set's part of a divided pipeline."""
+        return self._own_steps(commands, {command[0] for command in commands}, deadline, None)
+
+    def _own_steps(
+        self, commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
+    ) -> Generator[Step, Any, list[Any]]:
+        """Run the commands on the client's own route."""
+        client = self._client
         if rest is None:
             steps = self._unguarded_steps(commands, names, deadline)
         else:
@@ -217,7 +287,9 @@ class PipelineCore(CommandMethods):
         others = [command for command in commands if command[0] not in PUBLISHING]
         messages = [command for command in commands if command[0] in PUBLISHING]
         done: list[Any] = []
-        if others:
+        if others and (sets := self._client._sets) is not None:
+            done = yield from sets.pipeline_steps(others, deadline)
+        elif others:
             done = yield from pipeline_steps(self._client._route, others, deadline, self._client._options)
         sent = yield from publishing_steps(self._client._hub, messages, deadline)
         left, met = iter(done), iter(sent)
@@ -227,6 +299,7 @@ class PipelineCore(CommandMethods):
         self, commands: Sequence[Args], names: Set[str], results: list[Any], raise_on_error: bool
     ) -> list[Any]:
         """The callers' results; raises the first error if wished."""
+        self._shared = (), None
         if self._is_guarded:
             commands, results = commands[1:], results[1:]
         if self._client._database:

@@ -37,8 +37,9 @@ from .policy import refusal_error, retry_delay
 
 if TYPE_CHECKING:
     from .local_node import LocalNode
-    from .nodes import Choice, Nodes
+    from .nodes import Choice, Node, Nodes
     from .search import Search
+    from .set_routes import Layout
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,8 @@ class LocalRoute:
         self.known: SlotMap | None = None
         """The slots of the attachment, which may be out of date: enough where `target` is asked next."""
         self._forward_slots: SlotMap | None = None
+        self.layout: Layout | None = None
+        """For a client of a node whose cluster has several sets."""
         self._instance = instance
         self._decode = decode
 
@@ -143,7 +146,7 @@ class LocalRoute:
     def detach(self) -> None:
         """Give up the mapping; it is unmapped when no other thread is in it any more."""
         self.attachment = None
-        self.known = None
+        self.known = self.layout = None
         self._replication = (None, -1)
 
     def attach(self, *, regions_gone: bool = False) -> Attachment:
@@ -173,6 +176,8 @@ class LocalRoute:
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
         reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
+        node = _local_node(instance) if self._as_client else None
+        self.layout = node and node.layout(self.layout)
         if self._start and Trait.BACKGROUND in directory.traits:
             warn_of_ignored_options(snapshot)
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
@@ -384,9 +389,9 @@ class RouterRoute:
         changed: Callable[["RouterRoute"], None] = lambda _route: None,
     ) -> None:
         """`seeds`, `is_direct`, `only_loopback`: as for `Nodes`. `changed` is called when a cluster's `target` has changed."""
-        self._seeds = seeds or {endpoint: None}
+        self.seeds = seeds or {endpoint: None}
         self.endpoint = endpoint
-        self.where = ",".join(self._seeds) + (" (with CURVE)" if secured else "")
+        self.where = ",".join(self.seeds) + (" (with CURVE)" if secured else "")
         self.epoch = 0
         self.clock = RemoteClock()
         self._target: Target | None = Target(endpoint, (0, 0))
@@ -394,10 +399,12 @@ class RouterRoute:
         self._write_slots: SlotMap | None = None
         self._stale = False
         """What is known may not be true any more."""
-        self._is_direct, self._only_loopback, self._changed = is_direct, only_loopback, changed
+        self._is_direct, self.only_loopback, self._changed = is_direct, only_loopback, changed
         self._recheck_at = 0.0
         self.set_epoch: int | None = None
-        self.nodes = self._new_nodes() if len(self._seeds) > 1 else None
+        self.layout: Layout | None = None
+        """Once the router turns out to be of a cluster with several sets."""
+        self.nodes = self._new_nodes() if len(self.seeds) > 1 else None
         """With a single address, None until that turns out to be a cluster node."""
 
     def _new_nodes(self) -> "Nodes":
@@ -406,7 +413,7 @@ class RouterRoute:
         from .search import Search
 
         self._search = Search
-        return Nodes(self._seeds, self._use, is_direct=self._is_direct, only_loopback=self._only_loopback)
+        return Nodes(self.seeds, self._use, is_direct=self._is_direct, only_loopback=self.only_loopback)
 
     def search(self) -> "Search | None":
         nodes = self.nodes
@@ -421,11 +428,21 @@ class RouterRoute:
             target = Target(marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node)
             if target != former or not self.ready or self.forwards != ("write_slots" in answer.topology):
                 self.clock = node.clock
+                self._learn_layout(node, answer.topology["cluster"])
                 self._adopt(answer.topology)
                 self._target, self.set_epoch, self._stale = target, answer.epoch, False
             self._recheck_at = time.monotonic() + CLIENT_RECHECK_S
         if self._target != former:
             self._changed(self)
+
+    def _learn_layout(self, node: "Node", cluster: dict[str, Any]) -> None:
+        known = self.layout
+        if len(cluster["sets"]) < 2:
+            self.layout = None
+        elif known is None or not known.describes(cluster["id"], known.home):
+            from .set_routes import Layout
+
+            self.layout = Layout.of_node(node, cluster)
 
     def _adopt(self, answer: Any) -> int:
         """Take the slot maps of a `topology` reply. Returns the clock there."""
@@ -442,7 +459,7 @@ class RouterRoute:
         nodes = self.nodes
         error = nodes and (yield from find_steps(nodes, deadline))
         if nodes and nodes.is_dissolved:
-            self.nodes, self.set_epoch, self._stale = None, None, True
+            self.nodes, self.layout, self.set_epoch, self._stale = None, None, None, True
             self._target = Target(self.endpoint, (0, 0))
             self._changed(self)
             yield from self.prepare(deadline)
@@ -471,7 +488,7 @@ class RouterRoute:
 
     def detach(self) -> None:
         """Ask for the topology again before the next command."""
-        self.known = None
+        self.known = self.layout = None
 
     def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
         """Ask the router for the topology and its clock, once, and again when an answer shows that one of them has changed."""

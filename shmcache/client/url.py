@@ -33,7 +33,7 @@ class Address:
     routers: dict[str, dict[str, str]] = field(default_factory=dict)
     """All endpoints, each with its options. Only `server_key` may differ among them."""
     is_direct: bool = False
-    """Whether the client stays with this node of a cluster, also if it is not the primary."""
+    """Whether the client stays with this node of a cluster, also if it is not the primary or a key's owner."""
 
 
 def given_url(url: Url | None) -> str | None:
@@ -88,10 +88,10 @@ def _parse_one(url: str) -> Address:
     scheme, separator, rest = url.partition("://")
     rest, _, query = rest.partition("?")
     rest = rest.rstrip("/")
-    if separator and scheme == "shm" and not query:
+    if separator and scheme == "shm" and query in ("", f"{_DIRECT}=true", f"{_DIRECT}=false"):
         if not _NAME.fullmatch(rest or DEFAULT_INSTANCE):
             raise ConfigError(f"{url!r}: an instance name must be 1 to 40 letters, digits, _ or -")
-        return Address(instance=rest or DEFAULT_INSTANCE)
+        return Address(instance=rest or DEFAULT_INSTANCE, is_direct=query.endswith("true"))
     if separator and scheme == "tcp":
         places = rest.split(",")
         endpoints = [found for place in places if (found := router_address(f"tcp://{place.strip()}"))]

@@ -42,6 +42,9 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int, cl
             raise Unblocked.by_demotion() if took_writes else result
         if (result is not None and result != []) or until <= time.monotonic():
             return result
+        if client is not None and route.layout is not None:
+            client = client._client_of(*keys_in(TABLE[args[0]], args))
+            route = client._route
         parked = NotServed.CANNOT_PARK if client is None else (yield park_steps(client, args, until))
         if isinstance(parked, ReadOnly):
             raise parked

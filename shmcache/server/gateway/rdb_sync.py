@@ -60,7 +60,7 @@ class _RdbFile:
 def _build(instance: str, with_keys: bool) -> bytes:
     """It runs in a thread, with its own client. Raises ShmcacheError."""
     file = _RdbFile()
-    with Client(f"shm://{instance}", timeout=EXPORT_TIMEOUT_S) as client:
+    with Client(f"shm://{instance}?direct=true", timeout=EXPORT_TIMEOUT_S) as client:
         if len(libraries := client.function_dump()) > _TRAILER_BYTES:
             file.add(libraries)
         # Redis refuses a file that repeats a key.

@@ -1,0 +1,168 @@
+"""Which replica sets a command concerns, how it is split, and how the results are merged. No I/O."""
+
+import random
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+from ..errors import CommandFailed, CrossSlot, OutcomeUnknown
+from ..protocol.commands import (
+    LOOK_FURTHER,
+    TABLE,
+    Args,
+    has_arity,
+    key_positions,
+    pack_cursor,
+    slots_of_keys,
+    unpack_cursor,
+)
+from ..protocol.database_keys import stored_at
+from ..protocol.info import merge_info
+from ..protocol.scripts import merge_scripts
+from ..protocol.slot_owners import SlotOwners
+from .cursors import read_cursor
+
+Merge = Callable[[list[Any]], Any]
+
+
+class SetPlan(NamedTuple):
+    parts: dict[str, Args]
+    """The command for each set."""
+    merge: Merge | None = None
+    """Takes the parts' raw results, none of which is an error. None: the only part is the command itself."""
+
+    def result(self, results: list[Any]) -> Any:
+        """The command's raw result, or an error: preferably one that leaves doubt about a write."""
+        errors = [result for result in results if isinstance(result, Exception)]
+        if errors:
+            return next((error for error in errors if isinstance(error, OutcomeUnknown)), errors[0])
+        return results[0] if self.merge is None else self.merge(results)
+
+
+def _first(results: list[Any]) -> Any:
+    return results[0]
+
+
+def _any_key(results: list[Any]) -> Any:
+    return random.choice([key for key in results if key is not None] or [None])
+
+
+_OF_ALL_SETS: Final[dict[str, Merge]] = {
+    "BGREWRITEAOF": _first,
+    "BGSAVE": _first,
+    "DBSIZE": sum,
+    "FLUSHALL": _first,
+    "FLUSHDB": _first,
+    "INFO": merge_info,
+    "KEYS": lambda results: [key for keys in results for key in keys],
+    "LASTSAVE": min,
+    "RANDOMKEY": _any_key,
+    "SAVE": _first,
+    "SCRIPT": merge_scripts,
+    "UNLEASE": sum,
+    "WAIT": min,
+}
+_FUNCTION_CHANGES: Final = frozenset({b"DELETE", b"FLUSH", b"LOAD", b"RESTORE"})
+_SPLIT: Final = frozenset({"DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"})
+
+
+def cross_sets(what: str) -> CrossSlot:
+    return CrossSlot(
+        "CROSSSLOT",
+        f"the keys of {what} belong to different replica sets: give them a common {{hash tag}}, as in "
+        "{user1}:name",
+    )
+
+
+def _word(part: Any) -> bytes:
+    return part if type(part) is bytes else str(part).encode()
+
+
+def keys_of(args: Args) -> list[Any]:
+    """All keys that decide where a command runs. Raises CrossSlot for a pattern that may match in any set."""
+    spec = TABLE.get(args[0])
+    if spec is None or not has_arity(spec, args):
+        return []
+    keys = [args[at] for at in key_positions(spec, args)]
+    if spec.name in LOOK_FURTHER:
+        words = list(map(_word, args))
+        keys += [words[at] for at in stored_at(spec, words)]
+        begin, _, options = spec.named
+        for option, pattern in zip(words[begin:], words[begin + 1 :], strict=False):
+            if option.upper() in options and b"*" in pattern:
+                tag, brace, _ = pattern.partition(b"*")[0].partition(b"{")[2].partition(b"}")
+                if not (tag and brace):
+                    raise cross_sets(f"{spec.name} with a pattern")
+                keys.append(pattern)
+    return keys
+
+
+def set_of_keys(keys: Sequence[Any], owners: SlotOwners, what: str) -> str:
+    """The one set of at least one key. Raises CrossSlot."""
+    name, *others = set(map(owners.by_slot.__getitem__, slots_of_keys(keys)))
+    if others:
+        raise cross_sets(what)
+    return name
+
+
+def _merge_of_all_sets(args: Args) -> Merge | None:
+    if args[0] == "FUNCTION" and len(args) > 1 and _word(args[1]).upper() in _FUNCTION_CHANGES:
+        return _first
+    return _OF_ALL_SETS.get(args[0])
+
+
+def plan_sets(args: Args, owners: SlotOwners, home: str) -> SetPlan:
+    """`home` answers commands without keys, and refuses malformed ones. Raises CrossSlot, CommandFailed."""
+    if (merge := _merge_of_all_sets(args)) is not None:
+        return SetPlan(dict.fromkeys(owners.sets, args), merge)
+    if args[0] == "SCAN" and len(args) > 1:
+        return _plan_scan(args, owners.sets)
+    keys = keys_of(args)
+    if not keys or (args[0] == "MSET" and len(args) % 2 == 0):
+        return SetPlan({home: args})
+    if args[0] not in _SPLIT:
+        return SetPlan({set_of_keys(keys, owners, args[0]): args})
+    places: dict[str, list[int]] = {}
+    for place, slot in enumerate(slots_of_keys(keys)):
+        places.setdefault(owners.by_slot[slot], []).append(place)
+    if len(places) == 1:
+        return SetPlan(dict.fromkeys(places, args))
+
+    def in_order(results: list[Any]) -> list[Any]:
+        values: list[Any] = [None] * len(keys)
+        for own, result in zip(places.values(), results, strict=True):
+            for place, value in zip(own, result, strict=True):
+                values[place] = value
+        return values
+
+    if args[0] == "MSET":
+        pairs = {
+            name: [part for at in own for part in args[2 * at + 1 : 2 * at + 3]]
+            for name, own in places.items()
+        }
+        return SetPlan({name: ("MSET", *own) for name, own in pairs.items()}, _first)
+    parts: dict[str, Args] = {name: (args[0], *map(keys.__getitem__, own)) for name, own in places.items()}
+    return SetPlan(parts, in_order if args[0] == "MGET" else sum)
+
+
+def _plan_scan(args: Args, names: list[str]) -> SetPlan:
+    """The cursor combines a set and its cursor, as that combines a shard and its cursor."""
+    cursor = read_cursor(args[1])
+    if type(cursor) is not int or cursor < 0:
+        raise CommandFailed("ERR", "invalid cursor")
+    number, inner = unpack_cursor(cursor, len(names))
+    return SetPlan(
+        {names[number]: ("SCAN", inner, *args[2:])},
+        lambda results: [pack_cursor(number, int(results[0][0]), len(names)), results[0][1]],
+    )
+
+
+def set_of_transaction(commands: Iterable[Args], owners: SlotOwners, home: str) -> str:
+    """Raises CrossSlot."""
+    keys = []
+    for args in commands:
+        if args[0] == "SCAN" or _merge_of_all_sets(args) is not None:
+            raise CrossSlot(
+                "CROSSSLOT", f"{args[0]} concerns all replica sets, so it cannot be part of a transaction"
+            )
+        keys += keys_of(args)
+    return set_of_keys(keys, owners, "a transaction") if keys else home
