@@ -1,6 +1,7 @@
 """A node of a cluster with several replica sets never answers for a key of another set."""
 
 import itertools
+import subprocess
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,8 @@ from shmcache.errors import CrossSlot, WrongSet
 from shmcache.protocol import codec, frames
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.directory import SLOTS
+from tests.support.instance import wait_until
+from tests.support.releases import BUILD_S_MAX, RELEASES, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 
@@ -169,3 +172,76 @@ def test_lock_free_readers_leave_foreign_keys_to_the_worker(node, keys):
     # The router answers such frames from shared memory if it can.
     results = send(node, ("GET", keys.own), ("GET", keys.foreign), flags=frames.READ_ONLY)
     assert kinds(results) == [b"1", WrongSet]
+
+
+_OLD_CLIENT = """
+import sys
+import shmcache
+
+local, remote, own, own2, foreign = sys.argv[1:]
+
+
+def transaction(client):
+    return client.pipeline(transaction=True).set(own, 1).set(own2, 1).set(foreign, 1).execute()
+
+
+def show(call, *arguments):
+    try:
+        print("returned", call(*arguments))
+    except Exception as error:
+        print(type(error).__name__, error)
+
+
+show(lambda: shmcache.connect(local).get(foreign))
+client = shmcache.connect(remote, timeout=30)
+show(client.get, foreign)
+show(client.exists, foreign)
+show(client.mget, [own, own2, foreign])
+# In one shard: the first release sends each shard an MSET of its own.
+show(client.mset, {own: 1, foreign: 1})
+show(transaction, client)
+show(client.blpop, [foreign], 1)
+if hasattr(shmcache, "Cache"):
+    show(lambda: shmcache.Cache(remote).get(foreign))
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * BUILD_S_MAX)
+@pytest.mark.parametrize("release", RELEASES)
+def test_earlier_releases_get_an_error_and_no_miss(node, keys, release, tmp_path):
+    command = [
+        release_python(release),
+        "-c",
+        _OLD_CLIENT,
+        node.url,
+        node.tcp,
+        keys.own,
+        keys.own2,
+        keys.foreign,
+    ]
+    lines = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, check=True
+    ).stdout.splitlines()
+    assert "layout version 3, this release needs 2: use the same release of shmcache" in lines[0]
+    assert {"belongs to another replica set" in line for line in lines[1:]} == {True}, lines
+    assert stored(node) == []
+
+
+@pytest.mark.long
+def test_a_replica_follows_its_set_and_refuses_foreign_keys(etcd):
+    with sharded_cluster(etcd, ((2, 3), (1,)), failover_after="20s") as cluster:
+        keys = keys_of(cluster, "s0")
+        primary, replica = cluster.sets["s0"].settle()
+        assert kinds(send(replica, ("SET", keys.own, 1), ("SET", keys.foreign, 1), flags=0)) == [
+            "OK",
+            WrongSet,
+        ]
+        assert kinds(send(replica, ("GET", keys.foreign), flags=frames.READ_ONLY)) == [WrongSet]
+        wait_until(lambda: stored(replica) == [keys.own], SETTLE_S, "the write at the replica")
+        cluster.sets["s0"].kill_host(replica)
+        assert send(primary, ("SET", keys.own, 2), ("SET", keys.own2, 2)) == ["OK"] * 2
+        replica.start()
+        wait_until(lambda: stored(replica) == sorted([keys.own, keys.own2]), SETTLE_S, "the full sync")
+        replica.wait_healed(0, replica.kill_worker(0), SETTLE_S)
+        assert kinds(send(replica, ("GET", keys.foreign), flags=frames.READ_ONLY)) == [WrongSet]

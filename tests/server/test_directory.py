@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 import uuid
+import zlib
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -173,3 +174,16 @@ def test_names() -> None:
             directory_name(bad)
     longest = ShardRecord(1, *(region_name("x" * 40, 1023, kind) for kind in ("data", "hints", "log")))
     assert len(longest.hints_name) <= 64
+
+
+def test_only_a_sharded_node_has_a_directory_that_earlier_releases_refuse(name: str) -> None:
+    """They need version 2, and a plain checksum if they have mapped the region before."""
+    writer = DirectoryWriter.create(new_snapshot(name, 1, 1))
+    early = Directory.open(name)
+    for version, is_sharded in ((2, False), (3, True)):
+        body = directory.pack_body(writer.current)
+        assert writer._map[8] == version
+        assert (int.from_bytes(body[:4], "little") == zlib.crc32(body[4:])) != is_sharded
+        assert early.snapshot().is_sharded == Directory.open(name).snapshot().is_sharded == is_sharded
+        writer.mark_sharded()
+    writer.close()

@@ -31,12 +31,13 @@ from ...protocol.names import persistence_name
 from ...protocol.persistence import PersistenceRegion, Row, State, Word
 from ...protocol.regions import opened, unlink_region
 from ...protocol.replication import Followed, ReplicationRegion, new_identity
+from ..common.foreign_keys import refuse_foreign_keys
 from ..common.function_libraries import NONE, LibrariesFile
 from ..common.settings import RestoreSettings, WorkerSettings
 from .node_names import restore_url
 from .plan import Plan
 from .regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
-from .resharding import reshard, undo_half_set_aside
+from .resharding import repair, reshard, undo_half_set_aside
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,10 +80,10 @@ class Found:
         return f"{memory}, and {'nothing in the data directory' if config.persistence.data_dir else 'no --data-dir'}"
 
 
-def find_data(config: Config, plan: Plan, log: Any) -> Found:
+def find_data(config: Config, plan: Plan, log: Any, new_slots: bytes | None = None) -> Found:
     """Look at what an earlier run left in /dev/shm and on disk; what is of no use in /dev/shm is removed.
 
-    Raises ConfigError, LayoutMismatch, DamagedFile, OSError.
+    `new_slots`: as `new_set_slots`. Raises ConfigError, LayoutMismatch, DamagedFile, OSError.
     """
     # A recovery to a point in time may be refused, so it keeps the regions until it has found its files.
     replaces_later = config.instance.cold and bool(config.persistence.until and config.persistence.data_dir)
@@ -100,7 +101,7 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
                 "/dev/shm are incomplete: specify the same --data-dir again, or --cold to start empty"
             )
         is_complete = any(item.info is not None and item.info["shards"] <= len(warm) for item in left)
-        return Found(_fitted(config, plan, left, warm, log), is_complete=is_complete)
+        return Found(_fitted(config, plan, left, warm, new_slots, log), is_complete=is_complete)
     cipher = open_cipher(config.persistence.data_key_file)
     prepare_folder(folder)
     check_keys(folder, cipher)
@@ -111,7 +112,7 @@ def find_data(config: Config, plan: Plan, log: Any) -> Found:
     if warm and until_ms:
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
-        return Found(_fitted(config, plan, left, warm, log), is_complete=True)
+        return Found(_fitted(config, plan, left, warm, new_slots, log), is_complete=True)
     if _fetch(config, folder, log):
         check_keys(folder, cipher)
     scan = close_open_segments(OS_FILES, folder, cipher, log)
@@ -211,11 +212,20 @@ def restore_epoch(config: Config, plan: Plan, found: Found) -> bool:
     return epoch > 1
 
 
-def _fitted(config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], log: Any) -> frozenset[int]:
-    """Shards that start warm, after what is there has moved if it does not fit the workers. Raises NoSpace."""
-    if all(fits(item, plan.workers, plan.shard_memory_bytes) for item in left):
+def _fitted(
+    config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], new_slots: bytes | None, log: Any
+) -> frozenset[int]:
+    """Shards that start warm, after what is there has moved if it does not fit the workers. Raises ConfigError, NoSpace."""
+    if warm and new_slots is not None:
+        repair(config, plan, [item for item in left if item.shard in warm], log)
+        for shard in sorted(warm):
+            refuse_foreign_keys(plan.instance, shard, new_slots, "/dev/shm")
+        # A client that still maps these regions would report the keys of other sets as missing.
+        reshard(config, plan, left, log, moves_all=True)
+    elif all(fits(item, plan.workers, plan.shard_memory_bytes) for item in left):
         return warm
-    reshard(config, plan, left, log)
+    else:
+        reshard(config, plan, left, log)
     return frozenset(range(plan.workers))
 
 

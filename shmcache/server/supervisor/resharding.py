@@ -29,16 +29,14 @@ from .regions import SHM, Leftover, fits
 _SAY_S: Final = 5.0
 
 
-def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any) -> None:
-    """Move everything that was `found`. Raises NoSpace, EngineError, OSError."""
+def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, moves_all: bool = False) -> None:
+    """Move what was `found` and does not fit, or all of it. Raises NoSpace, EngineError, OSError."""
     began = time.monotonic()
     settings = [replace(worker_settings(config, plan, shard), create=False, data_dir="") for shard in range(plan.workers)]
-    unfit = [item for item in found if item.info is not None and not fits(item, plan.workers, plan.shard_memory_bytes)]
+    unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.workers, plan.shard_memory_bytes))]
     is_replica = any(item.info is not None and item.info["is_replica"] for item in unfit)
     log.info("moving the data of an earlier run to the new shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
-    for item in unfit:
-        if item.shard < SHARDS_MAX and not _info(item)["clean"]:
-            _repair(replace(settings[0], shard=item.shard), log)
+    repair(config, plan, unfit, log)
     _forget_positions(plan)
     _set_aside(plan.instance, [item.shard for item in unfit if item.shard < SHARDS_MAX])
     there = {item.shard for item in found if item not in unfit and item.info is not None}
@@ -65,8 +63,14 @@ def _info(item: Leftover) -> dict[str, Any]:
     return item.info
 
 
-def _repair(settings: WorkerSettings, log: Any) -> None:
+def repair(config: Config, plan: Plan, found: list[Leftover], log: Any) -> None:
     """What a worker does first after a crash: nothing else reads the region's journal."""
+    for item in found:
+        if item.shard < SHARDS_MAX and not _info(item)["clean"]:
+            _repair(replace(worker_settings(config, plan, 0), shard=item.shard, create=False, data_dir=""), log)
+
+
+def _repair(settings: WorkerSettings, log: Any) -> None:
     fds = open_regions(settings)
     try:
         _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log)).close()

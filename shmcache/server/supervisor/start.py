@@ -39,7 +39,7 @@ from .data_source import (
     take_region,
 )
 from .early_stop import interrupt_at_signals, uninterrupted
-from .joining import check_cluster, ready_text, take_cluster_region
+from .joining import check_cluster, new_set_slots, ready_text, take_cluster_region
 from .launch import Launch
 from .lifetime import Lifetime
 from .plan import Plan, data_folder, is_local_only, make_plan
@@ -117,7 +117,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
         _check_space(config, plan, allowed.memory_bytes, log)
-        found = find_data(config, plan, log)
+        found = find_data(config, plan, log, new_set_slots(config, joined))
         privacy.begin(found)
         restore_libraries(config, plan, found, log)
         take_region(config, plan, found, log)

@@ -11,14 +11,20 @@ from ...persistence.blocks import open_cipher
 from ...persistence.recovery import Loaded, Restore, load
 from ...persistence.snapshots import read_manifest
 from ...protocol.persistence import PersistenceRegion, Row
+from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
 
 _SAY_S: Final = 5 * SYNC_MS / 1000
 """How often a worker that reads from disk says how far it is."""
 
 
-def restore_shard(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any) -> Loaded | None:
-    """A worker's part: read its shard, if it is a new one and there is anything. Raises DamagedFile, OSError, EngineError."""
+def restore_shard(
+    owner: _engine.Owner, settings: WorkerSettings, slots: bytes, set_slots: bytes | None, log: Any
+) -> Loaded | None:
+    """A worker's part: read its shard, if it is a new one and there is anything.
+
+    `set_slots`: as `set_slots_of`. Raises ConfigError, DamagedFile, OSError, EngineError.
+    """
     if not settings.data_dir or not settings.create:
         return None
     region = PersistenceRegion.open(settings.instance, writable=True)
@@ -27,6 +33,9 @@ def restore_shard(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, 
         loaded = None
         if settings.restore is not None:
             loaded = _load(owner, settings, slots, log)
+            if set_slots is not None:
+                # The shard is still marked as restoring, so no later start takes it for data.
+                refuse_foreign_keys(settings.instance, shard, set_slots, settings.data_dir)
         region.store_row(shard, Row.BASE, owner.log_position)
         region.store_row(shard, Row.RESTORING, 0)
         return loaded

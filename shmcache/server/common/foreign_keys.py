@@ -1,0 +1,30 @@
+"""The check that a node of a cluster with several replica sets starts with keys of its own set only.
+
+Scans, counts and lock-free reads of such a node rely on that.
+"""
+
+from ... import _engine
+from ...errors import ConfigError
+from ...protocol.directory import even_slots
+from ...protocol.names import region_name
+from ...protocol.regions import opened
+
+
+def refuse_foreign_keys(instance: str, shard: int, set_slots: bytes, source: str) -> None:
+    """Walk a shard that nothing writes to. `source`: where its data come from. Raises ConfigError."""
+    with (
+        opened(region_name(instance, shard, "data")) as data,
+        opened(region_name(instance, shard, "hints"), writable=True) as hints,
+    ):
+        reader = _engine.Reader([(data, hints)], even_slots(1))
+    try:
+        # At time 0 no key has expired: DBSIZE counts expired keys until they are deleted.
+        reader.slot_entries(0, bytes(~byte & 0xFF for byte in set_slots), 0, 0, keys_only=True)
+    except _engine.EngineError as error:
+        has = "may have" if isinstance(error, _engine.Busy | _engine.Retired) else "have"
+        raise ConfigError(
+            f"replica_set: the data in {source} {has} keys of other replica sets, which this node cannot "
+            "serve; they are kept. To move them, start the instance with its former options, run `shmcache "
+            "export`, and `shmcache import` the file into the cluster. To join without them, start with "
+            "--cold, and with an empty --data-dir if there is one"
+        ) from None
