@@ -178,9 +178,12 @@ class Port:
         """Each begins with its name; `Gateway.hear` has their fields."""
     def configure(
         self, checks_all: bool, has_monitors: bool, is_in_cluster: bool, output: list[tuple[int, int, int]], input_bytes_max: int,
-        idle_timeout_s: int, slow_us: int, tracked_keys_max: int,
+        idle_timeout_s: int, slow_us: int, tracked_keys_max: int, redirects: tuple[bytes, list[str | None], bool] | None,
     ) -> None:
-        """It applies before the next command. `output`: the limits of ordinary clients and of subscribers."""
+        """It applies before the next command. `output`: the limits of ordinary clients and of subscribers.
+
+        `redirects`: see `gateway.failover.redis_cluster.Redirects`.
+        """
     def set_topology(
         self, reader: Reader, slots: bytes, guards: list[tuple[Pages, int, int]], lease: Pages | None,
         is_direct: bool, is_read_only: bool, message_bytes: int,
@@ -197,6 +200,7 @@ class Port:
     def add(self, id: int, fd: int, tls: TlsContext | None, needs_login: bool, rights: bytes | None, refusal: bytes) -> None:
         """It takes over the descriptor. With a `refusal`, it sends that and closes the connection."""
     def set_session(self, id: int, resp3: bool, is_monitor: bool, needs_login: bool, rights: bytes | None) -> None: ...
+    def set_reads_stale(self, id: int, reads_stale: bool) -> None: ...
     def reset(self, id: int) -> None: ...
     def mute(self, id: int, is_muted: bool | None) -> None:
         """CLIENT REPLY; None is SKIP."""

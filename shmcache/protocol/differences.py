@@ -308,7 +308,17 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "SENTINEL",
         "Every node of a [cluster](../operations/cluster.md) answers it at its Redis port, with that port's "
         "users and passwords. The master's name is the replica set's. The only event is `+switch-master`. "
-        "Ping times and offsets are 0. Outside a cluster the command is unknown.",
+        "Ping times and offsets are 0. Outside a cluster, and with `--resp-cluster`, the command is unknown.",
+    ),
+    (
+        "CLUSTER NODES, CLUSTER SHARDS",
+        "With `--resp-cluster`, the bus port, ping times and replication offsets are 0, and the epoch is "
+        "that of the node's replica set. A replica that lags or is in a full sync counts as failed.",
+    ),
+    (
+        "CLUSTER SLOTS",
+        "With `--resp-cluster`, each of several replica sets has 64 ranges. While a primary is silent, the "
+        "nodes of its set name the standby; other nodes do so once it has taken over.",
     ),
     ("WAITAOF", "`numreplicas` must be 0."),
     (

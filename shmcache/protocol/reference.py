@@ -76,7 +76,10 @@ def page() -> str:
     for group, specs in groups.items():
         lines += ["", f"## {_GROUPS[group]}"]
         if absent := [f"`{_usage(spec)}`" for spec in specs if spec.summary == ABSENT]:
-            lines += ["", f"Redis Cluster is not supported, so these always fail: {', '.join(absent)}."]
+            lines += [
+                "",
+                f"`shmcache cluster` manages [a cluster](../operations/cluster.md), so these always fail: {', '.join(absent)}.",
+            ]
         lines += (line for spec in specs if spec.summary != ABSENT for line in _entry(spec))
     return "\n".join(lines) + "\n"
 

@@ -25,7 +25,7 @@ class Subcommand:
         return len(args) == self.arity if self.arity >= 0 else len(args) >= -self.arity
 
 
-ABSENT: Final = "Always fails: Redis Cluster is not supported."
+ABSENT: Final = "Always fails: use `shmcache cluster`."
 """HELP does not tell of these."""
 
 

@@ -47,6 +47,11 @@ NODE = {
         ({"listen": "tcp://0.0.0.0:7400"}, "--advertise"),
         ({"advertise": "tcp://host:1"}, "without scheme or port"),
         ({"failover_after": "2"}, "failover_after"),
+        (dict.fromkeys(NODE) | {"resp_cluster": True}, "resp_cluster: this option needs --cluster"),
+        ({"initial_sets": "s0,s1", "resp": "0"}, "add --resp-cluster"),
+        ({"resp_cluster": True, "forward_writes": True}, "--forward-writes"),
+        ({"resp_cluster": True, "resp": "0", "resp_tls": "0"}, "one TCP port"),
+        ({"resp_cluster": True, "resp": "unix:///tmp/redis.sock"}, "one TCP port"),
     ],
 )
 def test_wrong_options_are_named(changes, cause, tmp_path):

@@ -144,7 +144,7 @@ def test_help(name: str, client: redis.Redis, peer: redis.Redis) -> None:
 def test_help_tells_of_what_there_is(name: str, client: redis.Redis) -> None:
     lines = [line.split() for line in ask(client, name, "HELP")[1:] if not line.startswith(" ")]
     assert len(lines) > 8
-    for part, *arguments in lines:
+    for part, *arguments in (line for line in lines if line[0] not in ("REPLICAS", "SLAVES")):  # they need --resp-cluster
         assert not re.search(r"unknown subcommand|wrong number|cluster support", str(ask(client, name, part, *("0" for _ in arguments))))
 
 

@@ -85,6 +85,11 @@ impl SlotMap {
         (self.shard_of[slot as usize], slot)
     }
 
+    #[inline]
+    pub fn of_slot(&self, slot: u16) -> Reach {
+        Reach::One(self.shard_of[slot as usize])
+    }
+
     pub fn everywhere(&self) -> Reach {
         Reach::One(0).and(Reach::One(self.shards() as u16 - 1))
     }

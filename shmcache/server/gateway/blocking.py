@@ -17,11 +17,12 @@ async def wait(client: Connection, args: list[Any], *, was_recalled: bool) -> An
     gateway = client.gateway
     took_writes = was_recalled or gateway.route.takes_writes
     try:
-        if was_recalled and (client.is_closing or not gateway.route.takes_writes):
+        is_down = gateway.node is not None and gateway.node.is_down
+        if was_recalled and (client.is_closing or is_down or not gateway.route.takes_writes):
             raise Unblocked.by_demotion()
         return await _tries(client, tuple(args))
     except (ReadOnly, Unblocked) as error:
-        if not took_writes:
+        if not took_writes or gateway.settings.resp_cluster:
             raise
         # As in Redis, the connection closes. Sentinel clients repeat a command that gets READONLY.
         client.close_after_reply()

@@ -8,7 +8,7 @@ from ...errors import ShmcacheError
 from ...protocol.database_keys import leave
 from ...protocol.subcommands import full_name
 from ...protocol.waits import wait_ms
-from . import busy, databases, leasing, monitoring
+from . import busy, databases, leasing, monitoring, pausing
 from .connection import Connection
 from .replies import NO_REPLY, error_line, shaped
 from .rows import Row, find
@@ -42,6 +42,7 @@ async def check(client: Connection, args: list[bytes]) -> bytes | None:
         return client.encode(busy.discarded(error_line(error)))
     if error is None and node is not None:
         error = node.admit(client, row, args)
+        error = await gateway.redirected(client, error, pausing.commands_of(client, row, args))
     if error is not None:
         return client.encode(gateway.refuses(row, args, error))
     if gateway.monitors and "nomonitor" not in row.flags:
@@ -74,7 +75,7 @@ async def call(client: Connection, args: list[Any]) -> bytes:
         value = row.handler(client, args)
         value = await value if row.is_async else value
     except ShmcacheError as error:
-        value = error
+        value = await gateway.redirected(client, error, [(row, args)])
     gateway.calls.note(name, time.perf_counter_ns() - begun, failed=isinstance(value, ShmcacheError))
     return b"" if value is NO_REPLY else client.encode(value)
 
@@ -91,6 +92,7 @@ async def _of_shards(client: Connection, row: Row, args: list[Any]) -> bytes:
             result = await databases.of_whole(gateway, client.database, args)
     except ShmcacheError as error:
         result = error
+    result = await gateway.redirected(client, result, [(row, args)])
     if row.name in leasing.NAMES:
         leasing.note(client, args, result)
     return shaped(client.resp, args, leave(row.name, result) if client.database else result)

@@ -1,4 +1,4 @@
-"""CLUSTER: the truth about one node that owns all slots."""
+"""CLUSTER, READONLY and ASKING. Without `--resp-cluster`, an instance is one node that owns all slots."""
 
 import hashlib
 from typing import Any
@@ -36,29 +36,34 @@ def _address(client: Connection) -> tuple[bytes, int]:
 async def cluster(client: Connection, args: list[bytes]) -> Any:
     name = word(args[1])
     gateway = client.gateway
+    if name == "KEYSLOT":
+        return slot_of_key(args[2])
+    if name in ("COUNTKEYSINSLOT", "GETKEYSINSLOT"):
+        return await _keys_in_slot(client, args, name == "COUNTKEYSINSLOT")
+    fields = {
+        "cluster_state": "ok",
+        "cluster_slots_assigned": SLOTS,
+        "cluster_slots_ok": SLOTS,
+        "cluster_slots_pfail": 0,
+        "cluster_slots_fail": 0,
+        "cluster_known_nodes": 1,
+        "cluster_size": 1,
+        "cluster_current_epoch": gateway.route.epoch,
+        "cluster_my_epoch": gateway.route.epoch,
+        "cluster_stats_messages_sent": 0,
+        "cluster_stats_messages_received": 0,
+        "total_cluster_links_buffer_limit_exceeded": 0,
+    }
+    if gateway.node is not None and gateway.node.redirector is not None:
+        gateway.node.look()
+        return await gateway.node.redirector.answer(args, fields)
     host, port = _address(client)
     me = node_id(gateway)
     match name:
-        case "KEYSLOT":
-            return slot_of_key(args[2])
         case "MYID" | "MYSHARDID":
             return me
         case "INFO":
-            fields = {
-                "cluster_enabled": 0,
-                "cluster_state": "ok",
-                "cluster_slots_assigned": SLOTS,
-                "cluster_slots_ok": SLOTS,
-                "cluster_slots_pfail": 0,
-                "cluster_slots_fail": 0,
-                "cluster_known_nodes": 1,
-                "cluster_size": 1,
-                "cluster_current_epoch": gateway.route.epoch,
-                "cluster_my_epoch": gateway.route.epoch,
-                "cluster_stats_messages_sent": 0,
-                "cluster_stats_messages_received": 0,
-                "total_cluster_links_buffer_limit_exceeded": 0,
-            }
+            fields = {"cluster_enabled": 0, **fields}
             return "".join(f"{field}:{value}\r\n" for field, value in fields.items()).encode()
         case "SLOTS":
             return [[0, SLOTS - 1, [host, port, me, {}]]]
@@ -77,8 +82,6 @@ async def cluster(client: Connection, args: list[bytes]) -> Any:
         case "NODES":
             at = f"{host.decode()}:{port}@0"
             return f"{me.decode()} {at} myself,master - 0 0 {gateway.route.epoch} connected 0-{SLOTS - 1}\n".encode()
-        case "COUNTKEYSINSLOT" | "GETKEYSINSLOT":
-            return await _keys_in_slot(client, args, name == "COUNTKEYSINSLOT")
     raise CommandFailed("ERR", _DISABLED)
 
 
@@ -109,10 +112,13 @@ def readonly(client: Connection, args: list[bytes]) -> Any:
     if client.gateway.node is None:
         raise CommandFailed("ERR", _DISABLED)
     client.reads_stale = word(args[0]) == "READONLY"
+    client.gateway.port.set_reads_stale(client.id, client.reads_stale)
     return "OK"
 
 
 @answers("ASKING")
 def asking_(client: Connection, args: list[bytes]) -> Any:
-    raise CommandFailed("ERR", _DISABLED)
+    if not client.gateway.settings.resp_cluster:
+        raise CommandFailed("ERR", _DISABLED)
+    return "OK"
 

@@ -36,7 +36,7 @@ def _fixed(client: Connection) -> dict[str, str]:
         "bind": settings.host,
         "port": str(settings.port),
         "dir": settings.data_dir,
-        "cluster-enabled": "no",
+        "cluster-enabled": "yes" if settings.resp_cluster else "no",
         "io-threads": str(settings.processes),
         "unixsocket": "",
         "masterauth": "",

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,7 +14,7 @@ from ...client.local import read
 from ...client.loop import LoopChannels
 from ...client.routes import Attachment
 from ...client.session import command_steps
-from ...errors import CommandFailed, InstanceNotFound, ShmcacheError, Unavailable
+from ...errors import CommandFailed, InstanceNotFound, ReadOnly, ShmcacheError, Unavailable
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,
     RESP_KEEPALIVE_S,
@@ -40,7 +40,7 @@ from .call_stats import CallStats
 from .connection import Connection, State
 from .figures import Figures
 from .pausing import Pause
-from .replies import ERRORS
+from .replies import ERRORS, NotPrimary
 from .rows import Row
 from .slowlog import SlowLog
 from .tls import Certificates
@@ -156,7 +156,9 @@ class Gateway:
         limits = (self.unsent_limits[kind] for kind in ("normal", "pubsub"))
         output = [(min(hard or most, most), soft, seconds) for hard, soft, seconds in limits]
         sizes = self.unread_bytes_max, self.timeout_s, self.slowlog.threshold_us, self.tracked_keys_max
-        if (options := (checks_all, bool(self.monitors), self.node is not None, output, *sizes)) != self._configured:
+        redirects = self.node.redirector.redirects if self.node and self.node.redirector else None
+        options = checks_all, bool(self.monitors), self.node is not None, output, *sizes, redirects
+        if options != self._configured:
             self._configured = options
             self.port.configure(*options)
         self.topology.publish()
@@ -270,6 +272,12 @@ class Gateway:
         """Count a command that is answered by an error without being executed."""
         self.calls.reject(full_name(row.name, args))
         return error
+
+    async def redirected(self, client: Connection, result: Any, commands: Iterable[tuple[Row, Sequence[Any]]]) -> Any:
+        """The result of these commands as the client gets it: see `Node.redirect`."""
+        if self.node is None or self.node.redirector is None or not isinstance(result, NotPrimary | ReadOnly):
+            return result
+        return await self.node.redirect(client, result, commands)
 
     # --- the port's events --------------------------------------------------------------------------
     def hear(self) -> None:

@@ -65,7 +65,7 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": 0,
-        "redis_mode": "standalone",
+        "redis_mode": "cluster" if gateway.settings.resp_cluster else "standalone",
         "shmcache_version": OWN_VERSION,
         "instance": gateway.instance,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
@@ -323,7 +323,7 @@ def _errorstats(client: Connection, shards: list[Any]) -> dict[str, Any]:
 
 
 def _cluster(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    return {"cluster_enabled": 0}
+    return {"cluster_enabled": int(client.gateway.settings.resp_cluster)}
 
 
 async def _keyspace(client: Connection, shards: list[Any]) -> dict[str, Any]:

@@ -47,6 +47,10 @@ class NotPrimary(ShmcacheError):
     """READONLY at a cluster node. It is no `ResponseError`, so it refuses a transaction as a whole."""
 
 
+class Redirect(ShmcacheError):
+    """MOVED or CLUSTERDOWN with `--resp-cluster`. Its arguments are the code and the text."""
+
+
 class _NilArray:
     pass
 
@@ -77,6 +81,8 @@ def error_line(error: Exception) -> str:
     """`CODE text` of an error, one line."""
     if isinstance(error, ResponseError) and not isinstance(error, Moved):
         text = f"{error.code} {error.message}" if error.message else error.code
+    elif isinstance(error, Redirect):
+        text = " ".join(error.args)
     else:
         code = next((code for kind, code in _CODES if isinstance(error, kind)), "ERR" if isinstance(error, ShmcacheError) else "ERR internal:")
         text = f"{code} {error}"

@@ -1,4 +1,4 @@
-"""SENTINEL and FAILOVER. Outside a cluster they are unknown commands."""
+"""SENTINEL and FAILOVER. Outside a cluster they are unknown commands, as is SENTINEL with `--resp-cluster`."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from .rows import answers, unknown
 @answers(*(f"SENTINEL {name}" for name in SUBCOMMANDS["SENTINEL"] if name != "HELP"))
 async def sentinel(client: Connection, args: list[bytes]) -> Any:
     node = client.gateway.node
-    if node is None:
+    if node is None or node.redirector is not None:
         raise unknown(args)
     return await node.sentinel.answer(client, node.look(), args)
 
@@ -26,7 +26,8 @@ def refuse_in_cluster(client: Connection, command: str) -> None:
     """For commands that set roles by hand. Raises CommandFailed."""
     if (node := client.gateway.node) is not None:
         name = node.standing.memory.set
-        advice = f"Use SENTINEL FAILOVER {name} or `shmcache cluster failover {name}`"
+        sentinel = f"SENTINEL FAILOVER {name} or " if node.redirector is None else ""
+        advice = f"Use {sentinel}`shmcache cluster failover {name}`"
         raise CommandFailed(
             "ERR", f"{command} is not allowed in a cluster, which assigns the roles. {advice}"
         )

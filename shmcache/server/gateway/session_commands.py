@@ -54,7 +54,7 @@ def hello(client: Any, args: list[bytes]) -> Any:
         b"version": REDIS_VERSION.encode(),
         b"proto": resp,
         b"id": client.id,
-        b"mode": b"standalone",
+        b"mode": b"cluster" if client.gateway.settings.resp_cluster else b"standalone",
         b"role": b"slave" if client.gateway.route.replica_age() is not None else b"master",
         b"modules": [],
     }

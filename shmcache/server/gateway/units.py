@@ -26,7 +26,7 @@ from ...protocol.commands import READ_ONLY, SCRIPTED, is_repeatable
 from ...protocol.scripts import split_caller
 from . import blocking, databases
 from .connection import Connection
-from .replies import error_line
+from .replies import NotPrimary, error_line
 from .rows import ROWS
 
 Handed = tuple[bytes, bool, bool, bool, bytes | None]
@@ -71,7 +71,19 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
         (unit for unit in units if not unit.is_done), key=lambda unit: unit.is_plain
     ):
         await (_pipeline if is_plain else _one_by_one)(client, list(run))
+    if gateway.settings.resp_cluster:
+        for unit in units:
+            await _redirect(client, unit)
     return [_outcome(client, unit) for unit in units]
+
+
+async def _redirect(client: Connection, unit: Unit) -> None:
+    """Give MOVED or CLUSTERDOWN to a unit that the node's role has kept from being executed."""
+    results = unit.result if unit.is_transaction and isinstance(unit.result, list) else [unit.result]
+    is_refused = bool(results) and all(isinstance(one, NotPrimary | ReadOnly) for one in results)
+    if is_refused and not (unit.is_lost and unit.writes):
+        commands = [(ROWS[command[0]], command) for command in unit.commands]
+        unit.result = await client.gateway.redirected(client, results[0], commands)
 
 
 async def _pipeline(client: Connection, units: list[Unit]) -> None:

@@ -82,6 +82,14 @@ def check_options(config: Config) -> None:
         raise ConfigError(f"initial_sets: the list lacks this node's set, {options.replica_set}")
     if config.resp.resp_cluster and replication.forward_writes:
         raise ConfigError("resp_cluster: it cannot be combined with --forward-writes: replicas answer MOVED")
+    if (
+        config.resp.resp_cluster
+        and config.resp.resp
+        and bool(config.resp.resp_port) == bool(config.resp.resp_tls)
+    ):
+        raise ConfigError(
+            "resp_cluster: redirects name one TCP port: give one in either --resp or --resp-tls"
+        )
     _check_redis_port(config, SlotOwners.initial(options.initial_sets or [options.replica_set]))
     excluded = {
         "replica-of": (replication.replica_of, "the cluster decides which node it follows"),

@@ -15,8 +15,8 @@ use crate::owner::fencing::LEASE_UNTIL_AT;
 use crate::plan::SlotMap;
 use crate::port::rows::ROWS;
 use crate::port::{
-    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Memory, Options, Outcome, OutputLimit, Question, Request,
-    Shared, Thread, Topology, Tracking, Verdict,
+    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Memory, Options, Outcome, OutputLimit, Question, Redirects,
+    Request, Shared, Thread, Topology, Tracking, Verdict,
 };
 use crate::resp::RespSink;
 use pyo3::prelude::*;
@@ -214,7 +214,11 @@ impl PyPort {
         idle_timeout_s: u64,
         slow_us: i64,
         tracked_keys_max: usize,
-    ) {
+        redirects: Option<(Vec<u8>, Vec<Option<String>>, bool)>,
+    ) -> PyResult<()> {
+        let redirects = redirects.map(|(sets, primaries, is_primary)| {
+            Redirects::new(sets, primaries, is_primary).ok_or_else(|| failed("a slot has no replica set"))
+        });
         let (idle_timeout, slow) = (
             Duration::from_secs(idle_timeout_s),
             u64::try_from(slow_us).ok().map(Duration::from_micros),
@@ -223,6 +227,7 @@ impl PyPort {
             checks_all,
             has_monitors,
             is_in_cluster,
+            redirects: redirects.transpose()?.map(Arc::new),
             output,
             input_bytes_max,
             idle_timeout,
@@ -233,6 +238,7 @@ impl PyPort {
             io.cx.options = options.clone();
             io.cx.changes.limit(tracked_keys_max);
         });
+        Ok(())
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -320,6 +326,10 @@ impl PyPort {
             (connection.resp3, connection.is_monitor) = (resp3, is_monitor);
             log_in(connection, needs_login, rights);
         });
+    }
+
+    fn set_reads_stale(&self, py: Python, id: u64, reads_stale: bool) {
+        self.change(py, id, |connection, _| connection.reads_stale = reads_stale);
     }
 
     fn reset(&self, py: Python, id: u64) {

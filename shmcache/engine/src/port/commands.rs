@@ -117,14 +117,22 @@ impl Connection {
         let is_queued = self.transaction.is_some() && !row.runs_at_once;
         self.last_command = match row.subcommand(args) {
             Ok(subcommand) => subcommand.map_or(row.name, |part| part.name),
-            Err(fail) if is_queued || self.rights.is_some() => return self.reject(cx, None, fail),
+            Err(fail) if is_queued || self.rights.is_some() || cx.options.redirects.is_some() => {
+                return self.reject(cx, None, fail);
+            }
             Err(_) => row.name,
         };
         if self.needs_login && !checks && !self.is_checked && !row.has("no_auth") {
             return self.reject(cx, Some(row), Fail::new("NOAUTH", "Authentication required."));
         }
+        let is_denied = !self.is_checked && self.is_denied(row, args);
+        if cx.options.redirects.is_some() && !is_denied {
+            if let Some(flow) = self.redirect(cx, row, args, self.is_checked || !checks) {
+                return flow;
+            }
+        }
         let may_be_refused = is_queued && cx.topology.as_ref().is_some_and(|topology| topology.is_read_only);
-        if !self.is_checked && (checks || may_be_refused || self.is_denied(row, args)) {
+        if !self.is_checked && (checks || may_be_refused || is_denied) {
             return self.ask(cx, Question::Check, row, args);
         }
         if !self.resp3 && self.is_subscribed() && !self.is_in_exec && !row.has("always") {
@@ -137,6 +145,12 @@ impl Connection {
         }
         if is_queued {
             return self.enqueue(cx, row, args);
+        }
+        if let Some(fail) = cx.cluster_refusal(row, args) {
+            timer.start(cx, row);
+            timer.count(true);
+            self.fail(cx, &fail);
+            return Flow::Next;
         }
         let result = match row.action_for(args) {
             Action::Data(spec) if !needs_python(spec, args) => return self.data(cx, row, spec, args, timer),

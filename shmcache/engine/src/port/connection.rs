@@ -1,6 +1,7 @@
 //! One client: its state, and the loop that takes requests in and puts replies out in their order.
 
 use super::parser::Parser;
+use super::redirects::Slots;
 use super::rows::Row;
 use super::stream::{Buffer, Stream};
 use super::tracking::{Notice, Tracking};
@@ -101,6 +102,10 @@ pub struct Connection {
     /// The same as scripts take them along.
     pub packed_rights: Vec<u8>,
     pub is_monitor: bool,
+    /// It has sent READONLY.
+    pub reads_stale: bool,
+    /// With `--resp-cluster`: those of the command that is being begun.
+    pub(super) slots: Slots,
     /// CLIENT REPLY OFF and SKIP.
     pub is_muted: bool,
     pub skips_reply: bool,
@@ -170,6 +175,8 @@ impl Connection {
             rights: None,
             packed_rights: Vec::new(),
             is_monitor: false,
+            reads_stale: false,
+            slots: Slots::None,
             is_muted: false,
             skips_reply: false,
             is_checked: false,
@@ -466,7 +473,7 @@ impl Connection {
         self.unsubscribe_all(cx);
         self.track(cx, None);
         self.mute(Some(false));
-        (self.database, self.is_monitor) = (0, false);
+        (self.database, self.is_monitor, self.reads_stale) = (0, false, false);
     }
 
     pub(super) fn give_up(&mut self, complaint: &'static str) {

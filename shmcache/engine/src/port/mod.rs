@@ -7,6 +7,7 @@ mod commands;
 mod connection;
 pub mod parser;
 mod pubsub;
+mod redirects;
 mod results;
 pub mod rows;
 mod shards;
@@ -19,6 +20,7 @@ mod units;
 mod waves;
 
 pub use connection::{Closing, Connection, Verdict};
+pub use redirects::Redirects;
 pub use thread::{Io, Thread};
 pub use tracking::Tracking;
 pub use waves::{Failure, Handed, Outcome};
@@ -75,6 +77,8 @@ pub struct Options {
     pub checks_all: bool,
     pub has_monitors: bool,
     pub is_in_cluster: bool,
+    /// With `--resp-cluster`. It changes together with `checks_all`.
+    pub redirects: Option<Arc<Redirects>>,
     /// For ordinary clients, and for subscribers and monitors.
     pub output: [OutputLimit; 2],
     pub input_bytes_max: usize,

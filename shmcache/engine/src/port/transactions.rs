@@ -3,6 +3,7 @@
 use super::commands::{database_of, Timer};
 use super::connection::{Connection, Flow, Wait};
 use super::parser::{write_request, Parser};
+use super::redirects::Slots;
 use super::rows::{self, is_one_of, Action, Row};
 use super::units::{stored_keys, write_for_caller, Form, Kind, Unit};
 use super::{Context, Request};
@@ -25,6 +26,9 @@ pub struct Transaction {
     pub count: usize,
     pub is_broken: bool,
     denies_oom: bool,
+    /// Of the commands before the first error, as in Redis.
+    pub(super) slots: Slots,
+    pub(super) writes: bool,
 }
 
 pub enum Step {
@@ -78,6 +82,10 @@ impl Connection {
         write_request(args, &mut transaction.requests);
         transaction.count += 1;
         transaction.denies_oom |= denies_oom;
+        if !transaction.is_broken {
+            transaction.slots = transaction.slots.and(self.slots);
+            transaction.writes |= row.writes;
+        }
         self.reply(|out| out.status("QUEUED"));
         Flow::Next
     }
@@ -156,6 +164,7 @@ impl Connection {
         let (mut own_keys, mut database) = (Vec::new(), self.database);
         if self.has_no_loop() {
             each(&transaction.requests, |row, args, _| match row.action {
+                _ if cx.cluster_refusal(row, args).is_some() => {}
                 Action::Select => database = database_of(args[1]).unwrap_or(database),
                 Action::Data(spec) if row.writes => own_keys.extend(stored_keys(database, Some(spec), args)),
                 Action::Script if row.writes => own_keys.extend(stored_keys(database, None, args)),
@@ -184,8 +193,10 @@ impl Connection {
             let is_of_scripts = matches!(row.name, "SCRIPT" | "FUNCTION") && is_one_of(args[1], &OF_SHARDS);
             let is_of_database = matches!(row.name, "FLUSHALL" | "FLUSHDB" | "SWAPDB" | "DBSIZE" | "RANDOMKEY");
             match row.action_for(args) {
-                // The user's rules may have changed since it was queued. The replay refuses it.
-                _ if self.is_denied(row, args) => self.queue.forms.push(Form::Replayed(request.to_vec())),
+                // The user's rules may have changed since it was queued. The replay gives either error.
+                _ if self.is_denied(row, args) || cx.cluster_refusal(row, args).is_some() => {
+                    self.queue.forms.push(Form::Replayed(request.to_vec()))
+                }
                 _ if is_of_scripts || is_of_database => {
                     write_for_caller(
                         row.name,

@@ -1,6 +1,7 @@
 //! A connection's queue of units: commands as the shards take them, and what becomes of their results.
 
 use super::connection::{Connection, Flow};
+use super::redirects::Slots;
 use super::results::{KeysAt, Results, Value};
 use super::rows::{is_one_of, Row};
 use super::stream::empty;
@@ -285,7 +286,10 @@ impl Connection {
         unit.writes |= row.writes;
         let (slots, out) = (cx.topology.as_ref().map(|topology| &topology.slots), &mut self.queue.bodies);
         if let Some(spec) = spec {
-            unit.reach = unit.reach.and(slots.map_or(Reach::Any, |slots| slots.of_command(spec, args)));
+            unit.reach = unit.reach.and(slots.map_or(Reach::Any, |slots| match self.slots {
+                Slots::One(slot) if spec.flags & table::ALL_SHARDS == 0 => slots.of_slot(slot),
+                _ => slots.of_command(spec, args),
+            }));
             in_database(database, spec, args, |args| write_command(spec.name, &args[1..], 0, out));
             let keys = if database == 0 {
                 KeysAt::default()

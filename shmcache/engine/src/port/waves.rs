@@ -331,6 +331,10 @@ impl Connection {
                 cx.learn(unit, Known::Wide);
             }
             Some(("MOVED" | "UNAVAILABLE", _)) => unit.state = State::Failed(Failure::NotExecuted),
+            // Python makes it MOVED. A script may have written before it returned this error.
+            Some(("READONLY", _)) if cx.options.redirects.is_some() && (unit.scripts == 0 || unit.kind != Kind::Command) => {
+                unit.state = State::Failed(Failure::NotExecuted);
+            }
             Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
             // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
             _ if is_empty

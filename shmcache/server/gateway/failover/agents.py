@@ -1,4 +1,4 @@
-"""A gateway's calls to the agent of its set's primary."""
+"""A gateway's calls to the agent of a set's primary."""
 
 import asyncio
 from typing import TYPE_CHECKING, Any
@@ -8,6 +8,7 @@ import zmq
 from ....errors import ShmcacheError, Unavailable
 from ....limits import RESP_REPLICAS_KNOWN_S
 from ....protocol import control
+from ....protocol.membership import SetState
 from ....protocol.security import Security
 from .. import asking
 from .standing import Standing
@@ -17,17 +18,21 @@ if TYPE_CHECKING:
 
 
 class PrimaryAgent:
-    def __init__(self, gateway: "Gateway") -> None:
-        self._gateway = gateway
+    def __init__(self, gateway: "Gateway", set_name: str = "") -> None:
+        """Without `set_name`, it calls the primary of the gateway's own set."""
+        self._gateway, self._set = gateway, set_name
         self._survey: asyncio.Task[frozenset[str] | None] | None = None
         self._survey_of = (0, 0.0)
         """The version of the set's state, and the loop's time."""
 
+    def _state(self, standing: Standing) -> SetState:
+        return standing.memory.states()[self._set or standing.memory.set]
+
     async def call(self, standing: Standing, name: str, timeout_s: float) -> Any:
         """Raises ShmcacheError."""
-        if standing.is_primary:
+        if standing.is_primary and self._set in ("", standing.memory.set):
             return await asking.call_process(self._gateway, "agent", name, timeout_s)
-        primary = standing.memory.record_of(standing.memory.state.primary)
+        primary = standing.memory.record_of(self._state(standing).primary)
         if primary is None:
             raise Unavailable("the set has no primary")
         settings = await asking.call_process(self._gateway, "agent", "settings", timeout_s)
@@ -41,7 +46,7 @@ class PrimaryAgent:
 
     async def close_replicas(self, standing: Standing, timeout_s: float) -> frozenset[str] | None:
         """The ids of the replicas that have the data and keep up; None if the primary does not say."""
-        version, now = standing.memory.state.version, self._gateway.loop.time()
+        version, now = self._state(standing).version, self._gateway.loop.time()
         is_fresh = version == self._survey_of[0] and now - self._survey_of[1] < RESP_REPLICAS_KNOWN_S
         if self._survey is None or (self._survey.done() and not is_fresh):
             self._survey_of = version, now

@@ -1,6 +1,7 @@
 """Holds, refuses and disconnects Redis clients as the node's role and lease change."""
 
 import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from ...._engine import Pages
@@ -13,6 +14,7 @@ from ....protocol.scripts import RUN_SCRIPTS
 from .. import pausing
 from ..replies import NotPrimary
 from ..rows import Row
+from .redirecting import Redirector
 from .route import NodeRoute
 from .sentinel import Sentinel
 from .standing import Phase, Standing
@@ -35,10 +37,6 @@ def _writes(client: "Connection", row: Row, args: list[Any]) -> bool:
     return any(_is_write(*one) for one in pausing.commands_of(client, row, args))
 
 
-def _reads(client: "Connection", row: Row) -> bool:
-    return not client.reads_stale and (row.is_of_workers or row.local or row.name in _READ_KEYS)
-
-
 def _runs_now(client: "Connection", row: Row, args: list[Any]) -> bool:
     """False if the command is only queued, or is rejected anyway."""
     is_queued = client.queued is not None and row.name != "EXEC"
@@ -56,6 +54,8 @@ class Node:
         self.route = NodeRoute(gateway.instance, self._write_error, forwards=self._forwards)
         self.sentinel = Sentinel(gateway)
         self.standing = self._read()
+        self.redirector = Redirector(gateway, self.standing) if gateway.settings.resp_cluster else None
+        """With it, clients are redirected instead of disconnected, and no write is forwarded."""
         self._phase = self.standing.phase
         self._since_us = self.standing.now_us
         """When the phase began."""
@@ -73,6 +73,7 @@ class Node:
         self._held: dict[int, asyncio.Event] = {}
         """By client id."""
         self._leaving: set[Connection] = set()
+        self._update_redirects()
 
     def start(self) -> None:
         """Once the gateway has its port."""
@@ -94,6 +95,11 @@ class Node:
     def is_read_only(self) -> bool:
         return self._phase in (Phase.FOLLOWING, Phase.DRAINING) and not self.route.may_forward
 
+    @property
+    def is_down(self) -> bool:
+        """Whether commands get CLUSTERDOWN because the node has had no lease or role for too long."""
+        return self.redirector is not None and self._phase is Phase.FENCED and self._is_overdue
+
     def terms(self) -> tuple[tuple[Pages, int, int], Pages | None, bool]:
         """For the port: a guard, the region if its lease counts, and `is_read_only`."""
         guard = self._region.guard(Word.BODY, self._body)
@@ -113,18 +119,30 @@ class Node:
         is_passing_on = self._has_handed_over and phase in (Phase.FENCED, Phase.DRAINING)
         self._has_handed_over = is_passing_on and standing.memory.orders.role == "replica"
         # Before the workers become replicas, so that no blocked client is ended for it.
-        self.route.may_forward = self._forwards or self._has_handed_over or standing.memory.orders.is_paused
+        may_forward = self._forwards or self._has_handed_over or standing.memory.orders.is_paused
+        self.route.may_forward = may_forward and self.redirector is None
         if phase is not self._phase:
             self._enter(phase)
         elif phase in (Phase.PAUSED, Phase.FENCED) and now_us - self._since_us >= standing.hold_us:
             self._end_hold()
-        self.sentinel.announce(standing)
+        if self.redirector is None:
+            self.sentinel.announce(standing)
+        elif self._update_redirects():
+            self._gateway.refresh()
         return standing
+
+    def _update_redirects(self) -> bool:
+        """Returns whether they have changed."""
+        is_primary = self.standing.is_primary or self.is_changing
+        return self.redirector is not None and self.redirector.update(self.standing, is_primary=is_primary)
 
     def _follow(self, before: Standing, phase: Phase) -> Phase:
         """The phase of a replica, whose clients may take it for the primary."""
         standing, now_us = self.standing, self.standing.now_us
-        if before.is_primary:
+        if self.redirector is not None and standing.memory.state.primary == standing.memory.node.id:
+            # It has taken over, and its role is about to follow.
+            return Phase.FENCED
+        if before.is_primary and self.redirector is None:
             state = standing.memory.state
             self._has_handed_over = state.is_planned and state.epoch == before.memory.state.epoch + 1
         if self._led_us:
@@ -139,7 +157,7 @@ class Node:
             self._drain(0.0)
         elif self._phase is Phase.SUCCEEDING and phase is Phase.FOLLOWING:
             self._drain(self._began_s)
-        elif not before.memory.orders.role and not self._forwards:
+        elif not before.memory.orders.role and not self._forwards and self.redirector is None:
             # This may be a primary that has restarted empty.
             self._disconnect()
         if self._drain_until_us and now_us >= self._drain_until_us:
@@ -151,7 +169,7 @@ class Node:
         return Phase.DRAINING if self._drain_until_us and phase is Phase.FOLLOWING else phase
 
     def _drain(self, since_s: float) -> None:
-        if not self._forwards:
+        if not self._forwards and self.redirector is None:
             self._drain_until_us, self._drain_since_s = self.standing.now_us + RESP_DRAIN_MS * 1000, since_s
             self._disconnect(since_s, is_gentle=self._has_handed_over)
 
@@ -176,13 +194,17 @@ class Node:
             self._began_s = self._gateway.loop.time() - self.standing.succeeding_us / 1e6
         elif phase is Phase.FENCED:
             self._invalidate()
+        self._update_redirects()
         self._gateway.refresh()
         self._wake_held()
 
     def _end_hold(self) -> None:
         if not self._is_overdue:
             self._is_overdue = True
-            if self._phase is Phase.FENCED:
+            if self.is_down:
+                for client in self._gateway.clients:
+                    self._gateway.port.unpark(client, None)
+            elif self._phase is Phase.FENCED:
                 self._disconnect()
             self._wake_held()
 
@@ -191,6 +213,12 @@ class Node:
         self._gateway.port.invalidate_all()
 
     # --- commands ---
+    def _reads(self, client: "Connection", row: Row) -> bool:
+        # Redis Cluster clients also send READONLY to a primary, which may have restarted empty.
+        may_be_empty = self.redirector is not None and not self.standing.memory.orders.role
+        is_stale = client.reads_stale and not may_be_empty
+        return not is_stale and (row.is_of_workers or row.local or row.name in _READ_KEYS)
+
     def holds(self, client: "Connection", row: Row, args: list[Any]) -> bool:
         """Whether a command has to wait for the outcome of a failover."""
         if not self._is_undecided or not _runs_now(client, row, args):
@@ -199,9 +227,12 @@ class Node:
             return True
         if self._phase is Phase.SUCCEEDING:
             # Earlier clients chose a replica. Some Sentinel clients verify the address with ROLE.
-            return client.created >= self._began_s and (_reads(client, row) or row.name == "ROLE")
+            is_sent_here = self.redirector is not None or client.created >= self._began_s
+            return is_sent_here and (self._reads(client, row) or row.name == "ROLE")
         is_demoted = self.standing.memory.orders.role == "replica"
-        return self._phase is Phase.FENCED and (_reads(client, row) or (is_demoted and row.name == "ROLE"))
+        return self._phase is Phase.FENCED and (
+            self._reads(client, row) or (is_demoted and row.name == "ROLE")
+        )
 
     def is_holding(self, client: "Connection") -> bool:
         return client.id in self._held
@@ -211,14 +242,26 @@ class Node:
         if client.has_hung_up:
             # Its client has timed out, and may send the write again on another connection.
             client.abort()
+        await self._wait(client, lambda: self.holds(client, row, args))
+        return self.not_primary() if client.is_closing and _writes(client, row, args) else None
+
+    async def redirect(
+        self, client: "Connection", error: ShmcacheError, commands: Iterable[tuple[Row, Sequence[Any]]]
+    ) -> ShmcacheError:
+        """With `--resp-cluster`: MOVED or CLUSTERDOWN in place of READONLY, once the failover is decided."""
+        assert self.redirector is not None
+        self.look()
+        await self._wait(client, lambda: self._is_undecided)
+        return self.redirector.redirect(error, commands)
+
+    async def _wait(self, client: "Connection", is_held: Callable[[], bool]) -> None:
         changed = self._held[client.id] = asyncio.Event()
         try:
-            while not client.is_closing and self.holds(client, row, args):
+            while not client.is_closing and is_held():
                 changed.clear()
                 await changed.wait()
         finally:
             self._held.pop(client.id, None)
-        return self.not_primary() if client.is_closing and _writes(client, row, args) else None
 
     def _wake_held(self) -> None:
         for changed in self._held.values():
@@ -243,13 +286,17 @@ class Node:
         error: ShmcacheError
         writes = _writes(client, row, args)
         is_draining = self._phase is Phase.DRAINING and self.standing.now_us < self._drain_until_us
-        if is_draining and (writes or _reads(client, row)) and self._must_move(client, self._drain_since_s):
+        if (
+            is_draining
+            and (writes or self._reads(client, row))
+            and self._must_move(client, self._drain_since_s)
+        ):
             client.close_when_idle()
             self._leaving.add(client)
             return None
-        if writes and not self.is_read_only:
+        if (writes and not self.is_read_only) or (self.is_down and self._reads(client, row)):
             error = self.not_primary()
-        elif self._phase is Phase.FENCED and _reads(client, row):
+        elif self._phase is Phase.FENCED and self._reads(client, row):
             error = ResponseError("MASTERDOWN", _STALE)
             # Sentinel clients ask for the primary only when they connect.
             client.close_after_reply()

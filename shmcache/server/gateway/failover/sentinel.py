@@ -1,6 +1,5 @@
 """Each node answers as a Redis Sentinel of its own set. The master's name is the set's."""
 
-import hashlib
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ResponseError, ShmcacheError
@@ -10,7 +9,7 @@ from ....protocol.membership import NodeRecord, name_of, replica_id_of
 from ..arguments import word
 from ..replies import NIL_ARRAY, Push
 from .agents import PrimaryAgent
-from .standing import Standing, address_of
+from .standing import Standing, address_of, digest, redis_id
 
 if TYPE_CHECKING:
     from ..connection import Connection
@@ -20,15 +19,6 @@ _QUORUM: Final = 1
 """The standby decides alone."""
 SWITCH_MASTER: Final = b"+switch-master"
 Entry = dict[bytes, bytes]
-
-
-def _digest(text: str) -> str:
-    """Redis' ids have 40 hexadecimal digits."""
-    return hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
-
-
-def _sentinel_id(standing: Standing, node: NodeRecord) -> str:
-    return _digest(f"{standing.memory.cluster_id}{node.name}")
 
 
 def _others(standing: Standing, than: str) -> list[NodeRecord]:
@@ -46,12 +36,12 @@ def _is_down(standing: Standing, node: NodeRecord) -> bool:
 def _entry(standing: Standing, node: NodeRecord, kind: str, is_down: bool, fields: dict[str, Any]) -> Entry:
     """The fields that all kinds have come first. Nodes do not ping each other, so those times are 0."""
     host, port = address_of(node) or ("", 0)
-    own_id = _sentinel_id(standing, node)
+    own_id = redis_id(standing, node)
     common = {
         "name": {"master": node.set, "slave": node.resp, "sentinel": own_id}[kind],
         "ip": host,
         "port": port,
-        "runid": own_id if kind == "sentinel" else _digest(node.id),
+        "runid": own_id if kind == "sentinel" else digest(node.id),
         "flags": f"s_down,{kind}" if is_down else kind,
         "link-pending-commands": 0,
         "link-refcount": 1,
@@ -129,7 +119,7 @@ class Sentinel:
         self._clients.add(client.id)
         name = word(args[1])
         if name == "MYID":
-            return _sentinel_id(standing, standing.memory.node).encode()
+            return redis_id(standing, standing.memory.node).encode()
         if name == "MASTERS":
             return _masters(standing)
         is_known = args[2] == standing.memory.set.encode()

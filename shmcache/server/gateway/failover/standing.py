@@ -1,5 +1,6 @@
 """What the cluster region means for Redis clients at one moment. No I/O or clock."""
 
+import hashlib
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -25,7 +26,7 @@ class Phase(Enum):
     FOLLOWING = auto()
     """A replica."""
     SUCCEEDING = auto()
-    """A standby that Sentinel clients are sent to, because its primary is silent."""
+    """A standby that clients are sent to, because its primary is silent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +84,7 @@ class Standing:
 
     @property
     def master_id(self) -> str:
-        """The node that Sentinel clients are sent to."""
+        """The node that Sentinel and Redis Cluster clients are sent to."""
         state = self.memory.state
         return state.standby if self._expects_standby() else state.primary
 
@@ -105,6 +106,16 @@ class Standing:
         """The record under that node's name, which may be of a later start."""
         name, own = name_of(node_id), self.memory.node
         return own if name == own.name and not self.memory.is_superseded else self.memory.nodes.get(name)
+
+
+def digest(text: str) -> str:
+    """Redis' ids have 40 hexadecimal digits."""
+    return hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
+
+
+def redis_id(standing: Standing, node: NodeRecord) -> str:
+    """A node's id as a Sentinel or in Redis Cluster. It survives the loss of the node's data."""
+    return digest(f"{standing.memory.cluster_id}{node.name}")
 
 
 def address_of(node: NodeRecord | None) -> tuple[str, int] | None:

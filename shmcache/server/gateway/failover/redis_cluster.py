@@ -1,0 +1,185 @@
+"""The cluster as Redis Cluster clients see it: redirects, and the replies of CLUSTER. No I/O or clock."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from ....errors import CommandFailed
+from ....protocol.directory import SLOTS
+from ....protocol.membership import NodeRecord, name_of
+from .standing import Standing, address_of, digest, redis_id
+
+
+class Redirects(NamedTuple):
+    """What the port needs for MOVED and CLUSTERDOWN. Sets are numbered as in `Memory.states`."""
+
+    sets: bytes
+    """The set of each slot; this node's is 0."""
+    primaries: list[str | None]
+    """`HOST:PORT` by set; None if clients cannot be sent there."""
+    is_primary: bool
+    """The port does not redirect the commands of this node's set."""
+
+
+def set_numbers(standing: Standing) -> bytes:
+    numbers = {name: number for number, name in enumerate(standing.memory.states())}
+    return bytes(numbers[name] for name in standing.memory.owners.by_slot)
+
+
+def master_of(standing: Standing, name: str) -> tuple[NodeRecord | None, bool]:
+    """The node that a set's clients are sent to, if it has a Redis port, and whether it is down."""
+    memory = standing.memory
+    if name == memory.set:
+        node, is_down = standing.master, standing.is_master_down
+    else:
+        state = memory.other_sets.get(name)
+        node = memory.nodes.get(name_of(state.primary)) if state else None
+        is_down = node is None or node.is_stopped
+    return (node, is_down) if address_of(node) else (None, True)
+
+
+def primaries(standing: Standing) -> list[str | None]:
+    """See `Redirects`. A node never redirects to itself."""
+    masters = (master_of(standing, name) for name in standing.memory.states())
+    own = standing.memory.node.name
+    return [
+        None if node is None or is_down or node.name == own else _place(node) for node, is_down in masters
+    ]
+
+
+def _address(node: NodeRecord) -> tuple[str, int]:
+    return address_of(node) or ("", 0)
+
+
+def _place(node: NodeRecord) -> str:
+    """As in Redis, an IPv6 address has no brackets."""
+    return "{}:{}".format(*_address(node))
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    record: NodeRecord
+    id: str
+    is_down: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Shard:
+    """A replica set. Nodes without a Redis port are left out."""
+
+    epoch: int
+    ranges: list[tuple[int, int]]
+    master: Member | None
+    replicas: list[Member]
+
+    @property
+    def members(self) -> list[Member]:
+        return [self.master, *self.replicas] if self.master else self.replicas
+
+    @property
+    def slots(self) -> int:
+        return sum(last + 1 - first for first, last in self.ranges)
+
+
+def _shard(standing: Standing, name: str, close: Collection[str] | None) -> Shard:
+    memory, state = standing.memory, standing.memory.states()[name]
+    master, is_down = master_of(standing, name)
+
+    def is_usable(node: NodeRecord) -> bool:
+        # A set has a standby whenever one of its replicas keeps up.
+        if node.is_stopped or not state.has_standby or node.name == name_of(state.primary):
+            return False
+        return node.id == state.standby or close is None or node.id in close
+
+    nodes = sorted((memory.nodes | {memory.node.name: memory.node}).items())
+    replicas = [
+        Member(node, redis_id(standing, node), not is_usable(node))
+        for _, node in nodes
+        if node.set == name and address_of(node) and not (master and node.name == master.name)
+    ]
+    ranges = [(first, last) for first, last, owner in memory.owners.runs if owner == name]
+    return Shard(
+        state.epoch, ranges, master and Member(master, redis_id(standing, master), is_down), replicas
+    )
+
+
+def shard_id(standing: Standing) -> str:
+    return digest(f"{standing.memory.cluster_id}/{standing.memory.set}")
+
+
+class ClusterMap:
+    def __init__(self, standing: Standing, close: Mapping[str, Collection[str] | None]) -> None:
+        """`close`: by set, the ids of the replicas that keep up, as far as its primary has said."""
+        memory = standing.memory
+        self._own_id, self._own_epoch = redis_id(standing, memory.node), memory.state.epoch
+        self._shards = [_shard(standing, name, close.get(name)) for name in memory.owners.sets]
+
+    def slots(self) -> list[Any]:
+        found = []
+        for shard in self._shards:
+            listed = (one for one in shard.members if one is shard.master or not one.is_down)
+            places = ((*_address(one.record), one.id) for one in listed)
+            nodes = [[host.encode(), port, id_.encode(), {}] for host, port, id_ in places]
+            found += [[first, last, *nodes] for first, last in shard.ranges if shard.master]
+        return sorted(found, key=lambda entry: entry[0])
+
+    def shards(self, port_field: bytes) -> list[Any]:
+        def describe(shard: Shard, member: Member) -> dict[bytes, Any]:
+            host, port = _address(member.record)
+            return {
+                b"id": member.id.encode(),
+                port_field: port,
+                b"ip": host.encode(),
+                b"endpoint": host.encode(),
+                b"role": b"master" if member is shard.master else b"replica",
+                b"replication-offset": 0,
+                b"health": b"fail" if member.is_down else b"online",
+            }
+
+        return [
+            {
+                b"slots": [edge for edges in shard.ranges for edge in edges if shard.master],
+                b"nodes": [describe(shard, member) for member in shard.members],
+            }
+            for shard in self._shards
+            if shard.members
+        ]
+
+    def nodes(self) -> str:
+        return "".join(f"{self._line(shard, one)}\n" for shard in self._shards for one in shard.members)
+
+    def replicas(self, node_id: str) -> list[bytes]:
+        """Raises CommandFailed."""
+        for shard in self._shards:
+            if shard.master and shard.master.id == node_id:
+                return [self._line(shard, one).encode() for one in shard.replicas]
+            if any(one.id == node_id for one in shard.replicas):
+                raise CommandFailed("ERR", "The specified node is not a master")
+        raise CommandFailed("ERR", f"Unknown node {node_id[:128]}")
+
+    def _line(self, shard: Shard, member: Member) -> str:
+        """There is no cluster bus, so its port and the ping times are 0."""
+        is_own, is_master = member.id == self._own_id, member is shard.master
+        has_failed = member.is_down and not is_own
+        flags = ["myself"] * is_own + ["master" if is_master else "slave"] + ["fail"] * has_failed
+        followed = shard.master.id if shard.master and not is_master else "-"
+        words = [member.id, f"{_place(member.record)}@0", ",".join(flags), followed, f"0 0 {shard.epoch}"]
+        words.append("disconnected" if has_failed else "connected")
+        if is_master:
+            words += (str(first) if first == last else f"{first}-{last}" for first, last in shard.ranges)
+        return " ".join(words)
+
+    def info(self) -> dict[str, Any]:
+        """The fields of CLUSTER INFO that depend on the cluster."""
+        assigned = [(shard.slots, shard.master.is_down) for shard in self._shards if shard.master]
+        served = sum(slots for slots, is_down in assigned if not is_down)
+        return {
+            "cluster_state": "ok" if served == SLOTS else "fail",
+            "cluster_slots_assigned": sum(slots for slots, _ in assigned),
+            "cluster_slots_ok": served,
+            "cluster_slots_fail": sum(slots for slots, is_down in assigned if is_down),
+            "cluster_known_nodes": sum(len(shard.members) for shard in self._shards),
+            "cluster_size": len(assigned),
+            "cluster_current_epoch": max(shard.epoch for shard in self._shards),
+            "cluster_my_epoch": self._own_epoch,
+        }
