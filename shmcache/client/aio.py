@@ -15,7 +15,7 @@ from .arguments import Key, Value, key_list, plain
 from .calls import Rest
 from .core import NOT_READ, ClientCore
 from .exchange import Request, Steps
-from .hub import hub_steps
+from .hub import ShardRequest, asking_steps
 from .lock import AsyncLock
 from .loop import LoopChannels
 from .options import NO_OPTIONS, RequestOptions
@@ -102,14 +102,14 @@ class Client(ClientCore):
         return self._channels.run(steps)
 
     def _ask_hub(
-        self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None
+        self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None
     ) -> Coroutine[Any, Any, Any]:
         return self._ask_hub_async(request, finish, timeout)
 
     async def _ask_hub_async(
-        self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None
+        self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None
     ) -> Any:
-        return finish(await self._channels.run(hub_steps(self._hub, request, self._deadline(timeout))))
+        return finish(await self._channels.run(asking_steps(self, request, self._deadline(timeout))))
 
     async def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None

@@ -14,7 +14,7 @@ from .calls import Rest
 from .channels import Channels
 from .core import NOT_READ, ClientCore
 from .exchange import Request, Step
-from .hub import hub_steps
+from .hub import ShardRequest, asking_steps
 from .lock import Lock
 from .options import NO_OPTIONS, RequestOptions
 from .pipeline import PipelineCore
@@ -134,8 +134,8 @@ class Client(ClientCore):
             except ReadOnly as error:
                 result = error
 
-    def _ask_hub(self, request: Request, finish: Callable[[list[Any]], Any], timeout: float | None) -> Any:
-        return finish(self._drive(hub_steps(self._hub, request, self._deadline(timeout))))
+    def _ask_hub(self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None) -> Any:
+        return finish(self._drive(asking_steps(self, request, self._deadline(timeout))))
 
     def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None

@@ -1,8 +1,9 @@
 """The hub as a client sees it: where it is, and the commands that go to it instead of a shard."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import repeat
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..errors import (
     CacheTimeout,
@@ -28,7 +29,9 @@ from .routes import LocalRoute, RouterRoute
 from .streams import SCHEME
 
 if TYPE_CHECKING:
+    from .core import ClientCore
     from .search import Search
+    from .sets import Sets
 
 BATCH_BYTES_MAX = 256 * 1024
 BATCH_MESSAGES_MAX = 1_000
@@ -38,6 +41,14 @@ PUBLISHING = frozenset({"PUBLISH", "SPUBLISH"})
 _ONE: tuple[Args, ...] = (("PUBLISH",),)
 """What a request with a single message counts as: it is not repeated."""
 Timeout = float | None
+
+
+class ShardRequest(NamedTuple):
+    """A request about shard channels. In a cluster each replica set that owns some of them gets its own."""
+
+    channels: Sequence[bytes] | None
+    """None: it concerns all sets."""
+    make: Callable[[Sequence[bytes]], Request]
 
 
 class HubRoute:
@@ -235,6 +246,40 @@ def hub_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[
     return all_of(request)
 
 
+def asking_steps(client: "ClientCore", request: Request | ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+    """As `hub_steps`. The results of several hubs follow each other."""
+    if isinstance(request, ShardRequest):
+        return _shard_steps(client, request, deadline)
+    return hub_steps(client._hub, request, deadline)
+
+
+def _shard_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+    sets = yield from sets_steps(client, deadline)
+    if sets is None:
+        return (yield from hub_steps(client._hub, request.make(request.channels or ()), deadline))
+    shares: dict[str, list[bytes]] = {name: [] for name in sets.names} if request.channels is None else {}
+    for channel in request.channels or ():
+        shares.setdefault(sets.of_key(channel), []).append(channel)
+    results = []
+    for name, channels in shares.items():
+        results += yield from hub_steps(client_in(client, sets, name)._hub, request.make(channels), deadline)
+    return results
+
+
+def sets_steps(client: "ClientCore", deadline: Deadline) -> Generator[Step, Any, "Sets | None"]:
+    """The client's routing among replica sets, if it has any. Outside a cluster only the hub is looked up."""
+    if client._route.layout is not None:
+        return (yield from client._discover(deadline))
+    if not client._route.ready:
+        yield from client._hub.prepare(deadline)
+    return client._sets
+
+
+def client_in(client: "ClientCore", sets: "Sets", name: str) -> "ClientCore":
+    """The client whose hub serves a set's shard channels. Raises ConfigError."""
+    return client if name == sets.home else sets.client(name)
+
+
 def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[Step, Any, None]:
     """Fill in the request's outcome."""
     yield from hub.prepare(deadline)
@@ -245,8 +290,27 @@ def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Genera
         hub.forget()
 
 
-def publishing_steps(hub: HubRoute, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-    """Publish in order; the results, errors in their places: of a request that failed, in those of all its messages."""
+def publishing_steps(client: "ClientCore", commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+    """Publish in order at each hub; the results, errors in their places: of a request that failed, in those of all its messages."""
+    has_shards = any(command[0] == "SPUBLISH" for command in commands)
+    try:
+        sets = (yield from sets_steps(client, deadline)) if has_shards else None
+    except ShmcacheError as error:
+        return [error] * len(commands)
+    if sets is None:
+        return (yield from _batch_steps(client._hub, commands, deadline))
+    names = [sets.of_key(as_bytes(command[1])) if command[0] == "SPUBLISH" else sets.home for command in commands]
+    results: dict[str, Iterator[Any]] = {}
+    for name in dict.fromkeys(names):
+        own = [command for command, owner in zip(commands, names, strict=True) if owner == name]
+        try:
+            results[name] = iter((yield from _batch_steps(client_in(client, sets, name)._hub, own, deadline)))
+        except ShmcacheError as error:
+            results[name] = repeat(error)
+    return [next(results[name]) for name in names]
+
+
+def _batch_steps(hub: HubRoute, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
     results: list[Any] = []
     for request in batches(commands):
         try:
@@ -311,15 +375,16 @@ class ChannelMethods:
     decode_responses: bool
 
     @abstractmethod
-    def _ask_hub(self, request: Request, finish: Callable[[list[Any]], Any], timeout: Timeout) -> Any: ...
+    def _ask_hub(self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: Timeout) -> Any: ...
 
     def publish(self, channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
         """Publish a message. Return the number of subscriptions on this instance that it matched."""
         return self._ask_hub(publishing_one(CHANNEL, channel, message), _first, timeout)
 
     def spublish(self, shard_channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
-        """Like `publish`, to a shard channel."""
-        return self._ask_hub(publishing_one(SHARD, shard_channel, message), _first, timeout)
+        """Like `publish`, to a shard channel. In a cluster it goes to the replica set that owns the channel's slot."""
+        request = publishing_one(SHARD, shard_channel, message)
+        return self._ask_hub(ShardRequest((as_bytes(shard_channel),), lambda _: request), _first, timeout)
 
     def _batches(self, messages: Iterable[tuple[Key, Value]]) -> list[Request]:
         return batches(publish_command("PUBLISH", channel, message) for channel, message in messages)
@@ -330,7 +395,8 @@ class ChannelMethods:
 
     def pubsub_shardchannels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
         """Like `pubsub_channels`, for shard channels."""
-        return self._ask_hub(asking(plain(("PUBSUB", "SHARDCHANNELS", pattern))), self._names, timeout)
+        command = plain(("PUBSUB", "SHARDCHANNELS", pattern))
+        return self._ask_hub(ShardRequest(None, lambda _: asking(command)), self._names, timeout)
 
     def pubsub_numsub(self, *args: Key, timeout: Timeout = None) -> Any:
         """Return `(channel, number of subscriptions)` for each channel."""
@@ -338,7 +404,13 @@ class ChannelMethods:
 
     def pubsub_shardnumsub(self, *args: Key, timeout: Timeout = None) -> Any:
         """Like `pubsub_numsub`, for shard channels."""
-        return self._ask_hub(asking(plain(("PUBSUB", "SHARDNUMSUB", *args))), self._counts, timeout)
+        names = [as_bytes(name) for name in args]
+
+        def in_order(results: list[Any]) -> list[Any]:
+            counts = {name: count for flat in results for name, count in zip(flat[::2], flat[1::2], strict=True)}
+            return [(self._text(name), counts[name]) for name in names]
+
+        return self._ask_hub(ShardRequest(names, lambda own: asking(("PUBSUB", "SHARDNUMSUB", *own))), in_order, timeout)
 
     def pubsub_numpat(self, *, timeout: Timeout = None) -> Any:
         """Return the number of distinct patterns that have subscribers."""
@@ -348,7 +420,7 @@ class ChannelMethods:
         return name.decode() if self.decode_responses else name
 
     def _names(self, results: list[Any]) -> list[Any]:
-        return [self._text(name) for name in results[0]]
+        return [self._text(name) for names in results for name in names]
 
     def _counts(self, results: list[Any]) -> list[Any]:
         flat = results[0]

@@ -291,7 +291,7 @@ class PipelineCore(CommandMethods):
             done = yield from sets.pipeline_steps(others, deadline)
         elif others:
             done = yield from pipeline_steps(self._client._route, others, deadline, self._client._options)
-        sent = yield from publishing_steps(self._client._hub, messages, deadline)
+        sent = yield from publishing_steps(self._client, messages, deadline)
         left, met = iter(done), iter(sent)
         return [next(met) if command[0] in PUBLISHING else next(left) for command in commands]
 

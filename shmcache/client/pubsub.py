@@ -24,7 +24,7 @@ from ..limits import (
 from ..protocol.channels import CHANNEL, FOREIGN, PATTERN, SHARD, name_of, topic_of
 from .arguments import Key
 from .exchange import Deadline
-from .hub import HubRoute, as_bytes, calling, hub_steps
+from .hub import HubRoute, as_bytes, calling, client_in, hub_steps, sets_steps
 from .sockets import leave_alone, open_sub
 from .streams import SCHEME, StreamSub
 from .subscriber import Entry, Handler, Missed, Subscriber
@@ -71,7 +71,8 @@ class PubSubCore:
 
     def __init__(self, client: "ClientCore", ignore_subscribe_messages: bool = False) -> None:
         self._client = client
-        self._hub = HubRoute(client._route)
+        self._route = client._route
+        self._hub = HubRoute(self._route)
         self._state = Subscriber(client.decode_responses)
         self._ignore = ignore_subscribe_messages
         self._socket: zmq.Socket[bytes] | StreamSub | None = None
@@ -118,7 +119,7 @@ class PubSubCore:
         if endpoint.startswith(SCHEME):
             self._socket = StreamSub(endpoint)
         else:
-            self._socket = open_sub(endpoint, self._client._access)
+            self._socket = open_sub(endpoint, self._client._channels.access)
         self._state.probes.clear()
         for topic in self._state.entries:
             self._socket.subscribe(topic)
@@ -170,6 +171,8 @@ class PubSubCore:
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}
         if self._state.room(set(wanted)) < 0:
             raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
+        if wanted and not self._state.entries:
+            yield from self._choose_hub_steps(next(iter(wanted)), deadline)
         yield Call(self._hub.prepare_subscriber(deadline))
         socket = self._connect()
         entries = self._state.entries
@@ -192,6 +195,14 @@ class PubSubCore:
             raise
         for count, topic in enumerate(wanted, len(entries) - len(fresh) + 1):
             self._tell(_VERBS[kind][0], topic, min(count, len(entries)))
+
+    def _choose_hub_steps(self, topic: bytes, deadline: Deadline) -> PubSubSteps:
+        """The first subscription decides: a shard channel needs a hub of its own replica set, and any hub has the rest."""
+        client = self._client
+        if topic[:1] == SHARD and (sets := (yield Call(sets_steps(client, deadline)))) is not None:
+            client = client_in(client, sets, sets.of_key(name_of(topic)))
+        if client._route is not self._route:
+            self._route, self._hub = client._route, HubRoute(client._route)
 
     def _confirm_steps(self, topics: list[bytes], deadline: Deadline) -> PubSubSteps:
         """Wait until the hub has taken note of these subscriptions."""

@@ -1,16 +1,22 @@
 """Pub/sub in a cluster of several replica sets."""
 
+import asyncio
 import contextlib
+import time
 from itertools import chain
+from types import SimpleNamespace
 
 import pytest
+import redis
 
 import shmcache
 from shmcache.errors import ProtocolError, ResponseError, WrongSet
+from shmcache.limits import CHANNEL_BACKLOG_S
 from shmcache.protocol import control, curve
+from shmcache.server.hub.sets import Chunk, SetLink
 from tests.pubsub.conftest import messages
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S
+from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import sharded_cluster
 
 
@@ -49,6 +55,11 @@ def subscribed(nodes, *channels):
         yield clients, subscribers
 
 
+def primary_and_replica(cluster):
+    primary = cluster.sets["s1"].primary()
+    return primary, next(node for node in cluster.sets["s1"].running() if node is not primary)
+
+
 def data(subscriber, count):
     return [message["data"] for message in messages(subscriber, count, SETTLE_S)]
 
@@ -66,8 +77,9 @@ def assert_all_reach_all(nodes, channel):
 
 @pytest.fixture(scope="module")
 def cluster(etcd):
-    options = {"channels": True, "notify": "KA", "failover_after": "20s"}
-    with sharded_cluster(etcd, ((1,), (1, 1)), **options) as found:
+    options = {"channels": True, "notify": "KA", "resp": "127.0.0.1:0", "failover_after": "20s"}
+    # A replica would take 13 s to become the standby.
+    with sharded_cluster(etcd, ((1,), (1, 1)), settles=False, resp_cluster=True, **options) as found:
         wait_linked(found)
         yield found
 
@@ -77,7 +89,7 @@ def test_messages_reach_every_node(cluster):
 
 
 def test_a_script_reaches_other_sets_and_the_count_is_local(cluster):
-    with subscribed([cluster.sets["s0"].primary(), *cluster.sets["s1"].settle()], "script") as found:
+    with subscribed([cluster.sets["s0"].primary(), *primary_and_replica(cluster)], "script") as found:
         (client, *_), subscribers = found
         subscribers[2].psubscribe("scr*")
         assert client.eval("return redis.call('PUBLISH', 'script', 'x')", 1, cluster.key_in("s0")) == 1
@@ -88,7 +100,7 @@ def test_a_script_reaches_other_sets_and_the_count_is_local(cluster):
 
 def test_keyspace_notifications_stay_in_their_set(cluster):
     keys = [cluster.key_in(name, "told") for name in ("s0", "s1", "s1")]
-    with subscribed([cluster.sets["s0"].primary(), *cluster.sets["s1"].settle()], "end") as found:
+    with subscribed([cluster.sets["s0"].primary(), *primary_and_replica(cluster)], "end") as found:
         clients, subscribers = found
         for subscriber in subscribers:
             subscriber.psubscribe("__keyspace@0__:told*")
@@ -112,16 +124,51 @@ def test_a_hub_refuses_shard_channels_of_another_set(cluster):
         script = "return redis.call('SPUBLISH', ARGV[1], 'x')"
         with pytest.raises(ResponseError, match="another replica set"):
             client.eval(script, 1, own, foreign)
-        before = hub_stats(cluster.sets["s0"].primary())["sets"]["s1"]["forwarded"]
-        assert client.eval(script, 1, own, own) == 1
-        assert data(subscriber, 1) == [b"x"]
-        client.publish("plain", "x")
-        link = lambda: hub_stats(cluster.sets["s0"].primary())["sets"]["s1"]  # noqa: E731
-        assert wait_until(lambda: link()["forwarded"] - before, SETTLE_S) == 1
+        other = cluster.sets["s1"].primary()
+        with subscribed([other], "marker") as (_, (there,)):
+            cut = hub_stats(other)["cut"]
+            assert client.eval(script, 1, own, own) == 1
+            client.publish("marker", "end")
+            assert data(subscriber, 1) + data(there, 1) == [b"x", b"end"]
+            assert hub_stats(other)["cut"] == cut, "the shard message was sent to the other set"
+
+
+@pytest.mark.parametrize("scheme", ["url", "tcp"])
+def test_clients_find_the_set_of_a_shard_channel(cluster, scheme):
+    own, foreign = (cluster.key_in(name, scheme).encode() for name in ("s0", "s1"))
+    url = getattr(cluster.sets["s0"].primary(), scheme)
+
+    async def publish():
+        async with shmcache.aio.connect(url, timeout=SETTLE_S) as client:
+            return await client.spublish(foreign, "async")
+
+    with shmcache.connect(url, timeout=SETTLE_S) as client, client.pubsub(True) as subscriber:
+        subscriber.ssubscribe(foreign)
+        assert client.spublish(foreign, "one") == asyncio.run(publish()) == 1
+        assert client.pipeline(False).spublish(own, "x").spublish(foreign, "two").execute() == [0, 1]
+        assert data(subscriber, 3) == [b"one", b"async", b"two"]
+        assert client.pubsub_shardnumsub(foreign, own) == [(foreign, 1), (own, 0)]
+        assert client.pubsub_shardchannels(f"{scheme}*") == [foreign]
+        subscriber.sunsubscribe()
+        subscriber.ssubscribe(own)
+        assert client.spublish(own, "home") == 1
+        assert data(subscriber, 1) == [b"home"]
+    with shmcache.connect(cluster.sets["s0"].primary().tcp + "?direct=true", timeout=SETTLE_S) as pinned:
+        with pytest.raises(WrongSet):
+            pinned.spublish(foreign, "x")
+
+
+def test_the_redis_port_publishes_to_other_sets(cluster):
+    primary, replica = primary_and_replica(cluster)
+    host, _, port = memory_of(replica).node.resp.rpartition(":")
+    with subscribed([cluster.sets["s0"].primary(), primary], "port") as (_, subscribers):
+        with redis.Redis(host, int(port), socket_timeout=SETTLE_S) as client:
+            client.publish("port", "x")
+        assert [data(subscriber, 1) for subscriber in subscribers] == [[b"x"]] * 2
 
 
 def test_losses_become_gaps_and_late_messages_are_dropped(cluster):
-    primary, replica = cluster.sets["s1"].settle()
+    primary, replica = primary_and_replica(cluster)
 
     def broadcast(node, numbers, missed=()):
         entries = [[b"c", b"gap", b"%d" % number, 7, number, 1, 0] for number in numbers]
@@ -136,6 +183,41 @@ def test_losses_become_gaps_and_late_messages_are_dropped(cluster):
         assert [data(subscriber, 3) for subscriber in subscribers] == [[b"2", 5, b"9"]] * 2
     with pytest.raises(ProtocolError, match="malformed loss"):
         broadcast(primary, [], [[b"gap", -1]])
+
+
+def test_a_link_repeats_refused_calls_and_reports_expired_messages(monkeypatch):
+    calls = []
+    link = SetLink(None, None, None, 0, None)
+    monkeypatch.setattr(link, "_call", lambda _socket, _name, **arguments: not calls.append(arguments))
+    now = time.monotonic()
+    old, new = ((b"c", b"news", b"", 1, number, 1, 0) for number in (1, 2))
+    link.add(Chunk(now - CHANNEL_BACKLOG_S - 1, 1, [old]))
+    link.add(Chunk(now, 1, [new]))
+    link.up, link._control = True, object()
+    link.tick(now)
+    monkeypatch.setattr("shmcache.server.hub.sets.time", SimpleNamespace(monotonic=lambda: now))
+    link._answered(False)
+    assert len(calls) == 1
+    link.tick(now + 1)
+    link._answered(True)
+    assert calls == [{"messages": [new], "missed": [(b"news", 1)]}] * 2
+    assert (link.forwarded, link.unforwarded, link.has_messages) == (1, 1, False)
+
+
+@pytest.mark.long
+def test_curve_keys_listed_under_the_advertised_name(etcd, tmp_path):
+    curve.generate(tmp_path, "node")
+    curve.authorize(tmp_path / "keys", curve.public_key(tmp_path / "node.pub"), "localhost")
+    key, keys = str(tmp_path / "node.key"), str(tmp_path / "keys")
+    options = {"server_key": key, "peer_keys": keys, "authorized": keys, "advertise": "localhost"}
+    with sharded_cluster(etcd, ((1,), (1,)), channels=True, curve="on", **options) as cluster:
+        assert_all_reach_all(cluster.running(), "secured")
+        foreign = cluster.key_in("s1")
+        with shmcache.connect(cluster.sets["s0"].primary().url, client_key=key, timeout=SETTLE_S) as client:
+            with client.pubsub(True) as subscriber:
+                subscriber.ssubscribe(foreign)
+                assert client.spublish(foreign, "x") == 1
+                assert data(subscriber, 1) == [b"x"]
 
 
 @pytest.mark.long

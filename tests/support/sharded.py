@@ -46,7 +46,11 @@ class Sharded:
 
 @contextlib.contextmanager
 def sharded_cluster(
-    etcd: EtcdCluster, workers: Sequence[Sequence[int]] = ((2,), (1,)), **options: Any
+    etcd: EtcdCluster,
+    workers: Sequence[Sequence[int]] = ((2,), (1,)),
+    *,
+    settles: bool = True,
+    **options: Any,
 ) -> Iterator[Sharded]:
     """Sets s0, s1... with nodes s0a, s0b... `workers` has the worker count of each node of each set."""
     name, names = f"c{uuid.uuid4().hex[:10]}", [f"s{number}" for number in range(len(workers))]
@@ -61,5 +65,6 @@ def sharded_cluster(
         with ThreadPoolExecutor(len(sets)) as pool:
             list(pool.map(ReplicaSet.start, sets.values()))
         found = Sharded(name, sets)
-        found.settle()
+        if settles:
+            found.settle()
         yield found
