@@ -55,6 +55,10 @@ def parse_target(url: str | None) -> Target:
 
         return Target(None, ",".join(parse(url).routers), url)
     if scheme == "shm":
+        if "?" in rest:
+            from shmcache.client.url import parse
+
+            return Target(parse(url).instance, None, url)
         return Target(rest or DEFAULT_INSTANCE, None)
     address = rest.partition("?")[0]
     if scheme == "tcp" and address.rpartition(":")[2].isdecimal():
@@ -175,11 +179,11 @@ class ControlChannel:
         self._url = url
         self._timeout = timeout
 
-    def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0) -> Any:
+    def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0, timeout: float | None = None) -> Any:
         """Result of one control call. Raises Unavailable, NotAuthorized, CacheTimeout, ResponseError, ProtocolError."""
         from shmcache.protocol.control import Call
 
-        return self._caller.call(Call(endpoint, name, arguments or {}, slot), self._timeout)
+        return self._caller.call(Call(endpoint, name, arguments or {}, slot), timeout or self._timeout)
 
     def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):
@@ -210,14 +214,17 @@ class ShardAddress:
     slot: int
 
 
+def router_shards(endpoint: str, topology: dict[str, Any]) -> list[ShardAddress]:
+    first = {shard: slot for slot, _, shard in reversed(topology["slots"])}
+    return [ShardAddress(shard, endpoint, slot) for shard, slot in sorted(first.items())]
+
+
 def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddress]:
     """One address per shard: the worker's own on this host, the router's otherwise. Raises InstanceNotFound, Unavailable."""
     from shmcache.errors import Unavailable
 
     if target.endpoint is not None:
-        topology = channel.call(target.endpoint, "topology")
-        first = {shard: slot for slot, _, shard in reversed(topology["slots"])}
-        return [ShardAddress(s, target.endpoint, slot) for s, slot in sorted(first.items())]
+        return router_shards(target.endpoint, channel.call(target.endpoint, "topology"))
     from shmcache.protocol.directory import Directory
 
     directory = Directory.open(target.instance or DEFAULT_INSTANCE)

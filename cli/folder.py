@@ -5,6 +5,8 @@ from typing import Annotated, Any
 
 import typer
 
+from .sets import note_one_node
+
 DataDir = Annotated[
     Path | None, typer.Option("--data-dir", help="Data directory to use instead of a running instance's.", show_default=False)
 ]
@@ -59,4 +61,6 @@ def existing_folder(path: Path) -> Path:
 
 def find_folder(name: str, data_dir: Path | None) -> Path:
     """The folder that was named, else that of a running instance."""
+    if data_dir is None:
+        note_one_node(name)
     return existing_folder(data_dir if data_dir is not None else Path(keeper_call(name, "status")["data_dir"]))

@@ -12,6 +12,7 @@ import typer
 
 from .instance import Instance
 from .options import Json
+from .sets import note_one_node
 
 _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _COLUMNS: Final = 40
@@ -106,6 +107,7 @@ def history(name: Instance = "default", since: Since = None, as_json: Json = Fal
             # Its error names the instances that there are.
             Directory.open(name).close()
         fail(f"instance {name!r} has no history: it is starting, an older release started it, or /dev/shm is full")
+    note_one_node(name)
     found = {part: [item for item in items if item["time"] >= start] for part, items in whole.items()}
     if as_json:
         print(json.dumps({"instance": name} | found, indent=1))

@@ -8,6 +8,7 @@ import typer
 from .instance import Instance
 from .options import Json
 from .pipe import end_with_reader
+from .sets import note_one_node
 
 
 def register(app: typer.Typer) -> None:
@@ -27,6 +28,7 @@ def log(
     from .reply import quoted
 
     end_with_reader()
+    note_one_node(name)
     for item in tail(name, shard, from_="end" if new else "oldest", follow=follow):
         if isinstance(item, Missed):
             print(f"# shard {item.shard}: log overrun, {item.missed_bytes} bytes missed", flush=follow)

@@ -10,6 +10,7 @@ from .connection import check_running, how_to_set
 from .instance import Instance
 from .options import Json
 from .outcome import fail
+from .sets import note_one_node
 
 
 def register(app: typer.Typer) -> None:
@@ -31,6 +32,7 @@ def page(name: Instance = "default", as_json: Json = False) -> None:
         fail(f"only root and the user that runs instance {name!r} may read the token of its page")
     if address is None:
         fail(f"instance {name!r} has no page: {how_to_set(name, 'page', '9122')}, or use `shmcache top`")
+    note_one_node(name)
     print(json.dumps({"url": address.url, **address._asdict()}) if as_json else address.url)
     if sys.stdout.isatty() and not as_json:
         print(f"To open it from another host, first run: ssh -L {address.port}:{HOST}:{address.port} HOST", file=sys.stderr)

@@ -7,6 +7,8 @@ import typer
 
 from .instance import Instance
 from .options import Json, Timeout
+from .sets import note_one_node
+from .verify import verify
 
 Address = Annotated[str, typer.Argument(help="The primary's --listen address, tcp://HOST:PORT.")]
 
@@ -28,6 +30,7 @@ def relay_call(name: str, call: str, arguments: dict[str, Any] | None = None, ti
 def replicas(name: Instance = "default", as_json: Json = False, timeout: Timeout = 5.0) -> None:
     """Show the replication role, and each link's state, lag and last error. For Prometheus, use `serve --metrics`."""
     found = relay_call(name, "replicas", timeout=timeout)
+    note_one_node(name)
     print(json.dumps(found, indent=1) if as_json else as_text(found))
 
 
@@ -81,47 +84,3 @@ def switchover(
 
     found = relay_call(name, "switchover", {"to": to}, timeout)
     print(f"the primary is {shown(found['primary'])}, epoch {found['epoch']}")
-
-
-def verify(
-    name: Instance = "default",
-    against: Annotated[str | None, typer.Option("--against", help="The other instance's --listen address, tcp://HOST:PORT, with any CURVE keys as URL parameters. Default: this instance's primary.")] = None,
-    most: Annotated[int, typer.Option("--most", help="Maximum number of differing keys to list.")] = 20,
-    as_json: Json = False,
-    timeout: Timeout = 60.0,
-) -> None:
-    """Compare two instances and list the keys that differ. Exits with 1 if any do."""
-    from functools import partial
-
-    from shmcache.errors import ConfigError
-    from shmcache.replication.verifying import compare
-
-    from .connection import ControlChannel, open_client, parse_target, raw_replies
-    from .reply import quoted
-
-    target = parse_target(against) if against else None
-    if target is not None and target.endpoint is None:
-        raise ConfigError(f"--against {against}: expected the other instance's --listen address, tcp://HOST:PORT")
-    status = relay_call(name, "replicas", timeout=timeout)
-    followed = status["upstream"] or next((link["upstream"] for link in status["links"]), "")
-    address = (target.endpoint if target else None) or followed
-    if not address:
-        raise ConfigError(f"instance {name!r} is not a replica: specify the other instance with --against")
-    # Router and relay of an instance have the same keys.
-    with ControlChannel(timeout, target.url if target else None) as channel:
-        relay = channel.call(address, "replication")["relay"]
-        from shmcache.replication.greeting import reachable
-
-        relay = reachable(relay, address)
-        other = channel.call(relay, "replicas")
-        with open_client(name, timeout).open() as here, open_client(against or address, timeout).open() as there:
-            clients = partial(raw_replies, here), partial(raw_replies, there)
-            found = compare(name, other["shards"], lambda call, arguments: channel.call(relay, call, arguments), most, clients)
-    if as_json:
-        keys = [{"key": d.key.decode("latin-1"), "what": d.what, "slot": d.slot} for d in found.differences]
-        print(json.dumps({"against": address, "keys": found.keys, "slots_differing": found.slots_differing, "differences": keys}))
-    else:
-        print(f"{found.keys} keys here; {found.slots_differing} of 16384 slots differ from {address}")
-        for difference in found.differences:
-            print(f"  slot {difference.slot}  {quoted(difference.key)}  {difference.what}")
-    raise typer.Exit(1 if found.slots_differing else 0)

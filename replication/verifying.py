@@ -13,13 +13,13 @@ from typing import Any, Final, TypeVar
 
 import numpy as np
 
-from shmcache._engine import Busy, Reader, key_slot
+from shmcache._engine import Busy, key_slot
 from shmcache.errors import ResponseError
 from shmcache.limits import VERIFY_BATCH_KEYS, VERIFY_SUSPECTS_MAX
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.directory import SLOTS, Directory
 
-from . import contents
+from . import contents, verify_calls
 
 _ROUNDS: Final = 5
 _PAUSE_S: Final = 0.3
@@ -30,7 +30,27 @@ _SUBKEY_PREFIX: Final = b"\xffP\x00\xff"
 _Result = TypeVar("_Result")
 
 Ask = Callable[[str, dict[str, Any]], Any]
-"""(Call, arguments) -> result, of the other instance's relay."""
+"""(Call, arguments) -> result, as `verify_calls.answer` gives it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Side:
+    """One of the two instances."""
+
+    shards: int
+    ask: Ask
+
+    def ask_shards(self, call: str, arguments: dict[str, Any]) -> list[Any]:
+        return [_patiently(self.ask, call, arguments | {"shard": shard}) for shard in range(self.shards)]
+
+
+def local_side(instance: str) -> Side:
+    """An instance of this host, read from shared memory. Raises ShmcacheError."""
+    directory = Directory.open(instance)
+    snapshot = directory.snapshot()
+    directory.close()
+    reader = open_reader(snapshot)
+    return Side(len(snapshot.shards), lambda call, arguments: verify_calls.answer(reader, arguments["shard"], call, arguments))
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,18 +71,11 @@ class Comparison:
     differences: list[Difference]
 
 
-def compare(
-    instance: str, their_shards: int, ask: Ask, most: int, clients: tuple[contents.Execute, contents.Execute] | None = None
-) -> Comparison:
-    """Compare an instance of this host with another; names at most `most` keys. Raises ShmcacheError, EngineError.
+def compare(here: Side, there: Side, most: int, clients: tuple[contents.Execute, contents.Execute] | None = None) -> Comparison:
+    """Names at most `most` keys. Only `there` may run an earlier release. Raises ShmcacheError, EngineError.
 
     `clients` run commands here and there. Without them, the stored subkeys of large collections are compared instead.
     """
-    directory = Directory.open(instance)
-    snapshot = directory.snapshot()
-    directory.close()
-    reader = open_reader(snapshot)
-    shards = len(snapshot.shards)
     differing: set[int] = set(range(SLOTS))
     for round_ in range(_ROUNDS):
         if round_:
@@ -70,17 +83,18 @@ def compare(
         now_ms = time.time_ns() // 1_000_000
         # Subkeys that wait to be freed are no difference. An earlier release ignores `keys_only` and counts them.
         arguments = {"now_ms": now_ms, "keys_only": clients is not None}
-        answers = [_patiently(ask, "digests", arguments | {"shard": shard}) for shard in range(their_shards)]
+        answers = there.ask_shards("digests", arguments)
         keys_only = all(answer.get("keys_only") for answer in answers)
-        ours = _total(_patiently(reader.slot_digests, shard, now_ms, keys_only) for shard in range(shards))
+        own = here.ask_shards("digests", arguments | {"keys_only": keys_only})
+        ours = _total(answer["digests"] for answer in own)
         theirs = _total(answer["digests"] for answer in answers)
         differing &= {int(slot) for slot in np.flatnonzero(ours != theirs)}
         if not differing:
             break
-    keys = sum(reader.shard_info(shard)["keys"] for shard in range(shards))
+    keys = sum(answer["keys"] for answer in own)
     named: dict[bytes, Difference] = {}
-    entries = _name(reader, shards, their_shards, ask, differing, most, keys_only) if differing else []
-    for key in _differing_collections(reader, shards, *clients) if clients else ():
+    entries = _name(here, there, differing, most, keys_only) if differing else []
+    for key in _differing_collections(here, *clients) if clients else ():
         differing.add(key_slot(key))
         if len(named) < most:
             named[key] = Difference(key, key_slot(key), "other elements")
@@ -89,7 +103,7 @@ def compare(
     return Comparison(keys, len(differing), [named[key] for key in sorted(named)[:most]])
 
 
-def _differing_collections(reader: Reader, shards: int, here: contents.Execute, there: contents.Execute) -> Iterator[bytes]:
+def _differing_collections(side: Side, here: contents.Execute, there: contents.Execute) -> Iterator[bytes]:
     """Keys of this instance's large collections for which the replies differ in every round."""
 
     def confirmed(suspects: list[contents.Collection]) -> Iterator[bytes]:
@@ -101,11 +115,12 @@ def _differing_collections(reader: Reader, shards: int, here: contents.Execute, 
         return (key for key, _ in suspects)
 
     suspects: list[contents.Collection] = []
-    for shard in range(shards):
+    for shard in range(side.shards):
         cursor = -1
         while cursor:
-            cursor, batch = _patiently(reader.large_keys, shard, max(cursor, 0), VERIFY_BATCH_KEYS)
-            suspects += contents.differing(batch, here, there)
+            found = _patiently(side.ask, "large_keys", {"shard": shard, "cursor": max(cursor, 0)})
+            cursor = found["cursor"]
+            suspects += contents.differing([(key, kind) for key, kind in found["keys"]], here, there)
             if len(suspects) >= VERIFY_SUSPECTS_MAX:
                 yield from confirmed(suspects)
                 suspects = []
@@ -133,20 +148,17 @@ def _total(digests: Any) -> Any:
     return total
 
 
-def _name(reader: Reader, shards: int, their_shards: int, ask: Ask, slots: set[int], most: int, keys_only: bool) -> list[Difference]:
+def _name(here: Side, there: Side, slots: set[int], most: int, keys_only: bool) -> list[Difference]:
     bits = bytearray(SLOTS // 8)
     # Some slots are enough to name a few keys, and bound what is fetched.
     for slot in sorted(slots)[: max(1, most)]:
         bits[slot >> 3] |= 1 << (slot & 7)
     now_ms = time.time_ns() // 1_000_000
-    ours: dict[bytes, int] = {}
-    theirs: dict[bytes, int] = {}
-    for shard in range(shards):
-        entries = _patiently(reader.slot_entries, shard, bytes(bits), now_ms, _ENTRIES_MAX, keys_only)
-        ours |= {key: digest for key, _, _, digest in entries}
-    for shard in range(their_shards):
-        arguments = {"shard": shard, "slots": bytes(bits), "now_ms": now_ms, "most": _ENTRIES_MAX, "keys_only": keys_only}
-        theirs |= {key: digest for key, _, _, digest in _patiently(ask, "entries", arguments)["entries"]}
+    arguments = {"slots": bytes(bits), "now_ms": now_ms, "most": _ENTRIES_MAX, "keys_only": keys_only}
+    ours, theirs = (
+        {key: digest for answer in side.ask_shards("entries", arguments) for key, _, _, digest in answer["entries"]}
+        for side in (here, there)
+    )
     found = []
     for key in sorted(ours.keys() | theirs.keys()):
         if ours.get(key) != theirs.get(key):

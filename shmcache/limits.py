@@ -650,6 +650,10 @@ MOVED_PAGE_BYTES: Final = 1 << 20
 """Bytes of them, a larger single one excepted."""
 EXPORT_TIMEOUT_S: Final = 60.0
 """For one collection, whatever its size."""
+EXPORT_SCAN_KEYS: Final = 1_000
+"""Keys that an export asks of another node in one SCAN."""
+EXPORT_BATCH_BYTES: Final = 4 << 20
+"""Values that it reads in one pipeline, a larger single one excepted."""
 IMPORT_BATCH_COMMANDS: Final = 1_000
 IMPORT_BATCH_BYTES: Final = 4 << 20
 """Keys and values of one batch of an import, a larger single one excepted."""

@@ -13,10 +13,11 @@ from typing import Annotated, Any, BinaryIO
 import typer
 
 from ..folder import DataDir, DataKeyFile, data_cipher
-from ..instance import Instance, UrlOrName
-from ..options import Json, finite
+from ..instance import UrlOrName, local_name
+from ..options import Json, Timeout, finite
 from ..outcome import REFUSED
 from ..pipe import end_with_reader
+from ..sets import ThisNode, find_sets
 
 File = Annotated[str, typer.Argument(metavar="FILE|-", help="Output file; - is stdout. A name ending in .zst is compressed with zstd.")]
 Keep = Annotated[bool, typer.Option("--keep/--replace", help="Keep or replace keys that already exist.")]
@@ -29,35 +30,43 @@ class Encoding(StrEnum):
 
 def export(
     file: File,
-    name: Instance = "default",
+    url: UrlOrName = None,
     data_dir: DataDir = None,
     number: Annotated[int | None, typer.Option("--number", help="Export only this snapshot, without the AOF. Requires --data-dir.", min=1)] = None,
     encoding: Annotated[Encoding, typer.Option("--format", help="Output format: JSON lines or msgpack.")] = Encoding.JSON,
     data_key_file: DataKeyFile = "",
+    this_node: ThisNode = False,
     as_json: Json = False,
+    timeout: Timeout = 10.0,
 ) -> None:
-    """Export all keys of an instance or a data directory to a portable file."""
+    """Export all keys of an instance, a cluster or one node's data directory to a portable file."""
     from shmcache.errors import ConfigError
 
+    from ..connection import parse_target
     from ..folder import existing_folder
     from ..progress import progress_bar
+    from .cluster_reading import ClusterSource
     from .reading import FolderSource, LiveSource
     from .stream import StreamWriter
 
     if number is not None and data_dir is None:
         raise ConfigError("--number requires --data-dir: a running instance exports its current data")
-    if data_dir is not None:
-        source: FolderSource | LiveSource = FolderSource(existing_folder(data_dir), number, data_cipher(data_dir, data_key_file))
-    else:
-        source = LiveSource(name)
-    about = {"created_ms": time.time_ns() // 1_000_000, "source": source.about}
-    with _output(file) as out, progress_bar("export", source.keys or None, "keys") as update:
-        writer = StreamWriter(out, encoding.value, compressed=file.endswith(".zst"), about=about)
-        for record in source:
-            writer.write(record)
-            if writer.records % 1_000 == 0:
-                update(writer.keys, max(source.keys, writer.keys))
-        writer.end()
+    sets = None if data_dir is not None else find_sets(parse_target(url), timeout, this_node=this_node)
+    with sets or contextlib.nullcontext():
+        source: FolderSource | LiveSource | ClusterSource
+        if sets:
+            source = ClusterSource(sets)
+        else:
+            name = local_name("snapshot export", url)
+            source = LiveSource(name) if data_dir is None else FolderSource(existing_folder(data_dir), number, data_cipher(data_dir, data_key_file))
+        about = {"created_ms": time.time_ns() // 1_000_000, "source": source.about}
+        with _output(file) as out, progress_bar("export", source.keys or None, "keys") as update:
+            writer = StreamWriter(out, encoding.value, compressed=file.endswith(".zst"), about=about)
+            for record in source:
+                writer.write(record)
+                if writer.records % 1_000 == 0:
+                    update(writer.keys, max(source.keys, writer.keys))
+            writer.end()
     found = {"keys": writer.keys, "records": writer.records, "source": source.about, "file": file}
     text = json.dumps(found) if as_json else f"{writer.keys:,} keys of {source.about} written to {file}"
     print(text, file=sys.stderr if file == "-" else sys.stdout)

@@ -3,6 +3,7 @@
 import re
 import sys
 import time
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Annotated
 
@@ -29,6 +30,7 @@ def import_(
     rate: Annotated[int, typer.Option("--rate", help="Maximum keys per second; 0: no limit.", min=0)] = 0,
     page: Annotated[int, typer.Option("--page", help="Keys to request per SCAN call.", min=1, max=REDIS_PAGE_KEYS_MAX)] = 1000,
     keep: Keep = False,
+    one_node: Annotated[bool, typer.Option("--one-node", help="Of a Redis Cluster, copy only the given node instead of all primaries.")] = False,
     resume: Annotated[bool, typer.Option("--resume", help="Resume an interrupted import.")] = False,
     state: Annotated[
         Path | None, typer.Option("--state", help="State file for --resume. Default: a file named after the source, in the current directory.", show_default=False)
@@ -36,7 +38,7 @@ def import_(
     as_json: Json = False,
     timeout: Annotated[float, typer.Option("--timeout", help="Timeout for each batch, in seconds.", min=0.001, callback=finite)] = 30.0,
 ) -> None:
-    """Copy the data of a running Redis server, with TTLs. Exits with 1 and counts the missing keys if the import is incomplete."""
+    """Copy the data of a running Redis server or Redis Cluster, with TTLs. Exits with 1 and counts the missing keys if the import is incomplete."""
     from shmcache.errors import ConfigError
     from shmcache.protocol.shown import shown
 
@@ -46,6 +48,7 @@ def import_(
     if not source.startswith(("redis://", "rediss://", "unix://")):
         raise ConfigError(f"{source!r} is not a redis://, rediss:// or unix:// URL; for a file, use `shmcache snapshot import FILE`")
     from .loading import Loader
+    from .redis_cluster import RedisCluster
     from .redis_copy import RedisSource, State, copy
 
     origin = RedisSource(source)
@@ -58,18 +61,23 @@ def import_(
         print(f"shmcache: {shown(text)}", file=sys.stderr)
 
     began = time.monotonic()
-    with open_client(url, timeout) as client:
+    with open_client(url, timeout) as client, closing(origin), ExitStack() as held:
         origin.open()
-        for warning in origin.warnings:
-            say(warning)
+        whole: RedisSource | RedisCluster = origin
+        if origin.is_cluster and not one_node:
+            whole = held.enter_context(closing(RedisCluster(origin)))
+            whole.open()
+        else:
+            for warning in origin.warnings:
+                say(warning)
+            if origin.is_cluster:
+                say(f"{origin.shown} is one node of a cluster: repeat the import for each primary")
         # How many of the keys match is not known before the end.
-        with progress_bar("import", None if match else origin.keys, "keys") as update, Loader(client, keep=keep, timeout=timeout) as loader:
+        with progress_bar("import", None if match else whole.keys, "keys") as update, Loader(client, keep=keep, timeout=timeout) as loader:
             try:
-                copy(origin, loader, progress, path, update, say, page=min(page, rate) if rate else page, rate=rate)
+                copy(whole, loader, progress, path, update, say, page=min(page, rate) if rate else page, rate=rate)
             except BaseException:
                 if path.exists():
                     say(f"{progress.seen:,} keys copied; repeat the command with --resume to continue (state file: {path})")
                 raise
-            finally:
-                origin.close()
     report(loader, as_json, seconds=round(time.monotonic() - began, 3), source=origin.shown)

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 from shmcache._engine import CommandError
@@ -31,6 +31,9 @@ try:
     from redis.retry import Retry
 except ImportError:
     raise ConfigError("importing from Redis requires redis-py: pip install 'shmcache[redis]'") from None
+
+if TYPE_CHECKING:
+    from .redis_cluster import RedisCluster
 
 _PASSWORD: Final = "REDISCLI_AUTH"
 _VERSION: Final = 1
@@ -145,6 +148,7 @@ class RedisSource:
         self.unreadable: Counter[str] = Counter()
         """Reason -> count, of what the user may not even list."""
         self.warnings: list[str] = []
+        self.is_cluster = False
 
     @contextlib.contextmanager
     def _asking(self) -> Iterator[None]:
@@ -173,8 +177,28 @@ class RedisSource:
                 is_cluster |= self._find_databases(info)
             else:
                 self.keys = int(self._redis.dbsize())
-            if is_cluster:
-                self.warnings.append(f"{self.shown} is one node of a cluster: repeat the import for each primary")
+        self.is_cluster = is_cluster or (not info and self._has_slots())
+
+    def _has_slots(self) -> bool:
+        found = self.call("CLUSTER", "SLOTS")
+        return isinstance(found, list) and bool(found)
+
+    def call(self, *words: str) -> Any:
+        """The raw reply; an error reply is returned."""
+        with self._asking():
+            return _answers(self._redis, [words])[0]
+
+    def sibling(self, host: str, port: int) -> "RedisSource":
+        """Another node of its cluster, with the same credentials and options. An empty `host` is this one's."""
+        url = urlsplit(self._url)
+        host = host or url.hostname or "localhost"
+        user, at, _ = url.netloc.rpartition("@")
+        scheme, path = ("redis", "") if url.scheme == "unix" else (url.scheme, url.path)
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return RedisSource(f"{scheme}://{user}{at}{address}{path}?{url.query}")
+
+    def finish(self) -> None:
+        """Called after the last page."""
 
     def _probe(self) -> Iterator[tuple[int, Any, Any]]:
         """Database numbers with the replies to SELECT and DBSIZE, up to the first number that does not exist."""
@@ -301,7 +325,7 @@ class RedisSource:
 
 
 def copy(
-    source: RedisSource,
+    source: "RedisSource | RedisCluster",
     loader: Loader,
     state: State,
     path: Path,
@@ -353,4 +377,5 @@ def copy(
         raise
     path.unlink(missing_ok=True)
     loader.finish()
+    source.finish()
     loader.counts.other += source.unreadable

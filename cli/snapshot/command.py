@@ -12,6 +12,7 @@ from ..instance import Instance, InstanceOption
 from ..moving.command import export, import_
 from ..options import Json, finite
 from ..outcome import REFUSED
+from ..sets import note_one_node
 
 Number = Annotated[int, typer.Argument(help="Snapshot number.", min=1)]
 
@@ -38,6 +39,7 @@ def save(
 
     from ..progress import progress_bar
 
+    note_one_node(name)
     until = time.monotonic() + timeout
     began = time.monotonic()
     with progress_bar("snapshot", None) as update:

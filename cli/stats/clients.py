@@ -16,6 +16,7 @@ from shmcache.protocol.shown import shown
 from ..connection import ControlChannel, check_running
 from ..instance import Instance
 from ..options import Json, Timeout
+from ..sets import note_one_node
 from .columns import print_columns, with_text
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ def clients(
     with closing(Directory.open(name)) as directory:
         snapshot = directory.snapshot()
     check_running(name)
+    note_one_node(name)
     found = _redis_clients(socket_folder(snapshot), name, timeout) | _tcp_clients(snapshot, timeout)
     local = _local_processes(snapshot)
     if as_json:

@@ -4,6 +4,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext
 from typing import Annotated, Any
 
 import typer
@@ -12,6 +13,7 @@ from typer.core import TyperGroup
 from ..instance import UrlOrName
 from ..options import Json, Timeout, finite
 from ..pipe import end_with_reader
+from ..sets import ThisNode, find_sets
 from .clients import clients
 from .hot import hot
 from .memory import memory
@@ -64,15 +66,18 @@ def stats(
     watch: Annotated[
         float | None, typer.Option("--watch", "-w", help="Refresh at this interval in seconds. A pipe or file gets one line per interval.", min=0.1, callback=finite)
     ] = None,
+    this_node: ThisNode = False,
 ) -> None:
-    """Show keys, memory, hits, evictions, rates and latencies, per shard and in total."""
+    """Show keys, memory, hits, evictions, rates and latencies, per shard, per replica set and in total."""
     from shmcache.observation.cluster_status import read_status
 
     from ..connection import ControlChannel, hub_address, parse_target, shard_addresses
+    from .sets import with_sets
 
     end_with_reader()
     target = parse_target(url)
-    with ControlChannel(timeout, target.url) as channel:
+    sets = find_sets(target, timeout, this_node=this_node)
+    with ControlChannel(timeout, target.url) as channel, sets or nullcontext():
         addresses = shard_addresses(target, channel)
         hub = hub_address(target, channel)
 
@@ -89,7 +94,9 @@ def stats(
             status = read_status(target.instance) if target.instance else channel.call(str(target.endpoint), "overview")["cluster"]
             return found | {"cluster": status and status | {"fenced_writes": sum(fenced)}}
 
-        readings = map(with_cluster, _readings(read, read_hub, _SAMPLE_S if watch is None else watch))
+        readings: Iterator[dict[str, Any]] = map(with_cluster, _readings(read, read_hub, _SAMPLE_S if watch is None else watch))
+        if sets:
+            readings = with_sets(readings, sets)
         if watch is None:
             found = next(readings)
             print(json.dumps(found)) if as_json else _print(found)
@@ -145,7 +152,7 @@ def lines(readings: Iterable[dict[str, Any]]) -> Iterator[str]:
     for number, found in enumerate(readings):
         if number % _HEADING_EVERY == 0:
             yield " ".join(f"{title:>{width}}" for title, width in _COLUMNS)
-        whole = found["total"]
+        whole = found.get("cluster_total") or found["total"]
         hits = "-" if whole["hit_ratio"] is None else f"{whole['hit_ratio'] * 100:.2f}"
         texts = (
             time.strftime("%H:%M:%S"), f"{whole['ops_per_s']:,.0f}", hits, f"{whole['keys']:,}",

@@ -10,6 +10,7 @@ import typer
 from ..connection import check_running
 from ..instance import Instance
 from ..options import Json, Timeout
+from ..sets import note_one_node
 from .columns import print_columns, with_text
 
 _NAME_CELLS = 120
@@ -32,6 +33,7 @@ def hot(
             raise typer.BadParameter(f"{value} is not between {least} and {most}", param_hint=option)
     with contextlib.closing(HotKeys(name, seconds)) as keys:
         check_running(name)
+        note_one_node(name)
         await_sampling(name, keys.poll, timeout)
         keys.clear()
         until = time.monotonic() + seconds

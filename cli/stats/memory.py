@@ -12,6 +12,7 @@ from shmcache.protocol.shown import shown
 
 from ..instance import Instance
 from ..options import Json, Timeout
+from ..sets import note_one_node
 from .columns import print_columns, with_text
 from .curve import show_curve
 
@@ -38,6 +39,7 @@ def memory(
     """Show memory usage by key pattern, TTL and idle time, and the largest keys."""
     from shmcache.observation.survey import survey
 
+    note_one_node(name)
     if curve is not None:
         show_curve(name, curve, timeout, as_json)
         return

@@ -57,6 +57,19 @@ def _figures(found: dict[str, Any], width: int) -> Table:
     return table
 
 
+def _sets(found: dict[str, Any]) -> Text:
+    """A row for each set. It is plain text, because Rich would cut the numbers of a wide table."""
+    named = [(row["set"], row["primary"], row) for row in found["sets"]] + [("total", "", found["cluster_total"])]
+    rows = [["set", "primary", "keys", "memory", "limit", "hit ratio", "evictions", "ops/s"]]
+    for name, primary, row in named:
+        sizes = format_size(row["used_bytes"]), format_size(row["memory_bytes"])
+        figures = _count(row["keys"]), *sizes, _ratio(row["hit_ratio"]), _count(row["evicted"]), _count(row["ops_per_s"])
+        rows.append([shown(name, _NAME_CELLS), shown(primary, _NAME_CELLS), *figures])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    cells = ((f"{cell:{align}{width}}" for cell, align, width in zip(row, "<<>>>>>>", widths, strict=True)) for row in rows)
+    return Text("\n".join(map("  ".join, cells)))
+
+
 def view(found: dict[str, Any]) -> Group:
     """Two tables: the figures of each shard, and the owners' execution times of the command families in use."""
     figures = _figures(found, Console().width)
@@ -71,6 +84,9 @@ def view(found: dict[str, Any]) -> Group:
             total = found["total"]
             times.add_row("read, local", _count(total["local_hits"] + total["local_misses"]), *"----")
     parts: list[RenderableType] = [figures, "", "execution time in the worker (slowest shard)", times]
+    if "sets" in found:
+        node = found.get("cluster") or {}
+        parts[:0] = [_sets(found), "", Text(f"node {node.get('node', '?')} of set {node.get('set', '?')}:")]
     if found.get("cluster"):
         parts += ["", *(Text(shown(line)) for line in report(found["cluster"], time.time()))]
     return Group(*parts, *(["", *_channels(found["hub"])] if found.get("hub") else []))

@@ -4,15 +4,17 @@ import json
 import os
 import shutil
 import sys
-from contextlib import closing
+from collections.abc import Generator
+from contextlib import closing, nullcontext
 from threading import Event
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from ..instance import UrlOrName
 from ..options import Timeout
 from ..pipe import end_with_reader
+from ..sets import ThisNode, find_sets
 
 _FIRST_S = 1.0
 """A printed screen stays, so it waits for enough samples to have hot keys."""
@@ -27,12 +29,14 @@ def top(
     interval: Annotated[float, typer.Option("--interval", "-i", help="Refresh interval in seconds, from 0.1 to 3600.")] = 1.0,
     once: Annotated[bool, typer.Option("--once", help="Print one screen and exit.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print one line of JSON per interval.")] = False,
+    this_node: ThisNode = False,
     timeout: Timeout = 5.0,
 ) -> None:
-    """Monitor an instance live: load per shard, hot keys, slow commands, replication, persistence and warnings."""
+    """Monitor an instance or a cluster live: load per set and shard, hot keys, slow commands, replication, persistence and warnings."""
     from shmcache.server.metrics.readings import LocalSource, Source, views
 
     from ..connection import parse_target
+    from .cluster import with_sets
     from .remote import RemoteSource
     from .screen import Screen
     from .session import watch
@@ -42,16 +46,23 @@ def top(
         raise typer.BadParameter(f"{interval:g} is not between 0.1 and 3600", param_hint="--interval")
     target = parse_target(url)
 
-    def connect() -> Source:
-        return LocalSource(target.instance) if target.instance else RemoteSource(target, timeout)
+    # Once only: its note must not appear on the live screen.
+    is_sharded = find_sets(target, timeout, this_node=this_node) is not None
+
+    def connect(stop: Event, **first: float) -> Generator[dict[str, Any], None, None]:
+        sets = find_sets(target, timeout) if is_sharded else None
+        source: Source = LocalSource(target.instance) if target.instance else RemoteSource(target, timeout)
+        with closing(source), sets or nullcontext():
+            own = views(source, interval, stop, **first)
+            yield from with_sets(own, sets) if sets else own
 
     screen = Screen(interval, sys.stdout.encoding, has_blocks(os.environ))
     if not once and not as_json and is_interactive():
         watch(connect, screen)
         return
     end_with_reader()
-    with closing(connect()) as source:
-        for view in views(source, interval, Event(), first_s=_FIRST_S):
+    with closing(connect(Event(), first_s=_FIRST_S)) as found:
+        for view in found:
             if as_json:
                 print(json.dumps(view), flush=True)
             else:

@@ -11,6 +11,19 @@ from shmcache.server.metrics.view import Reading
 from ..connection import ControlChannel, Target
 
 
+def read_overview(channel: ControlChannel, endpoint: str, instance: str) -> Reading:
+    found = channel.call(endpoint, "overview")
+    processes = {(part, number): process for part, number, process in found["processes"]}
+    figures = Figures(
+        instance=instance,
+        up={who: process is not None for who, process in processes.items()},
+        process={who: process for who, process in processes.items() if process},
+        shards=dict(found["shards"]), gateways=dict(found["gateways"]), hub=None, took_s=0.0, cluster=found.get("cluster"),
+        **{name: found[name] for name in ("router", "relay", "words", "keeper", "aof")},
+    )  # fmt: skip
+    return Reading(figures, found["clock"], found["time"], found["started"], found["local_clients"], dict(found["silent"]))
+
+
 class RemoteSource:
     """A `Source` behind a tcp:// address."""
 
@@ -28,19 +41,10 @@ class RemoteSource:
         if self._is_old:
             return self._read_workers(topology["instance"])
         try:
-            found = self._channel.call(self._endpoint, "overview")
+            return read_overview(self._channel, self._endpoint, topology["instance"])
         except (ProtocolError, ResponseError):
             self._is_old = True
             return self._read_workers(topology["instance"])
-        processes = {(part, number): process for part, number, process in found["processes"]}
-        figures = Figures(
-            instance=topology["instance"],
-            up={who: process is not None for who, process in processes.items()},
-            process={who: process for who, process in processes.items() if process},
-            shards=dict(found["shards"]), gateways=dict(found["gateways"]), hub=None, took_s=0.0, cluster=found.get("cluster"),
-            **{name: found[name] for name in ("router", "relay", "words", "keeper", "aof")},
-        )  # fmt: skip
-        return Reading(figures, found["clock"], found["time"], found["started"], found["local_clients"], dict(found["silent"]))
 
     def _read_workers(self, instance: str) -> Reading:
         """The router of an older release has no overview."""

@@ -79,6 +79,8 @@ class Screen:
         if view is None:
             return []
         lines = [self._title(view, width)]
+        if "sets" in view and not self._shows_help:
+            lines = [*self._sets(view, max(2, rows // 3)), Line(""), *lines]
         if self._shows_help:
             lines += [Line(""), *map(Line, _HELP.splitlines())]
         else:
@@ -104,6 +106,23 @@ class Screen:
         left += "" if view["uptime_s"] is None else f", up {_duration(view['uptime_s'])}"
         right = f"  {_clock(view['time'])}  " + ("PAUSED" if self._is_paused else f"every {self.interval_s:g} s")
         return Line(self._fit(left, width - len(right)) + right, "title")
+
+    def _sets(self, view: Row, rows: int) -> list[Line]:
+        """The total of a sharded cluster, and its sets; the busiest first if not all fit."""
+        sets = view["sets"]
+        if len(sets) > rows:
+            sets = sorted(sets, key=lambda row: (not row["warnings"], -(row["busy"] or 0)))
+        form = "{} {}{:>11}{:>7}{:>14}{:>6}{:>9}{:>7} {}".format
+
+        def line(name: str, primary: str, row: Row) -> Line:
+            memory = row["used_bytes"] / row["memory_bytes"] if row["memory_bytes"] else None
+            cells = _count(row["ops_per_s"]), _percent(row["hit_ratio"]), _count(row["keys"]), _percent(memory), _count(row["evicted_per_s"])
+            mark = "!" if row.get("warnings") else ""
+            return Line(form(self._fit(name, 9, end=2), self._fit(primary, 13, end=4), *cells, _percent(row["busy"], 0), mark), "warning" if mark else "")
+
+        heading = Line(form("SET".ljust(9), "PRIMARY".ljust(13), "OPS/S", "HITS %", "KEYS", "MEM %", "EVICT/S", "BUSY %", ""), "heading")
+        table = [heading, *(line(row["set"], row["primary"], row) for row in sets)]
+        return [*_shortened(table, rows), line("total", "", view["cluster_total"])]
 
     def _tables(self, view: Row, width: int, rows: int) -> list[Line]:
         keys, peers = self._keys_and_commands(view, width), self._peers(view)

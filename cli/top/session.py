@@ -4,13 +4,12 @@ import os
 import select
 import signal
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import closing, suppress
 from threading import Event, Thread
 from typing import Final
 
 from shmcache.errors import ShmcacheError
-from shmcache.server.metrics.readings import Source, views
 from shmcache.server.metrics.view import Row
 
 from .screen import Screen
@@ -22,7 +21,7 @@ _CLOSE_S: Final = 1.5
 _CTRL_L: Final = "\x0c"
 
 
-def watch(connect: Callable[[], Source], screen: Screen) -> None:
+def watch(connect: Callable[[Event], Generator[Row, None, None]], screen: Screen) -> None:
     """Until `q` or a signal. Raises ShmcacheError if there is no first view; later it waits for the instance to come back."""
     stop = Event()
     latest: deque[Row | Exception] = deque(maxlen=1)
@@ -40,8 +39,8 @@ def watch(connect: Callable[[], Source], screen: Screen) -> None:
     def read() -> None:
         while not stop.is_set():
             try:
-                with closing(connect()) as source:
-                    for view in views(source, screen.interval_s, stop):
+                with closing(connect(stop)) as views:
+                    for view in views:
                         tell(view)
             except Exception as error:
                 tell(error)

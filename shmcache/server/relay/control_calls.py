@@ -6,6 +6,7 @@ from typing import Any
 
 from ...errors import ConfigError, ResponseError
 from ...protocol.directory import Directory
+from ...replication import verify_calls
 from ...replication.relay import Relay
 from ...replication.siblings import PartialSync
 from ...replication.steering import Steering
@@ -54,15 +55,8 @@ class RelayCalls:
             case "promoted":
                 relay.promoted(str(arguments["replica"]), int(arguments["epoch"]))
                 return None
-            case "digests":
-                keys_only = bool(arguments.get("keys_only"))
-                digests = relay.logs.reader.slot_digests(self._shard(arguments), int(arguments["now_ms"]), keys_only)
-                return {"digests": digests, "keys_only": keys_only}
-            case "entries":
-                found = relay.logs.reader.slot_entries(
-                    self._shard(arguments), arguments["slots"], int(arguments["now_ms"]), int(arguments["most"]), bool(arguments.get("keys_only"))
-                )
-                return {"entries": [list(entry) for entry in found]}
+            case "digests" | "entries" | "large_keys":
+                return verify_calls.answer(relay.logs.reader, self._shard(arguments), call, arguments)
             case "libraries" if self._steering is not None:
                 return self._steering.library_acks.answer(str(arguments.get("replica", "")), str(arguments["known"]))
             case "libraries":

@@ -1,0 +1,91 @@
+"""Records of all sets of a sharded cluster, each read from its primary."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from shmcache._engine import read_dump, split_dump
+from shmcache.errors import Unavailable
+from shmcache.limits import (
+    EXPORT_BATCH_BYTES,
+    EXPORT_SCAN_KEYS,
+    EXPORT_TIMEOUT_S,
+    MOVED_PAGE_BYTES,
+    MOVED_PAGE_ELEMENTS,
+)
+from shmcache.protocol.databases import ANY_OTHER
+
+from ..connection import open_client, router_shards
+from ..sets import Node, Sets, naming_set
+from .reading import LiveSource
+from .records import Record
+
+_STRING_DUMP = b"\0"
+"""The first byte of a string's DUMP payload."""
+
+
+class ClusterSource:
+    """Raises SetUnreachable, SetFailed: at once if a set has no primary."""
+
+    def __init__(self, sets: Sets) -> None:
+        self._sets = sets
+        self.about = f"a cluster of {len(sets.names)} sets"
+        self.keys = 0
+        for primary in sets.primaries():
+            node = primary.node
+            with naming_set(node.set, node.name):
+                for shard in router_shards(node.endpoint, primary.topology):
+                    self.keys += node.channel.call(node.endpoint, "stats", slot=shard.slot)["keys"]
+
+    def __iter__(self) -> Iterator[Record]:
+        for name in self._sets.names:
+            primary = self._sets.primary(name)
+            node = primary.node
+            with naming_set(name, node.name):
+                yield from LiveSource(node.instance) if node.instance else _scanned(node)
+                # A former primary may have been loading its successor's data meanwhile.
+                if self._sets.primary(name).term != primary.term:
+                    raise Unavailable("the primary changed during the export; export again")
+
+
+def _scanned(node: Node) -> Iterator[Record]:
+    with open_client(node.url, max(node.timeout, EXPORT_TIMEOUT_S)) as client:
+        for pattern in (b"*", ANY_OTHER + b"*"):
+            cursor = None
+            while cursor != 0:
+                cursor, keys = client.scan(cursor or 0, pattern, EXPORT_SCAN_KEYS)
+                for batch in _batches(client, keys):
+                    yield from _records(client, batch)
+
+
+def _ask(client: Any, commands: list[tuple[Any, ...]]) -> list[Any]:
+    pipeline = client.pipeline(transaction=False)
+    for command in commands:
+        pipeline.execute_command(*command)
+    return list(pipeline.execute())
+
+
+def _batches(client: Any, keys: list[bytes]) -> Iterator[list[bytes]]:
+    """The keys in groups whose values fit into one reply."""
+    batch: list[bytes] = []
+    total = 0
+    for key, size in zip(keys, _ask(client, [("MEMORY", "USAGE", key) for key in keys]), strict=True):
+        if batch and total + (size or 0) > EXPORT_BATCH_BYTES:
+            yield batch
+            batch, total = [], 0
+        batch.append(key)
+        total += size or 0
+    yield batch
+
+
+def _records(client: Any, keys: list[bytes]) -> Iterator[Record]:
+    replies = _ask(client, [(command, key) for key in keys for command in ("DUMP", "PEXPIRETIME")])
+    for key, payload, expiry_ms in zip(keys, replies[::2], replies[1::2], strict=True):
+        if payload is None or expiry_ms == -2:
+            continue
+        expires_ms = max(expiry_ms, 0)
+        if payload.startswith(_STRING_DUMP):
+            yield Record(key, "string", read_dump(payload)[1], expires_ms)
+            continue
+        pieces = split_dump(payload, MOVED_PAGE_ELEMENTS, MOVED_PAGE_BYTES)
+        kind = read_dump(pieces[0])[0]
+        yield from (Record(key, kind, piece, expires_ms, number > 0) for number, piece in enumerate(pieces))

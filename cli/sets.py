@@ -1,0 +1,213 @@
+"""The replica sets of a sharded cluster, found through any one of its nodes.
+
+Commands that read figures, digests or cursors need one particular node of each set, not a routing client.
+"""
+
+import contextlib
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self
+from urllib.parse import quote
+
+import typer
+
+from shmcache.errors import CacheTimeout, InstanceNotFound, ProtocolError, ShmcacheError, Unavailable
+
+from .connection import ControlChannel, Target, check_running, process_endpoint
+from .outcome import NO_CONNECTION, exit_code_of
+
+if TYPE_CHECKING:
+    from shmcache.protocol.cluster import Memory
+
+ThisNode = Annotated[
+    bool, typer.Option("--this-node", help="In a cluster of several replica sets, cover only the given node.")
+]
+
+_FIRST_PROBE_S: Final = 0.5
+"""The wait for each node doubles in every round, so that a dead node does not use up the timeout."""
+_ROUND_PAUSE_S: Final = 0.1
+
+
+class SetUnreachable(Unavailable):
+    """Its message names the replica set."""
+
+
+class SetFailed(ShmcacheError):
+    """Its message names the replica set."""
+
+
+@contextlib.contextmanager
+def naming_set(name: str, node: str = "") -> Iterator[None]:
+    """Put the set's name into errors, and keep their exit code."""
+    try:
+        yield
+    except (SetUnreachable, SetFailed):
+        raise
+    except ShmcacheError as error:
+        kind = SetUnreachable if exit_code_of(error) == NO_CONNECTION else SetFailed
+        raise kind(f"set {name}{node and f', node {node}'}: {error}") from error
+
+
+@dataclass(frozen=True)
+class Node:
+    name: str
+    set: str
+    endpoint: str
+    """Of its router."""
+    url: str
+    """Of this node alone, with its keys."""
+    instance: str | None
+    """Set only for the given node, if it was given by name."""
+    timeout: float
+
+    @cached_property
+    def channel(self) -> ControlChannel:
+        return ControlChannel(self.timeout, self.url)
+
+    def close(self) -> None:
+        if channel := self.__dict__.pop("channel", None):
+            channel.close()
+
+
+@dataclass(frozen=True, slots=True)
+class Primary:
+    """A node that had its set's primary lease when it answered."""
+
+    node: Node
+    epoch: int
+    topology: dict[str, Any]
+
+    @property
+    def term(self) -> tuple[str, int]:
+        """Changes with every failover."""
+        return self.node.name, self.epoch
+
+
+class Sets:
+    """A context manager. Its methods raise SetUnreachable and SetFailed."""
+
+    def __init__(self, target: Target, endpoint: str, cluster: dict[str, Any], timeout: float) -> None:
+        """`cluster`: that field of the `topology` reply from `endpoint`."""
+        self.names: list[str] = sorted(cluster["sets"])
+        self._cluster, self._timeout = cluster, timeout
+        self._nodes = {
+            name: Node(name, about["set"], about["router"], _url(target, endpoint, about), None, timeout)
+            for name, about in sorted(cluster["nodes"].items())
+        }
+        # The given address may be a tunnel, while the advertised one cannot be reached from here.
+        url = f"shm://{target.instance}" if target.instance else _url(target, endpoint, None)
+        self.given = Node(cluster["node"], cluster["set"], endpoint, url, target.instance, timeout)
+        self._nodes[self.given.name] = self.given
+        self._likely = {name: state["primary"] for name, state in cluster["sets"].items()}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        for node in self._nodes.values():
+            node.close()
+
+    def members(self, name: str) -> list[Node]:
+        return [node for node in self._nodes.values() if node.set == name]
+
+    def topology(self, node: Node, timeout: float | None = None) -> dict[str, Any]:
+        """The reply of a node, checked to be that node's. Raises ShmcacheError."""
+        found: dict[str, Any] = node.channel.call(node.endpoint, "topology", timeout=timeout)
+        cluster = found.get("cluster", {})
+        if (cluster.get("id"), cluster.get("node")) != (self._cluster["id"], node.name):
+            raise ProtocolError(f"another server answers at {node.endpoint}")
+        return found
+
+    def primary(self, name: str) -> Primary:
+        """Asks the set's nodes, and waits for the end of a failover within the timeout."""
+        until, wait_s = time.monotonic() + self._timeout, _FIRST_PROBE_S
+        nodes = sorted(self.members(name), key=lambda node: node.name != self._likely[name])
+        reasons: dict[str, str] = {}
+        while nodes:
+            for node in nodes:
+                with naming_set(name, node.name):
+                    try:
+                        found = self.topology(node, min(wait_s, self._timeout))
+                    except (CacheTimeout, Unavailable, ProtocolError) as error:
+                        is_silent = isinstance(error, CacheTimeout)
+                        reasons[node.name] = f"no answer at {node.endpoint}" if is_silent else str(error)
+                        continue
+                if found["cluster"]["has_lease"] and "write_slots" not in found:
+                    self._likely[name] = node.name
+                    return Primary(node, found["cluster"]["sets"][name]["epoch"], found)
+                reasons[node.name] = "no primary lease"
+            if (left_s := until - time.monotonic()) <= 0:
+                break
+            wait_s = min(2 * wait_s, max(_FIRST_PROBE_S, left_s / len(nodes)))
+            time.sleep(_ROUND_PAUSE_S)
+        why = "; ".join(f"{node}: {reason}" for node, reason in reasons.items()) or "it has no nodes"
+        raise SetUnreachable(f"set {name} has no reachable primary ({why})")
+
+    def primaries(self) -> list[Primary]:
+        return [self.primary(name) for name in self.names]
+
+
+def _url(target: Target, given: str, about: dict[str, Any] | None) -> str:
+    """The URL of another node, or without `about` of the given one. Each node has its own server key."""
+    from shmcache.client.access import settings_of
+    from shmcache.client.url import parse
+
+    options = settings_of(parse(target.url).routers.get(given, {}) if target.url else {}, {})
+    if about and about["key"] and (options["server_key"] or options["client_key"]):
+        options["server_key"] = about["key"]
+    query = "".join(f"&{name}={quote(value, safe='')}" for name, value in options.items() if value)
+    return f"{about['router'] if about else given}?direct=true{query}"
+
+
+def _sharded_memory(instance: str) -> "Memory | None":
+    from shmcache.protocol.cluster import ClusterRegion
+
+    try:
+        with contextlib.closing(ClusterRegion.open(instance)) as region:
+            memory = region.memory()
+    except InstanceNotFound:
+        return None
+    return memory if memory.owners.is_sharded else None
+
+
+def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Sets | None:
+    """None unless the target is a node of a cluster with several sets. Raises ShmcacheError.
+
+    Also None, with a note on stderr, if `this_node` or `direct=true` asks for that node alone.
+    """
+    from shmcache.client.url import parse
+
+    if target.instance is not None:
+        if this_node:
+            note_one_node(target.instance)
+        if this_node or _sharded_memory(target.instance) is None:
+            return None
+        check_running(target.instance)
+    endpoint = target.endpoint or process_endpoint(str(target.instance), "router")
+    with ControlChannel(timeout, target.url) as channel:
+        cluster = channel.call(endpoint, "topology").get("cluster")
+    if cluster is None or len(cluster["sets"]) < 2:
+        return None
+    if this_node or (target.url and parse(target.url).is_direct):
+        _note(cluster["node"], cluster["set"], len(cluster["sets"]))
+        return None
+    return Sets(target, endpoint, cluster, timeout)
+
+
+def note_one_node(instance: str) -> None:
+    """For commands that cover one node: on a sharded cluster, say so on stderr."""
+    if memory := _sharded_memory(instance):
+        _note(memory.node.name, memory.set, len(memory.owners.sets))
+
+
+def _note(node: str, name: str, sets: int) -> None:
+    from shmcache.protocol.shown import shown
+
+    text = f"this covers only node {node} of set {name}; the cluster's keys are divided among {sets} sets"
+    print(f"shmcache: {shown(text)}", file=sys.stderr)

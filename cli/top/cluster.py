@@ -1,0 +1,55 @@
+"""Views of a sharded cluster: the given node's view, with a row for each set and their total."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from shmcache.protocol.shown import shown
+from shmcache.server.metrics.view import Reading, Row, view
+
+from ..sets import Sets, naming_set
+from .remote import read_overview
+
+_SUMMED: Final = (
+    "ops_per_s", "hits_per_s", "misses_per_s", "evicted_per_s", "keys", "used_bytes", "memory_bytes",
+)  # fmt: skip
+
+
+def with_sets(views: Iterable[Row], sets: Sets) -> Iterator[Row]:
+    """Add `sets`, `cluster_total` and the other primaries' warnings. Raises ShmcacheError."""
+    before = _read(sets)
+    for found in views:
+        after = _read(sets)
+        rows = [_row(name, before[name], after[name]) for name in sets.names]
+        others = (row for row in rows if row["primary"] != shown(sets.given.name))
+        warnings = [f"set {row['set']}: {text}" for row in others for text in row["warnings"]]
+        yield found | {"sets": rows, "cluster_total": _total(rows), "warnings": found["warnings"] + warnings}
+        before = after
+
+
+def _read(sets: Sets) -> dict[str, tuple[str, Reading]]:
+    """By set: the primary's name and its reading."""
+    found = {}
+    for name in sets.names:
+        primary = sets.primary(name)
+        node = primary.node
+        with naming_set(name, node.name):
+            found[name] = node.name, read_overview(node.channel, node.endpoint, primary.topology["instance"])
+    return found
+
+
+def _row(name: str, before: tuple[str, Reading], after: tuple[str, Reading]) -> Row:
+    # The counters of two nodes give no rate.
+    found = view(before[1] if before[0] == after[0] else after[1], after[1])
+    about = {"set": shown(name), "primary": shown(after[0]), "warnings": found["warnings"]}
+    return about | {figure: found["total"][figure] for figure in (*_SUMMED, "hit_ratio", "busy")}
+
+
+def _total(rows: list[Row]) -> Row:
+    """A figure is unknown if it is unknown for any set."""
+    columns = {name: [row[name] for row in rows] for name in (*_SUMMED, "busy")}
+    total: Row = {name: None if None in found else round(sum(found), 1) for name, found in columns.items()}
+    lookups = (total["hits_per_s"] or 0) + (total["misses_per_s"] or 0)
+    return total | {
+        "hit_ratio": round((total["hits_per_s"] or 0) / lookups, 4) if lookups else None,
+        "busy": None if None in columns["busy"] else max(columns["busy"]),
+    }
