@@ -18,6 +18,7 @@ _WITHOUT = {
     "keeper": "persistence is off. `shmcache snapshot save` turns it on",
 }
 """What it means that an instance runs without one of its processes."""
+_SAME_IN_ALL_SETS = frozenset({"COMMAND", "ECHO", "PING", "TIME"})
 
 
 @dataclass(frozen=True)
@@ -87,15 +88,35 @@ def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
     with open_client(url, timeout).open() as client:
         name = words[0].decode("utf-8", "replace").upper()
         # The steps below the client's methods, because those turn statuses and texts into Python values.
-        steps = command_steps(client._route, plain((name, *words[1:])), client._deadline(timeout))
+        args, deadline = plain((name, *words[1:])), client._deadline(timeout)
+        steps = client._sets.command_steps(args, deadline) if client._sets else command_steps(client._route, args, deadline)
         reply = client._drive(steps)
+        if not isinstance(reply, ResponseError):
+            note_scope(client, url, args, timeout)
     if isinstance(reply, ResponseError):
         raise reply
     return reply
 
 
+def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: float) -> None:
+    """Say on stderr if a command without keys reaches only one of several sets."""
+    is_direct = "direct=true" in (url or "")
+    if not (client._sets or is_direct) or args[0] in _SAME_IN_ALL_SETS:
+        return
+    from shmcache.client.set_plans import keys_of
+
+    from .sets import find_sets, note_one_set
+
+    if keys_of(args):
+        return
+    if is_direct:
+        find_sets(parse_target(url), timeout, this_node=True)
+    elif client._sets.sole_client(args) is not None:
+        note_one_set("one node", client._sets.home, len(client._sets.names))
+
+
 def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
-    """As `raw_reply`, for a pipeline on an open client. Errors stand in their places."""
+    """As `raw_reply`, for a pipeline on an open client's own set. Errors stand in their places."""
     from shmcache.client.arguments import plain
     from shmcache.client.session import pipeline_steps
 

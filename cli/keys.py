@@ -83,11 +83,12 @@ def scan(
     timeout: Timeout = 5.0,
 ) -> None:
     """List keys, one per line."""
-    from .connection import open_client
+    from .connection import note_scope, open_client
     from .reply import write
 
     end_with_reader()
     with open_client(url, timeout) as client:
+        note_scope(client, url, ("SCAN", 0), timeout)
         pattern = None if match is None else _bytes(match)
         for key in client.scan_iter(match=pattern, count=count, _type=kind):
             write(key)

@@ -195,7 +195,7 @@ def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Set
     if cluster is None or len(cluster["sets"]) < 2:
         return None
     if this_node or (target.url and parse(target.url).is_direct):
-        _note(cluster["node"], cluster["set"], len(cluster["sets"]))
+        note_one_set(f"node {cluster['node']}", cluster["set"], len(cluster["sets"]))
         return None
     return Sets(target, endpoint, cluster, timeout)
 
@@ -203,11 +203,11 @@ def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Set
 def note_one_node(instance: str) -> None:
     """For commands that cover one node: on a sharded cluster, say so on stderr."""
     if memory := _sharded_memory(instance):
-        _note(memory.node.name, memory.set, len(memory.owners.sets))
+        note_one_set(f"node {memory.node.name}", memory.set, len(memory.owners.sets))
 
 
-def _note(node: str, name: str, sets: int) -> None:
+def note_one_set(node: str, name: str, sets: int) -> None:
     from shmcache.protocol.shown import shown
 
-    text = f"this covers only node {node} of set {name}; the cluster's keys are divided among {sets} sets"
+    text = f"this covers only {node} of set {name}; the cluster's keys are divided among {sets} sets"
     print(f"shmcache: {shown(text)}", file=sys.stderr)

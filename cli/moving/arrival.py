@@ -7,12 +7,15 @@ restart. The keys are looked up only if the instance reports evictions or runs i
 import itertools
 import tempfile
 import time
+import zlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import msgpack
 
 from shmcache.limits import IMPORT_BATCH_COMMANDS, IMPORT_KEY_LIST_BYTES_MAX
+
+from ..sets import naming_set
 
 
 class TargetState(NamedTuple):
@@ -28,7 +31,21 @@ class Arrivals:
         self._keys = tempfile.SpooledTemporaryFile(IMPORT_KEY_LIST_BYTES_MAX)  # noqa: SIM115
 
     def target_state(self) -> TargetState:
-        info = self._client.info(timeout=self._timeout)
+        """Of a sharded cluster, `process_id` changes with a restart or failover in any set."""
+        sets = self._client._sets
+        if sets is None:
+            return self._state_of(self._client)
+        processes: list[tuple[int, int]] = []
+        evicted_keys = 0
+        for name in sets.names:
+            with naming_set(name):
+                state = self._state_of(client := sets.client(name))
+            processes.append((state.process_id, client._route.set_epoch))
+            evicted_keys += state.evicted_keys
+        return TargetState(zlib.crc32(repr(processes).encode()), evicted_keys)
+
+    def _state_of(self, client: Any) -> TargetState:
+        info = client.info(timeout=self._timeout)
         return TargetState(int(info["process_id"]), int(info["evicted_keys"]))
 
     def add(self, key: bytes, expires_ms: int, was_kept: bool) -> None:

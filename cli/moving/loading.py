@@ -213,6 +213,8 @@ class Loader:
         if not isinstance(result, Exception):
             return None
         where = f"{place}, key {record.key[:80]!r}"
+        if self._client._sets and record.type != LIBRARY:
+            where += f" of set {self._client._sets.of_key(record.key)}"
         if not isinstance(result, ResponseError):
             raise ImportInterrupted(f"{where}: {result}")
         if result.code == "LIMIT":

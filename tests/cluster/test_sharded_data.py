@@ -5,9 +5,10 @@ import json
 import pytest
 
 import shmcache
+from shmcache.cli.moving import cluster_reading
 from shmcache.cli.sets import Sets
 from shmcache.replication import contents, verifying
-from tests.support.collections import collections, fill_collections
+from tests.support.collections import collections
 from tests.support.instance import running_instance, wait_until
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import memory_of
@@ -49,8 +50,15 @@ def printed(done):
     return json.loads(done.stdout)
 
 
-def test_an_export_goes_to_a_plain_instance_and_back(cluster, nodes, client, run):
-    fill_collections(client)
+def test_an_export_goes_to_a_plain_instance_and_back(cluster, nodes, client, run, monkeypatch):
+    for name in cluster.sets:
+        client.hset(cluster.key_in(name, "hash"), mapping={"a": 1, "b": 2})
+        client.zadd(cluster.key_in(name, "zset"), {"a": 1.5})
+        client.xadd(cluster.key_in(name, "stream"), {"a": 1})
+    client.rpush(cluster.key_in("s0", "list"), *range(25))
+    monkeypatch.setattr(cluster_reading, "MOVED_PAGE_ELEMENTS", 10)
+    monkeypatch.setattr(cluster_reading, "EXPORT_SCAN_KEYS", 50)
+    monkeypatch.setattr(cluster_reading, "EXPORT_BATCH_BYTES", 1_000)
     names = sorted({*client.keys()} - STRINGS.keys())
     expected = collections(client, names)
     with shmcache.connect(nodes[0].url, db=3) as other:
@@ -122,6 +130,14 @@ def test_commands_for_one_node_say_so(nodes, run, words):
     assert done.returncode == 0, done
     assert b"of set s1; the cluster's keys are divided among 2 sets" in done.stderr
     assert b"cluster_total" not in done.stdout
+
+
+def test_a_direct_url_is_one_node_and_several_addresses_are_the_cluster(nodes, client, run):
+    done = run("scan", "--match", "key*", "--url", f"{nodes[2].url}?direct=true")
+    assert b"only node s1a of set s1" in done.stderr
+    assert 0 < done.stdout.count(b"\n") < 150
+    found = printed(run("stats", "--json", f"{nodes[2].tcp},{nodes[1].tcp}"))
+    assert found["cluster_total"]["keys"] == len(STRINGS)
 
 
 def test_verify_compares_the_nodes_within_each_set(cluster, nodes, client, run, monkeypatch):
