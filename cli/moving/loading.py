@@ -101,8 +101,11 @@ class Loader:
         """Keys of the runs before --resume, which cannot be looked up."""
 
     def __enter__(self) -> "Loader":
-        self.target = self._arrivals.target_state()
-        """As it was when the import began."""
+        with contextlib.ExitStack() as failed:
+            failed.callback(self._arrivals.close)
+            self.target = self._arrivals.target_state()
+            """As it was when the import began."""
+            failed.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
