@@ -879,10 +879,15 @@ CLUSTER_JOIN_S: Final = 3.0
 """A new node tries so long to reach etcd. Then its start fails."""
 CLUSTER_PROBE_S: Final = 0.5
 """A starting node waits so long for an answer of the node that has its name."""
+CLUSTER_OLDER_STATE_S: Final = 10.0
+"""For so long an agent ignores a state of another set in etcd that is older than the one it knows."""
 CLUSTER_COMMAND_POLL_S: Final = 0.05
 """How often `shmcache cluster` asks an agent while it waits for a role change."""
 CLUSTER_LEASE_WAIT_S: Final = 30.0
 """It waits so long, plus `failover_after`, until a new primary takes writes."""
+LOCAL_CLUSTER_SETS_MAX: Final = 10
+"""Of `scripts/cluster`, which prints one URL with all nodes."""
+assert 3 * LOCAL_CLUSTER_SETS_MAX <= CLIENT_NODES_MAX
 RECOVERY_EPOCHS: Final = 1_000
 RECOVERY_VERSIONS: Final = 1_000_000_000
 """`cluster recover` skips so many, so that its state is newer than one that only stopped nodes know."""
@@ -910,6 +915,8 @@ ETCD_LOGIN_S: Final = 2.0
 ETCD_SILENCE_S: Final = 5.0
 """After so long without an answer, an agent reports etcd as lost."""
 ETCD_REPLY_BYTES_MAX: Final = 1 << 20
+ETCD_SWAP_KEYS_MAX: Final = 128
+"""etcd's default `--max-txn-ops`."""
 AGENT_TICK_MS: Final = 50
 AGENT_HEALTHY_TICK_MS: Final = 125
 AGENT_STALL_S: Final = 2.0

@@ -73,7 +73,13 @@ class Registry:
         if self.owners.ranges and memory.owners.ranges not in ({}, self.owners.ranges):
             raise ConfigError(
                 f"initial_sets: this node has divided the slots among {', '.join(memory.owners.sets)}, but "
-                f"etcd divides them differently, among {', '.join(self.owners.sets)}. Start it with --cold"
+                f"etcd divides them among {', '.join(self.owners.sets)}. Give all nodes the same list; "
+                "--cold joins with etcd's slots and discards this node's data"
+            )
+        if (namesake := self.nodes.get(node.name)) is not None and namesake.set != memory.set:
+            raise ConfigError(
+                f"node_name: {node.name!r} is a node of set {namesake.set}, and names are unique in the "
+                f"cluster. Give another --node-name, or first run `shmcache cluster forget {node.name}`"
             )
         if node.formats < self.format:
             raise ConfigError(f"cluster: {memory.cluster!r} needs a later release (log format {self.format})")

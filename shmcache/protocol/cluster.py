@@ -8,7 +8,7 @@ Only the agent writes it. It lives as long as the data regions, so a restarted w
     12      52      zero
     64      64 x 8  words, uint64: see `Word`
     576     2048    the slots of this node's set, as bits (`SlotOwners.bitmap`)
-    2624    524288  two bodies (bodies.py) with a `Memory`
+    2624    1048576 two bodies (bodies.py) with a `Memory`
 
 Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended.
 """
@@ -34,7 +34,8 @@ _HEADER: Final = struct.Struct("<8sI")
 _WORDS_AT: Final = 64
 OWN_SLOTS_AT: Final = _WORDS_AT + 64 * 8
 _BODIES_AT: Final = OWN_SLOTS_AT + 2048
-_BODY_BYTES: Final = 1 << 18
+_BODY_BYTES: Final = 1 << 19
+"""The most nodes and sets, with the longest names, need about 300 KB."""
 _BYTES: Final = _BODIES_AT + 2 * _BODY_BYTES
 _U64: Final = struct.Struct("@Q")
 
@@ -89,7 +90,7 @@ class Memory:
     owners: SlotOwners = field(default_factory=SlotOwners)
     """They are stored before any process of the node starts, and do not change while it runs."""
     other_sets: dict[str, SetState] = field(default_factory=dict)
-    """By name, as etcd last had them."""
+    """By name: the newest that etcd has had (cluster/other_sets.py)."""
     pending: Pending | None = None
     heartbeat_us: int = 0
     """When the latest successful put of this node was first sent."""

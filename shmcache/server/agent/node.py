@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from typing import Any
 
+from ...cluster.other_sets import OtherSets
 from ...cluster.registry import Registry
 from ...cluster.roles import Decision, Put, decide
 from ...cluster.view import View
@@ -27,6 +28,9 @@ class Node:
         self._registry: Registry | None = None
         """The latest read, until the node has checked its registration against it."""
         self._read_at_us = 0
+        self._other_sets = OtherSets()
+        self.refusal: ConfigError | None = None
+        """Why the cluster in etcd does not admit this node, which has never registered."""
 
     @property
     def is_registered(self) -> bool:
@@ -107,7 +111,9 @@ class Node:
         memory = self.view.memory
         registry, self._registry = self._registry, None
         if registry is not None and (missing := registry.registration(memory, secrets.token_hex(8))):
-            self._etcd.start({key: registry.values.get(key, "") for key in missing}, missing)
+            # A node registers only with the cluster and the slots that it has checked.
+            compared = (*missing, "cluster", "slots")
+            self._etcd.start({key: registry.values.get(key, "") for key in compared}, missing)
         elif self._put is not None:
             put, self._put = self._put, None
             self._etcd.start({f"set/{memory.set}": put.old}, {f"set/{memory.set}": put.new})
@@ -116,7 +122,7 @@ class Node:
 
     def hear_etcd(self) -> None:
         result, view, now_us = self._etcd.take(), self.view, boot_us()
-        memory, outcome = view.memory, result.outcome
+        memory, outcome, self.refusal = view.memory, result.outcome, None
         try:
             if isinstance(outcome, ShmcacheError):
                 raise outcome
@@ -124,6 +130,8 @@ class Node:
         except ShmcacheError as error:
             view.reaches_etcd = False
             is_lasting = isinstance(error, ConfigError)
+            if isinstance(error, ConfigError) and error is not outcome and not memory.node.incarnation:
+                self.refusal = error
             self._read_at_us = now_us + (ETCD_POLL_MS if is_lasting else ETCD_RETRY_MS) * 1000
             if is_lasting or now_us - self._region.word(Word.ETCD_CONTACT_US) > ETCD_SILENCE_S * 1e6:
                 memory.etcd_error = memory.etcd_error or str(error)[:500]
@@ -132,19 +140,19 @@ class Node:
         self._read_at_us = now_us + ETCD_POLL_MS * 1000
         memory.etcd_error, memory.cluster_id = "", outcome.cluster_id or memory.cluster_id
         view.see_etcd(outcome.state_of(memory.set), result.asked_us, now_us)
-        self._adopt_nodes(outcome)
-        other_sets = {name: state for name, state in outcome.sets.items() if name != memory.set}
-        # If etcd has lost data, the sets' last known primaries are the best guess.
-        if (other_sets := memory.other_sets | other_sets) != memory.other_sets:
+        if (other_sets := self._other_sets.newest(memory, outcome, now_us)) != memory.other_sets:
             memory.other_sets = other_sets
+        self._adopt_nodes(outcome)
         self._registry = None if memory.is_superseded else outcome
 
     def _adopt_nodes(self, registry: Registry) -> None:
         view, memory = self.view, self.view.memory
-        is_old = registry.state_of(memory.set).version < memory.state.version
-        # If etcd has lost data, the nodes that the lease depends on must stay reachable.
-        needed = (memory.state.primary, memory.state.standby)
-        known = (node for node in view.others() if is_old or node.id in needed)
+        states = memory.states()
+        old = {name for name, state in states.items() if registry.state_of(name).version < state.version}
+        # If etcd has lost data, the nodes that the lease and the clients depend on must stay reachable.
+        needed = {node_id for state in states.values() for node_id in (state.primary, state.standby)}
+        others = (node for node in memory.nodes.values() if node.name != memory.node.name)
+        known = (node for node in others if node.set in old or node.id in needed)
         nodes = registry.nodes | {node.name: node for node in known if _is_newer(node, registry)}
         if nodes != memory.nodes:
             # Each step compares the memory with the stored one, which is quick for the same objects.

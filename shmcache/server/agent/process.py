@@ -107,9 +107,12 @@ class Agent:
         )
 
     def run(self, endpoint: str, stop: StopFlag) -> None:
+        """Raises ConfigError if etcd has changed since the supervisor's check, and excludes this node."""
         ready_by = time.monotonic() + AGENT_READY_S_MAX
         while not stop.set:
             self._step()
+            if ready_by and self._node.refusal is not None:
+                raise self._node.refusal
             if ready_by and (self._has_role() or time.monotonic() >= ready_by):
                 ready_by = 0
                 report(self._settings, ready=True, endpoints=[endpoint])
@@ -283,6 +286,10 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         report(settings, error=f"agent: {error}", kind=type(error).__name__)
         return exit_codes.START_FAILED
     agent.announce(endpoint, stop)
-    agent.run(endpoint, stop)
+    try:
+        agent.run(endpoint, stop)
+    except ConfigError as error:
+        report(settings, error=str(error), kind=type(error).__name__)
+        return exit_codes.START_FAILED
     agent.close()
     return exit_codes.STOPPED

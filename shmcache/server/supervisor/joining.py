@@ -186,7 +186,8 @@ def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
     return memory
 
 
-def _former_memory(config: Config) -> Memory | None:
+def former_memory(config: Config) -> Memory | None:
+    """Of the previous run; None if there is none that this release reads."""
     if not config.instance.cold:
         with (
             contextlib.suppress(InstanceNotFound, LayoutMismatch),
@@ -202,7 +203,7 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
     from ...cluster.etcd import Etcd
     from ...cluster.registry import Registry, prefix_of
 
-    former = _former_memory(config)
+    former = former_memory(config)
     memory = _memory(config, former, replica_id_of(former.node.id) if former else "")
     until = time.monotonic() + CLUSTER_JOIN_S
     etcd = Etcd(EtcdSettings.from_json(settings.etcd), prefix_of(memory.cluster))
@@ -215,7 +216,7 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
             except Unavailable as error:
                 if memory.state.version:
                     log.warning("starting without etcd, in the previous role", reason=str(error))
-                    _check_redis_port(config, memory.owners)
+                    _check_owners(config, memory.owners)
                     return Joined(0, memory.owners)
                 if time.monotonic() >= until:
                     raise
@@ -226,8 +227,18 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
     initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
     # The agent writes them to an etcd that has none, and takes no role if another node has written others.
     owners = next(one for one in (registry.owners, memory.owners, initial) if one.ranges)
-    _check_redis_port(config, owners)
+    _check_owners(config, owners)
     return Joined(registry.state_of(memory.set).epoch, owners)
+
+
+def _check_owners(config: Config, owners: SlotOwners) -> None:
+    """With another list, this node would divide the slots differently if it found etcd empty."""
+    if sorted(config.cluster.initial_sets) not in ([], owners.sets):
+        raise ConfigError(
+            f"initial_sets: the sets of cluster {config.cluster.cluster!r} are {', '.join(owners.sets)}, "
+            "and they cannot be changed. Give all nodes the same list"
+        )
+    _check_redis_port(config, owners)
 
 
 def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
@@ -257,9 +268,11 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
     `is_complete`: every shard has kept its memory. Otherwise the node gets a new id, and so does not count as
     the primary or standby that it was: an empty primary never empties its replicas.
     """
-    if joined is None:
+    # A region of another layout is replaced. The node then learns its role from etcd.
+    if joined is None or former_memory(config) is None:
         with contextlib.suppress(FileNotFoundError):
             unlink_region(cluster_name(plan.instance))
+    if joined is None:
         return
     with (
         contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as replication,

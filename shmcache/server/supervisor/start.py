@@ -42,6 +42,7 @@ from .early_stop import interrupt_at_signals, uninterrupted
 from .joining import check_cluster, new_set_slots, ready_text, take_cluster_region
 from .launch import Launch
 from .lifetime import Lifetime
+from .partial_data import check_partial_data
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .privacy import Privacy
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
@@ -118,6 +119,8 @@ def _run(config: Config, launch: Launch | None) -> int:
             _take_folder(config, plan, held, privacy)
         _check_space(config, plan, allowed.memory_bytes, log)
         found = find_data(config, plan, log, new_set_slots(config, joined))
+        if joined is not None:
+            check_partial_data(config, found, joined.owners)
         privacy.begin(found)
         restore_libraries(config, plan, found, log)
         take_region(config, plan, found, log)
