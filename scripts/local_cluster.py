@@ -1,4 +1,4 @@
-"""Runs etcd and three nodes on loopback until Ctrl-C, then removes them. `scripts/cluster` starts it."""
+"""Runs etcd and a cluster on loopback until Ctrl-C, then removes them. `scripts/cluster` starts it."""
 
 import argparse
 import contextlib
@@ -20,6 +20,7 @@ from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.cluster_options import check_name
 from shmcache.errors import ConfigError, ShmcacheError, StartFailed
+from shmcache.limits import LOCAL_CLUSTER_SETS_MAX
 from shmcache.protocol.cluster import ClusterRegion
 from shmcache.protocol.membership import name_of
 from shmcache.protocol.names import check_instance_name
@@ -27,13 +28,18 @@ from shmcache.server.common.role import die_with_parent
 from shmcache.server.supervisor import regions
 
 HOST: Final = "127.0.0.1"
-NODES: Final = "abc"
-PORTS: Final = 2 * len(NODES) + 2
-"""A native and a Redis port for each node, and two for etcd."""
 POLL_S: Final = 0.05
 START_S_MAX: Final = 120.0
 REMOVE_S_MAX: Final = 30.0
-FIXED_OPTIONS: Final = ("--cluster", "--replica-set", "--node-name", "--etcd", "--listen", "--resp")
+FIXED_OPTIONS: Final = (
+    "--cluster",
+    "--replica-set",
+    "--node-name",
+    "--etcd",
+    "--listen",
+    "--resp",
+    "--initial-sets",
+)
 
 say = partial(print, flush=True)
 
@@ -42,12 +48,28 @@ class Interrupted(Exception):
     """A signal has ended the run."""
 
 
+def nodes_of(sets: int) -> dict[str, str]:
+    """Each node's set: a, b and c of s0, or with several sets s0a, s0b..."""
+    names = (f"s{number}" for number in range(sets))
+    return {f"{name if sets > 1 else ''}{letter}": name for name in names for letter in "abc"}
+
+
+def port_count(nodes: dict[str, str]) -> int:
+    """A native and a Redis port for each node, and two for etcd."""
+    return 2 * len(nodes) + 2
+
+
 class LocalCluster:
-    def __init__(self, name: str, port: int, options: list[str], directory: Path) -> None:
+    def __init__(
+        self, name: str, nodes: dict[str, str], port: int, options: list[str], directory: Path
+    ) -> None:
         self.name, self.directory, self._options = name, directory, options
-        self._ports = {node: port + number for number, node in enumerate(NODES)}
-        self._redis_ports = {node: port + len(NODES) for node, port in self._ports.items()}
-        self._etcd_url, self._peer_url = (f"http://{HOST}:{port + PORTS - back}" for back in (2, 1))
+        self._nodes, self._sets = nodes, list(dict.fromkeys(nodes.values()))
+        self._is_sharded = len(self._sets) > 1
+        self._ports = {node: port + number for number, node in enumerate(nodes)}
+        self._redis_ports = {node: port + len(nodes) for node, port in self._ports.items()}
+        end = port + port_count(nodes)
+        self._etcd_url, self._peer_url = (f"http://{HOST}:{end - back}" for back in (2, 1))
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._signals: list[int] = []
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
@@ -95,7 +117,7 @@ class LocalCluster:
         options = {
             "name": self._instance(node),
             "cluster": self.name,
-            "replica-set": "s0",
+            "replica-set": self._nodes[node],
             "node-name": node,
             "etcd": self._etcd_url,
             "listen": f"tcp://{HOST}:{self._ports[node]}",
@@ -103,14 +125,17 @@ class LocalCluster:
             "runtime-dir": self.directory / "run",
         }
         words = [f"--{name}={value}" for name, value in options.items()]
+        if self._is_sharded:
+            words += [f"--initial-sets={','.join(self._sets)}", "--resp-cluster"]
         command = [sys.executable, "-P", "-m", "shmcache.cli", "serve", *words, *self._options]
         # As variables, so that options override them.
         defaults = {"SHMCACHE_MEMORY": "32MB", "SHMCACHE_WORKERS": "1", "SHMCACHE_LOG_FORMAT": "console"}
         self._run(node, command, XDG_STATE_HOME=str(self.directory), **defaults)
 
-    def _roles(self) -> tuple[str, str] | None:
-        """The running node that has a lease, and its standby."""
-        for node in (node for node in NODES if self._processes[node].poll() is None):
+    def _roles(self, set_name: str) -> tuple[str, str] | None:
+        """The set's running node that has a lease, and its standby."""
+        members = (node for node, name in self._nodes.items() if name == set_name)
+        for node in (node for node in members if self._processes[node].poll() is None):
             with (
                 contextlib.suppress(ShmcacheError),
                 contextlib.closing(ClusterRegion.open(self._instance(node))) as region,
@@ -120,11 +145,13 @@ class LocalCluster:
         return None
 
     def _is_complete(self) -> bool:
-        roles = self._roles()
-        if not roles or not roles[1]:
+        if not all(roles and roles[1] for roles in map(self._roles, self._sets)):
             return False
         try:
-            for node in NODES:
+            for node in self._nodes:
+                with contextlib.closing(ClusterRegion.open(self._instance(node))) as region:
+                    if not all(state.version for state in region.memory().states().values()):
+                        return False
                 check_ready(self._instance(node), 1.0)
                 socket.create_connection((HOST, self._redis_ports[node]), 1.0).close()
         except (ShmcacheError, OSError):
@@ -152,7 +179,7 @@ class LocalCluster:
     def start(self) -> None:
         self._start_etcd()
         self._await(self._etcd_answers, "etcd")
-        for node in NODES:
+        for node in self._nodes:
             self._start_node(node)
         self._await(self._is_complete, "the nodes")
 
@@ -160,36 +187,42 @@ class LocalCluster:
         command = os.path.relpath(Path(sys.executable).with_name("shmcache"))
         native = ",".join(f"{HOST}:{port}" for port in self._ports.values())
         sentinels = ", ".join(f'("{HOST}", {port})' for port in self._redis_ports.values())
-        local, *others = (f"shm://{self._instance(node)}" for node in NODES)
+        local, *others = (f"shm://{self._instance(node)}" for node in self._nodes)
         reach = f"--cluster {self.name} --etcd {self._etcd_url}"
+        redis, failover = f'redis.Sentinel([{sentinels}]).master_for("s0")', "failover"
+        if self._is_sharded:
+            redis = f'redis.RedisCluster("{HOST}", {min(self._redis_ports.values())})'
+            others, failover = ["any other node"], "failover s0"
         return f"""\
-Cluster {self.name} is ready: nodes {", ".join(NODES)} and etcd. Logs are in {self.directory}.
+Cluster {self.name} is ready: nodes {", ".join(self._nodes)} and etcd. Logs are in {self.directory}.
 
   any host       shmcache.connect("tcp://{native}")
   shared memory  shmcache.connect("{local}"), or {" or ".join(others)}
-  Redis clients  redis.Sentinel([{sentinels}]).master_for("s0")
+  Redis clients  {redis}
   status         {command} cluster status {reach}
-  planned change {command} cluster failover {reach}
+  planned change {command} cluster {failover} {reach}
 
 Ctrl-C removes everything.
 """
 
     def watch(self) -> None:
         """Report deaths and new primaries, and restart what has died at SIGUSR1."""
-        primary, dead = "", set[str]()
+        primaries, dead = dict[str, str](), set[str]()
         while True:
             for name, process in self._processes.items():
                 if process.poll() is not None and name not in dead:
                     dead.add(name)
                     say(f"{_title(name)} has ended. To bring it back: kill -USR1 {os.getpid()}")
-            if (roles := self._roles()) is not None and roles[0] != primary:
-                primary = roles[0]
-                say(f"node {primary} is the primary. To kill it: kill -9 {self._processes[primary].pid}")
+            for name in self._sets:
+                if (roles := self._roles(name)) is not None and roles[0] != primaries.get(name):
+                    node = primaries[name] = roles[0]
+                    role = f"the primary of {name}" if self._is_sharded else "the primary"
+                    say(f"node {node} is {role}. To kill it: kill -9 {self._processes[node].pid}")
             if signal.SIGUSR1 in self._signals:
                 self._signals.remove(signal.SIGUSR1)
                 for name in sorted(dead):
                     self._revive(name)
-                    primary = "" if name == primary else primary
+                primaries = {name: node for name, node in primaries.items() if node not in dead}
                 dead.clear()
             self._pause()
 
@@ -207,7 +240,7 @@ Ctrl-C removes everything.
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
         until = time.monotonic() + REMOVE_S_MAX
-        for instance in (self._instance(node) for node in NODES if node in self._processes):
+        for instance in (self._instance(node) for node in self._nodes if node in self._processes):
             while any(item.in_use for item in regions.list_objects(instance)) and time.monotonic() < until:
                 time.sleep(POLL_S)
             regions.purge(instance)
@@ -217,20 +250,20 @@ def _title(name: str) -> str:
     return name if name == "etcd" else f"node {name}"
 
 
-def check(name: str, port: int, options: list[str]) -> None:
+def check(name: str, nodes: dict[str, str], port: int, options: list[str]) -> None:
     """Raises ConfigError. Existing instances are never reused, because the end would remove them."""
     if fixed := [word for word in options if word.partition("=")[0] in FIXED_OPTIONS]:
         raise ConfigError(f"this script sets {fixed[0].partition('=')[0]}; see --help")
-    if not 0 < port <= 65536 - PORTS:
-        raise ConfigError(f"--port must be between 1 and {65536 - PORTS}")
-    for instance in (check_instance_name(f"{name}-{node}") for node in NODES):
+    if not 0 < port <= 65536 - port_count(nodes):
+        raise ConfigError(f"--port must be between 1 and {65536 - port_count(nodes)}")
+    for instance in (check_instance_name(f"{name}-{node}") for node in nodes):
         objects = regions.list_objects(instance)
         if any(item.in_use for item in objects):
             raise ConfigError(f"the instance {instance} is running: give another --name and --port")
         if objects:
             advice = f"give another --name, or remove it with `shmcache stop {instance} --purge`"
             raise ConfigError(f"the instance {instance} exists: {advice}")
-    for number in range(port, port + PORTS):
+    for number in range(port, port + port_count(nodes)):
         try:
             socket.create_server((HOST, number)).close()
         except OSError as error:
@@ -242,17 +275,22 @@ def check(name: str, port: int, options: list[str]) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/cluster",
-        description="Run etcd and three nodes on this machine until Ctrl-C, then remove them.",
+        description="Run etcd and three nodes per set on this machine until Ctrl-C, then remove them.",
         epilog="Other options go to each `shmcache serve`, such as --memory 1GB (default: 32MB).",
         allow_abbrev=False,
     )
-    parser.add_argument("--port", type=int, default=7400, help=f"the first of {PORTS} ports (default: 7400)")
+    parser.add_argument(
+        "--port", type=int, default=7400, help="the first port: 6 per set, and 2 for etcd (default: 7400)"
+    )
+    counts = range(1, LOCAL_CLUSTER_SETS_MAX + 1)
+    parser.add_argument("--sets", type=int, choices=counts, default=1, help="replica sets (default: 1)")
     parser.add_argument("--name", type=check_name, default="demo", help="of the cluster (default: demo)")
     given, options = parser.parse_known_args()
+    nodes = nodes_of(given.sets)
     try:
-        check(given.name, given.port, options)
+        check(given.name, nodes, given.port, options)
         with tempfile.TemporaryDirectory(prefix="shmcache-cluster-") as directory:
-            cluster = LocalCluster(given.name, given.port, options, Path(directory))
+            cluster = LocalCluster(given.name, nodes, given.port, options, Path(directory))
             try:
                 cluster.start()
                 say(cluster.instructions())

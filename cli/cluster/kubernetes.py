@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from shmcache.config import OPTIONS
+from shmcache.limits import CLIENT_NODES_MAX
 
 from ..doctor.checks import MIB
 from ..doctor.instance_checks import Demand
 
 Object = dict[str, Any]
 
-SET: Final = "s0"
 PRIVATE: Final = "/run/keys"
 """Where a pod has its copy of the node Secret."""
 PORTS: Final = {
@@ -50,6 +50,8 @@ class Deployment:
     namespace: str
     image: str
     nodes: int
+    """Of each set."""
+    sets: tuple[str, ...] = ("s0",)
     storage_bytes: int = 0
     """0: no volume claims."""
     storage_class: str = ""
@@ -77,11 +79,11 @@ class Deployment:
 
 
 def fixed_options(deployment: Deployment) -> dict[str, str]:
-    """The options of `serve` that the objects depend on, without those that name the pod."""
+    """The first set's options of `serve` that the objects depend on, without those that name the pod."""
     options = {
         "name": "default",
         "cluster": deployment.cluster,
-        "replica_set": SET,
+        "replica_set": deployment.sets[0],
         "listen": f"tcp://0.0.0.0:{PORTS['native']}",
         **{f"{name}_listen": f"tcp://0.0.0.0:{PORTS[name]}" for name in ("relay", "agent", "channels")},
         "resp": f"0.0.0.0:{PORTS['redis']}",
@@ -91,6 +93,8 @@ def fixed_options(deployment: Deployment) -> dict[str, str]:
         "peer_keys": f"{PRIVATE}/node.pub",
         "authorized": PRIVATE,
     }
+    if len(deployment.sets) > 1:
+        options |= {"initial_sets": ",".join(deployment.sets), "resp_cluster": "true"}
     if deployment.storage_bytes:
         options["data_dir"] = f"{_STATE}/data"
     if deployment.etcd_image:
@@ -112,18 +116,22 @@ def objects(
     client_files: Mapping[str, bytes],
 ) -> list[Object]:
     """`options`: those of `serve`. The files are the contents of the two Secrets."""
-    addresses = (f"{host}:{PORTS['native']}" for host in deployment.hosts(SET, deployment.nodes).values())
+    # Each set's first pod, then the second ones. Clients learn the remaining addresses.
+    rows = zip(*(deployment.hosts(name, deployment.nodes).values() for name in deployment.sets), strict=True)
+    addresses = [f"{host}:{PORTS['native']}" for row in rows for host in row][:CLIENT_NODES_MAX]
     url = f"tcp://{','.join(addresses)}".encode()
     seed = {"selector": deployment.labels(), "ports": _service_ports(PORTS, "native", "redis")}
     claim = _claim(deployment, "state", deployment.storage_bytes) if deployment.storage_bytes else None
-    pod = _node_pod(deployment, options, demand, sorted(node_files))
-    return [
+    found = [
         *(_etcd(deployment) if deployment.etcd_image else ()),
         _secret(deployment, "node", node_files),
         _secret(deployment, "client", {**client_files, "url": url}),
         deployment.object("v1", "Service", "", spec=seed),
-        *_group(deployment, SET, deployment.nodes, _service_ports(PORTS, *PORTS), pod, claim),
     ]
+    for name in deployment.sets:
+        pod = _node_pod(deployment, {**options, "replica_set": name}, demand, sorted(node_files))
+        found += _group(deployment, name, deployment.nodes, _service_ports(PORTS, *PORTS), pod, claim)
+    return found
 
 
 def _mebibytes(size_bytes: int) -> str:
@@ -219,7 +227,7 @@ def _probe(kind: str, period_s: int, failures: int) -> Object:
 def _node_pod(deployment: Deployment, options: Mapping[str, str], demand: Demand, files: list[str]) -> Object:
     # Kubernetes expands $(NAME) in arguments, and turns $$ into $.
     given = {name: value.replace("$", "$$") for name, value in options.items()}
-    given |= {"node_name": "$(POD_NAME)", "advertise": deployment.host(SET, "$(POD_NAME)")}
+    given |= {"node_name": "$(POD_NAME)", "advertise": deployment.host(options["replica_set"], "$(POD_NAME)")}
     memory = _mebibytes(demand.total_bytes)
     leave = ["shmcache", "cluster", "leave", "--wait", str(_LEAVE_S), "--name", "default"]
     node = _container(

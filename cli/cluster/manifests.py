@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from shmcache.errors import ConfigError
-from shmcache.limits import KUBERNETES_FILE_BYTES_MAX, KUBERNETES_NAME_CHARS_MAX, REPLICAS_MAX
+from shmcache.limits import (
+    CLUSTER_NODES_MAX,
+    CLUSTER_SETS_MAX,
+    KUBERNETES_FILE_BYTES_MAX,
+    KUBERNETES_NAME_CHARS_MAX,
+    REPLICAS_MAX,
+)
 
 if TYPE_CHECKING:
     from shmcache.config import Config
@@ -21,7 +27,15 @@ _FILE_OPTIONS: Final = (
     *("resp_tls_cert", "resp_tls_key", "resp_tls_ca", "resp_acl_file", "data_key_file"),
 )
 """Options of `serve` that name a file. The node Secret gets a copy of it."""
-_RESERVED: Final = ("node_name", "advertise", "memory", "workers", "resp_password", "runtime_dir")
+_RESERVED: Final = (
+    "node_name",
+    "advertise",
+    "memory",
+    "workers",
+    "resp_password",
+    "runtime_dir",
+    "initial_sets",
+)
 _LABEL: Final = r"[a-z0-9]([a-z0-9-]*[a-z0-9])?"
 
 
@@ -39,9 +53,17 @@ def manifests(
         str, typer.Option("--etcd-image", help="Instead of --etcd: also run three members of this image.")
     ] = "",
     namespace: Annotated[str, typer.Option("--namespace", help="Namespace of the objects.")] = "default",
-    sets: Annotated[int, typer.Option("--sets", help="Replica sets. This release supports one.", min=1)] = 1,
+    sets: Annotated[
+        int,
+        typer.Option(
+            "--sets",
+            help="Replica sets that share the keys. It cannot be changed later.",
+            min=1,
+            max=CLUSTER_SETS_MAX,
+        ),
+    ] = 1,
     replicas: Annotated[
-        int, typer.Option("--replicas", help="Replicas in addition to the primary.", min=1, max=REPLICAS_MAX)
+        int, typer.Option("--replicas", help="Replicas in addition to each primary.", min=1, max=REPLICAS_MAX)
     ] = 2,
     memory: Annotated[str, typer.Option("--memory", help="Memory for data on each node.")] = "1GB",
     workers: Annotated[int, typer.Option("--workers", help="Workers, and requested CPUs.", min=1)] = 2,
@@ -61,8 +83,10 @@ def manifests(
     """Print Kubernetes manifests for a cluster. They contain its keys, so pipe them to `kubectl apply`."""
     from . import kubernetes, yaml_text
 
-    if sets > 1:
-        raise ConfigError("--sets: this release supports one replica set per cluster")
+    if (nodes := sets * (replicas + 1)) > CLUSTER_NODES_MAX:
+        raise ConfigError(
+            f"--sets and --replicas make {nodes} nodes; a cluster has at most {CLUSTER_NODES_MAX}"
+        )
     if bool(etcd) == bool(etcd_image):
         raise ConfigError("give either --etcd URLS or --etcd-image IMAGE")
     deployment = kubernetes.Deployment(
@@ -70,6 +94,7 @@ def manifests(
         namespace=namespace,
         image=image,
         nodes=replicas + 1,
+        sets=tuple(f"s{number}" for number in range(sets)),
         storage_bytes=_storage_bytes(storage) if storage else 0,
         storage_class=storage_class,
         etcd_image=etcd_image,

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from shmcache.cli.cluster.yaml_text import documents
+from shmcache.limits import CLIENT_NODES_MAX
 from tests.cluster.pods import Pod, pod_from
 from tests.support import netns
 from tests.support.etcd import etcd_cluster
@@ -63,12 +64,31 @@ def test_a_second_run_keeps_the_keys_and_files_go_into_the_secret(generate, tmp_
     assert 9 * 1024 < int(shm.removesuffix("Mi")) < int(limit.removesuffix("Mi")) < 10 * 1024
 
 
+def test_each_set_has_its_own_pods_and_the_same_list_of_sets(generate):
+    names = [f"s{number}" for number in range(11)]
+    found = parsed(generate(*OWN_ETCD, "--sets", len(names)))
+    for name in names:
+        spec = found["StatefulSet", f"shop-{name}"]["spec"]
+        assert spec["selector"] == found["PodDisruptionBudget", f"shop-{name}"]["spec"]["selector"]
+        assert spec["selector"]["matchLabels"]["app.kubernetes.io/component"] == name
+        assert set(spec["template"]["spec"]["containers"][0]["args"]) >= {
+            f"--replica-set={name}",
+            f"--initial-sets={','.join(names)}",
+            f"--advertise=$(POD_NAME).shop-{name}.default.svc",
+            "--resp-cluster",
+        }
+    hosts = files_of(found["Secret", "shop-client"])["url"].decode().split(",")
+    assert len(hosts) == CLIENT_NODES_MAX
+    assert {host.split(".")[1] for host in hosts} == {f"shop-{name}" for name in names}
+
+
 @pytest.mark.parametrize(
     ("words", "cause"),
     [
         ([], "either --etcd URLS or --etcd-image"),
         (["--etcd", "http://etcd:2379"], "not encrypted"),
-        ([*OWN_ETCD, "--sets", "2"], "one replica set"),
+        ([*OWN_ETCD, "--sets", "43"], "129 nodes"),
+        ([*OWN_ETCD, "--option", "initial-sets=s0,s1"], "set this option themselves"),
         ([*OWN_ETCD, "--cluster", "Shop_1"], "--cluster: expected up to 47"),
         ([*OWN_ETCD, "--cluster", "s" * 48], "--cluster: expected up to 47"),
         ([*OWN_ETCD, "--image", "a\nkind: Job"], "--image: expected"),
@@ -139,7 +159,7 @@ def test_an_api_server_accepts_the_objects_and_their_pods(generate, tmp_path):
 
         for words in (
             [*OWN_ETCD, "--storage", "10GB", "--storage-class", "fast", "--cluster", "s" * 47],
-            ["--etcd", "https://etcd:2379", "--replicas", "1"],
+            ["--etcd", "https://etcd:2379", "--replicas", "1", "--sets", "3"],
         ):
             done = generate(*words)
             found = parsed(done)

@@ -40,7 +40,7 @@ class Clone:
         write_program(root / ".venv/bin/python", f"exec '{sys.executable}' \"$@\"")
         for name in ("cluster", "local_cluster.py"):
             shutil.copy(ROOT / "scripts" / name, root / "scripts")
-        while (ports := [free_port() for _ in range(8)]) != list(range(ports[0], ports[0] + 8)):
+        while (ports := [free_port() for _ in range(14)]) != list(range(ports[0], ports[0] + 14)):
             pass
         self.port, self.temporary = ports[0], temporary
 
@@ -79,8 +79,7 @@ def clone(tmp_path):
     found = Clone(tmp_path, temporary)
     yield found
     shutil.rmtree(temporary)
-    for node in "abc":
-        remove_objects(f"{found.name}-{node}")
+    remove_objects(f"{found.name}-*")
 
 
 def greeting_of(master):
@@ -124,6 +123,24 @@ def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
         script.send_signal(ending)
         assert script.wait(SETTLE_S) == 0
     wait_until(lambda: all(map(has_ended, processes)), SETTLE_S, "all processes have ended")
+    assert not clone.leftovers()
+
+
+@pytest.mark.long
+def test_the_instructions_for_several_sets_work(clone):
+    keys = [f"key:{number}" for number in range(20)]
+    with clone.run("--sets", "2", "--failover-after", "20s") as script:
+        clone.printed(r"node s1\w is the primary of s1")
+        names = {"shmcache": SimpleNamespace(connect=partial(shmcache.connect, timeout=30)), "redis": redis}
+        for label, text in (("status", "8192 slots"), ("planned change", "primary of set s0, epoch")):
+            command = [*shlex.split(clone.printed(rf"{label} +(.*)")), "--timeout=20"]
+            assert text in subprocess.check_output(command, cwd=clone.root, text=True)
+        with eval(clone.printed(r"any host +(.*)"), names) as native:
+            assert all(native.set(key, key) for key in keys)
+        with eval(clone.printed(r"Redis clients +(.*)"), names) as cluster:
+            assert [cluster.get(key).decode() for key in keys] == keys
+        script.send_signal(signal.SIGINT)
+        assert script.wait(SETTLE_S) == 0
     assert not clone.leftovers()
 
 
