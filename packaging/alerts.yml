@@ -86,6 +86,14 @@ groups:
         annotations:
           summary: "No node of {{ $labels.cluster_name }}/{{ $labels.replica_set }} takes writes. Run `shmcache cluster status`."
 
+      # Such a set has no node to scrape.
+      - alert: ShmcacheSetNotStarted
+        expr: max by (cluster_name) (shmcache_cluster_unstarted_sets) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} replica set(s) of {{ $labels.cluster_name }} have not started, so their keys are unavailable. Run `shmcache cluster status`."
+
       - alert: ShmcacheNoStandby
         expr: shmcache_cluster_has_standby == 0 and shmcache_cluster_has_lease == 1 and shmcache_cluster_nodes > 1
         for: 2m

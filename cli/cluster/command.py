@@ -99,7 +99,8 @@ def status(access: "Access", as_json: Json = False) -> None:
 def failover(
     access: "Access",
     replica_set: Annotated[
-        str | None, typer.Argument(metavar="SET", help="The replica set. Default: the only one.")
+        str | None,
+        typer.Argument(metavar="SET", help="The replica set. Default: the only one, or that of --to."),
     ] = None,
     to: Annotated[
         str | None,
@@ -123,43 +124,50 @@ def failover(
     from .survey import take_survey
 
     survey = take_survey(access)
+    if to and replica_set is None and survey.owners.is_sharded:
+        replica_set = survey.choose_node(to).set
     name = survey.choose_set(replica_set)
     if not accept_loss:
         print(shown(fail_over(access, survey, name, to)))
         return
     token = secrets.token_hex(8)
     plan = forced_failover(survey, name, to, token)
-    _confirm(plan, "set", name)
-    _take_over(access, plan, forced_failover(take_survey(access), name, to, token))
+    _confirm([plan], "set", name)
+    _take_over(access, [plan], [forced_failover(take_survey(access), name, to, token)])
 
 
 @_with_access
 def recover(access: "Access") -> None:
     """Write the cluster's state to etcd again after etcd lost it. Reads a confirmation from stdin."""
-    from .repairs import recovery
+    from .repairs import recoveries
     from .survey import take_survey
 
     survey, token = take_survey(access), secrets.token_hex(8)
-    name = survey.choose_set(None)
-    if (plan := recovery(survey, name, token)) is None:
-        reason = "the primary writes it again" if survey.has_etcd_lost(name) else "etcd has it"
+    plans, refusals = recoveries(survey, token)
+    if plans:
+        unlisted = "Any node that is not listed and did not answer must be off."
+        _confirm(plans, "cluster", access.cluster, unlisted)
+        _take_over(access, plans, recoveries(take_survey(access), token)[0])
+    elif not refusals:
+        is_lost = any(map(survey.has_etcd_lost, survey.sets()))
+        reason = "the primary writes it again" if is_lost else "etcd has it"
         print(f"the cluster's state needs no recovery: {reason}")
-        return
-    _confirm(plan, "cluster", access.cluster, "Any node that is not listed and did not answer must be off.")
-    _take_over(access, plan, recovery(take_survey(access), name, token))
+    if refusals:
+        raise ConfigError("; ".join(refusals))
 
 
-def _confirm(plan: "Takeover", kind: str, name: str, *more: str) -> None:
+def _confirm(plans: list["Takeover"], kind: str, name: str, *more: str) -> None:
     from shmcache.protocol.membership import name_of
 
-    lines = (
-        [f"Node {plan.primary.name} will be the primary of set {plan.primary.set}."] if plan.primary else []
-    )
-    lines.append(plan.consequence)
-    if plan.silent:
+    lines = []
+    for plan in plans:
+        if plan.primary:
+            lines.append(f"Node {plan.primary.name} will be the primary of set {plan.primary.set}.")
+        lines.append(plan.consequence)
+    if silent := {node_id: reason for plan in plans for node_id, reason in plan.silent.items()}:
         lines.append("These nodes must be off, and stay off until they can reach etcd.")
         lines.append("If they are merely cut off, two primaries will take writes.")
-        lines += [f"  {name_of(node_id)}: {reason}" for node_id, reason in plan.silent.items()]
+        lines += [f"  {name_of(node_id)}: {reason}" for node_id, reason in silent.items()]
     lines += [*more, f"To confirm, type the name of the {kind} ({name}): "]
     print("\n".join(map(shown, lines)), end="", file=sys.stderr, flush=True)
     typed = sys.stdin.buffer.readline(len(name) + 80) if sys.stdin else b""
@@ -169,20 +177,22 @@ def _confirm(plan: "Takeover", kind: str, name: str, *more: str) -> None:
         raise ConfigError("not confirmed; nothing was changed")
 
 
-def _take_over(access: "Access", confirmed: "Takeover", plan: "Takeover | None") -> None:
-    """`plan` is from after the confirmation, which may have taken long."""
+def _take_over(access: "Access", confirmed: list["Takeover"], plans: list["Takeover"]) -> None:
+    """`plans` are from after the confirmation, which may have taken long."""
     from .handover import await_lease
+    from .repairs import combined
 
     def terms(one: "Takeover") -> object:
         return one.primary and one.primary.id, one.state, one.silent.keys(), one.consequence
 
-    if plan is None or terms(plan) != terms(confirmed):
+    if list(map(terms, plans)) != list(map(terms, confirmed)):
         raise ConfigError("the cluster has changed since the question; nothing was changed. Run it again")
-    access.apply(plan.change)
-    if plan.primary is None:
+    access.apply(combined(plans))
+    for plan in plans:
+        if plan.primary is not None:
+            print(shown(await_lease(access, plan.primary, plan.state.epoch, plan.state.failover_ms)))
+    if any(plan.primary is None for plan in plans):
         print("etcd holds this cluster again. Start its nodes, then see `shmcache cluster status`")
-    else:
-        print(shown(await_lease(access, plan.primary, plan.state.epoch, plan.state.failover_ms)))
 
 
 def leave(

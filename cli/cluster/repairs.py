@@ -4,11 +4,12 @@ Each function raises ConfigError or Unavailable instead of returning a change th
 """
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass
 
-from shmcache.cluster.registry import Registry
+from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.errors import ConfigError
-from shmcache.limits import RECOVERY_EPOCHS, RECOVERY_VERSIONS
+from shmcache.limits import ETCD_SWAP_KEYS_MAX, RECOVERY_EPOCHS, RECOVERY_VERSIONS
 from shmcache.protocol.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
 
 from .access import Change
@@ -71,7 +72,7 @@ def _loss(target: Answer, running: list[Answer]) -> str:
 
 def forced_failover(survey: Survey, set_name: str, to: str | None, token: str) -> Takeover:
     """`token` makes the put unique."""
-    registry = survey.current_registry()
+    registry = survey.current_registry(set_name)
     state, running = survey.state(set_name), survey.running(set_name)
     if not state.version:
         raise ConfigError(f"set {set_name} has never had a primary: start a node that is not a replica")
@@ -93,15 +94,49 @@ def forced_failover(survey: Survey, set_name: str, to: str | None, token: str) -
     return Takeover(change, target.node, new, silent, _loss(target, running))
 
 
-def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
-    """None if the cluster needs no help."""
-    registry = survey.reached_registry()
+def recoveries(survey: Survey, token: str) -> tuple[list[Takeover], list[str]]:
+    """The plans of all sets that need help, and why others that need it cannot get it now."""
+    _check_members(survey)
+    plans, refusals = [], []
+    for name in survey.sets():
+        try:
+            if (plan := recovery(survey, name, token)) is not None:
+                plans.append(plan)
+        except ConfigError as error:
+            # Replacing another cluster lets every set write its state again, so all must be safe.
+            if survey.is_foreign or not survey.owners.is_sharded:
+                raise
+            refusals.append(f"set {name} is not recovered: {error}")
+    if plans and len(combined(plans).old) > ETCD_SWAP_KEYS_MAX:
+        raise ConfigError(
+            "the other cluster has too many keys for one transaction: stop its nodes, run "
+            f"`etcdctl del --prefix {prefix_of(survey.cluster)}`, and retry"
+        )
+    return plans, refusals
+
+
+def combined(plans: Iterable[Takeover]) -> Change:
+    """Of plans from one survey. A set's new state wins over the deletion of another cluster's."""
+    change = Change({}, {})
+    for plan in plans:
+        change.old.update(plan.change.old)
+        change.new.update({key: value or change.new.get(key, "") for key, value in plan.change.new.items()})
+    return change
+
+
+def _check_members(survey: Survey) -> None:
     for answer in survey.answers.values():
         if not survey.is_member(answer):
             raise ConfigError(
                 f"node {answer.node.name} at {answer.node.router} runs in another cluster of this name. "
                 "Check --etcd. Stop the nodes of the cluster to discard, and recover on a node of the other"
             )
+
+
+def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
+    """None if the set needs no help."""
+    registry = survey.reached_registry()
+    _check_members(survey)
     if not survey.has_etcd_lost(set_name):
         return None
     state, running = survey.state(set_name), survey.running(set_name)
@@ -117,15 +152,19 @@ def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
             return None
     if not leaders:
         _check_unheard(survey, set_name, state)
-    new = {}
+    new, concerned = {}, {node.id for node in survey.records.values() if node.set == set_name}
     if survey.is_foreign:
-        new = {key: "" for key in registry.values if key.startswith(("node/", "set/")) or key == "slots"}
+        new = {key: "" for key in registry.values if key.startswith(("node/", "set/"))}
         new["cluster"] = canonical({"id": survey.cluster_id, "format": registry.format})
-    silent = _silent(survey, survey.records.keys() - survey.answers.keys())
+        # In the same transaction, or a new node could divide the slots differently.
+        new["slots"] = canonical(survey.owners.to_json())
+        concerned = set(survey.records)
+    silent = _silent(survey, concerned - survey.answers.keys())
     # Without the cluster's id in etcd no node reports its stamp, and stopped nodes cannot start.
     holders = [one for role in (state.primary, state.standby) for one in running if one.node.id == role]
     if survey.is_foreign and not holders:
-        consequence = "The other cluster's keys are deleted. No primary is chosen yet."
+        whose = f" for set {set_name}" if survey.owners.is_sharded else ""
+        consequence = f"The other cluster's keys are deleted. No primary is chosen{whose} yet."
         return Takeover(_change(registry, new), None, state, silent, consequence)
     target = holders[0] if holders else _newest(running)
     appointed = _recovered_state(survey, set_name, target.node, token)
@@ -156,8 +195,9 @@ def _recovery_loss(target: Answer, running: list[Answer]) -> str:
 
 def removal(survey: Survey, name: str) -> Change:
     """The state is compared, too: the node must not become primary or standby meanwhile."""
-    registry, node = survey.current_registry(), survey.choose_node(name)
-    state = survey.state(node.set)
+    survey.reached_registry()
+    node = survey.choose_node(name)
+    registry, state = survey.current_registry(node.set), survey.state(node.set)
     if node.id in survey.answers:
         raise ConfigError(f"node {name} is running: run `shmcache cluster leave` there, and stop it")
     if not [other for other in registry.nodes.values() if other.set == node.set and other.name != name]:
@@ -180,4 +220,6 @@ def format_change(survey: Survey, log_format: int) -> Change | None:
         names = ", ".join(f"{node.name} (release {node.release})" for node in old)
         raise ConfigError(f"format {log_format} is too new for {names}: upgrade or forget these nodes first")
     value = canonical(json.loads(registry.values["cluster"]) | {"format": log_format})
-    return _change(registry, {"cluster": value}, *(f"node/{name}" for name in registry.nodes))
+    # A node that is downgraded unnoticed refuses the new format itself.
+    compared = [f"node/{name}" for name in registry.nodes][: ETCD_SWAP_KEYS_MAX - 1]
+    return _change(registry, {"cluster": value}, *compared)

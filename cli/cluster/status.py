@@ -22,14 +22,14 @@ _COLUMNS: Final = ("node", "role", "lease", "lag", "lost writes", "release", "zo
 
 
 def describe(survey: Survey) -> dict[str, Any]:
-    registry = survey.registry
+    registry, nodes = survey.registry, list(survey.nodes().values())
     return {
         "cluster": survey.cluster,
         "id": survey.cluster_id,
         "format": registry.format if registry and not survey.is_foreign else None,
         "etcd": {"reachable": registry is not None, "error": survey.etcd_error},
-        "sets": [_describe_set(survey, name) for name in survey.sets()],
-        "warnings": list(_warnings(survey)),
+        "sets": [_describe_set(survey, name, nodes) for name in survey.sets()],
+        "warnings": list(dict.fromkeys(_warnings(survey))),
     }
 
 
@@ -49,17 +49,17 @@ def _health(survey: Survey, set_name: str) -> str:
     return "ok" if state.has_standby and (standby is not None or is_close) else "no_standby"
 
 
-def _describe_set(survey: Survey, name: str) -> dict[str, Any]:
+def _describe_set(survey: Survey, name: str, nodes: list[NodeRecord]) -> dict[str, Any]:
     state = survey.state(name)
     return {
         "name": name,
         "health": _health(survey, name),
+        "slots": survey.owners.count(name),
+        "has_started": state.version > 0,
         "epoch": state.epoch,
         "primary": name_of(state.primary) or None,
         "standby": name_of(state.standby) or None,
-        "nodes": [
-            _describe_node(survey, node, state) for node in survey.nodes().values() if node.set == name
-        ],
+        "nodes": [_describe_node(survey, node, state) for node in nodes if node.set == name],
     }
 
 
@@ -116,7 +116,14 @@ def _warnings(survey: Survey) -> Iterator[str]:
             yield "etcd holds another cluster of this name: check --etcd, or run `shmcache cluster recover`"
         elif survey.has_etcd_lost(name):
             remedy = "its primary will write it again" if has_writer else "run `shmcache cluster recover`"
+            if survey.owners.is_sharded and not survey.running(name):
+                remedy = f"start the nodes that have its data, then {remedy}"
             yield f"etcd has lost the latest state of set {name}: {remedy}"
+        elif survey.owners.is_sharded and not state.version and not survey.running(name):
+            yield (
+                f"set {name} has not started, so the keys of its {survey.owners.count(name)} slots are "
+                f"unavailable: start a node with --replica-set {name}"
+            )
         elif state.version and _health(survey, name) == "no_primary" and not is_any_running:
             names = " or ".join(filter(None, map(name_of, (state.primary, state.standby))))
             yield f"if {names} cannot return soon: `shmcache cluster failover {name} --accept-loss`"
@@ -144,8 +151,10 @@ def as_text(found: dict[str, Any]) -> str:
     lines = [f"cluster {found['cluster']}: etcd {etcd}{log_format}"]
     for one in found["sets"]:
         roles = f"epoch {one['epoch']}, primary {one['primary'] or '-'}, standby {one['standby'] or '-'}"
+        if len(found["sets"]) > 1:
+            roles = f"{one['slots']} slots, {roles if one['has_started'] else 'not started'}"
         lines.append(f"set {one['name']}: {_HEALTH[one['health']]} ({roles})")
-        rows = [list(_COLUMNS), *map(_cells, one["nodes"])]
+        rows = [list(_COLUMNS), *map(_cells, one["nodes"])] if one["nodes"] else []
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines += ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
         lines += [f"  {node['name']}: {problem}" for node in one["nodes"] for problem in node["problems"]]

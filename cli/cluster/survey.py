@@ -9,6 +9,7 @@ from shmcache.errors import ConfigError, ProtocolError, ShmcacheError, Unavailab
 from shmcache.limits import CLUSTER_NODES_MAX
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.membership import NodeRecord, RelayReport, Report, SetState
+from shmcache.protocol.slot_owners import SlotOwners
 
 from .access import Access
 
@@ -62,19 +63,24 @@ class Survey:
     """By id."""
     errors: dict[str, str] = field(default_factory=dict)
     """By id: why a node gave no answer."""
+    owners: SlotOwners = field(default_factory=SlotOwners)
+    """From the same source as `cluster_id`."""
 
     @property
     def is_foreign(self) -> bool:
         """Whether etcd holds another cluster of this name."""
-        return self.registry is not None and self.registry.cluster_id not in ("", self.cluster_id)
+        return self.registry is not None and not self._is_same_cluster(self.registry)
 
     def is_member(self, answer: Answer) -> bool:
-        return answer.memory.cluster_id in ("", self.cluster_id)
+        return self._is_same_cluster(answer.memory)
+
+    def _is_same_cluster(self, other: Registry | Memory) -> bool:
+        return other.cluster_id in ("", self.cluster_id) and other.owners.ranges in ({}, self.owners.ranges)
 
     def running(self, set_name: str) -> list[Answer]:
         """Without superseded nodes, which take no part."""
-        answers = (one for one in self.answers.values() if self.is_member(one))
-        return [one for one in answers if one.memory.set == set_name and not one.memory.is_superseded]
+        answers = (one for one in self.answers.values() if one.memory.set == set_name)
+        return [one for one in answers if self.is_member(one) and not one.memory.is_superseded]
 
     def memories(self) -> list[Memory]:
         """A stopped node of this host counts, too."""
@@ -85,7 +91,12 @@ class Survey:
         return SetState() if self.registry is None or self.is_foreign else self.registry.state_of(set_name)
 
     def states(self, set_name: str) -> list[SetState]:
-        return [self.stored(set_name), *(one.state for one in self.memories() if one.set == set_name)]
+        """If no node of the set tells its own, what the running nodes of other sets have read in etcd."""
+        known = [one.state for one in self.memories() if one.set == set_name]
+        if not known:
+            others = (one.memory.other_sets for one in self.answers.values() if self.is_member(one))
+            known = [states[set_name] for states in others if set_name in states]
+        return [self.stored(set_name), *known]
 
     def state(self, set_name: str) -> SetState:
         """The newest."""
@@ -102,14 +113,16 @@ class Survey:
         """By name, each with its latest id."""
         registry = None if self.is_foreign else self.registry
         known = list(registry.nodes.values()) if registry else []
-        if registry is None or any(self.has_etcd_lost(memory.set) for memory in self.memories()):
+        sets = {*self.owners.sets, *(memory.set for memory in self.memories())}
+        if registry is None or any(map(self.has_etcd_lost, sets)):
             known += [node for memory in self.memories() for node in memory.nodes.values()]
         known.sort(key=lambda node: node.incarnation)
-        known += [one.node for memory in self.memories() for one in self.running(memory.set)]
+        known += [one.node for name in sets for one in self.running(name)]
         return dict(sorted({node.name: node for node in known}.items()))
 
     def sets(self) -> list[str]:
-        return sorted({node.set for node in self.nodes().values()})
+        """Also those that have not started."""
+        return sorted({*self.owners.sets, *(node.set for node in self.nodes().values())})
 
     def choose_set(self, name: str | None) -> str:
         """Raises ConfigError."""
@@ -132,10 +145,10 @@ class Survey:
             raise Unavailable(self.etcd_error)
         return self.registry
 
-    def current_registry(self) -> Registry:
-        """Raises Unavailable, or ConfigError if etcd has lost data."""
+    def current_registry(self, *sets: str) -> Registry:
+        """Raises Unavailable, or ConfigError if etcd has lost data of these sets, by default of any."""
         registry = self.reached_registry()
-        if any(map(self.has_etcd_lost, self.sets())):
+        if any(map(self.has_etcd_lost, sets or self.sets())):
             raise ConfigError("etcd has lost this cluster's latest state: run `shmcache cluster recover`")
         return registry
 
@@ -165,10 +178,11 @@ def take_survey(access: Access) -> Survey:
         known = [node for answer in survey.answers.values() for node in answer.memory.nodes.values()]
     if survey.registry is not None:
         _read_etcd(access, survey)
-    own_id = survey.local.cluster_id if survey.local else ""
-    ids = [survey.registry.cluster_id] if survey.registry else []
-    ids += [answer.memory.cluster_id for answer in survey.answers.values()]
-    survey.cluster_id = next(filter(None, [own_id, *ids]), "")
+    sources = [survey.local, survey.registry, *(answer.memory for answer in survey.answers.values())]
+    # A node that has not registered has no cluster id, and its slots may not be the cluster's.
+    ranked = sorted(filter(None, sources), key=lambda source: not source.cluster_id)
+    survey.cluster_id = ranked[0].cluster_id
+    survey.owners = next((source.owners for source in ranked if source.owners.ranges), survey.owners)
     return survey
 
 

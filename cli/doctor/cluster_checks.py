@@ -16,6 +16,7 @@ _REMEDIES: Final[dict[str, tuple[Level, str, str]]] = {
     "agent_stalled": ("fail", "check whether the agent crashed or is stopped", "history"),
     "superseded": ("fail", "stop this instance, or restart it with another --node-name", "stop"),
     "no_primary": ("fail", "check that primary and standby run and reach each other", "cluster status"),
+    "unstarted_sets": ("fail", "start a node of each set in --initial-sets", "cluster status"),
     "no_etcd": ("warn", "restore the connection to etcd; the roles stay until then", "cluster status"),
     "no_standby": ("warn", "start another node of the set, or wait for its full sync", "cluster status"),
     "writes_lost": ("warn", 'repeat the writes that matter; ack="standby" prevents such losses', "history"),
@@ -33,7 +34,7 @@ class EtcdMember:
 
 @dataclass(slots=True)
 class Peer:
-    """A node of the set, as this host finds it."""
+    """A node of the set, or the primary of another set, as this host finds it."""
 
     name: str
     is_stopped: bool = False

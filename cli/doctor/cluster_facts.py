@@ -47,13 +47,17 @@ def node_checks(instance: str, status: Status) -> Iterator[Check]:
         return
     etcd = EtcdSettings.from_json(settings["etcd"])
     nodes = [node for node in memory.members() if node.name != memory.node.name]
-    with ThreadPoolExecutor(len(etcd.urls) + len(nodes)) as pool:
+    # This host's clients connect to the other sets themselves.
+    primaries = [node for state in memory.other_sets.values() if (node := memory.record_of(state.primary))]
+    with ThreadPoolExecutor(len(etcd.urls) + len(nodes) + len(primaries)) as pool:
         members = pool.map(lambda url: ask_etcd(replace(etcd, urls=(url,)), memory), etcd.urls)
         others = pool.map(lambda node: ask_node(node, memory, settings["security"]), nodes)
+        distant = pool.map(lambda node: ask_node(node, memory, settings["security"]), primaries)
         own = _ask_own_node(instance, memory.node)
     peers = [own, *others]
     yield checks.check_etcd(instance, list(members))
     yield from (checks.check_peer(instance, peer) for peer in peers if peer is not own or own.unresolved)
+    yield from (checks.check_peer(instance, peer) for peer in distant)
     yield checks.check_settings(instance, peers)
     yield checks.check_hosts(instance, status, peers)
 

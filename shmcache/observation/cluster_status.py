@@ -58,6 +58,10 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
             "primary": name_of(state.primary) or None,
             "standby": name_of(state.standby) if state.has_standby else None,
             "nodes": {shown(node.name): shown(replica_id_of(node.id)) for node in memory.members()},
+            "slots": memory.owners.count(memory.set),
+            "sets": {
+                shown(name): shown(name_of(one.primary)) or None for name, one in memory.states().items()
+            },
             "has_lease": has_lease,
             "lease_left_s": lease_left_s if role == "primary" else None,
             "hears_primary": hears_primary,

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from ..limits import CLUSTER_FAILOVER_SHOWN_S, CLUSTER_FAILOVERS_FREQUENT, CLUSTER_TROUBLE_SHOWN_S
+from ..protocol.directory import SLOTS
 from .cluster_status import Status
 
 _CAUSES: Final = {
@@ -65,6 +66,12 @@ def troubles(status: Status, now_s: float) -> Iterator[Trouble]:
         yield Trouble("failover", _dated(last, now_s))
 
 
+def unstarted_sets(status: Status) -> list[str]:
+    """Other sets that have never had a primary. A node that has not read etcd yet knows of none."""
+    others = (name for name, primary in status["sets"].items() if not primary and name != status["set"])
+    return list(others) if status["has_etcd"] else []
+
+
 def _role_troubles(status: Status) -> Iterator[Trouble]:
     if status["role"] == "primary":
         if not status["has_lease"]:
@@ -76,6 +83,8 @@ def _role_troubles(status: Status) -> Iterator[Trouble]:
     elif not status["hears_primary"]:
         silence = _span(status["primary_silent_s"])
         yield Trouble("no_primary", f"no primary: node {status['primary']} has been silent for {silence}")
+    if names := unstarted_sets(status):
+        yield Trouble("unstarted_sets", f"keys are unavailable until these sets start: {', '.join(names)}")
     if not status["has_etcd"]:
         yield Trouble("no_etcd", f"no failover without etcd: {status['etcd_error'] or 'it does not answer'}")
     if status["primary"] and not status["standby"] and len(status["nodes"]) > 1:
@@ -114,6 +123,8 @@ def fact_lines(status: Status) -> list[str]:
     roles = f"primary {status['primary'] or 'none'}   standby {status['standby'] or 'none'}"
     failovers = f"failovers {status['planned_failovers']} planned, {status['unplanned_failovers']} unplanned"
     fenced = "" if status.get("fenced_writes") is None else f"{status['fenced_writes']:,} fenced, "
+    if (sets := len(status["sets"])) > 1:
+        contacts.append(f"{status['slots']:,} of {SLOTS:,} slots, {sets} sets")
     return [
         f"{node_text(status)}   {roles}",
         "   ".join(contacts),

@@ -59,6 +59,7 @@ CASES = [
         'shmcache_cluster_has_lease{instance="b", replica_set="s0"}': "0 0 1 1 1 0x5",
         'shmcache_cluster_has_lease{instance="c", replica_set="s1"}': "1x10",
     }),
+    ("SetNotStarted", 7, 8, {"shmcache_cluster_unstarted_sets": "2 1 0 1x7"}),
     ("NoStandby", 6, 7, {"shmcache_cluster_has_standby": "0x10", "shmcache_cluster_has_lease": "1x10", "shmcache_cluster_nodes": "1x4 2x5"}),
     ("NoEtcd", 6, 7, {"shmcache_cluster_has_etcd": "1 0 0 1 1 0x5", 'shmcache_up{process="agent"}': "1x10"}),
     ("ProcessDown", 0, 9, {"shmcache_cluster_has_etcd": "0x10", 'shmcache_up{process="agent"}': "0x10"}),

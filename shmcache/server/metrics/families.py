@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, get_args
 
 from ...observation.cluster_status import ROLES
+from ...observation.cluster_text import unstarted_sets
 from ...protocol.persistence import State
 from ...replication.link import State as LinkState
 from ..common.gather import Figures
@@ -189,6 +190,8 @@ FAMILIES: Final = tuple(
         ),
         Family("node", "cluster_has_standby", "gauge", "", "1 if the set has a standby"),
         Family("node", "cluster_nodes", "gauge", "", "Nodes that are registered in the set, running or not"),
+        Family("node", "cluster_slots", "gauge", "slots", "Hash slots that the set owns, of 16384"),
+        Family("node", "cluster_unstarted_sets", "gauge", "", "Other sets that have never had a primary"),
         Family("node", "cluster_failovers", "counter", "", "Failovers that this node has seen, by `kind`: planned or unplanned"),
         Family("node", "cluster_last_failover_time_seconds", "gauge", "", "When this node saw its latest failover, in Unix seconds; 0 if never"),
         Family("node", "cluster_last_loss_time_seconds", "gauge", "", "When this node last discarded writes that its successor never received; 0 if never"),
@@ -368,6 +371,7 @@ def _add_node(status: dict[str, Any], add: Add) -> None:
         add("cluster_role", role == status["role"], **labels, role=role)
     add("cluster_has_standby", bool(status["standby"]), **labels)
     add("cluster_nodes", len(status["nodes"]), **labels)
+    add("cluster_unstarted_sets", len(unstarted_sets(status)), **labels)
     for kind in ("planned", "unplanned"):
         add("cluster_failovers", status[f"{kind}_failovers"], **labels, kind=kind)
     failover, loss = status["last_failover"] or {}, status["last_loss"] or {}

@@ -258,7 +258,7 @@ def new_set_slots(config: Config, joined: Joined | None) -> bytes | None:
     """The slots of a sharded node's set, unless the data in /dev/shm were written under the same ones."""
     if joined is None or not joined.owners.is_sharded:
         return None
-    slots, former = joined.owners.bitmap(config.cluster.replica_set), _former_memory(config)
+    slots, former = joined.owners.bitmap(config.cluster.replica_set), former_memory(config)
     return None if former and former.owners.bitmap(former.set) == slots else slots
 
 

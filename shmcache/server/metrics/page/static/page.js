@@ -250,6 +250,7 @@ function drawCluster({ cluster }) {
   const lease = !cluster.has_lease ? "ended" : known(cluster.lease_left_s) ? `${duration(cluster.lease_left_s)} left` : "not needed";
   const facts = [
     ["Cluster / set", `${cluster.cluster} / ${cluster.set}`],
+    ...(Object.keys(cluster.sets).length > 1 ? [["Slots", `${cluster.slots} of 16384, ${Object.keys(cluster.sets).length} sets`]] : []),
     ["This node", flagged(cluster.role in ROLES, `${cluster.node}, ${ROLES[cluster.role] ?? cluster.role}`)],
     ["Primary", flagged(!cluster.primary, cluster.primary ?? "none")],
     ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length > 1, cluster.standby ?? "none")],
