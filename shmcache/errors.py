@@ -236,10 +236,9 @@ class OutOfMemory(ResponseError):
 
 
 class CrossSlot(ResponseError):
-    """CROSSSLOT: the keys are in different slots, and the request reached a server that cannot combine
-    shards.
+    """CROSSSLOT: the keys belong to different replica sets, or to shards that the server cannot combine.
 
-    That is an older release, or a replica that forwards writes to one.
+    Such a server is an older release, or a replica that forwards writes to one.
     """
 
     default_code = "CROSSSLOT"

@@ -77,7 +77,7 @@ class Client(ClientCore):
         return self._run_async(args, timeout)
 
     async def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
-        """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
+        """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""
         wanted = key_list(keys, args)
         try:
             return self._reader_mget(wanted) if wanted else []

@@ -66,7 +66,7 @@ class Client(ClientCore):
             return self._run(("GET", name), timeout)
 
     def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
-        """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
+        """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""
         wanted = key_list(keys, args)
         if not wanted:
             return []

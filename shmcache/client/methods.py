@@ -150,11 +150,11 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         return self._run(("GETEX", name, *options), timeout)
 
     def mget(self, keys: Any, *args: Key, timeout: Timeout = None) -> Any:
-        """Return the values in the keys' order, with None for a missing key. Atomic, also across shards."""
+        """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""
         return self._run(("MGET", *key_list(keys, args)), timeout)
 
     def mset(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:
-        """Set several values atomically. Return True."""
+        """Set several values, atomically within a replica set. Return True."""
         return self._run(("MSET", *_pairs(mapping)), timeout)
 
     def msetnx(self, mapping: Mapping[Any, Value], *, timeout: Timeout = None) -> Any:

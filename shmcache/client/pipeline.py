@@ -262,6 +262,7 @@ class PipelineCore(CommandMethods):
             return self._steps_in_database(commands, deadline)
         route = self._client._route
         if names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute):
+            self._client._check_fresh()
             return reads_steps(route, commands, deadline, self._client._options)
         steps = transaction_steps if self._is_whole else pipeline_steps
         return steps(self._client._route, commands, deadline, self._client._options)

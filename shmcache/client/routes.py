@@ -93,6 +93,14 @@ def _local_node(instance: str) -> "LocalNode | None":
     return LocalNode(instance)
 
 
+def _local_layout(instance: str, known: "Layout | None") -> "Layout | None":
+    try:
+        node = _local_node(instance)
+    except (InstanceNotFound, LayoutMismatch):
+        return None
+    return None if node is None else node.layout(known)
+
+
 class LocalRoute:
     """An instance on this host, found by name."""
 
@@ -176,8 +184,7 @@ class LocalRoute:
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
         reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
-        node = _local_node(instance) if self._as_client else None
-        self.layout = node and node.layout(self.layout)
+        self.layout = _local_layout(instance, self.layout) if self._as_client else None
         if self._start and Trait.BACKGROUND in directory.traits:
             warn_of_ignored_options(snapshot)
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)

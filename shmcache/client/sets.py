@@ -81,7 +81,10 @@ class Sets:
         client, (address, server_key) = self._template, self.layout.source
         settings = settings_of({}, client._keys)
         if settings["curve"] != "off" and server_key is not None and settings["client_key"]:
-            client._channels.access = find_access(address, {}, settings | {"server_key": server_key.decode()})
+            if client._channels.access is None:
+                client._channels.access = find_access(
+                    address, {}, settings | {"server_key": server_key.decode()}
+                )
             return {address: server_key}, False
         needs_curve = settings["curve"] == "on" or not all(map(is_loopback, self.layout.members[name]))
         if settings["curve"] != "off" and needs_curve:
