@@ -78,7 +78,7 @@ def page() -> str:
         if absent := [f"`{_usage(spec)}`" for spec in specs if spec.summary == ABSENT]:
             lines += [
                 "",
-                f"`shmcache cluster` manages [a cluster](../operations/cluster.md), so these always fail: {', '.join(absent)}.",
+                f"These always fail; use `shmcache cluster` instead: {', '.join(absent)}.",
             ]
         lines += (line for spec in specs if spec.summary != ABSENT for line in _entry(spec))
     return "\n".join(lines) + "\n"

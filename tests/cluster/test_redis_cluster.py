@@ -15,11 +15,13 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 from shmcache._engine import key_slot
+from shmcache.protocol.commands import TABLE
 from tests.cluster.redis_port import RESP, Raw, fail_over, fields, stopped
+from tests.cluster.test_joining import refusal
 from tests.resp.replies import unordered
 from tests.resp.test_random_commands import ask
 from tests.support import command_forms
-from tests.support.instance import wait_until
+from tests.support.instance import instance_folder, wait_until
 from tests.support.ports import free_port
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set
@@ -89,6 +91,13 @@ def test_keys_of_other_sets_and_of_several_slots_are_refused(cluster, nodes):
         assert raw.ask(f"CLUSTER GETKEYSINSLOT {key_slot(own)} 5") == [own.encode()]
         assert raw.ask(f"CLUSTER COUNTKEYSINSLOT {key_slot(foreign)}") == 0
         assert raw.ask("DBSIZE") == 1
+
+
+def test_a_node_that_learns_of_several_sets_from_etcd_needs_the_option(cluster, etcd):
+    with instance_folder(
+        cluster=cluster.name, replica_set="s1", etcd=etcd.option, node_name="x", **RESP
+    ) as node:
+        assert "add --resp-cluster" in refusal(node)
 
 
 def test_a_replica_serves_only_reads_after_readonly(cluster, nodes):
@@ -227,22 +236,17 @@ def random_command(pick, tag):
         ["SORT", key, "BY", "nosort", "LIMIT", "0", "0"],
     ]
     words = pick.choice(extras) if pick.random() < 0.1 else command_forms.command(pick)
-    # Encodings and reference counts are documented differences.
-    if words[0] == "OBJECT":
-        words = ["OBJECT", "FREQUENCY", key]
+    # Encodings and reference counts are documented differences, and a TTL depends on the clock.
+    if words[0] in ("OBJECT", "TTL"):
+        words = pick.choice([["OBJECT", "UNKNOWN", key], ["TYPE", key]])
     is_tagged = [word in command_forms.ALL_KEYS and tag and pick.random() < 0.95 for word in words]
     return [(tag + word if tagged else word).encode() for word, tagged in zip(words, is_tagged, strict=True)]
 
 
 def has_countable_keys(words):
-    """If numkeys or STREAMS is malformed, Redis finds no keys, while shmcache may redirect the command."""
-    name = words[0].decode()
-    if name.startswith("XREAD") or not name.endswith(("MPOP", "CARD", "INTER", "UNION", "DIFF", "STORE")):
-        return True
-    if (name[0] in "SG" and name != "SINTERCARD") or name == "ZRANGESTORE":
-        return True
-    at = 2 if name.endswith("STORE") or name[0] == "B" else 1
-    return len(words) > at and words[at].isdigit() and 0 < int(words[at]) < len(words) - at
+    """If numkeys is wrong, Redis finds no keys, while shmcache may redirect the command."""
+    at = TABLE[name].numkeys if (name := words[0].decode()) in TABLE else 0
+    return not at or (len(words) > at and words[at].isdigit() and 0 < int(words[at]) < len(words) - at)
 
 
 @pytest.mark.long

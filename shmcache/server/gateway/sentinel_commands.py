@@ -1,4 +1,4 @@
-"""SENTINEL and FAILOVER. Outside a cluster they are unknown commands, as is SENTINEL with `--resp-cluster`."""
+"""SENTINEL and FAILOVER. They are unknown outside a cluster, as is SENTINEL with `--resp-cluster`."""
 
 from typing import Any
 

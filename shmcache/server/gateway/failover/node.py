@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...._engine import Pages
 from ....cluster.timing import Timing
-from ....errors import ResponseError, ShmcacheError
+from ....errors import ReadOnly, ResponseError, ShmcacheError
 from ....limits import RESP_DRAIN_MS, RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, RESP_ROLE_POLL_MS
 from ....protocol.cluster import ClusterRegion, Word, boot_us
 from ....protocol.membership import name_of
@@ -251,6 +251,9 @@ class Node:
         """With `--resp-cluster`: MOVED or CLUSTERDOWN in place of READONLY, once the failover is decided."""
         assert self.redirector is not None
         self.look()
+        if self._phase is Phase.LEADING and type(error) is ReadOnly:
+            # A script has returned it, perhaps after a write, so the client must not repeat it.
+            return error
         await self._wait(client, lambda: self._is_undecided)
         return self.redirector.redirect(error, commands)
 

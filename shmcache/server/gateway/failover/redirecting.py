@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 class Redirector:
     def __init__(self, gateway: "Gateway", standing: Standing) -> None:
         self._gateway, self._standing = gateway, standing
-        self._agents = {name: PrimaryAgent(gateway, name) for name in standing.memory.owners.sets}
+        self._agents = {name: PrimaryAgent(gateway, name) for name in standing.memory.states()}
         primaries = redis_cluster.primaries(standing)
         self.redirects = Redirects(redis_cluster.set_numbers(standing), primaries, False)
 
@@ -47,7 +47,7 @@ class Redirector:
         return Redirect("CLUSTERDOWN", "The cluster is down")
 
     async def answer(self, args: list[bytes], info_fields: dict[str, Any]) -> Any:
-        """The reply to a subcommand of CLUSTER. `info_fields` has those of CLUSTER INFO. Raises CommandFailed."""
+        """The reply to CLUSTER. `info_fields`: the defaults of CLUSTER INFO. Raises CommandFailed."""
         match name := word(args[1]):
             case "MYID":
                 return redis_id(self._standing, self._standing.memory.node).encode()

@@ -5,8 +5,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ....errors import CommandFailed
+from ....protocol.cluster import Memory
 from ....protocol.directory import SLOTS
 from ....protocol.membership import NodeRecord, name_of
+from ....protocol.slot_owners import SlotOwners
 from .standing import Standing, address_of, digest, redis_id
 
 
@@ -21,9 +23,14 @@ class Redirects(NamedTuple):
     """The port does not redirect the commands of this node's set."""
 
 
+def _owners(memory: Memory) -> SlotOwners:
+    """A node of an earlier release has stored none, and its cluster has one set."""
+    return memory.owners if memory.owners.ranges else SlotOwners.initial([memory.set])
+
+
 def set_numbers(standing: Standing) -> bytes:
     numbers = {name: number for number, name in enumerate(standing.memory.states())}
-    return bytes(numbers[name] for name in standing.memory.owners.by_slot)
+    return bytes(numbers[name] for name in _owners(standing.memory).by_slot)
 
 
 def master_of(standing: Standing, name: str) -> tuple[NodeRecord | None, bool]:
@@ -97,7 +104,7 @@ def _shard(standing: Standing, name: str, close: Collection[str] | None) -> Shar
         for _, node in nodes
         if node.set == name and address_of(node) and not (master and node.name == master.name)
     ]
-    ranges = [(first, last) for first, last, owner in memory.owners.runs if owner == name]
+    ranges = [(first, last) for first, last, owner in _owners(memory).runs if owner == name]
     return Shard(
         state.epoch, ranges, master and Member(master, redis_id(standing, master), is_down), replicas
     )
@@ -112,7 +119,7 @@ class ClusterMap:
         """`close`: by set, the ids of the replicas that keep up, as far as its primary has said."""
         memory = standing.memory
         self._own_id, self._own_epoch = redis_id(standing, memory.node), memory.state.epoch
-        self._shards = [_shard(standing, name, close.get(name)) for name in memory.owners.sets]
+        self._shards = [_shard(standing, name, close.get(name)) for name in sorted(memory.states())]
 
     def slots(self) -> list[Any]:
         found = []
