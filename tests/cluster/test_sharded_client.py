@@ -165,6 +165,7 @@ def test_units_run_at_the_set_of_their_keys(cluster, client, name):
         popped = pool.submit(client.blpop, [key, second], TIMEOUT_S)
         client.rpush(second, "job")
         assert tuple(popped.result()) == (second.encode(), b"job")
+    client = client.with_options(ack=0)  # These sets have no standby.
     with client.lock(key, timeout=60):
         assert not client.lock(key).acquire(blocking_timeout=0.02)
     assert not client.exists(key)
