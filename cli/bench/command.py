@@ -11,6 +11,7 @@ def register(app: typer.Typer) -> None:
     from .observing import observing
     from .replay_command import replay
     from .report import report
+    from .sets import sets
     from .slowest import slowest
     from .suite import add_suite
 
@@ -22,6 +23,7 @@ def register(app: typer.Typer) -> None:
     group.command("observing")(observing)
     group.command("replay")(replay)
     group.command("report")(report)
+    group.command("sets")(sets)
     group.command("slowest")(slowest)
     add_suite(group)
     app.add_typer(group, name="bench")

@@ -269,8 +269,8 @@ def _cost_once() -> dict[str, tuple[float, float]]:
             os.sched_setaffinity(0, cores)
             pin(0, node.name)
         return {
-            "SET": _in_turns([(client.set, _KEYS, repeat(_VALUE)) for client in clients]),
-            "GET": _in_turns([(client.get, _KEYS) for client in clients]),
+            "SET": in_turns([(client.set, _KEYS, repeat(_VALUE)) for client in clients]),
+            "GET": in_turns([(client.get, _KEYS) for client in clients]),
         }
 
 
@@ -287,7 +287,7 @@ def _agent_cost(seconds: float) -> Row:
         return Row("the primary's agent", share, "% of a core", note=f"{agent.memory_info().rss >> 20} MB")
 
 
-def _in_turns(calls: list[tuple[Any, ...]], seconds: float = 1.0) -> tuple[float, float]:
+def in_turns(calls: list[tuple[Any, ...]], seconds: float = 1.0) -> tuple[float, float]:
     """Median microseconds per call of each side."""
     times: tuple[list[float], list[float]] = [], []
     until = time.monotonic() + seconds
@@ -296,5 +296,5 @@ def _in_turns(calls: list[tuple[Any, ...]], seconds: float = 1.0) -> tuple[float
             for _ in range(5):
                 began = time.perf_counter()
                 deque(map(*call), 0)
-                found.append((time.perf_counter() - began) * 1e6 / len(_KEYS))
+                found.append((time.perf_counter() - began) * 1e6 / len(call[1]))
     return statistics.median(times[0]), statistics.median(times[1])

@@ -148,16 +148,23 @@ def etcd_leader(members: list[EtcdMember]) -> EtcdMember:
 
 
 @contextlib.contextmanager
-def shmcache_set(count: int = 3, *options: str) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
-    """Nodes with default options, and three etcd members. Raises PeerMissing, Unavailable."""
+def etcd_members(count: int) -> Iterator[tuple[Path, list[EtcdMember]]]:
+    """Also gives a temporary folder. Raises PeerMissing, Unavailable."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmcache-bench-")))
-        peers = [f"http://{HOST}:{free_port(HOST)}" for _ in range(3)]
-        members = [EtcdMember(folder, number, peers) for number in range(3)]
+        peers = [f"http://{HOST}:{free_port(HOST)}" for _ in range(count)]
+        members = [EtcdMember(folder, number, peers) for number in range(count)]
         for member in members:
             stack.callback(member.end)
             member.start()
         etcd_leader(members)
+        yield folder, members
+
+
+@contextlib.contextmanager
+def shmcache_set(count: int = 3, *options: str) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
+    """Nodes with default options, and three etcd members. Raises PeerMissing, Unavailable."""
+    with etcd_members(3) as (folder, members), contextlib.ExitStack() as stack:
         words = ["--cluster=bench", "--replica-set=s0", f"--etcd={','.join(one.url for one in members)}"]
         nodes = [Node(folder, letter, f"--node-name={letter}", *words, *options) for letter in "abc"[:count]]
         for node in nodes:

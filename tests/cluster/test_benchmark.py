@@ -1,4 +1,4 @@
-"""`shmcache bench failover` measures every row, and leaves nothing behind."""
+"""`shmcache bench failover` and `sets` measure every row, and leave nothing behind."""
 
 import json
 import subprocess
@@ -20,3 +20,14 @@ def test_every_row_is_measured(redis_server_program):
         assert rows[f"{work}: longest pause, slowest"]["note"] == "0 failed calls, 0 syncs"
     assert {"local GET", "local SET", "the primary's agent"} <= rows.keys()
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}-*"))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_every_row_of_several_sets_is_measured():
+    words = "-m shmcache.cli bench sets --rounds 2 --requests 16 --json"
+    with subprocess.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
+        rows = json.load(process.stdout)["rows"]
+    assert process.returncode == 0
+    assert [row["ratio"] > 0 for row in rows] == [True] * 5
+    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))

@@ -1,0 +1,129 @@
+"""`shmcache bench sets`: what a request costs in a cluster of several replica sets, against one set."""
+
+import contextlib
+import itertools
+import statistics
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from ..options import Json
+from .suite import Row, emit, missing
+
+if TYPE_CHECKING:
+    from .failover_servers import Node
+
+SETS: Final = (4, 8)
+_KEYS: Final = 500
+_VALUE: Final = "v" * 64
+_PIPELINE: Final = 16
+
+
+def sets(
+    rounds: Annotated[int, typer.Option("--rounds", help="Alternating rounds.", min=2, max=1000)] = 10,
+    requests: Annotated[
+        int, typer.Option("--requests", help="Requests per round and cluster.", min=_PIPELINE, max=10**9)
+    ] = 320_000,
+    as_json: Json = False,
+) -> None:
+    """Compare the cost of a request with 1, 4 and 8 replica sets. Needs etcd."""
+    from .peers import PeerMissing
+
+    try:
+        rows = [row for count in SETS for row in _server_cpu(count, rounds, requests)] + [_local_get(rounds)]
+    except PeerMissing as error:
+        rows = [missing("all", "etcd", str(error))]
+    emit({"benchmark": "sets", "rounds": rounds}, f"replica sets, {rounds} rounds", rows, as_json)
+
+
+@contextlib.contextmanager
+def _cluster(count: int, *options: str) -> Iterator[list["Node"]]:
+    """One node per set. Replicas on this host would only add their own cost to both sides."""
+    from .failover_servers import Node, etcd_members, wait_for
+
+    names = [f"s{number}" for number in range(count)]
+    with etcd_members(1) as (folder, (etcd,)), contextlib.ExitStack() as stack:
+        words = ["--cluster=bench", f"--etcd={etcd.url}", f"--initial-sets={','.join(names)}", *options]
+        nodes = [
+            Node(folder, f"{count}{name}", f"--node-name={name}", f"--replica-set={name}", *words)
+            for name in names
+        ]
+        for node in nodes:
+            stack.callback(node.remove)
+            node.start()
+            wait_for("a start", lambda: "is ready" in node.log.read_text())  # noqa: B023
+        yield nodes
+
+
+def _own_keys(node: "Node") -> list[str]:
+    from shmcache._engine import key_slot
+
+    memory, keys = node.memory(), (f"key:{number:012}" for number in itertools.count())
+    own = (key for key in keys if memory.owners.by_slot[key_slot(key)] == memory.set)
+    return list(itertools.islice(own, _KEYS))
+
+
+def _row(work: str, target: str, peer: str, pairs: list[tuple[float, float]]) -> Row:
+    from .against import interval
+
+    low, mean, high = interval([one / other for one, other in pairs])
+    ours, theirs = map(statistics.median, zip(*pairs, strict=True))
+    note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
+    return Row(work, ours, "us", target, peer, theirs, round(1 / mean, 3), note=note)
+
+
+def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
+    """Per request, of all processes of all nodes. Each node in turn gets its share of the requests."""
+    from . import load
+    from .contest import Server
+    from .resp import CLIENTS
+
+    servers = [
+        Server("", int(one.memory().node.resp.rpartition(":")[2]), "", one.processes()[0]) for one in nodes
+    ]
+    count, used = max(1, requests // _PIPELINE // len(nodes)), 0.0
+    words, lines = ([_VALUE], _PIPELINE) if command == "SET" else ([], 2 * _PIPELINE)
+    for node, server in zip(nodes, servers, strict=True):
+        keys = _own_keys(node)
+        packets = [
+            load.encode([[command, key, *words] for key in keys[at : at + _PIPELINE]]) for at in range(32)
+        ]
+        with load.connections(server.port, CLIENTS) as sockets:
+            meters = [one.cpu_meter() for one in servers]
+            load.drive(sockets, packets, lines, max(count, len(packets)))
+            used += sum(meter() for meter in meters) / max(count, len(packets))
+    return used / len(nodes) / _PIPELINE
+
+
+def _server_cpu(count: int, rounds: int, requests: int) -> list[Row]:
+    options, rows = ("--resp=127.0.0.1:0", "--resp-cluster=true", "--memory=128MB"), []
+    with _cluster(count, *options) as several, _cluster(1, *options) as one:
+        for command in ("SET", "GET"):
+            pairs = [
+                (_cpu_us(several, command, requests), _cpu_us(one, command, requests)) for _ in range(rounds)
+            ]
+            rows.append(_row(f"server CPU per {command}, {count} sets", "time +10% at most", "1 set", pairs))
+    return rows
+
+
+def _local_get(rounds: int) -> Row:
+    """Each round has new servers, whose speeds differ."""
+    import shmcache
+
+    from . import temporary
+    from .failover import in_turns
+
+    pairs = []
+    for _ in range(rounds):
+        with (
+            _cluster(2, "--workers=1") as (node, _),
+            temporary.instance(workers=1) as plain,
+            shmcache.connect(f"shm://{node.name}") as ours,
+            shmcache.connect(f"shm://{plain}") as theirs,
+        ):
+            keys = _own_keys(node)
+            for client in (ours, theirs):
+                client.mset(dict.fromkeys(keys, _VALUE))
+            pairs.append(in_turns([(client.get, keys) for client in (ours, theirs)]))
+    return _row("local GET of an own slot", "time +2% at most", "no cluster", pairs)
