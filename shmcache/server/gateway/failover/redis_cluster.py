@@ -105,9 +105,8 @@ def _shard(standing: Standing, name: str, close: Collection[str] | None) -> Shar
         if node.set == name and address_of(node) and not (master and node.name == master.name)
     ]
     ranges = [(first, last) for first, last, owner in _owners(memory).runs if owner == name]
-    return Shard(
-        state.epoch, ranges, master and Member(master, redis_id(standing, master), is_down), replicas
-    )
+    leader = Member(master, redis_id(standing, master), is_down) if master else None
+    return Shard(state.epoch, ranges, leader, replicas)
 
 
 def shard_id(standing: Standing) -> str:
