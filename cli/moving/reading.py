@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from shmcache import Client, _engine
-from shmcache.errors import ConfigError, DamagedFile, Unavailable
+from shmcache.errors import ConfigError, DamagedFile, ShmcacheError, Unavailable
 from shmcache.limits import EXPORT_TIMEOUT_S, SNAPSHOT_SLICE_BYTES
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.recovery import Restore, find_restore, load
@@ -18,6 +18,7 @@ from shmcache.protocol import kernel
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.directory import Directory, even_slots
 
+from ..sets import note_one_node
 from .records import COLLECTIONS, Record, pages
 
 _BUSY_PAUSE_S = 0.001
@@ -87,6 +88,9 @@ class FolderSource:
         snapshot = restore.snapshot
         if snapshot is not None:
             self._shards, self.keys = len(snapshot.shards), snapshot.keys
+            # The files do not record a set, but the instance that wrote them may be on this host.
+            with contextlib.suppress(ShmcacheError, OSError):
+                note_one_node(snapshot.instance)
         else:
             with open_segment(segment_path(folder, restore.segments[0]), cipher) as (meta, _):
                 self._shards, self.keys = len(meta.starts), 0

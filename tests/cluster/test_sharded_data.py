@@ -172,8 +172,8 @@ def test_an_unreachable_set_is_named(cluster, nodes, client, run, tmp_path):
         def names_the_set(words=words):
             # On a busy host the short timeout can also hit s0.
             done = run(*words.split(), "--name", nodes[0].name, "--timeout", "0.2")
-            assert done.returncode == 2, done
-            return b"set s1" in done.stderr or b"set 's1'" in done.stderr
+            assert done.returncode != 0, done
+            return done.returncode == 2 and b"set s1" in done.stderr.replace(b"'", b"")
 
         wait_until(names_the_set, 20, words)
     assert [path.name for path in tmp_path.iterdir()] == ["before"]
