@@ -159,3 +159,11 @@ def test_a_running_pair_joins_without_a_full_sync(etcd):
             node.start(cluster=one.name, replica_set="s0", etcd=etcd.option, node_name=name)
         wait_until(lambda: memory_of(one).state.has_standby, SETTLE_S, "a standby")
         assert (status(one)["role"], has_keys(two), full_syncs(two)) == ("primary", True, syncs)
+
+
+def test_without_a_standby_nothing_waits_for_one(etcd):
+    """Each write must not wait for an idle worker's next tick, a second later."""
+    with replica_set(etcd, (1,)) as nodes, shmcache.connect(nodes.primary().url, ack="standby") as client:
+        until = time.monotonic() + 60
+        for number in range(1, 201):
+            assert client.incr("counter", timeout=30) == number and time.monotonic() < until

@@ -100,15 +100,17 @@ class Service:
         doors.hear_signals()
         due = 0
         while not stop.set:
-            is_quiet = not (self._holds or self._waiters.parked) and replicating.is_quiet
+            was_holding = self._holds
+            is_quiet = not (was_holding or self._waiters.parked) and replicating.is_quiet
             is_quiet = doors.stay_until(replicating.disk.awaited_path if is_quiet else None)
-            message = self._next(TICK_MS_QUIET if is_quiet else TICK_MS_BUSY if self._holds else TICK_MS_MAX)
+            message = self._next(TICK_MS_QUIET if is_quiet else TICK_MS_BUSY if was_holding else TICK_MS_MAX)
             if message is not None:
                 answer(message)
                 self._owner.received(1, 0)
             if self._waiters.parked:
                 self._waiters.wake(answer)
-            if replicating.is_rung:
+            # Without a standby, `ack="standby"` waits for nothing, so no acknowledgement would ring.
+            if replicating.is_rung or (not was_holding and self._holds):
                 self._review()
             if now() < due:
                 continue

@@ -282,7 +282,7 @@ impl PyLines {
         };
         let rule = Rule { mode, epoch, durable };
         let (mut served, mut others) = (0, Vec::new());
-        let mut until = None;
+        let (mut until, was_holding) = (None, self.lines.held() > 0);
         loop {
             let mut owner = owner.borrow_mut();
             let (owner, latencies) = owner.parts()?;
@@ -306,7 +306,9 @@ impl PyLines {
             if let Some(due_in) = due_in.filter(|_| mode != Mode::Held) {
                 *until = (*until).min(began + due_in);
             }
-            let is_needed = !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
+            // The caller releases held replies, and the first may have nothing to wait for.
+            let begins_to_hold = !was_holding && self.lines.held() > 0;
+            let is_needed = begins_to_hold || !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
             let mut is_over = is_needed || !(turn.is_idle || self.stays_until.is_some());
             let mut wait = Duration::ZERO;
             if turn.is_idle && !is_over {
