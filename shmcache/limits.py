@@ -759,6 +759,8 @@ LOAD_TIMEOUT_S: Final = 30
 LOAD_TIMEOUT_S_MAX: Final = 365 * 86_400
 FUNCTION_TAG_S: Final = 30 * 86_400
 """The tag that all results of a memoized function share outlasts a load of this length without renewal."""
+FUNCTION_TAG_SUFFIXES_MAX: Final = 1_000
+"""So many names are tried to put that tag into a result's replica set. If none fits, hits read it at another set."""
 LOAD_ERROR_BYTES_MAX: Final = 1_000
 """Waiters get so much of the text of a load's exception."""
 LOAD_ERROR_DETAIL_BYTES_MAX: Final = 16_000

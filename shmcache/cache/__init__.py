@@ -9,5 +9,6 @@ state, background        what all threads of a cache share; its own threads
 values, packing, pickles how values are stored; graphs and tables have shared references and Arrow
 keys, listing            tuple and UUID keys; iteration and remaining TTL
 failures, exits          a load's exception for its waiters; refreshes at the end of a program
+sets, set_renewals       the replica set of a key, and its client; a renewal thread for each set
 outage, dropped, repair  which shards are down; keys whose write was dropped; the deletion of their old values
 """

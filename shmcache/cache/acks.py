@@ -10,6 +10,7 @@ from ..errors import ConfigError, DataError
 from ..protocol.needs import Ack
 from .arguments import Seconds, milliseconds
 from .background import Command
+from .sets import set_clients
 
 _Client = TypeVar("_Client", bound=ClientCore)
 _DELETIONS: Final = frozenset({"DEL", "DELEX", "GETDEL", "FLUSHDB", "UNLEASE"})
@@ -30,11 +31,13 @@ def request_options(ack: Ack | None, max_staleness: Seconds | None, timeout: flo
 
 def in_cluster(client: ClientCore) -> bool:
     """False also if the client has not reached its server yet."""
-    return client._route.set_epoch is not None
+    return client._route.set_epoch is not None or client._sets is not None
 
 
 def node_of(client: ClientCore) -> object:
-    """It changes with the primary, and with the node that answers the client's reads."""
+    """It changes with the primary of any set, and with a node that answers the client's reads."""
+    if client._sets is not None:
+        return [node_of(one.client) for one in set_clients(client)]
     route = client._route
     current = route.nodes.current if isinstance(route, RouterRoute) and route.nodes else None
     return route.set_epoch, current and current[0]

@@ -9,6 +9,7 @@ from ..limits import LEASE_RENEW_MS, LOCK_CONFIRMATIONS_MAX, LOCK_WAIT_MS, PERMI
 from .background import Command, Renewal
 from .drivers import Driver
 from .leases import LOAD
+from .sets import writes_by_line
 from .state import State
 
 
@@ -53,7 +54,7 @@ class PermitRenewal(Renewal):
         return "LEASE", self._name, self._holder, hold_ms, "PERMITS", self._most, "RECLAIM"
 
     def due_commands(self) -> Sequence[Command]:
-        return [self._reclaim(is_direct=self._state.client.writes_by_line)]
+        return [self._reclaim(is_direct=writes_by_line(self._state.client, [self._name]))]
 
     def note(self, results: Sequence[Any]) -> bool:
         if isinstance(results[0], ShmcacheError):

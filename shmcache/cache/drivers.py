@@ -16,16 +16,18 @@ from ..client import aio
 from ..client.core import ClientCore
 from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
-from ..protocol.commands import slot_of_key
+from ..protocol.commands import SlotMap, slot_of_key
 from ..protocol.plain_sockets import is_monkey_patched
+from ..protocol.slot_owners import SlotOwners
 from . import exits
 from .acks import client_for, in_cluster, is_critical, node_of
 from .arguments import tag_key
 from .background import Command, start_thread
 from .flights import Flight
 from .near import note_sent
-from .outage import UNREACHED, Down, answering, is_outage, key_of, probe, slots_of
+from .outage import UNREACHED, Down, answering, is_outage, probe, slots_of
 from .repair import repair_key, repair_overflow
+from .sets import SetClient, SetName, key_of, owners_of, pinned, set_clients, set_of
 from .state import State, pipeline_of
 
 _Result = TypeVar("_Result")
@@ -92,6 +94,11 @@ class Driver(ABC):
     def node(self) -> object:
         return node_of(self.client)
 
+    @property
+    def owners(self) -> SlotOwners | None:
+        """None unless this driver has reached a cluster with several replica sets."""
+        return owners_of(self.client)
+
     def begin_wait(self, wait_ms: int) -> int:
         """How much of this time the next command may wait at the server."""
         return wait_ms
@@ -149,18 +156,31 @@ class Driver(ABC):
         return await self._ask(send, commands, repeats_until=until), attempts > 1
 
     async def catch_up(self) -> None:
-        """At a cluster's replica, wait until it has all writes that the primary has executed."""
-        slots, timeout, began = slots_of(self.client), self.state.timeout, time.monotonic()
-        if slots is not None and slots.forwarded and in_cluster(self.client):
-            # Near its timeout a forwarded write waits only for its own shard's log, and then for none.
-            _checked(await self._ask(lambda client: probe(client, slots, range(slots.shards), timeout)))
-            if time.monotonic() - began >= timeout:
-                raise CacheTimeout(f"this replica did not catch up with its primary within {timeout:g} s")
+        """Wait until each cluster replica that answers this client's reads has all writes of its primary."""
+        for target in set_clients(self.client):
+            if (slots := slots_of(target.client)) is not None and slots.forwarded and in_cluster(target.client):
+                await self._catch_up(target, slots)
 
-    async def open(self, *, needed: bool = False) -> None:
+    async def _catch_up(self, target: SetClient, slots: SlotMap) -> None:
+        timeout, began = self.state.timeout, time.monotonic()
+        # Near its timeout a forwarded write waits only for its own shard's log, and then for none.
+        _checked(await self._ask(lambda _: probe(target, slots, range(slots.shards), timeout)))
+        if time.monotonic() - began >= timeout:
+            raise CacheTimeout(f"this replica did not catch up with its primary within {timeout:g} s")
+
+    async def open(self, key: bytes, *, needed: bool = False) -> None:
+        """Connect to the key's set."""
+        is_sharded = self.owners is not None
         if not needed:
-            self.state.outage.check()
+            self.state.outage.check(key if is_sharded else None)
+        await self._ask(lambda client: client.open(), [("GET", key)] if is_sharded else ())
+
+    async def open_all(self) -> None:
+        """Connect to every set, also during an outage."""
         await self._ask(lambda client: client.open())
+        if self.owners is not None:
+            for target in set_clients(self.client):
+                await self.result(target.client.open())  # type: ignore[attr-defined]
 
     async def _each(self, commands: Sequence[Command], needed: bool) -> list[Any]:
         answers = await self._answered_here(commands, needed)
@@ -213,11 +233,11 @@ class Driver(ABC):
     async def _ask(self, send: Callable[[Any], Any], commands: Sequence[Command] = (), *, repeats_until: float = 0) -> Any:
         state, client, began = self.state, self.client, time.monotonic()
         try:
-            if client._route.known is None and any(map(is_critical, commands)):
+            if client._route.known is None and client._sets is None and any(map(is_critical, commands)):
                 # Their `ack` depends on whether the server is in a cluster.
                 await self.result(client.open())  # type: ignore[attr-defined]
-            client = client_for(client, commands)
-            result = await (self._repeat(send, client, repeats_until) if repeats_until else self.result(send(client)))
+            sender = client_for(pinned(client, commands), commands)
+            result = await (self._repeat(send, sender, repeats_until) if repeats_until else self.result(send(sender)))
         except UNREACHED as error:
             await self.note_unreached(error, began, commands)
             raise
@@ -241,23 +261,34 @@ class Driver(ABC):
 
     async def note_unreached(self, error: Exception, began: float, commands: Sequence[Command]) -> None:
         """These commands have failed. If they have waited long, further calls to the silent shards do not wait."""
-        state, slots = self.state, slots_of(self.client)
+        state, owners = self.state, self.owners
         if state.raises_when_down or not is_outage(error) or time.monotonic() - began <= state.timeout / 2:
             return
-        keys = list(map(key_of, commands))
-        if state.outage.down is not None and all(map(state.outage.error_for, keys)):
-            return
-        if slots is None or slots.shards == 1:
-            return state.outage.begin(Down(str(error)))
+        by_set: dict[SetName, list[bytes | None]] = {None: []} if owners is None else {}
+        for key in map(key_of, commands):
+            by_set.setdefault(set_of(owners, key), []).append(key)
+        for name, keys in by_set.items():
+            is_known = state.outage.down is not None and all(map(state.outage.error_for, keys))
+            # The failure of a command for all sets does not tell which of them is down.
+            if is_known or (owners is not None and name is None):
+                continue
+            target = SetClient.of(self.client, name)
+            if down := await self._find_down(target, keys, str(error), is_only_set=len(by_set) == 1):
+                state.outage.begin(target, down)
+
+    async def _find_down(self, target: SetClient, keys: Sequence[bytes | None], reason: str, *, is_only_set: bool) -> Down | None:
+        """The silent shards of one set, after a call with these keys has failed."""
+        if (slots := slots_of(target.client)) is None or (slots.shards == 1 and is_only_set):
+            return Down(reason)
         # If several shards have failed, one of them may have used up the time of the others.
         failed = {None if key is None else slots.shard_of[slot_of_key(key)] for key in keys}
-        asked = [shard for shard in range(slots.shards) if failed != {shard}]
+        asked = [shard for shard in range(slots.shards) if failed != {shard} or not is_only_set]
         try:
-            results = await self.result(probe(self.client, slots, asked, min(state.timeout, OUTAGE_PROBE_TIMEOUT_S)))
+            results = await self.result(probe(target, slots, asked, min(self.state.timeout, OUTAGE_PROBE_TIMEOUT_S)))
         except ShmcacheError:
-            return state.outage.begin(Down(str(error)))
-        if silent := set(range(slots.shards)) - answering(asked, results):
-            state.outage.begin(Down(str(error), slots, silent))
+            return Down(reason)
+        silent = set(range(slots.shards)) - answering(asked, results)
+        return Down(reason, slots, silent) if silent else None
 
     def drop(self, names: Sequence[bytes]) -> None:
         """A write of these keys has not reached the server, so their old values must not be read."""

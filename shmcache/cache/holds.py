@@ -26,6 +26,7 @@ from .cluster_holds import LockRenewal, PermitRenewal, confirm_lock
 from .drivers import Driver, run
 from .leases import LOAD, new_holder
 from .near import catch_up
+from .sets import writes_by_line
 
 _QUEUE_FULL_PAUSE_S: Final = 0.05
 
@@ -229,9 +230,9 @@ class Semaphore(_Guard):
         self._ttl_ms = None if ttl is None else milliseconds(ttl, "ttl", LOCK_TTL_S_MIN, PERMIT_TTL_S_MAX)
 
     async def _try(self, driver: Driver, holder: bytes, wait_ms: int) -> tuple[int, Renewal] | None:
-        if not driver.client.writes_by_line:
-            await driver.open(needed=True)
-        is_direct = driver.client.writes_by_line
+        if not (is_direct := writes_by_line(driver.client, [self.name])):
+            await driver.open(self.name, needed=True)
+            is_direct = writes_by_line(driver.client, [self.name])
         remote_ms = PERMIT_CLUSTER_MS if in_cluster(driver.client) else LEASE_REMOTE_MS
         hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (remote_ms, LEASE_RENEW_MS)
         if self._ttl_ms is not None:

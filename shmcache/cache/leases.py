@@ -11,6 +11,7 @@ from ..limits import LEASE_MS_MAX, LEASE_OPTIONS_RETRY_S, LEASE_REMOTE_MS, LEASE
 from .background import Command, Renewal
 from .drivers import Driver
 from .outage import UNREACHED
+from .sets import writes_by_line
 
 HIT, LOAD, BUSY, FAILED = "HIT", "LOAD", "BUSY", "FAILED"
 """The server's answers."""
@@ -42,7 +43,7 @@ class Leases:
     async def ask(self, seen: Mapping[bytes, int], wait_ms: int = 0) -> list[list[Any]]:
         """The answer for each key, of which the caller has seen this stamp. Only one key may be waited for."""
         # A worker notices the end of a process at its line. All other holders have to renew.
-        is_direct = self._driver.client.writes_by_line
+        is_direct = writes_by_line(self._driver.client, seen)
         scale = 1 + len(seen) // _KEYS_PER_RENEWAL
         hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
         # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.

@@ -22,6 +22,7 @@ from .key_patterns import refuse_address
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
 from .outage import UNREACHED
 from .pickles import Unreadable
+from .sets import set_of, tag_in
 from .store import Entry, Store, now_ms
 from .values import Generations
 
@@ -249,7 +250,7 @@ class _Call:
                     if not text.startswith(_IS_NONE):
                         self._failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
                         raise self._failure.exception()
-                    if text == _none_with(await self._generations()):
+                    if text == _none_with(await self._generations(name)):
                         return Outcome(None, asked_at)
                 else:
                     # Also BUSY long before the end of the wait: the server's queue is full.
@@ -291,10 +292,14 @@ class _Call:
             under_way.clear()
             _loading.set(outer)
 
-    async def _generations(self) -> Generations | None:
+    async def _generations(self, name: bytes) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""
+        tags, lasting = self._rules.tags, self._rules.function_tag
+        if lasting is not None and (owners := self._driver.owners) is not None:
+            shared, lasting = lasting, tag_in(owners, set_of(owners, name), lasting)
+            tags = tuple(lasting if tag == shared else tag for tag in tags)
         try:
-            return await self._store.generations(self._rules.tags, self._rules.longest_ms, self._rules.function_tag)
+            return await self._store.generations(tags, self._rules.longest_ms, lasting)
         except DataError:
             raise
         except ShmcacheError as error:
@@ -337,7 +342,7 @@ class _Call:
         """`rest_ms`: how long nobody tries again after a failure. `replaces`: others are reading an old value."""
         began, names = time.monotonic(), list(leases.tokens)
         try:
-            tags = await self._generations()
+            tags = await self._generations(names[0])
             self._keep_tags(leases)
             values = await self._load(names)
             stored = {name: await self._stored_as(name, values[name], tags) for name in names}
@@ -373,7 +378,7 @@ class _Call:
 
     async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
         """Without a lease."""
-        began, tags = time.monotonic(), await self._generations() if stores else None
+        began, tags = time.monotonic(), await self._generations(names[0]) if stores else None
         values = await self._load(names)
         stored = {name: await self._stored_as(name, value, tags) for name, value in values.items()}
         try:

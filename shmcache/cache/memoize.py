@@ -191,7 +191,9 @@ class Memo:
 
     def cache_clear(self) -> Any:
         self.hits = self.misses = 0
-        return self._finish(Store(self._driver).delete_tags([self._own_tag]))
+        return self._finish(
+            Store(self._driver).delete_function_tag(tag_key(self._own_tag, self.state.prefix))
+        )
 
     def cache_info(self) -> CacheInfo:
         return CacheInfo(self.hits, self.misses)

@@ -2,6 +2,7 @@
 
 A thread asks the hub again and again which copies have ended. An answer covers all writes before its question was
 sent, so the table is trusted until NEAR_STALE_S_MAX after that moment, however late the answer or the thread is.
+Each replica set has its own thread and hub, and the oldest of their answers counts.
 """
 
 import math
@@ -14,7 +15,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import count
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import UUID
 
 from .._engine import VALUE_MSGPACK, NearTable
@@ -32,9 +33,11 @@ from ..limits import (
     NEAR_VALUE_BYTES_MAX,
     NEAR_WAIT_MS_MAX,
 )
+from ..protocol.slot_owners import SlotOwners
 from . import packing
 from .background import Command, start_thread
 from .near_copies import Copies, Copy, now
+from .sets import SetClient, SetName, set_of
 from .values import Codec, envelope_of
 
 _IMMUTABLE: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, UUID, date, timedelta})
@@ -81,8 +84,9 @@ class NearCache:
         self.table = NearTable(unsure)
         self._new_copies = partial(Copies, self.table, prefix, entries_max)
         self._connect, self._warn = connect, warn
-        self._distrusted_at = self._retry_at = 0.0
-        self._retry_s = NEAR_RETRY_S
+        self._distrusted_at = 0.0
+        self._retry_at: dict[SetName, float] = {}
+        self._retry_s: dict[SetName, float] = {}
         self.begin_process()
 
     def begin_process(self) -> None:
@@ -91,7 +95,7 @@ class NearCache:
         self.close()
 
     def close(self) -> None:
-        """Drop all copies. The thread ends when it finds its `Copies` replaced."""
+        """Drop all copies. A thread ends when it finds its `Copies` replaced."""
         with self._lock:
             self._copies = self._new_copies()
             _running.discard(self)
@@ -100,7 +104,7 @@ class NearCache:
         copies = self._copies
         return {"near_hits": self.table.hits, "near_entries": len(copies.by_name), "near_bytes": copies.size}
 
-    def note_read(self, name: bytes, found: tuple[bytes, int] | None, value: Any, codec: Codec) -> None:
+    def note_read(self, name: bytes, found: tuple[bytes, int] | None, value: Any, codec: Codec, owners: SlotOwners | None) -> None:
         """The server has sent these data and stamp, which decode to `value`. None: the key has no fresh value."""
         with self._lock:
             copies, moment = self._copies, now()
@@ -110,21 +114,26 @@ class NearCache:
                 copies.drop(name)
             if not found or len(found[0]) > NEAR_VALUE_BYTES_MAX or len(name) > NEAR_KEY_BYTES_MAX:
                 return
-            if moment < self._retry_at or not (held or copies.is_second_read(name)):
+            set_name = set_of(owners, name)
+            if moment < self._retry_at.get(set_name, 0) or not (held or copies.is_second_read(name)):
                 return
-            if self not in _running:
-                if not start_thread(partial(self._work, copies), "near cache"):
-                    return
-                _running.add(self)
             data, stamp = found
             envelope, at = envelope_of(data)
+            tags = tuple(tag for tag, _ in envelope.tags)
+            if any(set_of(owners, tag) != set_name for tag in tags):
+                # A hub sees only the writes of its own set.
+                return
+            if set_name not in copies.followed:
+                if not start_thread(partial(self._work, copies, set_name), "near cache"):
+                    return
+                copies.followed.add(set_name)
+                _running.add(self)
             if is_factory := type(value) not in _IMMUTABLE:
                 is_packed = envelope.kind == VALUE_MSGPACK
                 value = partial(packing.unpack, data[at:]) if is_packed else partial(codec.decode, name, data)
             fresh_s = envelope.fresh_until_ms / 1000 - time.time() if envelope.fresh_until_ms else math.inf
-            tags = tuple(tag for tag, _ in envelope.tags)
             size = len(name) + len(data)
-            copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, envelope.fingerprint))
+            copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, envelope.fingerprint, set_name))
 
     def note_writes(self, commands: Sequence[Command]) -> None:
         """An older value that is noted after this does no harm: the hub refuses its stamp."""
@@ -141,29 +150,37 @@ class NearCache:
         """Serve no copy until the hub has answered a question that is sent after now."""
         with self._lock:
             self._distrusted_at = now()
-            self.table.trust(0)
+            self._copies.distrust()
 
     # --- the thread ---------------------------------------------------------------------------------
-    def _work(self, copies: Copies) -> None:
+    def _work(self, copies: Copies, set_name: SetName) -> None:
         try:
             with self._connect() as client:
-                self._follow(client, copies)
+                target = SetClient.of(client if set_name is None else client.open(), set_name)
+                self._follow(cast(Client, target.client), copies, set_name)
         except (ShmcacheError, OSError) as error:
             if self._copies is copies:
-                self._retry_at = now() + self._retry_s
-                self._retry_s = min(2 * self._retry_s, NEAR_RETRY_S_MAX)
+                retry_s = self._retry_s.get(set_name, NEAR_RETRY_S)
+                self._retry_at[set_name], self._retry_s[set_name] = now() + retry_s, min(2 * retry_s, NEAR_RETRY_S_MAX)
                 self._warn("the hub does not serve the near cache; reads go to the server", error, math.inf)
         finally:
             with self._lock:
-                if self._copies is copies:
+                if self._copies is copies and copies.followed == {set_name}:
                     self.close()
+                elif self._copies is copies:
+                    copies.end_session(set_name)
 
-    def _follow(self, client: Client, copies: Copies) -> None:
+    def _follow(self, client: Client, copies: Copies, set_name: SetName) -> None:
         """One session: until the hub ends it, the cache is closed, or nobody reads."""
         session, wait_ms, hits, used_at = _ask(client), 0, self.table.hits, now()
         for seq in count(1):
             with self._lock:
-                asked_at, (added, dropped) = now(), copies.take_news()
+                if self._copies is not copies:
+                    return
+                if seq == 1:
+                    # The answers of other hubs must not vouch for this one's first copies.
+                    copies.trust(set_name, 0)
+                asked_at, (added, dropped) = now(), copies.take_news(set_name)
             if added or hits != self.table.hits:
                 hits, used_at = self.table.hits, asked_at
             elif asked_at > used_at + NEAR_IDLE_S:
@@ -181,10 +198,10 @@ class NearCache:
                             copies.drop(name, tells_hub=False)
                     case _:
                         raise ProtocolError("malformed near cache reply from the hub")
-                self._retry_s = NEAR_RETRY_S
+                self._retry_s.pop(set_name, None)
                 if asked_at <= self._distrusted_at:
                     wait_ms = 0
                     continue
-                self.table.trust(asked_at + NEAR_STALE_S_MAX)
+                copies.trust(set_name, asked_at + NEAR_STALE_S_MAX)
             # New copies wait for the next call, and are likely soon after a change.
             wait_ms = _WAIT_MS_MIN if added or dropped or gone else min(2 * wait_ms + _WAIT_MS_MIN, NEAR_WAIT_MS_MAX)

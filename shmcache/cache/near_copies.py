@@ -1,12 +1,13 @@
 """The values that a near cache holds, bounded in number and bytes, and what the hub has yet to hear of them."""
 
 import time
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from dataclasses import dataclass
 from typing import Any
 
 from .._engine import NearTable
 from ..limits import NEAR_BYTES_MAX, NEAR_CALL_KEYS_MAX, NEAR_SECOND_READ_S
+from .sets import SetName
 
 
 def now() -> float:
@@ -24,6 +25,7 @@ class Copy:
     size: int
     until: float
     fingerprint: bytes | None
+    set_name: SetName
 
 
 class Copies:
@@ -35,8 +37,12 @@ class Copies:
         self.size = 0
         self._by_tag: dict[bytes, set[bytes]] = {}
         self._read_at: OrderedDict[int, float] = OrderedDict()
-        self._unsent: set[bytes] = set()
-        self._dropped: set[bytes] = set()
+        self._unsent: defaultdict[SetName, set[bytes]] = defaultdict(set)
+        self._dropped: defaultdict[SetName, set[bytes]] = defaultdict(set)
+        self.followed: set[SetName] = set()
+        """The replica sets that have a thread."""
+        self._trusted_until: dict[SetName, float] = {}
+        """Of the sets that have a session. The table is trusted until the earliest of these times."""
         table.clear()
 
     def is_second_read(self, name: bytes) -> bool:
@@ -63,15 +69,15 @@ class Copies:
         self.size += copy.size
         for tag in copy.tags:
             self._by_tag.setdefault(tag, set()).add(copy.name)
-        self._unsent.add(copy.name)
+        self._unsent[copy.set_name].add(copy.name)
 
     def drop(self, name: bytes, *, tells_hub: bool = True) -> None:
         if (copy := self.by_name.get(name)) is None:
             return
         self._table.remove(name[self._key_at :])
-        if tells_hub and name not in self._unsent:
-            self._dropped.add(name)
-        self._unsent.discard(name)
+        if tells_hub and name not in self._unsent[copy.set_name]:
+            self._dropped[copy.set_name].add(name)
+        self._unsent[copy.set_name].discard(name)
         del self.by_name[name]
         self.size -= copy.size
         for tag in copy.tags:
@@ -84,12 +90,30 @@ class Copies:
         for name in self._by_tag.pop(tag, ()):
             self.drop(name)
 
-    def take_news(self) -> tuple[list[Copy], list[bytes]]:
-        """The new and the dropped copies for one call."""
-        added = [self._unsent.pop() for _ in range(min(len(self._unsent), NEAR_CALL_KEYS_MAX))]
+    def trust(self, set_name: SetName, until: float) -> None:
+        self._trusted_until[set_name] = until
+        self._table.trust(min(self._trusted_until.values()))
+
+    def distrust(self) -> None:
+        self._trusted_until = dict.fromkeys(self._trusted_until, 0)
+        self._table.trust(0)
+
+    def end_session(self, set_name: SetName) -> None:
+        """Drop the copies of one set. Those of the others no longer wait for its hub."""
+        for name in [copy.name for copy in self.by_name.values() if copy.set_name == set_name]:
+            self.drop(name)
+        self._dropped[set_name].clear()
+        self._trusted_until.pop(set_name, None)
+        self.followed.discard(set_name)
+        self._table.trust(min(self._trusted_until.values(), default=0))
+
+    def take_news(self, set_name: SetName) -> tuple[list[Copy], list[bytes]]:
+        """The new and the dropped copies for one call to the set's hub."""
+        unsent, untold = self._unsent[set_name], self._dropped[set_name]
+        added = [unsent.pop() for _ in range(min(len(unsent), NEAR_CALL_KEYS_MAX))]
         # A drop in a later call would end the hub's watch over the new copy.
-        self._dropped.difference_update(added)
-        dropped = [self._dropped.pop() for _ in range(min(len(self._dropped), NEAR_CALL_KEYS_MAX))]
+        untold.difference_update(added)
+        dropped = [untold.pop() for _ in range(min(len(untold), NEAR_CALL_KEYS_MAX))]
         return [self.by_name[name] for name in added], dropped
 
     def confirm(self, copy: Copy, asked_at: float, life_ms: int) -> None:

@@ -1,17 +1,20 @@
-"""What a cache does while its server, or some of its shards, cannot be reached (`when_down`)."""
+"""What a cache does while its server, a replica set or some shards cannot be reached (`when_down`)."""
 
 import threading
 import time
 from collections.abc import Iterable, Sequence, Set
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from ..client.blocking import Client
 from ..client.core import ClientCore
 from ..errors import CacheTimeout, InstanceNotFound, NotAuthorized, StartFailed, TooStale, Unavailable
 from ..limits import OUTAGE_PROBE_S, OUTAGE_PROBE_TIMEOUT_S, OUTAGE_QUIET_S
-from ..protocol.commands import SINGLE_KEY, SlotMap, slot_of_key
+from ..protocol.commands import SlotMap, slot_of_key
+from ..protocol.slot_owners import SlotOwners
 from .acks import without_ack
-from .background import Command, start_thread
+from .background import start_thread
+from .sets import SetClient, SetName, set_of
 
 UNREACHED: Final = (Unavailable, CacheTimeout, InstanceNotFound, TooStale)
 
@@ -21,24 +24,30 @@ def is_outage(error: object) -> bool:
     return isinstance(error, UNREACHED) and not isinstance(error, NotAuthorized | StartFailed)
 
 
-def key_of(command: Command) -> bytes | None:
-    return command[1] if command[0] in SINGLE_KEY else None
-
-
 def slots_of(client: ClientCore) -> SlotMap | None:
     """The shards that take this client's writes; None if it has not reached the server yet."""
     return None if client._route.known is None else client._route.write_slots
 
 
-def probe(client: Any, slots: SlotMap, shards: Iterable[int], timeout: float) -> Any:
+def _probe_key(target: SetClient, slots: SlotMap, shard: int) -> bytes:
+    """A key of the shard and the set. If there is none, the key of a shard that stands in for it."""
+    shard_of, owners = slots.shard_of, target.owners
+    shard, number = shard_of[slots.slot_of[shard]], 0
+    if owners is not None:
+        spans = [(shard_of[first], shard_of[last]) for first, last, name in owners.runs if name == target.name]
+        if not any(first <= shard <= last for first, last in spans):
+            shard = spans[0][0]
+    while shard_of[slot_of_key(key := b"probe:%d" % number)] != shard or set_of(owners, key) != target.name:
+        number += 1
+    return key
+
+
+def probe(target: SetClient, slots: SlotMap, shards: Iterable[int], timeout: float) -> Any:
     """Send each shard a write that changes nothing. Returns what `execute` of a pipeline returns."""
-    pipeline, number = without_ack(client).pipeline(), 0
+    client: Any = without_ack(target.client)
+    pipeline = client.pipeline()
     for shard in shards:
-        # A shard without slots has no key; the shard that stands in for it answers.
-        owner = slots.shard_of[slots.slot_of[shard]]
-        while slots.shard_of[slot_of_key(key := b"probe:%d" % number)] != owner:
-            number += 1
-        pipeline.execute_command("LEAVE", key, 0, "HOLDER", "probe")
+        pipeline.execute_command("LEAVE", _probe_key(target, slots, shard), 0, "HOLDER", "probe")
     return pipeline.execute(raise_on_error=False, timeout=timeout)
 
 
@@ -50,7 +59,7 @@ def answering(shards: Sequence[int], results: Sequence[object]) -> set[int]:
 class Down(NamedTuple):
     reason: str
     slots: SlotMap | None = None
-    """None: the whole server is down."""
+    """None: the whole server or replica set is down."""
     shards: Set[int] = frozenset()
 
     def covers(self, key: bytes | None) -> bool:
@@ -65,63 +74,92 @@ class Down(NamedTuple):
 
 
 class Outage:
-    """After a call has timed out, calls to that shard fail at once. A thread polls until it answers."""
+    """After a call has timed out, calls to that shard fail at once. A thread per set polls until it answers."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self.down: Down | None = None
+        self.down: dict[SetName, Down] | None = None
+        """Replaced whole. None while nothing is down."""
+        self._owners: SlotOwners | None = None
         self._lock = threading.RLock()
-        self._is_watched = False
-        self._asked_at = 0.0
+        self._watched: set[SetName] = set()
+        self._asked_at: dict[SetName, float] = {}
+
+    def _down_at(self, key: bytes | None) -> tuple[SetName, Down | None]:
+        downs = self.down or {}
+        name = None if None in downs else set_of(self._owners, key)
+        return name, downs.get(name)
 
     def error_for(self, key: bytes | None) -> Unavailable | None:
-        """The error for a command whose shard is down. Without a key, all shards have to be down."""
-        if (down := self.down) is None:
+        """The error for a command whose shard is down. Without a key, all shards of the only set have to be down."""
+        if self.down is None:
             return None
-        if not down.covers(key):
+        name, down = self._down_at(key)
+        if down is None or not down.covers(key):
             return None
-        self._asked_at = time.monotonic()
+        self._asked_at[name] = time.monotonic()
         return Unavailable(down.reason)
+
+    def is_partial(self, key: bytes | None) -> bool:
+        """Whether some, but not all, shards of the key's set are down."""
+        down = self._down_at(key)[1]
+        return down is not None and not down.covers(None)
 
     def check(self, key: bytes | None = None) -> None:
         """Raises the result of `error_for`."""
         if (error := self.error_for(key)) is not None:
             raise error
 
-    def begin(self, down: Down) -> None:
+    def begin(self, target: SetClient, down: Down) -> None:
+        name = target.name
         with self._lock:
-            if self.down is not None and down.slots is not None:
-                down = down._replace(shards=down.shards | self.down.among(down.slots))
-            self.down, self._asked_at = down, time.monotonic()
-            if not self._is_watched:
-                self._is_watched = start_thread(self._watch, "outage")
-            if not self._is_watched:
-                self.end()
+            if (known := (self.down or {}).get(name)) is not None and down.slots is not None:
+                down = down._replace(shards=down.shards | known.among(down.slots))
+            self._owners, self._asked_at[name] = target.owners or self._owners, time.monotonic()
+            self._put(name, down)
+            if name in self._watched or start_thread(partial(self._watch, name), "outage"):
+                self._watched.add(name)
+            else:
+                self._put(name, None)
 
     def end(self) -> None:
-        self.down = None
+        with self._lock:
+            self.down = None
 
-    def _watch(self) -> None:
+    def _put(self, name: SetName, down: Down | None) -> None:
+        with self._lock:
+            downs = {**(self.down or {}), name: down}
+            self.down = {one: found for one, found in downs.items() if found is not None} or None
+
+    def _watch(self, name: SetName) -> None:
         timeout = OUTAGE_PROBE_TIMEOUT_S / 2
         while True:
             with self._lock:
-                if (down := self.down) is None or time.monotonic() > self._asked_at + OUTAGE_QUIET_S:
-                    self.down, self._is_watched = None, False
+                down = (self.down or {}).get(name)
+                if down is None or time.monotonic() > self._asked_at[name] + OUTAGE_QUIET_S:
+                    self._put(name, None)
+                    self._watched.discard(name)
                     return
             try:
-                self._poll(down, timeout := min(2 * timeout, self._client.timeout))
+                self._poll(name, down, timeout := min(2 * timeout, self._client.timeout))
             except Exception as error:
                 if not is_outage(error):
                     # The next call meets this error, too, and raises it.
-                    self.end()
+                    self._put(name, None)
             time.sleep(OUTAGE_PROBE_S)
 
-    def _poll(self, down: Down, timeout: float) -> None:
-        if (slots := slots_of(self._client.open())) is None:
+    def _poll(self, name: SetName, down: Down, timeout: float) -> None:
+        if (sets := self._client._sets) is None or sets.layout.is_outdated:
+            self._client.open()
+        target = SetClient.of(self._client, name)
+        if target.name != name or target.client._sets is not None:
+            # The address has turned out to have other sets. Later calls find out which of them are down.
+            return self._put(name, None)
+        if (slots := slots_of(target.client.open())) is None:  # type: ignore[attr-defined]
             return
         asked = sorted(down.among(slots))
-        answered = answering(asked, probe(self._client, slots, asked, timeout))
+        answered = answering(asked, probe(target, slots, asked, timeout))
         with self._lock:
-            if self.down is not None:
-                shards = self.down.among(slots) - answered
-                self.down = Down(self.down.reason, slots, shards) if shards else None
+            if (known := (self.down or {}).get(name)) is not None:
+                shards = known.among(slots) - answered
+                self._put(name, Down(known.reason, slots, shards) if shards else None)

@@ -8,7 +8,7 @@ from .drivers import Driver
 
 
 class Scan:
-    """In a cluster it starts again after a failover, because a cursor belongs to one node."""
+    """In a cluster it starts again after a failover of any set, because a cursor belongs to one node."""
 
     def __init__(self, driver: Driver, *options: str) -> None:
         self._driver = driver
@@ -25,7 +25,7 @@ class Scan:
     async def step(self) -> list[bytes]:
         """The next keys. Raises Unavailable after too many failovers."""
         if self.is_at_start:
-            await self._driver.open(needed=True)
+            await self._driver.open_all()
             self._node = self._driver.node()
         cursor, names = await self._driver.call("SCAN", self._cursor, *self._options, needed=True)
         if self._driver.node() == self._node:

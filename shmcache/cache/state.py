@@ -20,12 +20,14 @@ from ..protocol.search import own_instance
 from . import packing, pickles
 from .acks import in_cluster, request_options, without_ack
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
-from .background import Command, Pool, Renewals
+from .background import Command, Pool
 from .dropped import DroppedWrites, dropped_at
 from .exits import wait_for_refreshes
 from .flights import Flights, Refreshes
 from .near import NearCache, checked_size
-from .outage import Outage, is_outage, key_of
+from .outage import Outage, is_outage
+from .set_renewals import SetRenewals
+from .sets import key_of, owners_of, pinned
 from .tables import table_in
 from .values import Codec
 
@@ -56,7 +58,8 @@ def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = Fa
 
 def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> list[Any]:
     """The result or the error of each. A shard that is down must not delay the renewals of other shards."""
-    is_partial = outage.down is not None and outage.error_for(None) is None
+    client = pinned(client, commands)
+    is_partial = outage.down is not None and any(outage.is_partial(key_of(command)) for command in commands)
     errors = [outage.error_for(key_of(command)) if is_partial else None for command in commands]
     pipeline = pipeline_of(without_ack(client), [command for command, error in zip(commands, errors, strict=True) if error is None])
     is_forwarded = client.attachment is not None and in_cluster(client) and not client.writes_by_line
@@ -144,7 +147,7 @@ class State:
         self.refreshes = Refreshes()
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
         self.outage = Outage(self.client)
-        self.renewals = Renewals(partial(_send, self.client, self.outage))
+        self.renewals = SetRenewals(partial(_send, self.client, self.outage))
         if self.near:
             self.near.begin_process()
 
@@ -171,6 +174,8 @@ class State:
 
     def follow(self, client: ClientCore) -> None:
         """Read from the instance that this client has just reached."""
+        if client._route.layout is not None and (owners := owners_of(client)) is not None:
+            self.renewals.owners = owners
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)

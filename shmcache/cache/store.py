@@ -18,6 +18,7 @@ from .near import note_sent
 from .outage import UNREACHED, is_outage
 from .repair import delete_unchanged
 from .scans import Scan
+from .sets import tag_in_each_set
 from .state import MISSING, UNSURE
 from .values import Envelope, Generations, envelope_of
 
@@ -107,7 +108,7 @@ class Store:
                     self.state.warn("a value cannot be read, and counts as missing", (name, error))
             entries.append(Entry(one[1] if one else 0, value, envelope))
             if self.state.near:
-                self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec)
+                self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec, self.driver.owners)
         return entries
 
     async def look(self, keys: Sequence[Key], fetched: Sequence[Any]) -> list[Entry]:
@@ -169,6 +170,16 @@ class Store:
     async def delete_tags(self, tags: Tags) -> None:
         await self.delete([tag_key(tag, self.state.prefix) for tag in tags])
 
+    async def delete_function_tag(self, tag: bytes) -> None:
+        """A memoized function's tag has a key in each replica set."""
+        owners = self.driver.owners
+        try:
+            await self.delete(tag_in_each_set(owners, tag))
+        finally:
+            if owners is None and self.driver.owners is not None:
+                # It was the first call, which has only now found the sets.
+                await self.delete(tag_in_each_set(self.driver.owners, tag))
+
     # --- writing ------------------------------------------------------------------------------------
     async def encode(self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = ()) -> bytes:
         try:
@@ -177,7 +188,7 @@ class Store:
             if self.state.codec.secrets:
                 raise
         # Whether pickle needs keys depends on the instance, which may not be attached yet.
-        await self.driver.open()
+        await self.driver.open(name)
         return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
 
     def _usual_set(self, key: Key, value: Any, ttl: Ttl) -> Command | None:

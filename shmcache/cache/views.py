@@ -6,6 +6,7 @@ from .. import _engine
 from ..errors import DataError
 from .arguments import Key
 from .outage import UNREACHED
+from .sets import pinned
 from .state import MISSING, UNSURE
 from .store import Entry, Store
 from .tables import table_in
@@ -24,8 +25,8 @@ async def complete_view(store: Store, key: Key, value: Any) -> Any:
     name = state.name(key)
     try:
         if value is UNSURE:
-            await driver.open()
-            if driver.client.attachment is not None:
+            await driver.open(name)
+            if pinned(driver.client, [("EXISTS", name)]).attachment is not None:
                 # A command makes the client attach anew if its regions are retired.
                 await driver.call("EXISTS", name)
                 value = state.view(name[len(state.prefix) :])
