@@ -28,8 +28,6 @@ class HeldQueues:
 
     def learn(self, prefix: bytes, options: dict[str, Any], ack: Ack) -> None:
         """Have the engine hold the replies to batches behind these options, if that is all that they ask for."""
-        if self._replicating.is_met(ack):
-            return
         is_known = self._replicating.has_followers and not self._replicating.disk.holds
         if ack != 0 and is_known and options.keys() <= _LEARNED and len(self._wants) < HELD_QUEUES_MAX:
             self._wants.append((ack, self._replicating.patience_s(options)))

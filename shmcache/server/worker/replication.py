@@ -167,11 +167,6 @@ class Replicating:
             release(0, needed(ack, 0, self.acks().has_standby), not durable)
             return
         self.holding.add(held)
-        self.is_rung |= self.is_met(ack)
-
-    def is_met(self, ack: Ack) -> bool:
-        """Whether it asks for a standby, and there is none. No acknowledgement will wake the worker then."""
-        return ack == "standby" and not self.acks().has_standby
 
     def patience_s(self, options: dict[str, Any]) -> float:
         """How long acknowledgements are waited for."""
