@@ -906,6 +906,8 @@ STANDBY_LAG_MS_MAX: Final = 1_000
 ETCD_URLS_MAX: Final = 9
 ETCD_POLL_MS: Final = 1_000
 """How often an agent reads the cluster's keys."""
+ETCD_FULL_READ_S: Final = 60.0
+"""With several sets, it reads all keys only so often, and otherwise its own and the changed ones."""
 ETCD_RETRY_MS: Final = 100
 ETCD_PUT_RETRY_MS: Final = 300
 ETCD_TIMEOUT_S: Final = 0.3

@@ -3,9 +3,9 @@
 import base64
 import json
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import urllib3
 
@@ -20,11 +20,23 @@ _OLDEST: Final = (3, 4)
 _INVALID_ARGUMENT, _PERMISSION_DENIED, _FAILED_PRECONDITION, _UNAUTHENTICATED = 3, 7, 9, 16
 
 
+class Entry(NamedTuple):
+    value: str
+    revision: int
+    """Of the key's latest write."""
+
+
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class Listing:
     succeeded: bool
-    values: dict[str, str]
-    """Everything under the prefix afterwards, by the rest of the key."""
+    entries: dict[str, Entry]
+    """By the rest of the key after the prefix."""
+    count: int
+    """Of all keys under the prefix, also those that were not read."""
+
+    @property
+    def values(self) -> dict[str, str]:
+        return {name: entry.value for name, entry in self.entries.items()}
 
 
 class _Refused(Exception):
@@ -59,13 +71,24 @@ class Etcd:
 
     def read(self, timeout_s: float) -> dict[str, str]:
         """`timeout_s` is for each address."""
-        return self._values(self._call("/v3/kv/range", self._range(), timeout_s))
+        return self.swap({}, {}, timeout_s).values
 
-    def swap(self, old: Mapping[str, str], new: Mapping[str, str], timeout_s: float) -> Outcome:
+    def swap(
+        self,
+        old: Mapping[str, str],
+        new: Mapping[str, str],
+        timeout_s: float,
+        *,
+        since: int = 0,
+        also: Sequence[str] = (),
+    ) -> Listing:
         """Write `new` if the keys of `old` have exactly these values. An empty value is a missing key.
 
         Values are compared, not revisions: those repeat after etcd is restored from a backup.
+        The same transaction then reads the keys written at revision `since` or later, and those of `also`.
         """
+        if not (old or new or since):
+            return self._listing(True, [self._call("/v3/kv/range", self._range(), timeout_s)])
         compare, success = [], []
         for name, value in old.items():
             test = {"target": "VALUE", "value": _encoded(value)}
@@ -74,11 +97,17 @@ class Etcd:
         for name, value in new.items():
             put = {"request_put": {"key": self._key(name), "value": _encoded(value)}}
             success.append(put if value else {"request_delete_range": {"key": self._key(name)}})
-        read = {"request_range": self._range()}
-        request = {"compare": compare, "success": [*success, read], "failure": [read]}
+        ranges = [
+            self._range() | {"min_mod_revision": str(since)},
+            *({"key": self._key(one)} for one in also),
+        ]
+        reads = [{"request_range": one} for one in ranges]
+        # Without comparisons, the transaction cannot fail.
+        request = {"compare": compare, "success": success + reads, "failure": reads if compare else []}
         reply = self._call("/v3/kv/txn", request, timeout_s)
+        replies = [one["response_range"] for one in reply["responses"][-len(reads) :]]
         # The JSON omits what is false or empty.
-        return Outcome(bool(reply.get("succeeded")), self._values(reply["responses"][-1]["response_range"]))
+        return self._listing(bool(reply.get("succeeded")), replies)
 
     def check_version(self, timeout_s: float) -> str:
         """Returns the version."""
@@ -96,9 +125,12 @@ class Etcd:
         end = self._prefix[:-1] + chr(ord(self._prefix[-1]) + 1)
         return {"key": self._key(""), "range_end": _encoded(end)}
 
-    def _values(self, reply: dict[str, Any]) -> dict[str, str]:
-        pairs = ((_decoded(one["key"]), _decoded(one.get("value", ""))) for one in reply.get("kvs", ()))
-        return {key.removeprefix(self._prefix): value for key, value in pairs}
+    def _listing(self, succeeded: bool, replies: list[dict[str, Any]]) -> Listing:
+        entries = {}
+        for one in (one for reply in replies for one in reply.get("kvs", ())):
+            name = _decoded(one["key"]).removeprefix(self._prefix)
+            entries[name] = Entry(_decoded(one.get("value", "")), int(one["mod_revision"]))
+        return Listing(succeeded, entries, int(replies[0].get("count", 0)))
 
     def _call(self, path: str, request: Any, timeout_s: float) -> dict[str, Any]:
         """Try each address once. The one that answers is tried first the next time."""

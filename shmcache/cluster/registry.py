@@ -18,9 +18,17 @@ def prefix_of(cluster: str) -> str:
     return f"/shmcache/{cluster}/"
 
 
+def own_keys(memory: Memory) -> list[str]:
+    """The keys that a node's role depends on. None for a single set, whose nodes read all keys."""
+    if not memory.owners.is_sharded:
+        return []
+    names = {memory.node.name, *(node.name for node in memory.members())}
+    return ["cluster", f"set/{memory.set}", *(f"node/{name}" for name in sorted(names))]
+
+
 @dataclass(frozen=True, slots=True)
 class Registry:
-    """All keys of a cluster, from one linearizable read."""
+    """All keys of a cluster, from one linearizable read or from a `Mirror`."""
 
     values: dict[str, str]
     cluster_id: str
@@ -30,12 +38,22 @@ class Registry:
     owners: SlotOwners
 
     @classmethod
-    def parse(cls, values: dict[str, str]) -> Self:
-        """Raises ConfigError if a value is not one of shmcache's."""
+    def parse(cls, values: dict[str, str], former: Self | None = None) -> Self:
+        """Raises ConfigError if a value is not one of shmcache's. `former` has most values parsed already."""
+        if former is not None and former.values == values:
+            return former
         cluster_id, log_format, nodes, sets, owners = "", FORMAT, {}, {}, SlotOwners()
         for key, text in values.items():
             kind, _, name = key.partition("/")
             if kind not in ("cluster", "node", "set", "slots"):
+                continue
+            if former is not None and kind != "cluster" and former.values.get(key) == text:
+                if kind == "node":
+                    nodes[name] = former.nodes[name]
+                elif kind == "set":
+                    sets[name] = former.sets[name]
+                else:
+                    owners = former.owners
                 continue
             try:
                 value = json.loads(text)

@@ -6,6 +6,7 @@ import threading
 from dataclasses import dataclass
 
 from ...cluster.etcd import Etcd
+from ...cluster.mirror import Mirror
 from ...cluster.registry import Registry
 from ...errors import ProtocolError, ShmcacheError
 from ...limits import ETCD_QUICK_FAILURES, ETCD_TIMEOUT_S, ETCD_TIMEOUT_S_MAX
@@ -24,8 +25,8 @@ class EtcdThread:
     """One request at a time. `fileno` becomes readable when it has ended."""
 
     def __init__(self, etcd: Etcd) -> None:
-        self._etcd = etcd
-        self._requests: queue.SimpleQueue[tuple[Values, Values]] = queue.SimpleQueue()
+        self._mirror = Mirror(etcd)
+        self._requests: queue.SimpleQueue[tuple[Values, Values, list[str]]] = queue.SimpleQueue()
         self._results: queue.SimpleQueue[Result] = queue.SimpleQueue()
         self._done = os.eventfd(0, os.EFD_NONBLOCK)
         self.busy_since_us = 0
@@ -34,10 +35,10 @@ class EtcdThread:
     def fileno(self) -> int:
         return self._done
 
-    def start(self, old: Values, new: Values) -> None:
-        """A compare-and-swap that also reads all keys; without values, only that read."""
+    def start(self, old: Values, new: Values, own: list[str]) -> None:
+        """A compare-and-swap that also reads the keys (`Mirror`); without values, only that read."""
         self.busy_since_us = boot_us()
-        self._requests.put((old, new))
+        self._requests.put((old, new, own))
 
     def take(self) -> Result:
         os.eventfd_read(self._done)
@@ -45,16 +46,16 @@ class EtcdThread:
         return self._results.get_nowait()
 
     def _run(self) -> None:
-        failures = 0
+        failures, registry = 0, None
         while True:
-            old, new = self._requests.get()
+            old, new, own = self._requests.get()
             asked_us = boot_us()
             # Short timeouts find a new leader sooner. Long ones get an answer from an etcd that is slow.
             timeout_s = ETCD_TIMEOUT_S if failures < ETCD_QUICK_FAILURES else ETCD_TIMEOUT_S_MAX
             outcome: Registry | ShmcacheError
             try:
-                values = self._etcd.swap(old, new, timeout_s).values if new else self._etcd.read(timeout_s)
-                outcome = Registry.parse(values)
+                values = self._mirror.request(old, new, own, timeout_s, asked_us)
+                outcome = registry = Registry.parse(values, registry)
                 failures *= boot_us() - asked_us > ETCD_TIMEOUT_S * 1e6
             except ShmcacheError as error:
                 outcome, failures = error, failures + 1

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...cluster.other_sets import OtherSets
-from ...cluster.registry import Registry
+from ...cluster.registry import Registry, own_keys
 from ...cluster.roles import Decision, Put, decide
 from ...cluster.view import View
 from ...errors import ConfigError, ShmcacheError
@@ -113,12 +113,14 @@ class Node:
         if registry is not None and (missing := registry.registration(memory, secrets.token_hex(8))):
             # A node registers only with the cluster and the slots that it has checked.
             compared = (*missing, "cluster", "slots")
-            self._etcd.start({key: registry.values.get(key, "") for key in compared}, missing)
+            self._etcd.start(
+                {key: registry.values.get(key, "") for key in compared}, missing, own_keys(memory)
+            )
         elif self._put is not None:
             put, self._put = self._put, None
-            self._etcd.start({f"set/{memory.set}": put.old}, {f"set/{memory.set}": put.new})
+            self._etcd.start({f"set/{memory.set}": put.old}, {f"set/{memory.set}": put.new}, own_keys(memory))
         elif now_us >= self._read_at_us:
-            self._etcd.start({}, {})
+            self._etcd.start({}, {}, own_keys(memory))
 
     def hear_etcd(self) -> None:
         result, view, now_us = self._etcd.take(), self.view, boot_us()
