@@ -7,6 +7,7 @@ def register(app: typer.Typer) -> None:
     from .against import against
     from .cache import cache
     from .commands import commands
+    from .control_plane import control_plane
     from .failover import failover
     from .observing import observing
     from .replay_command import replay
@@ -19,6 +20,7 @@ def register(app: typer.Typer) -> None:
     group.command("against")(against)
     group.command("cache")(cache)
     group.command("commands")(commands)
+    group.command("control-plane")(control_plane)
     group.command("failover")(failover)
     group.command("observing")(observing)
     group.command("replay")(replay)

@@ -1,4 +1,4 @@
-"""`shmcache bench failover` and `sets` measure every row, and leave nothing behind."""
+"""The cluster benchmarks measure every row, and leave nothing behind."""
 
 import json
 import subprocess
@@ -31,3 +31,14 @@ def test_every_row_of_several_sets_is_measured():
     assert process.returncode == 0
     assert [row["ratio"] > 0 for row in rows] == [True] * 5
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_the_control_plane_recovers_and_polls_are_smaller_than_full_reads():
+    words = "-m shmcache.cli bench control-plane --sets 4 --seconds 2 --json"
+    output = subprocess.run([sys.executable, *words.split()], stdout=subprocess.PIPE, check=True).stdout
+    rows = {row["work"]: row["value"] for row in json.loads(output)["rows"]}
+    assert 0 < rows["recovery: all new primaries are in etcd"] <= rows["recovery: all agents know them"]
+    assert 0 < rows["one poll: reply"] < rows["one full read: reply"] / 2
+    assert rows["steady state: requests"] > 0
