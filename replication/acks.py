@@ -21,6 +21,8 @@ class Follower:
     heard_at: float = 0.0
     log: int = 1
     """The newest version of the write log whose records it knows."""
+    is_read_replica: bool = False
+    """Its acknowledgements only show its lag: the workers never see them."""
 
     def is_connected(self, now: float) -> bool:
         return now - self.heard_at <= LINK_SILENCE_MS_MAX / 1000
@@ -42,7 +44,7 @@ class Acknowledgements:
             region.clear_row(row)
         self.review({}, 0.0)
 
-    def hello(self, replica_id: str, name: str, router: str, route: list[bytes], now: float, log: int = 1) -> bool:
+    def hello(self, replica_id: str, name: str, router: str, route: list[bytes], now: float, log: int = 1, *, is_read_replica: bool = False) -> bool:
         """A replica has connected. False if there is no row for it."""
         follower = self.followers.get(replica_id)
         if follower is None:
@@ -56,7 +58,7 @@ class Acknowledgements:
         follower.positions = {}
         follower.name, follower.router, follower.route = name, router, route
         follower.heard_at = now
-        follower.log = log
+        follower.log, follower.is_read_replica = log, is_read_replica
         self._publish_standbys()
         return True
 
@@ -75,7 +77,10 @@ class Acknowledgements:
             self._region.store(Word.STANDBY_ROWS, rows)
 
     def _publish_known(self) -> None:
-        self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, len(self.followers)))
+        self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, len(self._counted())))
+
+    def _counted(self) -> list[Follower]:
+        return [follower for follower in self.followers.values() if not follower.is_read_replica]
 
     def anyone(self, now: float) -> bool:
         """Whether anyone follows at this moment."""
@@ -88,8 +93,9 @@ class Acknowledgements:
         for shard, position in positions:
             if position > follower.positions.get(shard, 0) and shard < self._shards:
                 follower.positions[shard] = position
-                self._region.store_ack(follower.row, shard, position)
-                news.append(shard)
+                if not follower.is_read_replica:
+                    self._region.store_ack(follower.row, shard, position)
+                    news.append(shard)
         return news
 
     def forget(self, replica_id: str) -> bool:
@@ -105,7 +111,7 @@ class Acknowledgements:
 
     def review(self, heads: dict[int, int], now: float) -> None:
         """Publish how many replicas are there and close enough."""
-        good = sum(now - follower.heard_at <= self.silence_ms_max / 1000 and self.is_close(follower, heads) for follower in self.followers.values())
+        good = sum(now - follower.heard_at <= self.silence_ms_max / 1000 and self.is_close(follower, heads) for follower in self._counted())
         self._region.store(Word.REPLICAS_GOOD, good)
         self._publish_known()
 
@@ -122,6 +128,7 @@ class Acknowledgements:
                 "replica": follower.replica_id,
                 "name": follower.name,
                 "router": follower.router,
+                "is_read_replica": follower.is_read_replica,
                 "connected": follower.is_connected(now),
                 "lag_bytes": sum(max(0, head - follower.positions.get(shard, 0)) for shard, head in heads.items()),
                 "silent_ms": int((now - follower.heard_at) * 1000),

@@ -110,6 +110,8 @@ class Relay:
         """See `Link`. A cluster node's `Steering` sets it."""
         self.needs_sync = False
         """The link waits with a full sync, because this node is the standby."""
+        self.is_read_replica = False
+        """The handshake says so, because the primary may not have read this node's record yet."""
         self._stamp_floor = 0
         self._leading: object = None
         """Identifies the `lead` that is under way."""
@@ -221,7 +223,7 @@ class Relay:
             self.applier,
             lambda: self.identity,
             lambda name, fields: self._on_link(link, name, fields),
-            hello,
+            hello | {"read_replica": self.is_read_replica},
             self.heads,
             lineage=self.lineage,
             merge=merge,
@@ -561,7 +563,8 @@ class Relay:
         if not arguments["merge"] and int(arguments["epoch"]) > self.identity.epoch:
             self._log.error("a replica has seen a newer primary than this instance", epoch=arguments["epoch"])
             raise ResponseError("FENCED", f"a newer primary exists, with epoch {arguments['epoch']}; this instance has epoch {self.identity.epoch}")
-        if not self.acks.hello(arguments["replica"], arguments["name"], arguments["router"], route, now, int(arguments.get("log", 1))):
+        log, is_read_replica = int(arguments.get("log", 1)), bool(arguments.get("read_replica"))
+        if not self.acks.hello(arguments["replica"], arguments["name"], arguments["router"], route, now, log, is_read_replica=is_read_replica):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         self.logs.whole = any(follower.log < LOG_VERSION for follower in self.acks.followers.values())
         for key in [key for key in self._copies if key[0] == arguments["replica"]]:

@@ -32,6 +32,7 @@ class Steering:
         self._stamp = -1
         self._is_asking = False
         relay.objection = self._objection
+        relay.is_read_replica = region.memory().node.is_read_replica
         relay.publisher.age_us = region.lease_age_us
 
     def follow(self) -> None:
@@ -83,7 +84,7 @@ class Steering:
     def report(self, *, wants_stamp: bool) -> RelayReport:
         self.follow()
         relay, orders, now = self._relay, self._orders, time.monotonic()
-        members = {replica_id_of(one): one for one in orders.members}
+        members = {replica_id_of(one): one for one in (*orders.members, *orders.read_replicas)}
         rows = relay.followers(now)
         for row in rows:
             # A node that restarts empty has a new id, and the table has few rows. A former primary's
@@ -92,6 +93,7 @@ class Steering:
                 relay.acks.forget(row["replica"])
         rows = sorted(rows if orders.role == "primary" else (), key=lambda row: row["lag_bytes"])
         close = [members[row["replica"]] for row in rows if row["replica"] in members and _is_close(row)]
+        close = [one for one in close if one in orders.members]
         connected = [row for row in rows if row["replica"] in members and row["connected"]]
         is_obeyed = self._obeyed == orders.serial
         is_caught_up = is_obeyed and orders.is_paused and self._is_caught_up(close, now)

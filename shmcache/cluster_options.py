@@ -48,6 +48,11 @@ class ClusterConfig(Group):
     zone: str = Field(
         default="", description="Failure zone of this node. A standby in another one is preferred."
     )
+    read_replica: bool = Field(
+        default=False,
+        description="Follow the set's primary, but never take over or count for acknowledgements; "
+        "for nodes in another region.",
+    )
     failover_after: Duration = Field(
         default=FAILOVER_AFTER_MS,
         ge=FAILOVER_AFTER_MS_MIN,

@@ -8,13 +8,15 @@ from shmcache.protocol.membership import NodeRecord, name_of
 
 from .access import Access
 from .local import call_agent
-from .survey import Answer, Survey, ask
+from .survey import Answer, Survey, ask, check_eligible
 
 
 def fail_over(access: Access, survey: Survey, set_name: str, to: str | None) -> str:
     """Returns what has happened. Raises ShmcacheError."""
     state = survey.state(set_name)
     target = survey.choose_node(to, set_name) if to else None
+    if target is not None:
+        check_eligible(target)
     primary = survey.answers.get(state.primary)
     if primary is None:
         raise Unavailable(
@@ -67,8 +69,11 @@ def leave(instance: str, wait_s: float, timeout_s: float) -> str:
     """Returns the news once the set no longer depends on the node. Ctrl-C undoes it. Raises ShmcacheError."""
     memory = Answer.from_json(call_agent(instance, "state", timeout_s)).memory
     name = memory.node.name
-    if memory.role == "primary" and len(memory.members()) < 2:
-        raise ConfigError(f"node {name} is the only one of set {memory.set}: no other can take its role")
+    if memory.role == "primary" and len(memory.eligible()) < 2:
+        besides = " besides read replicas" if len(memory.members()) > 1 else ""
+        raise ConfigError(
+            f"node {name} is the only one of set {memory.set}{besides}: no other can take its role"
+        )
     try:
         return _await_leaving(instance, name, wait_s, timeout_s)
     except KeyboardInterrupt:

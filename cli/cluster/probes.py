@@ -21,7 +21,7 @@ def check_live(instance: str, timeout_s: float) -> str:
 
 
 def check_ready(instance: str, timeout_s: float) -> str:
-    """Raises ShmcacheError unless the node takes writes, or could become the standby."""
+    """Raises ShmcacheError unless the node takes writes, or is a replica that keeps up."""
     state = call_agent(instance, "state", timeout_s)
     with contextlib.closing(Directory.open(instance)) as directory:
         if (phase := directory.snapshot().state) != "serving":
@@ -34,7 +34,8 @@ def check_ready(instance: str, timeout_s: float) -> str:
         raise ConfigError("not ready: the node has no lease and hears no primary")
     # The agent's report does not tell a new replica from one that has finished its full sync.
     links = control.call(process_endpoint(instance, "relay"), "replicas", {}, timeout_s)["links"]
-    if not state["report"]["can_stand_by"] or [link["state"] for link in links] != ["following"]:
+    is_able = state["report"]["can_stand_by"] or state["memory"]["node"].get("is_read_replica")
+    if not is_able or [link["state"] for link in links] != ["following"]:
         raise ConfigError("not ready: the node is connecting to the primary, or in a full sync")
     if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX:
         raise ConfigError(f"not ready: the node is {links[0]['lag_bytes']} bytes behind the primary")

@@ -13,7 +13,7 @@ from shmcache.limits import ETCD_SWAP_KEYS_MAX, RECOVERY_EPOCHS, RECOVERY_VERSIO
 from shmcache.protocol.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
 
 from .access import Change
-from .survey import Answer, Survey
+from .survey import Answer, Survey, check_eligible
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +52,9 @@ def _check_unheard(survey: Survey, set_name: str, state: SetState) -> None:
 
 def _newest(answers: list[Answer]) -> Answer:
     """A node reports its stamp once its promise is over, if it reaches etcd and has not left."""
+    if answers and all(answer.node.is_read_replica for answer in answers):
+        check_eligible(answers[0].node)
+    answers = [answer for answer in answers if not answer.node.is_read_replica]
     for answer in answers:
         if answer.report.stamp < 0 and not answer.is_leaving:
             reason = answer.memory.etcd_error or "it is starting, or waits for the primary; retry"

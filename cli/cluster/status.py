@@ -73,6 +73,7 @@ def _describe_node(survey: Survey, node: NodeRecord, state: SetState) -> dict[st
         "id": node.id,
         "answers": answer is not None,
         "role": answer.memory.role if answer else "stopped" if node.is_stopped else "silent",
+        "is_read_replica": node.is_read_replica,
         "has_lease": answer and answer.lease_left_ms > 0,
         "lease_left_ms": answer.lease_left_ms if answer and not is_endless else None,
         "lag_ms": lag_ms,
@@ -141,7 +142,10 @@ def _cells(node: dict[str, Any]) -> list[str]:
         lease = "unlimited" if node["lease_left_ms"] is None else f"{node['lease_left_ms'] / 1000:.1f} s"
     lag = "-" if node["lag_ms"] is None else f"{node['lag_ms']} ms, {format_size(node['lag_bytes'])}"
     lost = "-" if node["lost_writes"] is None else str(node["lost_writes"])
-    cells = node["name"], node["role"], lease, lag, lost, node["release"], node["zone"] or "-", node["router"]
+    role = node["role"]
+    if node["is_read_replica"]:
+        role = "read replica" if role == "read_replica" else f"read replica, {role}"
+    cells = node["name"], role, lease, lag, lost, node["release"], node["zone"] or "-", node["router"]
     return [shown(cell) for cell in cells]
 
 

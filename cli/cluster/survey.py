@@ -153,6 +153,15 @@ class Survey:
         return registry
 
 
+def check_eligible(node: NodeRecord) -> None:
+    """Raises ConfigError if the node cannot be made the primary."""
+    if node.is_read_replica:
+        raise ConfigError(
+            f"node {node.name} is a read replica, which never takes over: "
+            "restart it without --read-replica first"
+        )
+
+
 def ask(access: Access, node: NodeRecord) -> Answer:
     """Raises ShmcacheError, also if another node has taken over the address."""
     answer = Answer.from_json(access.call(node, "state"))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shmcache.observation import cluster_text
-from shmcache.observation.cluster_status import Status
+from shmcache.observation.cluster_status import Status, eligible_count
 
 from .checks import MIB, Check, Level, command_for
 
@@ -120,10 +120,12 @@ def _grouped(values: Mapping[str, str]) -> dict[str, list[str]]:
 
 
 def check_size(instance: str, status: Status) -> Check:
-    name, count = f"set size of {instance}", len(status["nodes"])
+    name, count = f"set size of {instance}", eligible_count(status)
+    besides = f" besides {more} read replica(s)" if (more := len(status["nodes"]) - count) else ""
     if count > 2:
-        return Check(name, "ok", f"{count} nodes")
-    finding = "2 nodes: after one fails, writes depend on etcd" if count == 2 else "1 node: no failover"
+        return Check(name, "ok", f"{count} nodes{besides}")
+    effect = ("no primary", "no failover", "after one fails, writes depend on etcd")[count]
+    finding = f"{count} node{'s' * (count != 1)}{besides}: {effect}"
     option = f"--cluster {status['cluster']} --replica-set {status['set']}"
     return Check(name, "warn", finding, "run three nodes, each on its own host", serve_option=option)
 

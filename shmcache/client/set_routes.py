@@ -10,6 +10,7 @@ from ..protocol.slot_owners import SlotOwners
 from .nodes import Answer, Choice, Node, Nodes, members_of
 from .routes import RouterRoute
 from .search import Search
+from .url import router_address
 
 Addresses = Mapping[str, bytes | None]
 """Routers with their public keys."""
@@ -29,6 +30,8 @@ class Layout:
         """`nodes`: as in a `topology` reply. `source`: the router and key of the node that told all this."""
         self.cluster_id, self.home, self.owners, self.source = cluster_id, home, owners, source
         self.members = {name: members_of(nodes, name) for name in owners.sets}
+        self.nearby: dict[str, tuple[str, bytes | None]] = {}
+        """Of a shm client at a read replica: by set, the router and key of a read replica in its zone."""
         self.routes: dict[str, SetRoute] = {}
         self.is_outdated = False
         """Another cluster, or a plain instance, has replaced a node that was in use."""
@@ -52,9 +55,16 @@ class Layout:
         nodes = {
             name: {"set": node.set, "router": node.router, "key": node.key}
             for name, node in memory.nodes.items()
+            if not node.is_read_replica
         }
         source = memory.node.router, memory.node.key.encode() or None
-        return cls(memory.cluster_id, memory.set, memory.owners, nodes, source)
+        layout, own = cls(memory.cluster_id, memory.set, memory.owners, nodes, source), memory.node
+        if own.is_read_replica and own.zone:
+            for node in memory.nodes.values():
+                is_nearby = node.is_read_replica and node.zone == own.zone and not node.is_stopped
+                if is_nearby and (address := router_address(node.router)):
+                    layout.nearby.setdefault(node.set, (address, node.key.encode() or None))
+        return layout
 
 
 class _OtherSet(ProtocolError):
@@ -71,11 +81,13 @@ class _SetNodes(Nodes):
         seeds: Addresses,
         use: Callable[[Choice | None], None],
         *,
+        is_direct: bool,
         only_loopback: bool,
     ) -> None:
-        super().__init__(seeds, use, only_loopback=only_loopback)
+        super().__init__(seeds, use, is_direct=is_direct, only_loopback=only_loopback)
         self._layout, self._name = layout, name
-        self._meet(layout.members[name], self.known)
+        if not is_direct:
+            self._meet(layout.members[name], self.known)
 
     @property
     def is_dissolved(self) -> bool:
@@ -116,7 +128,7 @@ class _SetNodes(Nodes):
 
 
 class SetRoute(RouterRoute):
-    """The route to the primary of one set."""
+    """The route to the primary of one set, or with `is_direct` to its only seed."""
 
     def __init__(
         self,
@@ -126,12 +138,15 @@ class SetRoute(RouterRoute):
         *,
         only_loopback: bool,
         changed: Callable[[RouterRoute], None],
+        is_direct: bool = False,
     ) -> None:
-        super().__init__(next(iter(seeds)), changed=changed)
+        super().__init__(next(iter(seeds)), is_direct=is_direct, changed=changed)
         self.where = f"replica set {name!r}"
         self._search = Search
         self._target = None
-        self.nodes = _SetNodes(layout, name, seeds, self._use, only_loopback=only_loopback)
+        self.nodes = _SetNodes(
+            layout, name, seeds, self._use, is_direct=is_direct, only_loopback=only_loopback
+        )
 
     def _learn_layout(self, node: Node, cluster: dict[str, Any]) -> None:
         """This route stays within its set."""

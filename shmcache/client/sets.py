@@ -60,16 +60,24 @@ class Sets:
         return self.client(set_of_keys(plain((*keys,)), self.layout.owners, what) if keys else self.home)
 
     def _route(self, name: str) -> LocalRoute | RouterRoute:
-        home, layout = self._template._route, self.layout
+        home, layout, is_direct = self._template._route, self.layout, False
         if isinstance(home, LocalRoute):
             if name == layout.home:
                 return home
             seeds, only_loopback = self._open_network(name)
+            address, key = layout.nearby.get(name, ("", None))
+            if address and (is_loopback(address) or not only_loopback):
+                seeds, is_direct = {address: key if any(seeds.values()) else None}, True
         else:
             seeds, only_loopback = home.seeds | dict([layout.source]), home.only_loopback
         if name not in layout.routes:
             layout.routes[name] = SetRoute(
-                layout, name, seeds, only_loopback=only_loopback, changed=self._template._after_move
+                layout,
+                name,
+                seeds,
+                only_loopback=only_loopback,
+                changed=self._template._after_move,
+                is_direct=is_direct,
             )
         return layout.routes[name]
 

@@ -7,6 +7,7 @@ Invariants, with messages lost, late or doubled and agents killed at any point:
 3. Epochs and versions only grow.
 4. Without etcd, writes and renewals go on, and nothing else.
 5. After all faults end, a primary writes and has a standby.
+6. A read replica is never the primary or the standby, and no other node waits for it.
 """
 
 from dataclasses import dataclass, replace
@@ -124,8 +125,8 @@ def _order(view: View, orders: Orders) -> None:
         view.memory.orders = replace(orders, serial=old.serial + 1)
 
 
-def _members(view: View) -> tuple[str, ...]:
-    return tuple(sorted(node.id for node in view.others()))
+def _ids(view: View, *, of_read_replicas: bool) -> tuple[str, ...]:
+    return tuple(sorted(node.id for node in view.others() if node.is_read_replica == of_read_replicas))
 
 
 # --- the primary ---------------------------------------------------------------------------------------
@@ -181,7 +182,8 @@ def _orders_to_lead(view: View, now_us: int) -> Orders:
         epoch=state.epoch,
         primary=view.id,
         standbys=tuple(sorted(possible - {NO_STANDBY, ALONE, view.id})),
-        members=_members(view),
+        members=_ids(view, of_read_replicas=False),
+        read_replicas=_ids(view, of_read_replicas=True),
         is_paused=is_paused,
         stamp=memory.orders.stamp if memory.orders.epoch == state.epoch else view.primary_stamp,
     )
@@ -233,11 +235,11 @@ def _cause(view: View) -> str:
 
 def _may_take_over(view: View, now_us: int) -> bool:
     state, timing = view.memory.state, view.timing
-    if view.relay is None or not _can_put(view):
+    if view.relay is None or not _can_put(view) or view.memory.node.is_read_replica:
         return False
     if not state.version:
         # If etcd has lost the set's state, a registered node knows it.
-        has_heard_all = all(view.peer(node.id).heard_us for node in view.others())
+        has_heard_all = all(view.peer(node.id).heard_us for node in view.eligible_others())
         return not view.relay.is_replica and (has_heard_all or now_us - view.changed_us > timing.deaf)
     # After a pause of its own, renewals may be waiting in the socket.
     if now_us < max(view.promise_us, view.woke_us + timing.renew * 6 // 5):
@@ -276,7 +278,7 @@ def _is_abandoned(view: View) -> bool:
 def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
     """`waits`: for nodes that do not answer."""
     own = view.report().stamp
-    for node in view.others():
+    for node in view.eligible_others():
         peer = view.peer(node.id)
         is_silent = now_us - peer.heard_us > view.timing.silence or peer.report.stamp < 0
         if waits if is_silent else (peer.report.stamp, view.id) > (own, node.id):

@@ -44,7 +44,7 @@ def wanted_standby(view: View, now_us: int) -> str:
 
 def _without_standby(view: View) -> str:
     is_current = view.stored is not None and view.stored.text == view.memory.state.text
-    if view.others():
+    if view.eligible_others():
         return NO_STANDBY
     return ALONE if is_current else view.memory.state.standby
 
@@ -59,7 +59,7 @@ def _candidates(view: View, now_us: int) -> list[str]:
     """The best first: the present candidate, then those of another zone, then the closest."""
     found = [
         node
-        for node in view.others()
+        for node in view.eligible_others()
         if node.id != view.memory.state.standby
         and is_fit(view, node.id, now_us)
         and now_us - view.peer(node.id).steady_since_us >= view.timing.steady

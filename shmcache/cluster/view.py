@@ -46,7 +46,7 @@ class View:
     abandoned_us: int = 0
     """When it learned that the primary and the standby of that state are both gone."""
     heard_us: int = 0
-    """When any node last answered."""
+    """When any node but a read replica last answered."""
     primary_heard_us: int = 0
     primary_stamp: int = 0
     """No stamp that the primary gives under this node's promise is larger."""
@@ -81,6 +81,10 @@ class View:
     def others(self) -> list[NodeRecord]:
         own = self.memory.node.name
         return [node for node in self.memory.members() if node.name != own]
+
+    def eligible_others(self) -> list[NodeRecord]:
+        """Without read replicas, which no decision depends on."""
+        return [node for node in self.others() if not node.is_read_replica]
 
     def peer(self, node_id: str) -> Peer:
         return self.peers.get(node_id) or Peer()
@@ -137,6 +141,7 @@ class View:
     def report(self) -> Report:
         relay, memory = self.relay, self.memory
         is_able = relay is not None and not self.is_leaving and not memory.is_superseded
+        is_able = is_able and not memory.node.is_read_replica
         if relay is None:
             relay = RelayReport()
         return Report(
@@ -153,8 +158,10 @@ class View:
         state = self._hear(call, now_us)
         memory, promise_ms = self.memory, 0
         is_current = call.id == memory.state.primary != self.id and state.epoch == memory.state.epoch
-        if is_current and call.promise_ms > 0 and not memory.is_superseded and not self._may_lead(now_us):
-            promise_ms = call.promise_ms
+        # A primary that has only read replicas hears no answer that counts, and so requests no promise.
+        asked_ms = call.promise_ms or (state.failover_ms if memory.node.is_read_replica else 0)
+        if is_current and asked_ms > 0 and not memory.is_superseded and not self._may_lead(now_us):
+            promise_ms = asked_ms
             self.promise_us = max(self.promise_us, now_us + promise_ms * 1000)
             self.primary_heard_us = now_us
             self.primary_stamp = max(self.primary_stamp, call.stamp + (promise_ms << 16))
@@ -168,6 +175,10 @@ class View:
     def note_answer(self, answer: Report, now_us: int) -> None:
         """Handle the answer to a `renew`. Raises ValueError."""
         state = self._hear(answer, now_us)
+        sender = self.memory.record_of(answer.id)
+        if sender is not None and sender.is_read_replica and sender.id != self.memory.state.standby:
+            # It must not keep a deaf primary from yielding. If it is the standby, its record is outdated.
+            return
         self.heard_us = now_us
         is_current = self.is_primary and state.epoch == self.memory.state.epoch
         peer = self.peers.get(answer.id)

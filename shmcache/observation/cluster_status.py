@@ -16,7 +16,7 @@ from ..protocol.shown import shown
 
 Status = dict[str, Any]
 
-ROLES: Final = ("primary", "standby", "replica", "none", "unknown")
+ROLES: Final = ("primary", "standby", "replica", "read_replica", "none", "unknown")
 
 
 def read_status(instance: str) -> Status | None:
@@ -43,7 +43,7 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
     has_lease, has_agent = until_us > now_us, is_recent(Word.AGENT_RAN_US, AGENT_STALL_S)
     # Without an agent the roles may have changed unseen, but not while the lease lasts.
     role = memory.role if has_agent or has_lease else "unknown"
-    is_follower = role in ("standby", "replica")
+    is_follower = role in ("standby", "replica", "read_replica")
     hears_primary = is_follower and is_recent(Word.PRIMARY_CONTACT_US, state.failover_ms / 1000)
     lease_left_s = None if until_us >= FOREVER_US else round(max(0, until_us - now_us) / 1e6, 3)
     events = [_printable(event) for event in memory.events]
@@ -58,6 +58,7 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
             "primary": name_of(state.primary) or None,
             "standby": name_of(state.standby) if state.has_standby else None,
             "nodes": {shown(node.name): shown(replica_id_of(node.id)) for node in memory.members()},
+            "read_replicas": [shown(node.name) for node in memory.members() if node.is_read_replica],
             "slots": memory.owners.count(memory.set),
             "sets": {
                 shown(name): shown(name_of(one.primary)) or None for name, one in memory.states().items()
@@ -82,6 +83,11 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
             "events": events,
         }
     )
+
+
+def eligible_count(status: Status) -> int:
+    """The set's nodes without its read replicas. A router of an earlier release names none."""
+    return len(status["nodes"]) - len(status.get("read_replicas", ()))
 
 
 def _printable(fields: dict[str, Any]) -> dict[str, Any]:

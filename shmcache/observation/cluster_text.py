@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from ..limits import CLUSTER_FAILOVER_SHOWN_S, CLUSTER_FAILOVERS_FREQUENT, CLUSTER_TROUBLE_SHOWN_S
 from ..protocol.directory import SLOTS
-from .cluster_status import Status
+from .cluster_status import Status, eligible_count
 
 _CAUSES: Final = {
     "request": "on request",
@@ -86,8 +86,9 @@ def _role_troubles(status: Status) -> Iterator[Trouble]:
     if names := unstarted_sets(status):
         yield Trouble("unstarted_sets", f"keys are unavailable until these sets start: {', '.join(names)}")
     if not status["has_etcd"]:
-        yield Trouble("no_etcd", f"no failover without etcd: {status['etcd_error'] or 'it does not answer'}")
-    if status["primary"] and not status["standby"] and len(status["nodes"]) > 1:
+        effect = "new nodes stay unknown" if status["role"] == "read_replica" else "no failover"
+        yield Trouble("no_etcd", f"{effect} without etcd: {status['etcd_error'] or 'it does not answer'}")
+    if status["primary"] and not status["standby"] and eligible_count(status) > 1:
         yield Trouble("no_standby", "no standby: a failover would be slow and could lose acknowledged writes")
 
 
@@ -103,7 +104,8 @@ def with_node_names(relay: dict[str, Any], status: Status | None) -> dict[str, A
 
 
 def role_text(status: Status) -> str:
-    role = {"none": "no role", "unknown": "role unknown"}.get(status["role"], status["role"])
+    words = {"none": "no role", "unknown": "role unknown", "read_replica": "read replica"}
+    role = words.get(status["role"], status["role"])
     return f"{role}, epoch {status['epoch']}"
 
 

@@ -117,12 +117,18 @@ class Memory:
 
     @property
     def role(self) -> str:
-        """primary, standby, replica, or none while the node has no primary to follow."""
+        """primary, standby, replica, read_replica, or none while the node has no primary to follow."""
+        if self.orders.role and self.node.is_read_replica:
+            return "read_replica"
         return "standby" if self.orders.is_standby else self.orders.role or "none"
 
     def members(self) -> list[NodeRecord]:
         """The nodes of this node's set, itself included."""
         return [node for node in self.nodes.values() if node.set == self.set]
+
+    def eligible(self) -> list[NodeRecord]:
+        """The members that may become the primary: all but the read replicas."""
+        return [node for node in self.members() if not node.is_read_replica]
 
     def states(self) -> dict[str, SetState]:
         """Of all sets, this node's first. A set that has not started yet has version 0."""

@@ -98,6 +98,8 @@ class NodeRecord(Record):
     """Grows with each new id under this name."""
     set: str = ""
     zone: str = ""
+    is_read_replica: bool = False
+    """It never leads. A node gets a new id when it becomes one, so no state names a read replica."""
     release: str = ""
     formats: int = 0
     """The newest write log format that it reads."""
@@ -147,7 +149,8 @@ class Orders(Record):
     standbys: tuple[str, ...] = ()
     """Of a primary: the nodes that must acknowledge a write. During a replacement there are two."""
     members: tuple[str, ...] = ()
-    """The other nodes of the set."""
+    """The other nodes of the set, except its read replicas."""
+    read_replicas: tuple[str, ...] = ()
     is_paused: bool = False
     """The primary refuses writes, to hand its role over."""
     stamp: int = 0
@@ -172,7 +175,7 @@ class RelayReport(Record):
     close: tuple[str, ...] = ()
     """Members that are connected and within the standby's lag limits, the closest first."""
     lags: tuple[tuple[str, int, int], ...] = ()
-    """Of each connected member: its id, and how many milliseconds and bytes it is behind."""
+    """Of each connected member and read replica: its id, and its lag in milliseconds and bytes."""
     reached: tuple[str, ...] = ()
     """Standbys that have every write that was acknowledged without them."""
     is_drained: bool = False

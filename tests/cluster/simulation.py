@@ -1,6 +1,7 @@
 """The real `View` and `decide` in a simulated world: drifting clocks, lost and late messages, kills, pauses.
 
-Each step checks that at most one node writes, and that a new primary has every acknowledged write.
+Each step checks that at most one node writes, that a new primary has every acknowledged write, and that no
+read replica gets a role.
 Times are milliseconds.
 """
 
@@ -16,6 +17,7 @@ from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetSta
 
 STEP = 20
 FAILOVER_MS = 1_500
+READ_REPLICAS = ("r", "s")
 SHORT_FAULTS = tuple("host agent pause stall slow forget busy lag planned isolate cut etcd".split())
 FAULTS = (*SHORT_FAULTS * 8, "doubt", "alone")
 
@@ -30,7 +32,14 @@ class Node:
     def __init__(self, world, name, life, up_at):
         self.world, self.name, self.life, self.up_at = world, name, life, up_at
         self.id, self.rate = f"{name}.{life}", world.random.choice((0.9, 1.0, 1.1))
-        record = NodeRecord(id=self.id, set="s0", router=name, place=name, incarnation=life)
+        record = NodeRecord(
+            id=self.id,
+            set="s0",
+            router=name,
+            place=name,
+            incarnation=life,
+            is_read_replica=name in READ_REPLICAS,
+        )
         self.memory = Memory(set="s0", node=record)
         self.promise_us = self.clock(up_at) + FAILOVER_MS * 1000
         self.lease, self.view = (0, 0), None
@@ -140,9 +149,10 @@ class Node:
 
 
 class World:
-    def __init__(self, nodes, seed, faults=FAULTS):
+    def __init__(self, nodes, seed, faults=FAULTS, read_replicas=0):
         self.random, self.faults, self.t = random.Random(seed), faults, 0
-        self.nodes = {name: Node(self, name, 1, 0) for name in "abcde"[:nodes]}
+        names = (*"abcde"[:nodes], *READ_REPLICAS[:read_replicas])
+        self.nodes = {name: Node(self, name, 1, 0) for name in names}
         self.state, self.registered = SetState(), {}
         self.cuts, self.events, self.numbers = set(), [], itertools.count(1)
         self.etcd_down_until = self.etcd_slow_until = self.quiet_until = self.heal_at = 0
@@ -185,6 +195,8 @@ class World:
     def change_state(self, state):
         if state.version != self.state.version + 1 or state.epoch < self.state.epoch:
             raise Violation(f"{state} follows {self.state}")
+        if {name_of(state.primary), name_of(state.standby)} & {*READ_REPLICAS}:
+            raise Violation(f"{state} names a read replica")
         if state.epoch > self.state.epoch and state.primary != self.state.standby:
             # The primary was lost without a standby, or with it: acknowledged writes may be lost.
             self.acked = 0, 0
@@ -233,7 +245,7 @@ class World:
 
     @property
     def is_healthy(self):
-        has_standby = self.state.has_standby or len(self.nodes) == 1
+        has_standby = self.state.has_standby or len(self.nodes.keys() - READ_REPLICAS) == 1
         return has_standby and bool(self.writers())
 
     def run_until_healthy(self, most_ms):
@@ -366,9 +378,9 @@ class World:
         self.etcd_down_until = self.t + self.random.choice((1_000, 10_000))
 
 
-def history(nodes, seed, ms=20_000, faults=FAULTS):
+def history(nodes, seed, ms=20_000, faults=FAULTS, read_replicas=0):
     """Random faults, then none. Raises Violation."""
-    world = World(nodes, seed, faults)
+    world = World(nodes, seed, faults, read_replicas)
     world.run(ms)
     world.faults = ()
     world.run(max(world.heal_at, world.quiet_until, world.etcd_down_until, world.t) - world.t + 6_000)
@@ -377,8 +389,8 @@ def history(nodes, seed, ms=20_000, faults=FAULTS):
     return world
 
 
-def settled(nodes, seed=0):
-    world = World(nodes, seed, ())
+def settled(nodes, seed=0, read_replicas=0):
+    world = World(nodes, seed, (), read_replicas)
     world.run(3_000 + STEP * (seed % 20))
     world.run_until_healthy(10_000)
     return world

@@ -11,7 +11,8 @@ import pytest
 from shmcache.cluster import roles
 from shmcache.cluster.timing import Timing
 from shmcache.cluster.view import Handover, View
-from shmcache.protocol.membership import SetState
+from shmcache.protocol.cluster import FOREVER_US
+from shmcache.protocol.membership import ALONE, SetState
 from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
 
 
@@ -27,7 +28,7 @@ def test_invariants_hold_in_many_histories():
     first = int(os.environ.get("HISTORY_SEED", 100))
     for seed in range(first, first + int(os.environ.get("HISTORIES", 2_000))):
         try:
-            history(1 + seed % 5, seed)
+            history(1 + seed % 5, seed, read_replicas=seed % 3)
         except Violation as error:
             pytest.fail(f"seed {seed}: {error}")
 
@@ -121,6 +122,47 @@ def test_a_primary_that_hears_nothing_yields():
     world = settled(3)
     primary = world.primary
     world.cut([*world.nodes, "etcd"], [primary.name], 100_000, both_ways=False)
+    world.run(7_000)
+    assert world.writers()
+    assert world.primary is not primary
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3])
+def test_read_replicas_never_lead_and_follow_in_the_end(nodes):
+    for seed in range(2):
+        world = history(nodes, seed, faults=SHORT_FAULTS, read_replicas=1 + seed)
+        last = world.primary.log[-1]
+        world.run(3_000)
+        assert last in world.nodes["r"].log
+
+
+def test_a_primary_with_only_read_replicas_needs_no_lease():
+    world = settled(1, read_replicas=1)
+    world.run(5_000)
+    reader = world.nodes["r"]
+    assert reader.clock() - reader.view.primary_heard_us < 1_500_000
+    assert (world.state.standby, world.primary.lease[1]) == (ALONE, FOREVER_US)
+
+
+def test_a_read_replica_does_not_take_over_from_a_primary_without_a_standby():
+    world = settled(2, read_replicas=1)
+    world.kill(world.standby, 200_000)
+    world.run(3_000)
+    world.kill(world.primary, 200_000)
+    assert world.pause_ms(140_000) == 140_000
+
+
+def test_no_takeover_waits_for_a_silent_read_replica():
+    world = settled(2, read_replicas=1)
+    for node in list(world.nodes.values()):
+        world.kill(node, 200_000 if node.name == "r" else 100)
+    assert world.pause_ms(10_000) < 5_000
+
+
+def test_a_primary_that_hears_only_a_read_replica_yields():
+    world = settled(2, read_replicas=1)
+    primary = world.primary
+    world.cut([world.standby.name, "etcd"], [primary.name], 100_000, both_ways=False)
     world.run(7_000)
     assert world.writers()
     assert world.primary is not primary

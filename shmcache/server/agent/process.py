@@ -267,7 +267,9 @@ class Agent:
             )
         if not view.reaches_etcd:
             raise ConfigError(f"a failover needs etcd: {memory.etcd_error or 'it does not answer'}")
-        others = {other.name: other.id for other in view.others()}
+        if name in memory.nodes and memory.nodes[name].is_read_replica:
+            raise ConfigError(f"node {name} is a read replica, which never takes over")
+        others = {other.name: other.id for other in view.eligible_others()}
         if not others or (name and name not in others):
             known = ", ".join(sorted(others)) or "none"
             raise ConfigError(f"set {memory.set} has no replica {name}".rstrip() + f"; its replicas: {known}")

@@ -46,7 +46,8 @@ async def _relay_state(gateway: Any) -> dict[str, Any]:
             "is_copying": any(link["state"] == "copying" for link in links),
             "offset": sum(link["applied_bytes"] for link in links),
         }
-    state["replicas"] = [_replica(replica, found["log_bytes"]) for replica in found["replicas"]]
+    # Some clients choose the replicas to read from by ROLE or INFO.
+    state["replicas"] = [_replica(replica, found["log_bytes"]) for replica in found["replicas"] if not replica.get("is_read_replica")]
     return state
 
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, get_args
 
-from ...observation.cluster_status import ROLES
+from ...observation.cluster_status import ROLES, eligible_count
 from ...observation.cluster_text import unstarted_sets
 from ...protocol.persistence import State
 from ...replication.link import State as LinkState
@@ -189,7 +189,7 @@ FAMILIES: Final = tuple(
             ("cluster_superseded", "is_superseded", "1 if another server has registered under this node's name"),
         ),
         Family("node", "cluster_has_standby", "gauge", "", "1 if the set has a standby"),
-        Family("node", "cluster_nodes", "gauge", "", "Nodes that are registered in the set, running or not"),
+        Family("node", "cluster_nodes", "gauge", "", "Nodes that are registered in the set, running or not, except read replicas"),
         Family("node", "cluster_slots", "gauge", "slots", "Hash slots that the set owns, of 16384"),
         Family("node", "cluster_unstarted_sets", "gauge", "", "Other sets that have never had a primary"),
         Family("node", "cluster_failovers", "counter", "", "Failovers that this node has seen, by `kind`: planned or unplanned"),
@@ -370,7 +370,7 @@ def _add_node(status: dict[str, Any], add: Add) -> None:
     for role in ROLES:
         add("cluster_role", role == status["role"], **labels, role=role)
     add("cluster_has_standby", bool(status["standby"]), **labels)
-    add("cluster_nodes", len(status["nodes"]), **labels)
+    add("cluster_nodes", eligible_count(status), **labels)
     add("cluster_unstarted_sets", len(unstarted_sets(status)), **labels)
     for kind in ("planned", "unplanned"):
         add("cluster_failovers", status[f"{kind}_failovers"], **labels, kind=kind)

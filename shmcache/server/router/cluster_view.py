@@ -36,6 +36,7 @@ def describe(memory: Memory) -> dict[str, Any]:
         "nodes": {
             name: {"set": node.set, "router": node.router, "resp": node.resp, "key": node.key}
             for name, node in memory.nodes.items()
+            if not node.is_read_replica
         },
     }
 

@@ -16,7 +16,7 @@ from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatc
 from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
 from ...protocol import control, curve
 from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
-from ...protocol.membership import NodeRecord, replica_id_of
+from ...protocol.membership import NodeRecord, SetState, name_of, replica_id_of
 from ...protocol.names import cluster_name
 from ...protocol.regions import unlink_region
 from ...protocol.replication import ReplicationRegion, new_identity
@@ -177,6 +177,7 @@ def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
         id=node_id,
         set=options.replica_set,
         zone=options.zone,
+        is_read_replica=options.read_replica,
         release=OWN_VERSION,
         formats=_engine.LOG_VERSION,
         key=curve.load_keypair(security.server_key).public.decode() if security.server_key else "",
@@ -217,11 +218,13 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
                 if memory.state.version:
                     log.warning("starting without etcd, in the previous role", reason=str(error))
                     _check_owners(config, memory.owners)
+                    _check_read_replica(memory.node, memory.state)
                     return Joined(0, memory.owners)
                 if time.monotonic() >= until:
                     raise
                 time.sleep(0.2)
     registry.check(memory)
+    _check_read_replica(memory.node, registry.state_of(memory.set))
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
         _check_unused(found, memory, settings)
     initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
@@ -229,6 +232,14 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
     owners = next(one for one in (registry.owners, memory.owners, initial) if one.ranges)
     _check_owners(config, owners)
     return Joined(registry.state_of(memory.set).epoch, owners)
+
+
+def _check_read_replica(node: NodeRecord, state: SetState) -> None:
+    if node.is_read_replica and name_of(state.primary) == node.name:
+        raise ConfigError(
+            f"read_replica: node {node.name} is the primary of set {node.set}. Start it without this option, "
+            "and run `shmcache cluster failover` first"
+        )
 
 
 def _check_owners(config: Config, owners: SlotOwners) -> None:
@@ -281,7 +292,9 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
         identity, former = replication.identity(), region.memory()
         assert identity is not None
         was_other = former.cluster not in ("", config.cluster.cluster)
-        if not is_complete or former.is_superseded or was_other:
+        # Other nodes may still choose its former id as their standby.
+        is_new_read_replica = config.cluster.read_replica and not former.node.is_read_replica
+        if not is_complete or former.is_superseded or was_other or is_new_read_replica:
             identity = replace(new_identity(), epoch=identity.epoch, syncing=identity.syncing)
             replication.store_identity(identity)
         memory = _memory(config, former, identity.replica_id)

@@ -74,7 +74,8 @@ class Redirector:
         """A set's state tells only of its standby, so its primary is asked about further replicas."""
         standing, memory = self._standing, self._standing.memory
         is_silent = name == memory.set and standing.silent_us >= standing.timing.silence
-        members = sum(node.set == name and not node.is_stopped for node in memory.nodes.values())
+        listed = (node for node in memory.nodes.values() if not node.is_stopped and not node.is_read_replica)
+        members = sum(node.set == name for node in listed)
         if is_silent or members <= 2 or not memory.states()[name].has_standby:
             return None
         return await self._agents[name].close_replicas(standing, RESP_REPLICAS_ASK_S)

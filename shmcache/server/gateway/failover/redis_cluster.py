@@ -93,12 +93,16 @@ def _shard(standing: Standing, name: str, close: Collection[str] | None) -> Shar
     master, is_down = master_of(standing, name)
 
     def is_usable(node: NodeRecord) -> bool:
+        if node.is_read_replica:
+            return True
         # A set has a standby whenever one of its replicas keeps up.
         if node.is_stopped or not state.has_standby or node.name == name_of(state.primary):
             return False
         return node.id == state.standby or close is None or node.id in close
 
-    nodes = sorted((memory.nodes | {memory.node.name: memory.node}).items())
+    # A read replica is listed only by itself, so that the clients of other regions never choose it.
+    known = {key: node for key, node in memory.nodes.items() if not node.is_read_replica}
+    nodes = sorted((known | {memory.node.name: memory.node}).items())
     replicas = [
         Member(node, redis_id(standing, node), not is_usable(node))
         for _, node in nodes

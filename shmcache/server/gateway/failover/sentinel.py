@@ -22,8 +22,8 @@ Entry = dict[bytes, bytes]
 
 
 def _others(standing: Standing, than: str) -> list[NodeRecord]:
-    """The nodes of the set that have a Redis port, except the one with this id's name."""
-    nodes = sorted(standing.memory.members(), key=lambda node: node.name)
+    """The nodes of the set that have a Redis port, except read replicas and the one with this id's name."""
+    nodes = sorted(standing.memory.eligible(), key=lambda node: node.name)
     return [node for node in nodes if node.name != name_of(than) and address_of(node)]
 
 
@@ -65,7 +65,7 @@ def _masters(standing: Standing) -> list[Entry]:
         "num-other-sentinels": len(_others(standing, standing.memory.node.id)),
         "quorum": _QUORUM,
         "failover-timeout": int(SWITCHOVER_S_MAX * 1000),
-        "parallel-syncs": max(1, len(standing.memory.members()) - 1),
+        "parallel-syncs": max(1, len(standing.memory.eligible()) - 1),
     }
     return [_entry(standing, master, "master", standing.is_master_down, fields)]
 

@@ -253,7 +253,7 @@ function drawCluster({ cluster }) {
     ...(Object.keys(cluster.sets).length > 1 ? [["Slots", `${cluster.slots} of 16384, ${Object.keys(cluster.sets).length} sets`]] : []),
     ["This node", flagged(cluster.role in ROLES, `${cluster.node}, ${ROLES[cluster.role] ?? cluster.role}`)],
     ["Primary", flagged(!cluster.primary, cluster.primary ?? "none")],
-    ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length > 1, cluster.standby ?? "none")],
+    ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length - (cluster.read_replicas?.length ?? 0) > 1, cluster.standby ?? "none")],
     ...(cluster.role === "primary" ? [["Lease", flagged(!cluster.has_lease, lease)]] : []),
     ...(known(cluster.primary_silent_s) ? [["Primary heard", flagged(!cluster.hears_primary, ago(cluster.primary_silent_s))]] : []),
     ["etcd answered", flagged(!cluster.has_etcd, ago(cluster.etcd_silent_s))],
