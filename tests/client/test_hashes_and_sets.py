@@ -106,6 +106,15 @@ def test_decoded_results(connected: Any) -> None:
     assert results == [{"a": "é", "b": "2"}, {"x", "y"}, (0, {"a": "é", "b": "2"}), "2", True]
 
 
+def test_a_decoding_client_does_not_read_a_collection_as_text(connected: Any) -> None:
+    cache = connected(decode_responses=True)
+    cache.hset("{t}h", "field", b"\xff")
+    cache.set("{t}s", "é")
+    assert cache.mget("{t}h", "{t}s") == [None, "é"]
+    with pytest.raises(Exception, match="WRONGTYPE"):
+        cache.get("{t}h")
+
+
 def test_pipelines(connected: Any) -> None:
     cache = connected()
     pipeline = cache.pipeline(transaction=True)

@@ -99,7 +99,8 @@ impl PyReader {
                 (glimpse.meta.kind_code(), copy_value(map, glimpse))
             });
             match text.map_err(errors::unread)? {
-                Some((kind, data)) => Some((kind, value_object(py, &data, true)?)),
+                // The bytes of another kind are no text, and the caller discards them.
+                Some((kind, data)) => Some((kind, value_object(py, &data, kind == Kind::String as u8)?)),
                 None => None,
             }
         } else {
