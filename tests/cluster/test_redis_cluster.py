@@ -332,7 +332,8 @@ def test_a_client_writes_through_the_death_of_a_primary(etcd):
             goals = {name: count + 20 for name, count in counts.items()}
             wait_until(lambda: all(counts[name] >= goals[name] for name in goals), SETTLE_S, "writes")
 
-        patient = {"socket_timeout": SETTLE_S, "retry": Retry(ConstantBackoff(0.2), 200)}
+        # RedisCluster does not pause between retries, so only their number makes them last.
+        patient = {"socket_timeout": SETTLE_S, "retry": Retry(ConstantBackoff(0.2), 5000)}
         with ThreadPoolExecutor(2) as pool:
             writers = [
                 pool.submit(write, "s0", redis.RedisCluster("127.0.0.1", other.resp_port, **patient)),
