@@ -22,6 +22,7 @@ PAUSE_S = 0.03
 @dataclass
 class Results:
     counts: Counter = field(default_factory=Counter)
+    errors: list = field(default_factory=list)
     faults: list = field(default_factory=list)
     unreplicated: list = field(default_factory=list)
     transfers: list = field(default_factory=list)
@@ -32,45 +33,52 @@ class Results:
 class Application:
     """One client in one round. A call that fails counts as one of unknown outcome."""
 
+    ERRORS = (ShmcacheError,)
+
     def __init__(self, name, url, folder, number):
         self._name, self._url, self._folder, self._prefix = name, url, folder, f"r{number}."
-        self.results = Results()
+        self.key, self.counter = f"{self._prefix}{name}", f"{self._prefix}counter"
+        self.accounts, self.results = accounts_of(self._prefix), Results()
 
     def run(self, wait):
         """Until `wait(seconds)` returns true."""
-        steps = (self._write, self._count, self._transfer, self._write_unreplicated, self._read, self._lock)
         self._recorder = history.Recorder(self._folder / f"{self._prefix}{self._name}", self._name)
-        with (
-            contextlib.closing(self._recorder),
-            shmcache.Client(self._url, timeout=6) as self._client,
-            shmcache.Cache(self._url, start=False, when_down="raise") as self._cache,
-        ):
-            self._acked = self._client.with_options(ack=1, ack_timeout=3)
+        with contextlib.closing(self._recorder), self._steps() as steps:
             for number, step in enumerate(itertools.cycle(steps), 1):
                 if wait(PAUSE_S):
                     return self.results
                 try:
                     step(number)
                     self.results.counts["calls"] += 1
-                except ShmcacheError as error:
+                except self.ERRORS as error:
                     self.results.counts[type(error).__name__] += 1
+                    self.results.errors.append(f"{step.__name__} at {time.time():.3f}: {error!r}")
                 except Exception:
                     self.results.faults.append(traceback.format_exc())
 
+    @contextlib.contextmanager
+    def _steps(self):
+        """Connects, and yields the calls to repeat."""
+        with (
+            shmcache.Client(self._url, timeout=6) as self._client,
+            shmcache.Cache(self._url, start=False, when_down="raise") as self._cache,
+        ):
+            self._acked = self._client.with_options(ack=1, ack_timeout=3)
+            yield self._write, self._count, self._transfer, self._write_unreplicated, self._read, self._lock
+
     def _write(self, number):
-        key = f"{self._prefix}{self._name}"
-        with self._recorder.operation("write", key, session=self._name, value=number, ack=1) as call:
-            self._acked.set(key, history.versioned(key, number, 200))
+        with self._recorder.operation("write", self.key, session=self._name, value=number, ack=1) as call:
+            self._acked.set(self.key, history.versioned(self.key, number, 200))
             call.ok()
 
     def _count(self, number):
-        with self._recorder.operation("incr", f"{self._prefix}counter", session=self._name, ack=1) as call:
-            call.ok(self._acked.incr(f"{self._prefix}counter"))
+        with self._recorder.operation("incr", self.counter, session=self._name, ack=1) as call:
+            call.ok(self._acked.incr(self.counter))
 
     def _transfer(self, number):
         """A cross-shard transaction."""
         transaction = self._acked.pipeline(transaction=True)
-        for key in accounts_of(self._prefix):
+        for key in self.accounts:
             transaction.incr(key)
         results = transaction.execute()
         assert len(set(results)) == 1, f"a transaction met part of another: {results}"
@@ -78,8 +86,7 @@ class Application:
 
     def _read(self, number):
         """A script runs at the primary."""
-        script = "return redis.call('MGET', unpack(KEYS))"
-        values = self._acked.eval(script, ACCOUNTS, *accounts_of(self._prefix))
+        values = self._acked.eval("return redis.call('MGET', unpack(KEYS))", ACCOUNTS, *self.accounts)
         assert len(set(values)) == 1, f"a script saw part of a transaction: {values}"
 
     def _write_unreplicated(self, number):

@@ -21,6 +21,10 @@ class Sharded:
     def running(self) -> list[RunningInstance]:
         return [node for one in self.sets.values() for node in one.running()]
 
+    def start(self) -> None:
+        with ThreadPoolExecutor(len(self.sets)) as pool:
+            list(pool.map(ReplicaSet.start, self.sets.values()))
+
     def key_in(self, name: str, prefix: str = "key") -> str:
         """A key of that set."""
         keys = (f"{prefix}{number}" for number in itertools.count())
@@ -49,6 +53,7 @@ def sharded_cluster(
     etcd: EtcdCluster,
     workers: Sequence[Sequence[int]] = ((2,), (1,)),
     *,
+    starts: bool = True,
     settles: bool = True,
     **options: Any,
 ) -> Iterator[Sharded]:
@@ -62,9 +67,9 @@ def sharded_cluster(
             )
             for one, counts in zip(names, workers, strict=True)
         }
-        with ThreadPoolExecutor(len(sets)) as pool:
-            list(pool.map(ReplicaSet.start, sets.values()))
         found = Sharded(name, sets)
-        if settles:
+        if starts:
+            found.start()
+        if starts and settles:
             found.settle()
         yield found
