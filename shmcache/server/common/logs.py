@@ -38,7 +38,8 @@ def configure_logs(level: str, form: str) -> None:
             *([_for_journal] if is_journal(sys.stderr) else []),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(getattr(logging, level.upper())),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        # One write per line: `print` sends the line end separately, and processes share stderr.
+        logger_factory=structlog.WriteLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )
 
