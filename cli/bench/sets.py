@@ -23,7 +23,7 @@ _PIPELINE: Final = 16
 def sets(
     rounds: Annotated[int, typer.Option("--rounds", help="Alternating rounds.", min=2, max=1000)] = 10,
     requests: Annotated[
-        int, typer.Option("--requests", help="Requests per round and cluster.", min=_PIPELINE, max=10**9)
+        int, typer.Option("--requests", help="Requests per round and node.", min=_PIPELINE, max=10**9)
     ] = 320_000,
     as_json: Json = False,
 ) -> None:
@@ -74,7 +74,7 @@ def _row(work: str, target: str, peer: str, pairs: list[tuple[float, float]]) ->
 
 
 def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
-    """Per request, of all processes of all nodes. Each node in turn gets its share of the requests."""
+    """Per request, of all processes of the node that gets it. Each node in turn gets all requests."""
     from . import load
     from .contest import Server
     from .resp import CLIENTS
@@ -82,7 +82,7 @@ def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
     servers = [
         Server("", int(one.memory().node.resp.rpartition(":")[2]), "", one.processes()[0]) for one in nodes
     ]
-    count, used = max(1, requests // _PIPELINE // len(nodes)), 0.0
+    count, used = max(1, requests // _PIPELINE), 0.0
     words, lines = ([_VALUE], _PIPELINE) if command == "SET" else ([], 2 * _PIPELINE)
     for node, server in zip(nodes, servers, strict=True):
         keys = _own_keys(node)
@@ -90,9 +90,9 @@ def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
             load.encode([[command, key, *words] for key in keys[at : at + _PIPELINE]]) for at in range(32)
         ]
         with load.connections(server.port, CLIENTS) as sockets:
-            meters = [one.cpu_meter() for one in servers]
+            meter = server.cpu_meter()
             load.drive(sockets, packets, lines, max(count, len(packets)))
-            used += sum(meter() for meter in meters) / max(count, len(packets))
+            used += meter() / max(count, len(packets))
     return used / len(nodes) / _PIPELINE
 
 
