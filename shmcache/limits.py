@@ -866,6 +866,9 @@ assert NEAR_KEY_BYTES_MAX + NEAR_VALUE_BYTES_MAX <= NEAR_BYTES_MAX
 # --- clusters (the protocol's own times are in cluster/timing.py) ---------------------------------------
 CLUSTER_NODES_MAX: Final = 128
 CLUSTER_SETS_MAX: Final = 64
+MOVES_MAX: Final = 256
+"""Slot moves that run or wait in a cluster."""
+FAILED_MOVES_KEPT: Final = 16
 CLUSTER_ENDED_IDS_MAX: Final = 4
 """Former ids that a node's record names as ended."""
 CLUSTER_EVENTS_MAX: Final = 32

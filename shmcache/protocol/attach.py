@@ -53,7 +53,7 @@ def set_slots_of(snapshot: DirectorySnapshot) -> bytes | None:
     from .cluster import ClusterRegion
 
     with contextlib.closing(ClusterRegion.open(snapshot.instance)) as region:
-        return region.own_slots()
+        return region.served_slots()
 
 
 def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader | None) -> Reader:

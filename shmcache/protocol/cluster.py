@@ -7,7 +7,7 @@ Only the agent writes it. It lives as long as the data regions, so a restarted w
     8       4       layout version
     12      52      zero
     64      64 x 8  words, uint64: see `Word`
-    576     2048    the slots of this node's set, as bits (`SlotOwners.bitmap`)
+    576     2048    the slots that this node serves, as bits (`slot_owners.bitmap_of`)
     2624    1048576 two bodies (bodies.py) with a `Memory`
 
 Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended.
@@ -23,6 +23,7 @@ from typing import Any, Final, Self, cast
 from .._engine import LEASE_EPOCH_AT, LEASE_UNTIL_AT, Pages
 from .bodies import Bodies
 from .membership import NodeRecord, Orders, SetState
+from .moves import MoveOrders, Moves
 from .names import cluster_name
 from .regions import mapped, opened, taken
 from .slot_owners import SlotOwners
@@ -32,8 +33,8 @@ FOREVER_US: Final = 1 << 62
 _MAGIC: Final = b"SHMCCLUS"
 _HEADER: Final = struct.Struct("<8sI")
 _WORDS_AT: Final = 64
-OWN_SLOTS_AT: Final = _WORDS_AT + 64 * 8
-_BODIES_AT: Final = OWN_SLOTS_AT + 2048
+SERVED_SLOTS_AT: Final = _WORDS_AT + 64 * 8
+_BODIES_AT: Final = SERVED_SLOTS_AT + 2048
 _BODY_BYTES: Final = 1 << 19
 """The most nodes and sets, with the longest names, need about 300 KB."""
 _BYTES: Final = _BODIES_AT + 2 * _BODY_BYTES
@@ -50,6 +51,9 @@ class Word(IntEnum):
     LEASE_UNTIL_US = (LEASE_UNTIL_AT - _WORDS_AT) // 8
     """Until when the workers may write; 0 on a replica."""
     LEASE_EPOCH = (LEASE_EPOCH_AT - _WORDS_AT) // 8
+    SERVED_SERIAL = 2
+    """0 until the node is sharded: it serves all slots. Then it grows by 1 before and after each change of
+    the served slots, and ends even."""
     BODY = 8
     ORDERS = 9
     """The serial of `Memory.orders`."""
@@ -88,7 +92,10 @@ class Memory:
     state: SetState = field(default_factory=SetState)
     """The newest that this node has seen."""
     owners: SlotOwners = field(default_factory=SlotOwners)
-    """They are stored before any process of the node starts, and do not change while it runs."""
+    """The newest that this node has seen. It serves a part of its set's slots while a move ends."""
+    moves: Moves = field(default_factory=Moves)
+    """As etcd last had them."""
+    move_orders: MoveOrders = field(default_factory=MoveOrders)
     other_sets: dict[str, SetState] = field(default_factory=dict)
     """By name: the newest that etcd has had (cluster/other_sets.py)."""
     pending: Pending | None = None
@@ -122,6 +129,11 @@ class Memory:
             return "read_replica"
         return "standby" if self.orders.is_standby else self.orders.role or "none"
 
+    @property
+    def is_sharded(self) -> bool:
+        """Whether this node may lack slots. It stays so."""
+        return self.owners.is_sharded or bool(self.owners.ranges and self.set not in self.owners.ranges)
+
     def members(self) -> list[NodeRecord]:
         """The nodes of this node's set, itself included."""
         return [node for node in self.nodes.values() if node.set == self.set]
@@ -145,6 +157,8 @@ class Memory:
             "nodes": [node.to_json() for node in self.nodes.values()],
             "state": self.state.text,
             "owners": self.owners.to_json(),
+            "moves": self.moves.text,
+            "move_orders": self.move_orders.to_json(),
             "other_sets": {name: state.text for name, state in self.other_sets.items()},
             "pending": self.pending and [self.pending.state.text, self.pending.sent_us],
             "orders": self.orders.to_json(),
@@ -160,6 +174,8 @@ class Memory:
             "state": SetState.parse(found["state"]),
             "pending": pending and Pending(SetState.parse(pending[0]), pending[1]),
             "orders": Orders.from_json(found["orders"]),
+            "moves": Moves.parse(found.get("moves", "")),
+            "move_orders": MoveOrders.from_json(found.get("move_orders", {})),
             "other_sets": {name: SetState.parse(text) for name, text in found.get("other_sets", {}).items()},
         }
         if "owners" in found:
@@ -225,11 +241,18 @@ class ClusterRegion:
         found = self._bodies.read()
         return Memory() if found is None else Memory.from_json(found)
 
-    def own_slots(self) -> bytes:
-        return self._map[OWN_SLOTS_AT:_BODIES_AT]
+    def served_slots(self) -> bytes:
+        """Only of a sharded node. During a change each bit is the old or the new one."""
+        return self._map[SERVED_SLOTS_AT:_BODIES_AT]
 
-    def store_own_slots(self, bitmap: bytes) -> None:
-        self._map[OWN_SLOTS_AT:_BODIES_AT] = bitmap
+    def store_served_slots(self, bitmap: bytes) -> None:
+        """Makes the node sharded. Both the old and the new slots must be safe to serve meanwhile."""
+        serial = self.word(Word.SERVED_SERIAL)
+        if not serial:
+            self._map[SERVED_SLOTS_AT:_BODIES_AT] = bitmap
+        self.store(Word.SERVED_SERIAL, serial | 1)
+        self._map[SERVED_SLOTS_AT:_BODIES_AT] = bitmap
+        self.store(Word.SERVED_SERIAL, (serial | 1) + 1)
 
     def store_memory(self, memory: Memory) -> None:
         self._bodies.write(memory.to_json())

@@ -1,7 +1,7 @@
 """Which replica set owns which hash slots: the value of the key `slots` in etcd. No I/O."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, Self
@@ -19,7 +19,7 @@ Run = tuple[int, int, str]
 @dataclass(frozen=True)
 class SlotOwners:
     ranges: Mapping[str, str] = field(default_factory=dict)
-    """By set, such as `0-31,64-95`. Empty while they are not known."""
+    """By set, such as `0-31,64-95`. Empty while they are not known. A set may have no slots."""
     version: int = 0
 
     @classmethod
@@ -40,7 +40,7 @@ class SlotOwners:
         owners = cls(dict(sorted(dict(found["owners"]).items())), int(found["version"]))
         expected = 0
         for first, last, _ in owners.runs:
-            if first != expected or last < first:
+            if first != expected:
                 raise ValueError(f"slot {min(first, expected)} does not have exactly one owner")
             expected = last + 1
         if owners.ranges and expected != SLOTS:
@@ -56,19 +56,13 @@ class SlotOwners:
 
     @property
     def is_sharded(self) -> bool:
-        """Whether there are several sets."""
-        return len(self.ranges) > 1
+        """Whether there are several sets, or there have been."""
+        return len(self.ranges) > 1 or self.version > 1
 
     @cached_property
     def runs(self) -> list[Run]:
         """In the order of the slots."""
-        found = []
-        for name, text in self.ranges.items():
-            for part in str(text).split(","):
-                if (match := _RANGE.fullmatch(part)) is None:
-                    raise ValueError(f"{part[:20]!r} is not a range of slots")
-                found.append((int(match[1]), int(match[2] or match[1]), name))
-        return sorted(found)
+        return sorted((*run, name) for name, text in self.ranges.items() for run in _runs(str(text)))
 
     @cached_property
     def by_slot(self) -> list[str]:
@@ -76,9 +70,46 @@ class SlotOwners:
         return [name for first, last, name in self.runs for _ in range(first, last + 1)]
 
     def count(self, name: str) -> int:
-        return sum(last + 1 - first for first, last, owner in self.runs if owner == name)
+        return self.mask(name).bit_count()
+
+    def mask(self, name: str) -> int:
+        """The slots of one set as the bits of a number; none for an unknown set."""
+        return mask_of(self.ranges.get(name, ""))
 
     def bitmap(self, name: str) -> bytes:
-        """The slots of one set as 2,048 bytes; slot s is bit s % 8 of byte s // 8."""
-        bits = sum((2 << last) - (1 << first) for first, last, owner in self.runs if owner == name)
-        return bits.to_bytes(SLOTS // 8, "little")
+        return bitmap_of(self.mask(name))
+
+    def moved(self, mask: int, target: str) -> Self:
+        """The next version, in which `target` owns these slots. With no slots it only adds that set."""
+        masks = {name: self.mask(name) & ~mask for name in self.ranges} | {target: self.mask(target) | mask}
+        return type(self)({name: text_of(masks[name]) for name in sorted(masks)}, self.version + 1)
+
+    def without(self, name: str) -> Self:
+        """The next version, without a set that has no slots."""
+        return type(self)({one: text for one, text in self.ranges.items() if one != name}, self.version + 1)
+
+
+def _runs(text: str) -> Iterator[tuple[int, int]]:
+    for part in text.split(",") if text else ():
+        match = _RANGE.fullmatch(part)
+        if match is None or not int(match[1]) <= int(match[2] or match[1]) < SLOTS:
+            raise ValueError(f"{part[:20]!r} is not a range of slots within 0-{SLOTS - 1}")
+        yield int(match[1]), int(match[2] or match[1])
+
+
+def mask_of(text: str) -> int:
+    """Slot s is bit s. Raises ValueError unless the text is like `0-31,64,70-95`, or empty."""
+    mask = 0
+    for first, last in _runs(text):
+        mask |= (2 << last) - (1 << first)
+    return mask
+
+
+def text_of(mask: int) -> str:
+    """The inverse of `mask_of`."""
+    return ",".join(f"{run.start()}-{run.end() - 1}" for run in re.finditer("1+", f"{mask:b}"[::-1]))
+
+
+def bitmap_of(mask: int) -> bytes:
+    """2,048 bytes; slot s is bit s % 8 of byte s // 8."""
+    return mask.to_bytes(SLOTS // 8, "little")

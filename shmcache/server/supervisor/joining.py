@@ -301,7 +301,8 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
         if memory.state.version:
             memory.epoch_min = max(memory.epoch_min, joined.epoch)
         memory.owners = joined.owners
-        region.store_own_slots(joined.owners.bitmap(memory.set))
+        if memory.is_sharded:
+            region.store_served_slots(joined.owners.bitmap(memory.set))
         region.store_lease(0, 0)
         if memory is not former:
             # The promises of a former server in this place are not known.
