@@ -8,6 +8,7 @@ from ..errors import ConfigError
 from ..limits import CLUSTER_ENDED_IDS_MAX, CLUSTER_NODES_MAX, REPLICAS_MAX
 from ..protocol.cluster import Memory
 from ..protocol.membership import SCHEMA, NodeRecord, SetState, canonical
+from ..protocol.moves import Moves
 from ..protocol.slot_owners import SlotOwners
 
 FORMAT: Final = 2
@@ -36,6 +37,7 @@ class Registry:
     nodes: dict[str, NodeRecord]
     sets: dict[str, SetState]
     owners: SlotOwners
+    moves: Moves
 
     @classmethod
     def parse(cls, values: dict[str, str], former: Self | None = None) -> Self:
@@ -43,15 +45,18 @@ class Registry:
         if former is not None and former.values == values:
             return former
         cluster_id, log_format, nodes, sets, owners = "", FORMAT, {}, {}, SlotOwners()
+        moves = Moves()
         for key, text in values.items():
             kind, _, name = key.partition("/")
-            if kind not in ("cluster", "node", "set", "slots"):
+            if kind not in ("cluster", "node", "set", "slots", "moves"):
                 continue
             if former is not None and kind != "cluster" and former.values.get(key) == text:
                 if kind == "node":
                     nodes[name] = former.nodes[name]
                 elif kind == "set":
                     sets[name] = former.sets[name]
+                elif kind == "moves":
+                    moves = former.moves
                 else:
                     owners = former.owners
                 continue
@@ -65,11 +70,13 @@ class Registry:
                     nodes[name] = NodeRecord.from_json(value)
                 elif kind == "set":
                     sets[name] = SetState.parse(text)
+                elif kind == "moves":
+                    moves = Moves.parse(text)
                 else:
                     owners = SlotOwners.from_json(value)
             except (ValueError, TypeError, KeyError) as error:
                 raise ConfigError(f"etcd: the key {key} has an invalid value: {error!r}") from None
-        return cls(values, cluster_id, log_format, nodes, sets, owners)
+        return cls(values, cluster_id, log_format, nodes, sets, owners, moves)
 
     def state_of(self, name: str) -> SetState:
         return self.sets.get(name) or SetState()

@@ -44,6 +44,9 @@ class Node:
     def read_soon(self) -> None:
         self._read_at_us = min(self._read_at_us, boot_us() + ETCD_RETRY_MS * 1000)
 
+    def read_now(self) -> None:
+        self._read_at_us = 0
+
     def step(self) -> Decision:
         """Decide, store the decision, and start what it needs of etcd."""
         view, now_us = self.view, boot_us()

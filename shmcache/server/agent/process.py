@@ -238,6 +238,8 @@ class Agent:
             return process_stats()
         if name == "hand_over":
             self._hand_over(str(arguments.get("to", "")))
+        elif name == "refresh":
+            self._node.read_now()
         elif name == "leave" and is_local:
             self._leave()
         elif name == "stay" and is_local:
