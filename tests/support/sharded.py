@@ -26,9 +26,8 @@ def served_mask(node: RunningInstance) -> int:
 
 
 class Sharded:
-    def __init__(self, name: str, sets: dict[str, ReplicaSet], etcd: EtcdCluster, initial: list[str]) -> None:
-        self.name, self.sets, self.owners = name, sets, SlotOwners.initial(initial)
-        self._etcd = EtcdSettings(urls=tuple(etcd.option.split(",")))
+    def __init__(self, name: str, sets: dict[str, ReplicaSet], initial: int | None = None) -> None:
+        self.name, self.sets, self.owners = name, sets, SlotOwners.initial(list(sets)[:initial])
         self._started: set[str] = set()
         """The ids of the moves that `await_moves` has not seen end."""
 
@@ -64,8 +63,13 @@ class Sharded:
 
         wait_until(is_known, SETTLE_S, "all nodes know all primaries")
 
+    def _etcd(self) -> contextlib.closing[Etcd]:
+        node = next(node for one in self.sets.values() for node in one.nodes.values())
+        settings = EtcdSettings(urls=tuple(node.options["etcd"].split(",")))
+        return contextlib.closing(Etcd(settings, prefix_of(self.name)))
+
     def registry(self) -> Registry:
-        with contextlib.closing(Etcd(self._etcd, prefix_of(self.name))) as etcd:
+        with self._etcd() as etcd:
             return Registry.parse(etcd.read(SETTLE_S))
 
     def change(self, values: Callable[[Registry], dict[str, str]]) -> None:
@@ -74,7 +78,7 @@ class Sharded:
         def swap() -> bool:
             registry = self.registry()
             old = {key: registry.values.get(key, "") for key in ("slots", "moves")}
-            with contextlib.closing(Etcd(self._etcd, prefix_of(self.name))) as etcd:
+            with self._etcd() as etcd:
                 return etcd.swap(old, values(registry), SETTLE_S).succeeded
 
         wait_until(swap, SETTLE_S, "a successful transaction")
@@ -150,7 +154,7 @@ def sharded_cluster(
             )
             for one, counts in zip(names, workers, strict=True)
         }
-        found = Sharded(name, sets, etcd, names[:initial])
+        found = Sharded(name, sets, initial)
         if starts:
             found.start()
         if starts and settles:
