@@ -180,6 +180,8 @@ class RelayReport(Record):
     """Standbys that have every write that was acknowledged without them."""
     is_drained: bool = False
     """Of a paused primary: the standby has every write, and all of them are answered."""
+    whole_slots: str = ""
+    """Of a replica: the slots of which it has every key. It may serve no others."""
     lost_writes: int = 0
     """Since the relay started. The next fields describe its latest loss."""
     loss_ms: int = 0
