@@ -178,11 +178,13 @@ class Port:
         """Each begins with its name; `Gateway.hear` has their fields."""
     def configure(
         self, checks_all: bool, has_monitors: bool, is_in_cluster: bool, output: list[tuple[int, int, int]], input_bytes_max: int,
-        idle_timeout_s: int, slow_us: int, tracked_keys_max: int, redirects: tuple[bytes, list[str | None], bool] | None,
+        idle_timeout_s: int, slow_us: int, tracked_keys_max: int,
+        redirects: tuple[tuple[int, ...], bytes, list[str | None], bool] | None,
     ) -> None:
         """It applies before the next command. `output`: the limits of ordinary clients and of subscribers.
 
-        `redirects`: see `gateway.failover.redis_cluster.Redirects`.
+        `redirects`: see `gateway.failover.redis_cluster.Redirects`. The tracked keys, watched keys and
+        shard channels of slots that they take away are invalidated or unsubscribed.
         """
     def set_topology(
         self, reader: Reader, slots: bytes, guards: list[tuple[Pages, int, int]], lease: Pages | None,

@@ -592,6 +592,8 @@ RESP_TIMEOUT_S: Final = 5.0
 """For one message to a worker, retries included."""
 RESP_FAILOVER_HOLD_MS: Final = 3_000
 """A cluster node holds commands for this long during a failover, or for twice `failover_after` if that is longer."""
+RESP_REDIRECT_HOLD_MS: Final = 500
+"""A replica, or the target of a slot move, waits this long for a slot before it redirects a command."""
 RESP_DRAIN_MS: Final = 3_000
 """For this long a former primary closes each Redis connection after a command, so that its client looks for the new one."""
 RESP_ROLE_POLL_MS: Final = 50

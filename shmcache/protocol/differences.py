@@ -313,12 +313,13 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "CLUSTER NODES, CLUSTER SHARDS",
         "With `--resp-cluster`, the bus port, ping times and replication offsets are 0, and the epoch is "
-        "that of the node's replica set. A replica that lags or is in a full sync counts as failed.",
+        "that of the node's replica set plus the number of slot changes. A replica that lags "
+        "or is in a full sync counts as failed.",
     ),
     (
         "CLUSTER SLOTS",
-        "With `--resp-cluster`, each of several replica sets has 64 ranges. While a primary is silent, the "
-        "nodes of its set name the standby; other nodes do so once it has taken over.",
+        "With `--resp-cluster`, each of several replica sets starts with 64 ranges. While a primary is "
+        "silent, the nodes of its set name the standby; other nodes do so once it has taken over.",
     ),
     ("WAITAOF", "`numreplicas` must be 0."),
     (

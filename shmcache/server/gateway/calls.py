@@ -1,6 +1,7 @@
 """Answers what the port asks about one command: whether it may run, and the result of its handler."""
 
 import time
+from functools import partial
 from typing import Any
 
 from ...client.hub import asking
@@ -61,6 +62,15 @@ async def reach_hub(client: Connection, args: list[bytes]) -> bytes | None:
     return None
 
 
+async def await_slot(client: Connection, args: list[bytes]) -> bytes | None:
+    """Hold a command whose slot may be moving. Returns its redirect, or None."""
+    gateway = client.gateway
+    assert gateway.node is not None and gateway.node.cutovers is not None, "the port has redirects"
+    gateway.keep_up()
+    redirect = await gateway.node.cutovers.hold(client, client.slot)
+    return None if redirect is None else client.encode(gateway.refuses(_row(args), args, redirect))
+
+
 async def call(client: Connection, args: list[Any]) -> bytes:
     """The reply to a command that the port does not answer itself."""
     gateway, row = client.gateway, _row(args)
@@ -72,26 +82,30 @@ async def call(client: Connection, args: list[Any]) -> bytes:
         return await _of_shards(client, row, args)
     name, begun = full_name(row.name, args), time.perf_counter_ns()
     try:
-        value = row.handler(client, args)
-        value = await value if row.is_async else value
+        if client.slot is None:
+            value = row.handler(client, args)
+            value = await value if row.is_async else value
+        else:
+            value = await gateway.serve(client, client.slot, partial(row.handler, client, args))
     except ShmcacheError as error:
-        value = await gateway.redirected(client, error, [(row, args)])
+        value = error
+    value = await gateway.redirected(client, value, [(row, args)])
     gateway.calls.note(name, time.perf_counter_ns() - begun, failed=isinstance(value, ShmcacheError))
     return b"" if value is NO_REPLY else client.encode(value)
 
 
 async def _of_shards(client: Connection, row: Row, args: list[Any]) -> bytes:
     """Leases, and the commands whose results are merged from all shards."""
-    gateway, result = client.gateway, None
-    try:
-        if row.local and not (client.database and row.name in databases.OF_ALL_KEYS):
-            result = gateway.read(args)
+    gateway = client.gateway
+
+    async def attempt() -> Any:
         if row.name == "LEASE" or wait_ms([args]):
-            result = await leasing.wait(client, args)
-        elif result is None:
-            result = await databases.of_whole(gateway, client.database, args)
-    except ShmcacheError as error:
-        result = error
+            return await leasing.wait(client, args)
+        is_local = row.local and not (client.database and row.name in databases.OF_ALL_KEYS)
+        found = gateway.read(args) if is_local else None
+        return await databases.of_whole(gateway, client.database, args) if found is None else found
+
+    result = await gateway.serve(client, client.slot, attempt)
     result = await gateway.redirected(client, result, [(row, args)])
     if row.name in leasing.NAMES:
         leasing.note(client, args, result)

@@ -1,13 +1,15 @@
 """CLUSTER, READONLY and ASKING. Without `--resp-cluster`, an instance is one node that owns all slots."""
 
 import hashlib
+from functools import partial
 from typing import Any
 
-from ...errors import CommandFailed
+from ...errors import CommandFailed, WrongSet
 from ...protocol.commands import SlotMap, slot_of_key
 from ...protocol.directory import SLOTS
 from .arguments import integer, word
 from .connection import Connection
+from .replies import Redirect
 from .rows import answers
 from .server_commands import replication_state
 
@@ -91,7 +93,19 @@ async def _keys_in_slot(client: Connection, args: list[bytes], only_count: bool)
     most = SLOTS * SLOTS if only_count else integer(args[3])
     if not 0 <= slot < SLOTS or most < 0:
         raise CommandFailed("ERR", "Invalid slot" if not 0 <= slot < SLOTS else "Invalid number of keys")
-    gateway = client.gateway
+    found = await client.gateway.serve(client, slot, partial(_scan_slot, client.gateway, slot, most))
+    if isinstance(found, Redirect) and found.args[0] != "TRYAGAIN":
+        # As in Redis, a node has no keys in another node's slot.
+        found = []
+    elif isinstance(found, Exception):
+        raise found
+    return len(found) if only_count else found[:most]
+
+
+async def _scan_slot(gateway: Any, slot: int, most: int) -> list[bytes]:
+    """Raises WrongSet if the served slots change meanwhile, because SCAN skips the others."""
+    node = gateway.node
+    before = node and node.look().served_serial
     slots: SlotMap = gateway.slots
     shard = slots.shard_of[slot]
     found: list[bytes] = []
@@ -103,8 +117,9 @@ async def _keys_in_slot(client: Connection, args: list[bytes], only_count: bool)
         cursor = int(result[0])
         if cursor == 0 or cursor % slots.shards != shard or len(found) >= most:
             break
-    keys = list(dict.fromkeys(found))
-    return len(keys) if only_count else keys[:most]
+    if node is not None and node.look().served_serial != before:
+        raise WrongSet("WRONGSET", "slots were moved during the scan")
+    return list(dict.fromkeys(found))
 
 
 @answers("READONLY", "READWRITE")

@@ -66,11 +66,16 @@ class Connection:
         """Keys and tokens of its leases, the oldest first."""
         self.is_closing = self.is_closed = self.has_hung_up = False
         self.task: asyncio.Task[None] | None = None
-        """It answers what the port has asked. The next three fields are of that command."""
+        """It answers what the port has asked. The next four fields are of that command."""
         self.database = 0
         self.queued: list[list[bytes]] | None = None
         """None outside of a transaction. It has the transaction's commands only for EXEC."""
         self.is_in_exec = False
+        self.slot: int | None = None
+        """With `--resp-cluster`, if the command has keys."""
+        self.held_for: object = None
+        """The state of a slot move in which it was last held, and the loop's time at which that hold ends."""
+        self.held_until = 0.0
 
     @property
     def state(self) -> State:

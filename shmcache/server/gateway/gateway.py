@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from .failover.node import Node
 
 _HOUSEKEEPING_S: Final = 1.0
-_QUESTIONS: Final = {"call": calls.call, "check": calls.check, "hub": calls.reach_hub}
+_QUESTIONS: Final = {"call": calls.call, "check": calls.check, "hub": calls.reach_hub, "slot": calls.await_slot}
 
 
 def _keep_alive(own: socket.socket, seconds: int) -> None:
@@ -151,7 +151,7 @@ class Gateway:
     def refresh(self) -> None:
         """Tell the port of any change that concerns all connections."""
         checks_all = bool(self.monitors) or self.pause.is_on or self.slowlog.threshold_us == 0 or self.busy.is_on
-        checks_all |= self.node is not None and self.node.is_changing
+        checks_all |= self.node is not None and self.node.checks_all
         most = self.settings.output_bytes
         limits = (self.unsent_limits[kind] for kind in ("normal", "pubsub"))
         output = [(min(hard or most, most), soft, seconds) for hard, soft, seconds in limits]
@@ -279,6 +279,18 @@ class Gateway:
             return result
         return await self.node.redirect(client, result, commands)
 
+    async def serve(self, client: Connection, slot: int | None, attempt: Callable[[], Awaitable[Any]]) -> Any:
+        """The result or the error of `attempt`, which is repeated through a slot move: see `Cutovers.serve`."""
+
+        async def outcome() -> Any:
+            try:
+                return await attempt()
+            except ShmcacheError as error:
+                return error
+
+        cutovers = self.node and self.node.cutovers
+        return await (outcome() if cutovers is None else cutovers.serve(client, slot, outcome))
+
     # --- the port's events --------------------------------------------------------------------------
     def hear(self) -> None:
         for name, *fields in self.port.take_events():
@@ -316,7 +328,7 @@ class Gateway:
         try:
             if name == "units":
                 return self.port.finish(client.id, await units.execute(client, fields[0]))
-            client.database, args, client.queued, client.is_in_exec = fields
+            client.database, args, client.queued, client.is_in_exec, client.slot = fields
             self.port.answer(client.id, await _QUESTIONS[name](client, args))
         except Exception:
             self.log.exception("a command failed", client=client.peer)

@@ -48,7 +48,7 @@ class NotPrimary(ShmcacheError):
 
 
 class Redirect(ShmcacheError):
-    """MOVED or CLUSTERDOWN with `--resp-cluster`. Its arguments are the code and the text."""
+    """MOVED, TRYAGAIN or CLUSTERDOWN with `--resp-cluster`. Its arguments are the code and the text."""
 
 
 class _NilArray:

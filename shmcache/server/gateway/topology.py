@@ -46,8 +46,8 @@ class Topology:
         guards.insert(0, (self._users, 0, gateway.guard.seen))
         lease, is_read_only = None, False
         if gateway.node is not None:
-            guard, lease, is_read_only = gateway.node.terms()
-            guards.append(guard)
+            of_node, lease, is_read_only = gateway.node.terms()
+            guards += of_node
         told = attachment.reader, [guard[2] for guard in guards], lease, is_direct, is_read_only
         if told != self._told:
             self._told = told

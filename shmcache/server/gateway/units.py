@@ -3,10 +3,12 @@
 The client's `exchange` has the retries, timeouts and redirects. The port turns the results into replies.
 """
 
+from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
 from ...client.exchange import Deadline, Patience
+from ...client.hub import asking
 from ...client.legacy import over_shards
 from ...client.policy import Next, refusal_error, silence_error
 from ...client.session import pipeline_steps
@@ -19,24 +21,26 @@ from ...errors import (
     ReadOnly,
     ResponseError,
     ShmcacheError,
+    WrongSet,
 )
 from ...limits import RESP_TIMEOUT_S
 from ...protocol import codec
-from ...protocol.commands import READ_ONLY, SCRIPTED, is_repeatable
+from ...protocol.commands import READ_ONLY, SCRIPTED, is_repeatable, slot_of_key
 from ...protocol.scripts import split_caller
 from . import blocking, databases
 from .connection import Connection
 from .replies import NotPrimary, error_line
 from .rows import ROWS
 
-Handed = tuple[bytes, bool, bool, bool, bytes | None]
-"""Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal."""
+Handed = tuple[bytes, bool, bool, bool, bytes | None, int | None]
+"""Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal;
+their slot, with `--resp-cluster`."""
 _OF_ALL_SHARDS: Final = frozenset({"SCRIPT", "FUNCTION", "SWAPDB", "FLUSHALL", *databases.OF_ALL_KEYS})
 
 
 class Unit:
     def __init__(self, handed: Handed) -> None:
-        payload, self.is_transaction, self.is_blocking, self.is_lost, refusal = handed
+        payload, self.is_transaction, self.is_blocking, self.is_lost, refusal, self.slot = handed
         self.commands = codec.decode_commands(payload)
         self.refusal = None if refusal is None else codec.decode_error(refusal)
         self.writes = any(command[0] not in READ_ONLY for command in self.commands)
@@ -46,7 +50,13 @@ class Unit:
     @property
     def is_plain(self) -> bool:
         """It can go in a pipeline."""
-        return not (self.is_transaction or self.is_blocking or self.commands[0][0] in SCRIPTED)
+        return not (
+            self.is_transaction or self.is_blocking or self.is_publish or self.commands[0][0] in SCRIPTED
+        )
+
+    @property
+    def is_publish(self) -> bool:
+        return self.commands[0][0] == "SPUBLISH"
 
 
 def _may_have_happened(error: Any) -> bool:
@@ -67,9 +77,13 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
         elif unit.writes:
             later = error or later
         unit.result, unit.is_done = error, error is not None
-    for is_plain, run in groupby(
-        (unit for unit in units if not unit.is_done), key=lambda unit: unit.is_plain
-    ):
+    # A pipeline may take several frames, and a cutover that ends between two would change the order on a key.
+    cutovers = gateway.node and gateway.node.cutovers
+    is_moving = cutovers is not None and (
+        cutovers.is_expected or any(isinstance(unit.refusal, WrongSet) for unit in units)
+    )
+    waiting = (unit for unit in units if not unit.is_done)
+    for is_plain, run in groupby(waiting, key=lambda unit: unit.is_plain and not is_moving):
         await (_pipeline if is_plain else _one_by_one)(client, list(run))
     if gateway.settings.resp_cluster:
         for unit in units:
@@ -96,6 +110,8 @@ async def _pipeline(client: Connection, units: list[Unit]) -> None:
         results = [error] * len(units)
     for unit, result in zip(units, results, strict=True):
         unit.result = result
+    if gateway.settings.resp_cluster:
+        await _one_by_one(client, [unit for unit in units if isinstance(unit.result, WrongSet)])
     if any(unit.writes for unit in units):
         # A frame may be refused for its writes (too few replicas, a full disk). Its reads are repeated.
         failed = [unit for unit in units if not unit.writes and _is_refusal(unit.result)]
@@ -108,23 +124,33 @@ def _is_refusal(result: Any) -> bool:
 
 async def _one_by_one(client: Connection, units: list[Unit]) -> None:
     for unit in units:
-        try:
-            if unit.is_transaction:
-                unit.result = await transaction(client, unit.commands)
-            elif unit.is_blocking:
-                was_recalled = isinstance(unit.refusal, ResponseError) and unit.refusal.code == "UNBLOCKED"
-                unit.result = await blocking.wait(client, unit.commands[0], was_recalled=was_recalled)
-            else:
-                unit.result = await client.gateway.run_script(unit.commands[0])
-        except ShmcacheError as error:
-            unit.result = error
+        unit.result = await client.gateway.serve(client, unit.slot, partial(_attempt, client, unit))
+
+
+async def _attempt(client: Connection, unit: Unit) -> Any:
+    """Raises ShmcacheError."""
+    first = unit.commands[0]
+    if unit.is_blocking:
+        was_recalled = isinstance(unit.refusal, ResponseError) and unit.refusal.code == "UNBLOCKED"
+        return await blocking.wait(client, first, was_recalled=was_recalled)
+    if unit.is_publish:
+        return (await client.gateway.ask_hub(asking(tuple(first))))[0]
+    if not unit.is_transaction:
+        return await client.gateway.run_script(first)
+    results = await transaction(client, unit.commands)
+    if not results or not all(isinstance(one, WrongSet) for one in results):
+        return results
+    if first[0] == "CHECKSTAMP" and any(slot_of_key(key) != unit.slot for key in first[1::2]):
+        # A watched key may have left, while the transaction's own slot stays.
+        return [ResponseError("ABORTED", "a watched key has moved")] * len(results)
+    return results[0]
 
 
 def _outcome(client: Connection, unit: Unit) -> tuple[bool, bytes]:
     result = unit.result
     if unit.is_lost and unit.writes and (_is_refusal(result) or isinstance(result, ReadOnly)):
         result = refusal_error(result, may_have_happened=True)
-    if isinstance(result, Exception):
+    if isinstance(result, Exception) or unit.is_publish:
         return False, client.encode(result)
     if not unit.is_transaction:
         return True, codec.encode_results([result])

@@ -113,13 +113,15 @@ fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
             args,
             queued,
             is_in_exec,
+            slot,
         } => {
             let name = match question {
                 Question::Call => "call",
                 Question::Check => "check",
                 Question::Hub => "hub",
+                Question::Slot => "slot",
             };
-            (name, id, database, args, queued, is_in_exec).into_py_any(py)
+            (name, id, database, args, queued, is_in_exec, slot).into_py_any(py)
         }
         Event::Units(id, units) => {
             let row = |unit: Handed| {
@@ -129,7 +131,14 @@ fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
                 } else {
                     None
                 };
-                (unit.commands, unit.is_transaction, unit.is_blocking, is_lost, refusal)
+                (
+                    unit.commands,
+                    unit.is_transaction,
+                    unit.is_blocking,
+                    is_lost,
+                    refusal,
+                    unit.slot,
+                )
             };
             ("units", id, units.into_iter().map(row).collect::<Vec<_>>()).into_py_any(py)
         }
@@ -149,6 +158,8 @@ type StateRow = (
     (u64, u8, f64, &'static str, usize, usize, usize),
     (i64, usize, Request, [Request; 3], Option<Request>, Option<TrackingRow>),
 );
+/// The fields of `gateway.failover.redis_cluster.Redirects`.
+type RedirectsRow = (Vec<u16>, Vec<u8>, Vec<Option<String>>, bool);
 type TrackingRow = (bool, Option<bool>);
 
 fn state_row(own: &Connection) -> StateRow {
@@ -214,10 +225,10 @@ impl PyPort {
         idle_timeout_s: u64,
         slow_us: i64,
         tracked_keys_max: usize,
-        redirects: Option<(Vec<u8>, Vec<Option<String>>, bool)>,
+        redirects: Option<RedirectsRow>,
     ) -> PyResult<()> {
-        let redirects = redirects.map(|(sets, primaries, is_primary)| {
-            Redirects::new(sets, primaries, is_primary).ok_or_else(|| failed("a slot has no replica set"))
+        let redirects = redirects.map(|(sets, held, primaries, is_primary)| {
+            Redirects::new(sets, held, primaries, is_primary).ok_or_else(|| failed("a slot has no replica set"))
         });
         let (idle_timeout, slow) = (
             Duration::from_secs(idle_timeout_s),
@@ -235,7 +246,9 @@ impl PyPort {
             tracked_keys_max,
         };
         self.each(py, true, |io| {
-            io.cx.options = options.clone();
+            if let Some(former) = std::mem::replace(&mut io.cx.options, options.clone()).redirects {
+                io.follow_slots(&former);
+            }
             io.cx.changes.limit(tracked_keys_max);
         });
         Ok(())

@@ -69,7 +69,8 @@ impl Connection {
         };
         if flow != Flow::Again {
             cx.counts.commands += u64::from(!self.is_in_exec);
-            (self.is_checked, self.has_asked_for_hub, self.skips_reply) = (false, false, false);
+            (self.is_checked, self.skips_reply) = (false, false);
+            (self.has_asked_for_hub, self.has_asked_for_slot) = (false, false);
             if let Some(tracking) = &mut self.tracking {
                 let keeps = self.transaction.is_some() || row.is_some_and(|row| row.name == "CLIENT");
                 tracking.caching = tracking.caching.filter(|_| keeps);

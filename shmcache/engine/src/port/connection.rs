@@ -112,6 +112,7 @@ pub struct Connection {
     /// Python has allowed the next command.
     pub(super) is_checked: bool,
     pub(super) has_asked_for_hub: bool,
+    pub(super) has_asked_for_slot: bool,
 
     pub transaction: Option<Transaction>,
     /// Keys and their stamps; 0 for a missing key.
@@ -181,6 +182,7 @@ impl Connection {
             skips_reply: false,
             is_checked: false,
             has_asked_for_hub: false,
+            has_asked_for_slot: false,
             is_due: false,
             awaits_room: false,
             transaction: None,
@@ -398,6 +400,7 @@ impl Connection {
             args: args.iter().map(|arg| arg.to_vec()).collect(),
             queued: self.transaction.as_ref().map(queued),
             is_in_exec: self.is_in_exec,
+            slot: self.slots.only(),
         });
         self.wait = Wait::Python(question, self.is_silent());
         if question == Question::Call {
@@ -415,7 +418,9 @@ impl Connection {
         self.wait = Wait::Nothing;
         self.heard = Instant::now();
         let Some(reply) = reply else {
-            (self.is_checked, self.has_asked_for_hub) = (question != Question::Call, question == Question::Hub);
+            self.is_checked = matches!(question, Question::Check | Question::Hub);
+            self.has_asked_for_hub = question == Question::Hub;
+            self.has_asked_for_slot |= question == Question::Slot;
             return;
         };
         if !is_silent {
@@ -433,7 +438,7 @@ impl Connection {
             self.parser.reset();
         }
         cx.counts.commands += 1;
-        (self.skips_reply, self.is_checked) = (false, false);
+        (self.skips_reply, self.is_checked, self.has_asked_for_slot) = (false, false, false);
         match &mut self.transaction {
             Some(_) if is_exec => self.discard(cx),
             Some(transaction) => transaction.is_broken = true,

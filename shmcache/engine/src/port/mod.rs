@@ -5,6 +5,7 @@
 
 mod commands;
 mod connection;
+mod lost_slots;
 pub mod parser;
 mod pubsub;
 mod redirects;
@@ -98,6 +99,8 @@ pub enum Question {
     Check,
     /// Wait for the hub, with the same answers.
     Hub,
+    /// Wait until the command's slot is served or has moved, with the same answers.
+    Slot,
 }
 
 pub enum Event {
@@ -110,6 +113,8 @@ pub enum Event {
         queued: Option<Vec<Request>>,
         /// The command is part of an EXEC.
         is_in_exec: bool,
+        /// With `--resp-cluster`.
+        slot: Option<u16>,
     },
     /// Python is to execute these units, and `finish` them.
     Units(u64, Vec<Handed>),

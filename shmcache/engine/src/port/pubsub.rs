@@ -3,11 +3,12 @@
 use super::connection::{Connection, Flow, Wait};
 use super::rows::{self, Row};
 use super::units::{Kind, State};
-use super::{Context, Map, Question};
+use super::{Context, Failure, Map, Question, Request};
 use crate::commands::reply::Sink;
 use crate::commands::{Args, Fail};
 use crate::hub::feed::Event;
 use crate::resp::RespSink;
+use crate::set_slots::WRONG_SET;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
@@ -52,6 +53,7 @@ impl Connection {
                 channel_bytes: args[1].len(),
             },
             self.is_silent(),
+            self.slots,
         );
         args[1..].iter().for_each(|part| self.queue.bodies.extend_from_slice(part));
         self.queue.add(unit);
@@ -121,8 +123,35 @@ impl Connection {
         Ok(Flow::Last)
     }
 
+    /// End subscriptions without a request, as Redis does when their slot has moved.
+    pub(super) fn leave_shard_channels(&mut self, cx: &mut Context, is_lost: impl Fn(&[u8]) -> bool) {
+        let lost: Request = self.topics[place(b's')]
+            .iter()
+            .filter(|name| is_lost(name))
+            .cloned()
+            .collect();
+        for channel in lost {
+            self.topics[place(b's')].remove(&channel);
+            cx.feed.unsubscribe(self.listener(), b's', &channel);
+            let mut told = RespSink::new(self.resp3, 0);
+            write_push(&[b"sunsubscribe", &channel], 1, &mut told);
+            told.int(self.topics[place(b's')].len() as i64);
+            self.push(&told.out);
+            cx.due.push(self.id);
+        }
+    }
+
+    /// The hub's refusal of the current command as a Redis client gets it.
+    fn hub_error(&self, cx: &Context, fail: Fail) -> Fail {
+        match (&cx.options.redirects, self.slots.only()) {
+            (Some(redirects), Some(slot)) if fail.code == WRONG_SET => redirects.channel_error(slot, self.is_in_exec),
+            _ => fail,
+        }
+    }
+
     fn confirmed(&mut self, cx: &mut Context, result: Result<(), Fail>) {
         let Wait::Subscriptions(left) = self.wait else { return };
+        let result = result.map_err(|fail| self.hub_error(cx, fail));
         let (listener, (told, kind, added)) = (self.listener(), &mut self.subscribing);
         if let (Err(fail), false) = (result, added.is_empty()) {
             for topic in added.drain(..) {
@@ -166,6 +195,12 @@ pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: 
                 return;
             };
             let at = ticket as usize & ((1 << UNIT_BITS) - 1);
+            let result = match result {
+                Err(fail) if fail.code == WRONG_SET && cx.options.redirects.is_some() && !connection.is_in_exec => {
+                    return connection.lose(cx, at, Failure::refused(fail.code, &fail.message));
+                }
+                result => result.map_err(|fail| connection.hub_error(cx, fail)),
+            };
             let count = &mut published[usize::from(matches!(
                 connection.queue.units[at].kind,
                 Kind::Publish { is_shard: true, .. }

@@ -2,7 +2,7 @@
 
 use super::connection::{Connection, Flow};
 use super::rows::{is_one_of, Action, Row};
-use super::Context;
+use super::{Context, Question};
 use crate::acl::named_positions;
 use crate::commands::keys::MIGRATED;
 use crate::commands::number::parse_int;
@@ -16,7 +16,9 @@ use crate::slots::slot_of;
 /// Where the slots are served, as Python last saw it.
 pub struct Redirects {
     /// By slot: the number of its replica set. This node's set is 0.
-    sets: Vec<u8>,
+    sets: Vec<u16>,
+    /// The slots whose commands Python may hold because they are moving. Slot s is bit s % 8 of byte s / 8.
+    held: Vec<u8>,
     /// By set: `HOST:PORT` of its primary, if clients can be sent there.
     primaries: Vec<Option<String>>,
     /// This node executes the commands of its set, or Python holds or refuses them.
@@ -25,13 +27,37 @@ pub struct Redirects {
 
 impl Redirects {
     /// None unless each slot has one of the sets.
-    pub fn new(sets: Vec<u8>, primaries: Vec<Option<String>>, is_primary: bool) -> Option<Redirects> {
+    pub fn new(sets: Vec<u16>, held: Vec<u8>, primaries: Vec<Option<String>>, is_primary: bool) -> Option<Redirects> {
         let is_complete = sets.len() == SLOT_COUNT && sets.iter().all(|&set| usize::from(set) < primaries.len());
-        is_complete.then_some(Redirects {
+        (is_complete && held.len() == SLOT_COUNT / 8).then_some(Redirects {
             sets,
+            held,
             primaries,
             is_primary,
         })
+    }
+
+    #[inline]
+    pub(super) fn is_own(&self, slot: u16) -> bool {
+        self.sets[usize::from(slot)] == 0
+    }
+
+    #[inline]
+    fn is_held(&self, slot: u16) -> bool {
+        self.held[usize::from(slot / 8)] >> (slot % 8) & 1 == 1
+    }
+
+    pub(super) fn is_served(&self, slot: u16) -> bool {
+        self.is_own(slot) && !self.is_held(slot)
+    }
+
+    /// The error for a shard channel that the hub has refused, although the port had admitted it.
+    pub(super) fn channel_error(&self, slot: u16, is_in_exec: bool) -> Fail {
+        match self.is_own(slot) {
+            _ if is_in_exec => moved_in_exec(slot),
+            true => Fail::new("TRYAGAIN", format!("Slot {slot} is being moved")),
+            false => self.error(slot),
+        }
     }
 
     #[cold]
@@ -41,6 +67,14 @@ impl Redirects {
             None => Fail::new("CLUSTERDOWN", "The cluster is down"),
         }
     }
+}
+
+/// MOVED would make the client repeat a transaction that has committed.
+#[cold]
+fn moved_in_exec(slot: u16) -> Fail {
+    Fail::err(format!(
+        "slot {slot} was moved during the transaction, so this command was not executed"
+    ))
 }
 
 /// The slots of a command's or transaction's keys.
@@ -53,6 +87,13 @@ pub enum Slots {
 }
 
 impl Slots {
+    pub fn only(self) -> Option<u16> {
+        match self {
+            Slots::One(slot) => Some(slot),
+            _ => None,
+        }
+    }
+
     #[inline]
     pub fn and(self, other: Slots) -> Slots {
         match (self, other) {
@@ -99,7 +140,7 @@ fn migrated_keys(args: &Args) -> std::ops::Range<usize> {
 }
 
 impl Connection {
-    /// Answer a command that this node must not execute. Otherwise return None, and leave its slots in `self.slots`.
+    /// Answer or hold a command that this node must not execute now. Otherwise return None, and leave its slots in `self.slots`.
     ///
     /// `knows_role`: Python has no news of this node's role. Without that, only other sets' commands are redirected.
     #[inline]
@@ -114,11 +155,22 @@ impl Connection {
             Slots::One(slot) => {
                 let is_channel = matches!(row.action, Action::Publish { .. } | Action::Subscribe { .. });
                 let may_run = redirects.is_primary || !knows_role || is_channel || self.reads_stale && !writes;
-                // The rest of a transaction that has committed runs in any role.
-                if redirects.sets[usize::from(slot)] == 0 && (may_run || self.is_in_exec) {
-                    return None;
+                let is_own = redirects.is_own(slot);
+                // Python's news may be that the slot has arrived.
+                let is_unsure = if is_own {
+                    may_run && redirects.is_held(slot)
+                } else {
+                    !knows_role || redirects.is_held(slot)
+                };
+                if is_unsure && !self.has_asked_for_slot && !self.is_in_exec {
+                    return Some(self.ask(cx, Question::Slot, row, args));
                 }
-                redirects.error(slot)
+                match (is_own, self.is_in_exec) {
+                    // The rest of a transaction that has committed runs in any role.
+                    (true, is_in_exec) if may_run || is_in_exec => return None,
+                    (false, true) => moved_in_exec(slot),
+                    _ => redirects.error(slot),
+                }
             }
         };
         if !is_exec {

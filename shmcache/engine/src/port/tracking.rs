@@ -195,6 +195,17 @@ impl Changes {
         }
     }
 
+    /// These keys may change without a record in the logs. Clients that track prefixes may have any of them.
+    pub fn invalidate_where(&mut self, is_lost: impl Fn(&[u8]) -> bool) {
+        let lost: Request = self.readers.keys().filter(|key| is_lost(key)).cloned().collect();
+        lost.iter().for_each(|key| self.invalidate(key, 0));
+        let by_prefix: HashSet<u64> = self.prefixes.values().flatten().copied().collect();
+        self.notices
+            .extend(by_prefix.into_iter().map(|id| (id, Notice::Changed(None))));
+        let watchers = self.watchers.iter().filter(|(key, _)| is_lost(key)).flat_map(|(_, ids)| ids);
+        self.touched.extend(watchers.map(|&id| (id, true)));
+    }
+
     /// The client is about to read these keys. Returns those that it had not read before.
     pub fn remember(&mut self, id: u64, mut keys: Request, keys_max: usize) -> Request {
         self.drain();

@@ -110,7 +110,7 @@ impl Connection {
             let key = [&databases::prefix(self.database), *key].concat();
             if !self.watched.contains_key(&key) {
                 self.watched.insert(key.clone(), 0);
-                let mut unit = self.queue.unit(Kind::Command, true);
+                let mut unit = self.queue.unit(Kind::Command, true, self.slots);
                 unit.reach = cx
                     .topology
                     .as_ref()
@@ -150,7 +150,9 @@ impl Connection {
             self.reply(|out| out.nil_array());
             return Ok(Flow::Next);
         }
-        let mut unit = self.queue.unit(Kind::Transaction { is_exec: true }, self.is_silent());
+        let mut unit = self
+            .queue
+            .unit(Kind::Transaction { is_exec: true }, self.is_silent(), self.slots);
         self.queue.begin_transaction(&mut unit);
         if !watched.is_empty() {
             let pairs: Vec<&[u8]> = watched.iter().flat_map(|(key, stamp)| [&key[..], stamp.as_bytes()]).collect();

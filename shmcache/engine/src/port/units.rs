@@ -69,6 +69,8 @@ pub struct Unit {
     pub forms: Range<usize>,
     pub commands: u32,
     pub reach: Reach,
+    /// With `--resp-cluster`.
+    pub slots: Slots,
     pub writes: bool,
     /// Header flags: SCRIPTS, and ASKS_CONFINED while a script of it may touch undeclared keys.
     pub scripts: u8,
@@ -93,7 +95,7 @@ pub struct Queue {
 
 impl Queue {
     /// A unit that begins at the end of the queue.
-    pub fn unit(&self, kind: Kind, is_silent: bool) -> Unit {
+    pub fn unit(&self, kind: Kind, is_silent: bool, slots: Slots) -> Unit {
         Unit {
             kind,
             state: State::Unsent,
@@ -101,6 +103,7 @@ impl Queue {
             forms: self.forms.len()..0,
             commands: 0,
             reach: Reach::Any,
+            slots,
             writes: false,
             scripts: 0,
             script: 0,
@@ -125,7 +128,7 @@ impl Queue {
             }) if reply.end == start => reply.end = self.replies.len(),
             _ => self.add(Unit {
                 state: State::Done(start..self.replies.len()),
-                ..self.unit(Kind::Command, false)
+                ..self.unit(Kind::Command, false, Slots::None)
             }),
         }
     }
@@ -224,7 +227,7 @@ impl Connection {
     /// Queue a command, or a script if `spec` is None, as a unit of its own.
     #[inline]
     pub(super) fn add_command(&mut self, cx: &mut Context, row: &Row, spec: Option<&Spec>, args: &Args, kind: Kind) -> Flow {
-        let mut unit = self.queue.unit(kind, self.is_silent());
+        let mut unit = self.queue.unit(kind, self.is_silent(), self.slots);
         if kind == Kind::Command && row.writes && self.has_no_loop() {
             if !self.queue.units.is_empty() {
                 return Flow::Again;

@@ -15,6 +15,7 @@ use crate::commands::reply_types::PLAIN;
 use crate::lines::header::ASKS_CONFINED;
 use crate::plan::{Reach, Wave};
 use crate::resp::RespSink;
+use crate::set_slots::WRONG_SET;
 use smallvec::SmallVec;
 use std::time::Duration;
 
@@ -30,8 +31,17 @@ pub enum Failure {
     NotExecuted,
     /// Its worker ended after it had taken the frame.
     Lost,
-    /// The error with which the worker answered the whole frame.
+    /// The error with which the unit or its whole frame was answered.
     Refused(Vec<u8>),
+}
+
+impl Failure {
+    #[cold]
+    pub(super) fn refused(code: &str, message: &str) -> Failure {
+        let mut error = Vec::new();
+        error.error(code, message);
+        Failure::Refused(error)
+    }
 }
 
 /// What a worker has told of a script.
@@ -49,6 +59,7 @@ pub struct Handed {
     pub commands: Vec<u8>,
     pub is_transaction: bool,
     pub is_blocking: bool,
+    pub slot: Option<u16>,
     pub failure: Failure,
 }
 
@@ -118,8 +129,10 @@ impl Connection {
             unit.is_publish() == first.is_publish() && matches!(unit.state, State::Failed(_)) == has_failed
         };
         let mut wave: SmallVec<[usize; 32]> = open.take_while(is_alike).collect();
-        if first.is_publish() {
-            return self.send_messages(cx, &wave);
+        match (first.is_publish(), has_failed) {
+            (true, false) => return self.send_messages(cx, &wave),
+            (true, true) => return self.hand_over(cx, &wave),
+            _ => {}
         }
         let units = &queue.units;
         let plan = Wave::of(wave.iter().map(|&at| units[at].reach));
@@ -233,8 +246,20 @@ impl Connection {
             let unit = &mut self.queue.units[at];
             let is_transaction = matches!(unit.kind, Kind::Transaction { .. });
             let mut commands = Vec::new();
-            commands.array(unit.commands as usize - usize::from(is_transaction));
-            commands.extend_from_slice(&self.queue.bodies[unit.body.clone()][if is_transaction { MULTI.len() } else { 0 }..]);
+            let body = &self.queue.bodies[unit.body.clone()];
+            if let Kind::Publish { channel_bytes, .. } = unit.kind {
+                // Only shard channels are ever refused.
+                commands.array(1);
+                write_command(
+                    "SPUBLISH",
+                    &[&body[..channel_bytes], &body[channel_bytes..]],
+                    0,
+                    &mut commands,
+                );
+            } else {
+                commands.array(unit.commands as usize - usize::from(is_transaction));
+                commands.extend_from_slice(&body[if is_transaction { MULTI.len() } else { 0 }..]);
+            }
             let failure = match std::mem::replace(&mut unit.state, State::Sent) {
                 State::Failed(failure) => failure,
                 _ => Failure::NotExecuted,
@@ -243,6 +268,7 @@ impl Connection {
                 commands,
                 is_transaction,
                 is_blocking: unit.kind == Kind::Blocking,
+                slot: unit.slots.only(),
                 failure,
             }
         });
@@ -335,6 +361,9 @@ impl Connection {
             Some(("READONLY", _)) if cx.options.redirects.is_some() && (unit.scripts == 0 || unit.kind != Kind::Command) => {
                 unit.state = State::Failed(Failure::NotExecuted);
             }
+            Some((WRONG_SET, message)) if cx.options.redirects.is_some() => {
+                unit.state = State::Failed(Failure::refused(WRONG_SET, message))
+            }
             Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
             // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
             _ if is_empty
@@ -372,9 +401,7 @@ impl Connection {
     }
 
     fn recall(&mut self, at: usize) {
-        let mut refusal = Vec::new();
-        refusal.error("UNBLOCKED", "the role has changed");
-        self.queue.units[at].state = State::Failed(Failure::Refused(refusal));
+        self.queue.units[at].state = State::Failed(Failure::refused("UNBLOCKED", "the role has changed"));
     }
 
     #[inline]

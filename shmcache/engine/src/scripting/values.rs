@@ -7,6 +7,7 @@ use super::{is_retried, lossy};
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::Reply;
 use crate::commands::Fail;
+use crate::set_slots::WRONG_SET;
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;
@@ -100,7 +101,7 @@ fn push_array(lua: &Lua, data: &mut &[u8], length: usize, shape: Option<&Reply>)
 /// Writes `CODE message`. A whole result must not have a code that makes the sender run the script again.
 pub fn write_error(out: &mut Vec<u8>, text: &str, is_whole_result: bool) {
     match text.split_once(' ').unwrap_or((text, "")) {
-        (code, _) if is_whole_result && is_retried(code) => out.error("ERR", text),
+        (code, _) if is_whole_result && (is_retried(code) || code == WRONG_SET) => out.error("ERR", text),
         (code, message) => out.error(code, message),
     }
 }

@@ -26,7 +26,7 @@ class PrimaryAgent:
         """The version of the set's state, and the loop's time."""
 
     def _state(self, standing: Standing) -> SetState:
-        return standing.memory.states()[self._set or standing.memory.set]
+        return standing.memory.states().get(self._set or standing.memory.set, SetState())
 
     async def call(self, standing: Standing, name: str, timeout_s: float) -> Any:
         """Raises ShmcacheError."""

@@ -14,10 +14,11 @@ from ....protocol.scripts import RUN_SCRIPTS
 from .. import pausing
 from ..replies import NotPrimary
 from ..rows import Row
+from .cutovers import Cutovers
 from .redirecting import Redirector
 from .route import NodeRoute
 from .sentinel import Sentinel
-from .standing import Phase, Standing
+from .standing import ALL_SLOTS, Phase, Standing
 
 if TYPE_CHECKING:
     from ..connection import Connection
@@ -27,6 +28,14 @@ _READ_KEYS: Final = frozenset({"EXEC", "WATCH"})
 """The gateway answers them itself, but from the data."""
 _NO_LEASE: Final = "this node has no primary lease and follows no primary"
 _STALE: Final = f"{_NO_LEASE}, so its data may be stale. Send READONLY to read them anyway"
+_NO_REDIRECTS: Final = (
+    "the keys are divided among several replica sets, so Redis clients must be redirected: restart this "
+    "node with --resp-cluster, and use a Redis Cluster client"
+)
+
+
+def _uses_keys(row: Row) -> bool:
+    return row.is_of_workers or row.local or row.name in _READ_KEYS
 
 
 def _is_write(row: Row, args: list[Any]) -> bool:
@@ -50,12 +59,13 @@ class Node:
         """Raises InstanceNotFound, LayoutMismatch."""
         self._gateway, self._forwards = gateway, gateway.settings.forward_writes
         self._region = ClusterRegion.open(gateway.instance)
-        self._body = -1
+        self._body, self._served_serial, self._served = -1, 0, ALL_SLOTS
         self.route = NodeRoute(gateway.instance, self._write_error, forwards=self._forwards)
         self.sentinel = Sentinel(gateway)
         self.standing = self._read()
         self.redirector = Redirector(gateway, self.standing) if gateway.settings.resp_cluster else None
         """With it, clients are redirected instead of disconnected, and no write is forwarded."""
+        self.cutovers = None if self.redirector is None else Cutovers(self, self.redirector)
         self._phase = self.standing.phase
         self._since_us = self.standing.now_us
         """When the phase began."""
@@ -84,8 +94,17 @@ class Node:
 
     @property
     def is_changing(self) -> bool:
-        """Whether `holds` and `admit` must see every command."""
         return self._phase not in (Phase.LEADING, Phase.FOLLOWING)
+
+    @property
+    def _lacks_redirects(self) -> bool:
+        """Whether the node has become sharded while it runs without `--resp-cluster`."""
+        return self.redirector is None and self.standing.memory.is_sharded
+
+    @property
+    def checks_all(self) -> bool:
+        """Whether `holds` and `admit` must see every command."""
+        return self.is_changing or self._lacks_redirects
 
     @property
     def _is_undecided(self) -> bool:
@@ -100,10 +119,11 @@ class Node:
         """Whether commands get CLUSTERDOWN because the node has had no lease or role for too long."""
         return self.redirector is not None and self._phase is Phase.FENCED and self._is_overdue
 
-    def terms(self) -> tuple[tuple[Pages, int, int], Pages | None, bool]:
-        """For the port: a guard, the region if its lease counts, and `is_read_only`."""
-        guard = self._region.guard(Word.BODY, self._body)
-        return guard, guard[0] if self.standing.is_primary else None, self.is_read_only
+    def terms(self) -> tuple[list[tuple[Pages, int, int]], Pages | None, bool]:
+        """For the port: guards, the region if its lease counts, and `is_read_only`."""
+        region = self._region
+        guards = [region.guard(Word.BODY, self._body), region.guard(Word.SERVED_SERIAL, self._served_serial)]
+        return guards, guards[0][0] if self.standing.is_primary else None, self.is_read_only
 
     # --- the region ---
     def look(self) -> Standing:
@@ -127,8 +147,12 @@ class Node:
             self._end_hold()
         if self.redirector is None:
             self.sentinel.announce(standing)
+            if standing.memory.is_sharded and not before.memory.is_sharded:
+                self._invalidate()
+                self._gateway.refresh()
         elif self._update_redirects():
             self._gateway.refresh()
+            self._wake_held()
         return standing
 
     def _update_redirects(self) -> bool:
@@ -178,11 +202,16 @@ class Node:
         if (body := region.word(Word.BODY)) != self._body:
             self._body, self._memory = body, region.memory()
             self._timing = Timing.of(self._memory.state.failover_ms)
-        words = map(region.word, (Word.LEASE_UNTIL_US, Word.PRIMARY_CONTACT_US, Word.PROMISE_UNTIL_US))
-        return Standing(self._memory, self._timing, now_us, *words)
+        if (serial := region.word(Word.SERVED_SERIAL)) != self._served_serial:
+            self._served_serial, self._served = serial, int.from_bytes(region.served_slots(), "little")
+        lease, contact, promise = map(
+            region.word, (Word.LEASE_UNTIL_US, Word.PRIMARY_CONTACT_US, Word.PROMISE_UNTIL_US)
+        )
+        return Standing(self._memory, self._timing, now_us, lease, contact, promise, self._served, serial)
 
     def _poll(self) -> None:
-        wait_ms = RESP_HELD_POLL_MS if self._is_undecided and self._gateway.clients else RESP_ROLE_POLL_MS
+        is_urgent = self._held or (self._is_undecided and self._gateway.clients)
+        wait_ms = RESP_HELD_POLL_MS if is_urgent else RESP_ROLE_POLL_MS
         self._timer = self._gateway.loop.call_later(wait_ms / 1000, self._poll)
         self.look()
         self._close_leaving()
@@ -217,7 +246,7 @@ class Node:
         # Redis Cluster clients also send READONLY to a primary, which may have restarted empty.
         may_be_empty = self.redirector is not None and not self.standing.memory.orders.role
         is_stale = client.reads_stale and not may_be_empty
-        return not is_stale and (row.is_of_workers or row.local or row.name in _READ_KEYS)
+        return not is_stale and _uses_keys(row)
 
     def holds(self, client: "Connection", row: Row, args: list[Any]) -> bool:
         """Whether a command has to wait for the outcome of a failover."""
@@ -242,7 +271,7 @@ class Node:
         if client.has_hung_up:
             # Its client has timed out, and may send the write again on another connection.
             client.abort()
-        await self._wait(client, lambda: self.holds(client, row, args))
+        await self.wait(client, lambda: self.holds(client, row, args))
         return self.not_primary() if client.is_closing and _writes(client, row, args) else None
 
     async def redirect(
@@ -254,10 +283,14 @@ class Node:
         if self._phase is Phase.LEADING and type(error) is ReadOnly:
             # A script has returned it, perhaps after a write, so the client must not repeat it.
             return error
-        await self._wait(client, lambda: self._is_undecided)
+        await self.wait(client, lambda: self._is_undecided)
         return self.redirector.redirect(error, commands)
 
-    async def _wait(self, client: "Connection", is_held: Callable[[], bool]) -> None:
+    async def wait(self, client: "Connection", is_held: Callable[[], bool]) -> None:
+        """Hold a client. `is_held` is asked again whenever the phase or the redirects change."""
+        if not self._held:
+            self._timer.cancel()
+            self._timer = self._gateway.loop.call_later(RESP_HELD_POLL_MS / 1000, self._poll)
         changed = self._held[client.id] = asyncio.Event()
         try:
             while not client.is_closing and is_held():
@@ -276,6 +309,8 @@ class Node:
 
     def admit(self, client: "Connection", row: Row, args: list[Any]) -> ShmcacheError | None:
         """For a command that is not held: None, or its error, which ends the transaction of an EXEC."""
+        if self._lacks_redirects and (_uses_keys(row) or _is_write(row, args)):
+            return ResponseError("ERR", _NO_REDIRECTS)
         if (
             client.queued is not None
             and row.name != "EXEC"

@@ -2,21 +2,23 @@
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 from ....errors import CommandFailed
 from ....protocol.cluster import Memory
 from ....protocol.directory import SLOTS
-from ....protocol.membership import NodeRecord, name_of
-from ....protocol.slot_owners import SlotOwners
+from ....protocol.membership import NodeRecord, SetState, name_of
+from ....protocol.slot_owners import SlotOwners, mask_of
 from .standing import Standing, address_of, digest, redis_id
 
 
 class Redirects(NamedTuple):
     """What the port needs for MOVED and CLUSTERDOWN. Sets are numbered as in `Memory.states`."""
 
-    sets: bytes
+    sets: tuple[int, ...]
     """The set of each slot; this node's is 0."""
+    held: bytes
+    """A bitmap of the slots whose commands `Cutovers` must see first."""
     primaries: list[str | None]
     """`HOST:PORT` by set; None if clients cannot be sent there."""
     is_primary: bool
@@ -28,9 +30,38 @@ def _owners(memory: Memory) -> SlotOwners:
     return memory.owners if memory.owners.ranges else SlotOwners.initial([memory.set])
 
 
-def set_numbers(standing: Standing) -> bytes:
+def set_numbers(standing: Standing) -> tuple[int, ...]:
     numbers = {name: number for number, name in enumerate(standing.memory.states())}
-    return bytes(numbers[name] for name in _owners(standing.memory).by_slot)
+    return tuple(map(numbers.__getitem__, _owners(standing.memory).by_slot))
+
+
+class NodeSlots(NamedTuple):
+    """Slot s is bit s of each mask."""
+
+    own: int
+    unserved: int
+    """Own slots in their cutover, or that a replica has not received yet."""
+    arriving: int
+    """Other sets' slots that this node is copying."""
+    serial: int
+    """Of the move orders. It tells two attempts at one move apart."""
+
+    @classmethod
+    def of(cls, standing: Standing) -> Self:
+        memory, orders = standing.memory, standing.memory.move_orders
+        own = _owners(memory).mask(memory.set)
+        arriving = mask_of(orders.slots) & ~own if orders.step == "receive" else 0
+        return cls(own, own & ~standing.served, arriving, orders.serial)
+
+    def is_own(self, slot: int) -> bool:
+        return bool(self.own >> slot & 1)
+
+    def is_arriving(self, slot: int) -> bool:
+        return bool(self.arriving >> slot & 1)
+
+    def holds(self, slot: int | None) -> bool:
+        """None: any of the set's slots."""
+        return bool(self.unserved if slot is None else (self.unserved | self.arriving) >> slot & 1)
 
 
 def master_of(standing: Standing, name: str) -> tuple[NodeRecord | None, bool]:
@@ -88,6 +119,11 @@ class Shard:
         return sum(last + 1 - first for first, last in self.ranges)
 
 
+def _config_epoch(memory: Memory, state: SetState) -> int:
+    """It grows with each failover of the set and each slot move, so clients can tell the newer view."""
+    return state.epoch + _owners(memory).version - 1
+
+
 def _shard(standing: Standing, name: str, close: Collection[str] | None) -> Shard:
     memory, state = standing.memory, standing.memory.states()[name]
     master, is_down = master_of(standing, name)
@@ -110,7 +146,7 @@ def _shard(standing: Standing, name: str, close: Collection[str] | None) -> Shar
     ]
     ranges = [(first, last) for first, last, owner in _owners(memory).runs if owner == name]
     leader = Member(master, redis_id(standing, master), is_down) if master else None
-    return Shard(state.epoch, ranges, leader, replicas)
+    return Shard(_config_epoch(memory, state), ranges, leader, replicas)
 
 
 def shard_id(standing: Standing) -> str:
@@ -121,7 +157,7 @@ class ClusterMap:
     def __init__(self, standing: Standing, close: Mapping[str, Collection[str] | None]) -> None:
         """`close`: by set, the ids of the replicas that keep up, as far as its primary has said."""
         memory = standing.memory
-        self._own_id, self._own_epoch = redis_id(standing, memory.node), memory.state.epoch
+        self._own_id, self._own_epoch = redis_id(standing, memory.node), _config_epoch(memory, memory.state)
         self._shards = [_shard(standing, name, close.get(name)) for name in sorted(memory.states())]
 
     def slots(self) -> list[Any]:
@@ -189,7 +225,7 @@ class ClusterMap:
             "cluster_slots_ok": served,
             "cluster_slots_fail": sum(slots for slots, is_down in assigned if is_down),
             "cluster_known_nodes": sum(len(shard.members) for shard in self._shards),
-            "cluster_size": len(assigned),
+            "cluster_size": sum(slots > 0 for slots, _ in assigned),
             "cluster_current_epoch": max(shard.epoch for shard in self._shards),
             "cluster_my_epoch": self._own_epoch,
         }

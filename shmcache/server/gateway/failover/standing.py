@@ -3,11 +3,15 @@
 import hashlib
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import Final
 
 from ....cluster.timing import Timing
 from ....limits import RESP_FAILOVER_HOLD_MS
 from ....protocol.cluster import Memory
+from ....protocol.directory import SLOTS
 from ....protocol.membership import NodeRecord, name_of
+
+ALL_SLOTS: Final = (1 << SLOTS) - 1
 
 
 class Phase(Enum):
@@ -40,6 +44,9 @@ class Standing:
     contact_us: int
     """When the primary last renewed its lease with this node."""
     promise_until_us: int
+    served: int = ALL_SLOTS
+    """The slots that the node serves, as the bits of a number."""
+    served_serial: int = 0
 
     @property
     def hold_us(self) -> int:
