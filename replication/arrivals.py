@@ -27,6 +27,7 @@ class Told(NamedTuple):
     followed: Followed | None = None
     """Its positions in the primary's logs, if it follows the primary directly."""
     coordinates: bool = False
+    is_spread: bool = False
 
     @classmethod
     def read(cls, data: Any) -> Self | None:
@@ -35,7 +36,7 @@ class Told(NamedTuple):
             ends = {int(shard): int(end) for shard, end in data["ends"].items()}
             found = data.get("followed")
             followed = Followed(int(found["history"]), {int(shard): int(at) for shard, at in found["positions"].items()}) if found else None
-            told = cls([int(stamp) for stamp in data["stamps"]], int(data["current_as_of_ms"]), ends, followed, data.get("coordinates") is True)
+            told = cls([int(stamp) for stamp in data["stamps"]], int(data["current_as_of_ms"]), ends, followed, data.get("coordinates") is True, data.get("is_spread") is True)
         except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
             return None
         numbers = (*told.stamps, told.current_as_of_ms, *told.ends, *told.ends.values())
@@ -66,6 +67,7 @@ class Arrivals:
         """An upstream has been greeted."""
         self.forget()
         self._region.store(Word.UPSTREAM_COORDINATES, int(link.welcome is not None and link.welcome.coordinates))
+        self._region.store(Word.UPSTREAM_IS_SPREAD, int(link.welcome is not None and link.welcome.is_spread))
         # Of the primary, for writes are split by its shards: a replica will say how many these are.
         self._region.store(Word.UPSTREAM_SHARDS, 0 if link.follows_replica else len(link.shards))
 
@@ -92,6 +94,7 @@ class Arrivals:
         stamps = [region.stamp(shard) for shard in range(shards)]
         answer = {"stamps": stamps, "current_as_of_ms": current_as_of_ms, "ends": {str(shard): end for shard, end in self._own_ends().items()}}
         answer["coordinates"] = bool(region.word(Word.UPSTREAM_COORDINATES))
+        answer["is_spread"] = region.upstream_table().is_spread
         followed = None if source is None or source.follows_replica else source.followed()
         return answer if followed is None else answer | {"followed": on_wire(followed)}
 
@@ -120,11 +123,12 @@ class Arrivals:
 
     def _take_over(self, told: Told) -> None:
         region = self._region
-        if len(told.stamps) != region.word(Word.UPSTREAM_SHARDS):
+        if (len(told.stamps), told.is_spread) != region.upstream_table():
             # Nobody must take the stamp of one primary's shard for another's.
             region.store(Word.UPSTREAM_SHARDS, 0)
         for shard, stamp in enumerate(told.stamps):
             region.store_stamp(shard, stamp)
         region.store(Word.UPSTREAM_COORDINATES, int(told.coordinates))
+        region.store(Word.UPSTREAM_IS_SPREAD, int(told.is_spread))
         region.store(Word.UPSTREAM_SHARDS, len(told.stamps))
         region.store(Word.CURRENT_AS_OF_MS, min(told.current_as_of_ms, time.time_ns() // 1_000_000))

@@ -4,8 +4,8 @@ from dataclasses import asdict, dataclass
 from typing import Any, Self
 
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.directory import SLOTS
 from shmcache.protocol.replication import INDIRECT, Followed, Fork, Identity
+from shmcache.protocol.slot_table import SlotTable
 
 
 class Refusal(ShmcacheError):
@@ -36,6 +36,11 @@ class Welcome:
     """It answers `backlog`, and copies single slots (siblings.py)."""
     coordinates: bool = False
     """See `Word.UPSTREAM_COORDINATES`."""
+
+    @property
+    def is_spread(self) -> bool:
+        """See `SlotTable`."""
+        return len(self.slots) > self.shards
 
     @classmethod
     def read(cls, data: dict[str, Any]) -> Self:
@@ -112,10 +117,9 @@ def _shared_with_sibling(welcome: Welcome, own: Followed) -> dict[int, int]:
     fork = welcome.fork
     if fork is None or fork.history != own.history or not (fork.exact and own.exact) or fork.positions.keys() != own.positions.keys():
         return {}
-    count = len(own.positions)
+    table = SlotTable(len(own.positions), own.is_spread)
     unequal = {shard for shard, position in own.positions.items() if fork.positions[shard] != position}
-    # Every instance divides the slots evenly among its shards.
-    differing = {shard for first, last, shard in welcome.slots if not unequal.isdisjoint(range(first * count // SLOTS, last * count // SLOTS + 1))}
+    differing = {shard for first, last, shard in welcome.slots if not unequal.isdisjoint(map(table.shard_of, range(first, last + 1)))}
     return {shard: head for shard, head in fork.heads.items() if shard not in differing}
 
 

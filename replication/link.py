@@ -107,6 +107,7 @@ class Link:
         """Where the upstream's router says that its relay is."""
         self.shards: list[ShardLink] = []
         self.welcome: Welcome | None = None
+        self._is_spread = False
         self._together: Together | None = None
         self.follows_replica = False
         """Its logs have the records of several shards, in another order than they were written in."""
@@ -378,6 +379,7 @@ class Link:
             partly = {number: sync for number, sync in syncs.items() if number not in known}
         self.last_error = ""
         self.shards = []
+        self._is_spread = welcome.is_spread
         self._history, self._shards_generation, self.indirect = welcome.history, self._generation, None
         # Peers merge what comes; theirs is no state of one instance anyway.
         self._together = None if self.merge else Together(welcome.shards)
@@ -653,4 +655,4 @@ class Link:
         if self.is_copying or not self.shards:
             return None
         exact = self.state != "following" and all(not shard.applying and shard.applied >= shard.exact_from for shard in self.shards)
-        return Followed(self._history, {n: shard.applied for n, shard in enumerate(self.shards)}, exact)
+        return Followed(self._history, {n: shard.applied for n, shard in enumerate(self.shards)}, exact, self._is_spread)

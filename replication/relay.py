@@ -26,6 +26,7 @@ from shmcache.limits import (
 from shmcache.protocol.directory import DirectorySnapshot
 from shmcache.protocol.names import check_address
 from shmcache.protocol.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
+from shmcache.protocol.slots import slot_ranges
 
 from .acks import Acknowledgements
 from .applying import Applier, Batch, delete_all
@@ -582,7 +583,7 @@ class Relay:
             "role": self.identity.role,
             "syncing": self.identity.syncing,
             "shards": self.logs.shards,
-            "slots": self._settings.slot_ranges,
+            "slots": slot_ranges(self.logs.snapshot.slots),
             "heads": {str(k): v for k, v in ends.items()},
             "oldest": {str(k): v for k, v in oldest.items()},
             "fork": fork_for(fork, arguments),

@@ -23,3 +23,4 @@ class RelayOptions:
     min_replicas_silence_ms: int = LINK_SILENCE_MS_MAX
     lost_writes_folder: str
     slot_ranges: tuple[list[int], ...]
+    """For the relay of an earlier release, after a rolling restart."""

@@ -542,6 +542,7 @@ class Owner:
         memory_bytes: int,
         shard: int = 0,
         shards: int = 1,
+        is_spread: bool = False,
         log_bytes: int = ...,
         policy: str = "noeviction",
         capacity_bytes: int | None = None,

@@ -19,7 +19,7 @@ from ..protocol.attach import open_reader
 from ..protocol.clocks import RemoteClock
 from ..protocol.codec import decode_results, encode_control
 from ..protocol.commands import SlotMap
-from ..protocol.directory import SLOTS, Directory, DirectorySnapshot, ShardRecord, Trait
+from ..protocol.directory import Directory, DirectorySnapshot, ShardRecord, Trait
 from ..protocol.lines import endpoint_of
 from ..protocol.names import cluster_name, directory_name
 from ..protocol.presence import is_running
@@ -27,7 +27,7 @@ from ..protocol.private_mark import CLEARED, SET, map_mark
 from ..protocol.regions import check_owner, owner_of
 from ..protocol.replication import ReplicationRegion, Word
 from ..protocol.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
-from ..protocol.topology import forwarded_slots, read_topology, read_write_slots
+from ..protocol.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
 from .endpoints import DATA, marked
 from .exchange import Deadline, Receive, Request, Step, Target, exchange
 from .explanation import explanation
@@ -144,12 +144,12 @@ class LocalRoute:
         region = self._replication_region()
         if region is None or self.attachment is None or not self._forwards(self.attachment):
             return self.slots
-        shards = region.word(Word.UPSTREAM_SHARDS)
+        table = region.upstream_table()
         slots = self._forward_slots
         coordinates = bool(region.word(Word.UPSTREAM_COORDINATES))
-        if shards and (slots is None or (slots.shards, slots.reaches) != (shards, coordinates)):
-            slots = self._forward_slots = forwarded_slots(shards, coordinates=coordinates)
-        return slots if shards and slots is not None else self.slots
+        if table.shards and (slots is None or (slots.table, slots.reaches) != (table, coordinates)):
+            slots = self._forward_slots = forwarded_slots(table, coordinates=coordinates)
+        return slots if table.shards and slots is not None else self.slots
 
     def detach(self) -> None:
         """Give up the mapping; it is unmapped when no other thread is in it any more."""
@@ -366,8 +366,7 @@ class LocalRoute:
             return True
         region = self._replication_region()
         assert region is not None
-        shards = region.word(Word.UPSTREAM_SHARDS)
-        return shards > 0 and region.stamp(slot * shards // SLOTS) >= stamp
+        return region.has_arrived(slot, stamp)
 
     def forget(self) -> None:
         """The directory tells by itself when it has changed."""
@@ -503,7 +502,7 @@ class RouterRoute:
             return
         if self.nodes is not None:
             return (yield from self.find(deadline))
-        request = Request(0, 0, frames.CONTROL, encode_control("topology", {}))
+        request = Request(0, 0, frames.CONTROL, encode_control("topology", QUESTION))
         yield from exchange(self, [request], deadline)
         if not isinstance(request.outcome, bytes):
             assert request.outcome is not None

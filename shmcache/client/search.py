@@ -17,6 +17,7 @@ from ..limits import (
     CLIENT_SEARCH_MS,
 )
 from ..protocol import control, frames
+from ..protocol.topology import QUESTION
 from .endpoints import PROBE, REFUSED, marked
 from .exchange import Deadline, Receive, Reply, Send, Step, next_request_id
 from .nodes import Node, Nodes
@@ -69,7 +70,7 @@ class Search:
         if is_due:
             number = number or next_request_id()
             self._out[node] = number, now
-            header, payload = control.request("topology", {}, number)
+            header, payload = control.request("topology", QUESTION, number)
             yield Send(marked(node.address, PROBE, node.server_key), number, header, payload)
 
     def take(self, reply: Reply | None) -> bool:

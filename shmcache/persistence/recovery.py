@@ -18,6 +18,7 @@ from .. import _engine
 from ..errors import ConfigError, DamagedFile, WrongKey
 from ..limits import RESTORE_QUEUE_BLOCKS
 from ..protocol.replication import Followed
+from ..protocol.slot_table import SlotTable
 from .blocks import BlockKind, BlockReader, Cipher
 from .files import OS_FILES, Files
 from .segments import FOLDER as LOG_FOLDER
@@ -271,9 +272,9 @@ def _ahead(source: Iterator[_Piece]) -> Iterator[_Piece]:
 
 
 def _records(restore: Restore, shard: int, shards: int, slots: bytes, cipher: Cipher | None) -> Iterator[_Piece]:
-    snapshot = restore.snapshot
+    snapshot, table = restore.snapshot, SlotTable.of(slots, shards)
     if snapshot is not None:
-        of_all = len(snapshot.shards) != shards
+        of_all = (len(snapshot.shards), snapshot.is_spread) != table
         folder = snapshot_folder(restore.folder, snapshot.number)
         for part in snapshot.shards:
             if of_all or part.shard == shard:
@@ -282,7 +283,7 @@ def _records(restore: Restore, shard: int, shards: int, slots: bytes, cipher: Ci
     previous: tuple[SegmentMeta, dict[int, int]] | None = None
     for number in restore.segments:
         with open_segment(segment_path(restore.folder, number), cipher) as (meta, reader):
-            of_all = len(meta.starts) != shards
+            of_all = (len(meta.starts), meta.is_spread) != table
             if previous is None and snapshot is not None and snapshot.lineage != meta.lineage:
                 raise DamagedFile(reader.name, 0, "it does not belong to the same write logs as the snapshot")
             if previous is not None and previous[0].lineage == meta.lineage and previous[1] != meta.starts:

@@ -187,7 +187,7 @@ def _replace_base(folder: Path, cipher: Cipher | None, files: Files) -> None:
     first = manifest.first_segment
     if not first or segment_numbers(folder)[-1:] >= [first]:
         return
-    meta = SegmentMeta(first, manifest.lineage, False, {part.shard: part.end for part in manifest.shards})
+    meta = SegmentMeta(first, manifest.lineage, False, {part.shard: part.end for part in manifest.shards}, is_spread=manifest.is_spread)
     SegmentWriter.create(files, folder, meta, BlockWriter(secrets.token_bytes(16), 0, cipher)).end()
 
 

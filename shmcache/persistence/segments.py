@@ -53,6 +53,8 @@ class SegmentMeta:
     created_ms: int = 0
     follows: str = ""
     """Id of the file that it goes on from: a segment of another instance that was put in its place is found out."""
+    is_spread: bool = False
+    """Of the slot table that the shards had."""
 
     def to_json(self) -> dict[str, Any]:
         starts = {str(shard): position for shard, position in self.starts.items()}
@@ -63,7 +65,7 @@ class SegmentMeta:
             "starts": starts,
             "created_ms": self.created_ms or time.time_ns() // 1_000_000,
             "follows": self.follows,
-        }
+        } | ({"is_spread": True} if self.is_spread else {})
 
     @classmethod
     def from_json(cls, data: dict[str, Any], name: str) -> "SegmentMeta":
@@ -71,7 +73,7 @@ class SegmentMeta:
         try:
             starts = {int(shard): int(position) for shard, position in data["starts"].items()}
             number, lineage, created_ms = int(data["number"]), int(data["lineage"]), int(data["created_ms"])
-            return cls(number, lineage, bool(data["continues"]), starts, created_ms, str(data.get("follows", "")))
+            return cls(number, lineage, bool(data["continues"]), starts, created_ms, str(data.get("follows", "")), data.get("is_spread") is True)
         except (KeyError, TypeError, ValueError, AttributeError, OverflowError):
             raise DamagedFile(name, 0, "the header does not describe a log segment") from None
 

@@ -76,12 +76,13 @@ class Manifest:
     """Which key it is encrypted with."""
     libraries: str = ""
     """Libraries of functions (libraries.py); empty: there were none."""
+    is_spread: bool = False
+    """Of the slot table that the shards had."""
 
     def dump(self) -> bytes:
         told = asdict(self)
-        if not self.libraries:
-            # An older release refuses what it does not know: not for nothing.
-            del told["libraries"]
+        # An older release refuses what it does not know: not for nothing.
+        told = {name: value for name, value in told.items() if value or name not in ("libraries", "is_spread")}
         body = json.dumps(told, indent=1)
         return json.dumps({"format": FORMAT_VERSION, "crc32": zlib.crc32(body.encode()), "manifest": body}).encode()
 

@@ -19,6 +19,7 @@ from .numbers import cursor as read_cursor
 from .numbers import integer
 from .plans import plan_tag
 from .scripts import RUN_SCRIPTS, SCRIPT_COMMANDS, merge_scripts
+from .slot_table import SlotTable
 from .waits import wait_at
 
 TABLE: Final[dict[str, CommandSpec]] = {spec.name: spec for spec in (*_engine.COMMANDS, *SCRIPT_COMMANDS)}
@@ -87,7 +88,11 @@ class SlotMap:
     @property
     def tag(self) -> int:
         """For requests that were planned with this map."""
-        return plan_tag(len(self.slot_of), forwarded=self.forwarded)
+        return plan_tag(self.table.code, forwarded=self.forwarded)
+
+    @property
+    def table(self) -> SlotTable:
+        return SlotTable(self.shards, self.shards > 1 and self.shard_of[1] != 0)
 
     @property
     def shards(self) -> int:

@@ -74,6 +74,7 @@ from .._engine import Pages
 from ..errors import InstanceExists, InstanceNotFound, LayoutMismatch, Unavailable
 from .names import directory_name, instance_of, region_name
 from .regions import create_region, is_current, is_locked, mapped, not_permitted, opened, unlink_region
+from .slot_table import SlotTable
 
 DIRECTORY_LAYOUT_VERSION: Final = 2
 SHARDED_LAYOUT_VERSION: Final = 3
@@ -164,10 +165,14 @@ class DirectorySnapshot:
     is_sharded: bool = False
     """Whether it is a node of a cluster with several replica sets. Not known while it is `starting`."""
 
+    @property
+    def table(self) -> SlotTable:
+        return SlotTable.of(self.slots, len(self.shards))
+
 
 def even_slots(shards: int) -> bytes:
     """Slot table that gives every shard one contiguous and equal range."""
-    return struct.pack(f"<{SLOTS}H", *(slot * shards // SLOTS for slot in range(SLOTS)))
+    return SlotTable(shards).packed
 
 
 def new_snapshot(instance: str, shards: int, epoch: int, message_bytes: int = 0) -> DirectorySnapshot:

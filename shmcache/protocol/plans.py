@@ -8,8 +8,9 @@ The tag takes the place of the epoch in the request's header, which no release c
     31       24 23     17 16          15        0
     |   0xff   |  epoch  | forwarded |  shards  |
 
-`epoch` is 0 outside a cluster. Otherwise it is 1 + the replica set's epoch modulo 127, and routers refuse the
-request in any other epoch. With an epoch, 0 shards mean that the request fits every slot map.
+`shards` is `SlotTable.code`. `epoch` is 0 outside a cluster. Otherwise it is 1 + the replica set's epoch
+modulo 127, and routers refuse the request in any other epoch. With an epoch, 0 shards mean that the request
+fits every slot map.
 """
 
 from typing import Final

@@ -32,6 +32,7 @@ from .bodies import Bodies
 from .directory import SHARDS_MAX
 from .names import replication_name
 from .regions import mapped, opened, taken
+from .slot_table import SlotTable
 
 REPLICATION_LAYOUT_VERSION: Final = 1
 RELAY_CALLS: Final = frozenset({"apply", "mark", "sweep", "role", "nothing"})
@@ -79,6 +80,8 @@ class Word(IntEnum):
     """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
     STANDBY_LIBRARIES = 13
     """Of a cluster's primary: `digest_word` of the function libraries that all its standbys have; 0: not known."""
+    UPSTREAM_IS_SPREAD = 20
+    """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
 
 
 IN_CLUSTER: Final = 1 << 62
@@ -115,6 +118,8 @@ class Followed:
     positions: dict[int, int]
     exact: bool = False
     """The data contain nothing beyond the positions. Otherwise the positions are only a lower bound."""
+    is_spread: bool = False
+    """Of the other instance's slot table."""
 
 
 INDIRECT: Final = "indirect"
@@ -158,7 +163,7 @@ def _int_keys(table: dict[str, int]) -> dict[int, int]:
 
 def _unpack_identity(data: dict[str, Any]) -> Identity:
     data["followed"] = {
-        address: Followed(item["history"], _int_keys(item["positions"]), item.get("exact", False))
+        address: Followed(item["history"], _int_keys(item["positions"]), item.get("exact", False), item.get("is_spread", False))
         for address, item in data["followed"].items()
     }
     if data["fork"] is not None:
@@ -236,6 +241,15 @@ class ReplicationRegion:
     def stamp(self, shard: int) -> int:
         """Up to which stamp the writes of this shard of the primary are applied here."""
         return int(_U64.unpack_from(self._map, _STAMPS_AT + 8 * shard)[0])
+
+    def upstream_table(self) -> SlotTable:
+        """Of the primary; without shards until the relay's handshake."""
+        return SlotTable(self.word(Word.UPSTREAM_SHARDS), self.word(Word.UPSTREAM_IS_SPREAD) != 0)
+
+    def has_arrived(self, slot: int, stamp: int) -> bool:
+        """Whether the primary's writes to this slot are applied here up to the stamp."""
+        table = self.upstream_table()
+        return table.shards > 0 and self.stamp(table.shard_of(slot)) >= stamp
 
     def store_stamp(self, shard: int, stamp: int) -> None:
         _U64.pack_into(self._map, _STAMPS_AT + 8 * shard, stamp)

@@ -4,27 +4,37 @@ import array
 import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from ..errors import ProtocolError, Unavailable
 from . import frames
 from .clocks import now_us
 from .commands import SlotMap
-from .directory import DirectorySnapshot, even_slots
+from .directory import SHARDS_MAX, DirectorySnapshot
 from .replication import ReplicationRegion
-from .slots import slot_ranges
+from .slot_table import SlotTable
+from .slots import Ranges, slot_ranges
+
+QUESTION: Final = {"compact": True}
+"""The call's arguments: this client reads a spread table from its number of shards, instead of 16,384 ranges."""
 
 
-def topology(snapshot: DirectorySnapshot, forward_shards: int = 0, *, coordinates: bool = False) -> dict[str, Any]:
-    """What the call `topology` returns (docs/internals/protocol.md). `forward_shards`: of the primary that writes are forwarded to, if they are."""
-    forwarded = {"write_slots": slot_ranges(even_slots(forward_shards)), "write_coordinates": coordinates} if forward_shards else {}
+def topology(
+    snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, coordinates: bool = False, is_compact: bool = False
+) -> dict[str, Any]:
+    """What the call `topology` returns (docs/internals/protocol.md). `primary`: the table of the instance that writes are forwarded to."""
+
+    def written(table: SlotTable) -> Ranges | int:
+        return table.shards if is_compact and table.is_spread else slot_ranges(table.packed)
+
+    forwarded = {"write_slots": written(primary), "write_coordinates": coordinates} if primary and primary.shards else {}
     return forwarded | {
         "instance": snapshot.instance,
         "epoch": snapshot.epoch,
         "shards": [
             {"shard": record.shard, "endpoints": list(record.endpoints)} for record in snapshot.shards
         ],
-        "slots": slot_ranges(snapshot.slots),
+        "slots": written(snapshot.table),
         "clock_us": now_us(),
         "message_bytes": snapshot.shards[0].message_bytes,
         "reaches": all(record.reaches for record in snapshot.shards),
@@ -44,8 +54,12 @@ def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
     raise ProtocolError("malformed topology reply")
 
 
-def read_slots(ranges: Sequence[Any]) -> SlotMap:
-    """The map of [[first, last, shard], ...]. Raises `ProtocolError`."""
+def read_slots(ranges: Sequence[Any] | int) -> SlotMap:
+    """The map of [[first, last, shard], ...], or of a spread table's number of shards. Raises `ProtocolError`."""
+    if isinstance(ranges, int):
+        if not 1 < ranges <= SHARDS_MAX:
+            raise ProtocolError("malformed topology reply")
+        return _map_of(SlotTable(ranges, is_spread=True))
     shard_of: list[int] = [0] * (frames.SLOT_MAX + 1)
     with contextlib.suppress(KeyError, TypeError, ValueError, IndexError, OverflowError):
         for first, last, shard in ranges:
@@ -55,10 +69,13 @@ def read_slots(ranges: Sequence[Any]) -> SlotMap:
     raise ProtocolError("malformed topology reply")
 
 
-def forwarded_slots(shards: int, *, coordinates: bool) -> SlotMap:
+def _map_of(table: SlotTable) -> SlotMap:
+    return SlotMap.of(array.array("H", table.packed), table.shards)
+
+
+def forwarded_slots(table: SlotTable, *, coordinates: bool) -> SlotMap:
     """The map of a primary that writes are forwarded to. `coordinates`: see `Word.UPSTREAM_COORDINATES`."""
-    slots = SlotMap.of(array.array("H", even_slots(shards)), shards, reaches=coordinates, sweeps=coordinates)
-    return replace(slots, forwarded=True)
+    return replace(_map_of(table), reaches=coordinates, sweeps=coordinates, forwarded=True)
 
 
 def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:

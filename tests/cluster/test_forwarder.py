@@ -12,6 +12,7 @@ from shmcache.protocol.cluster import Memory
 from shmcache.protocol.directory import new_snapshot
 from shmcache.protocol.plans import plan_tag
 from shmcache.protocol.security import Security
+from shmcache.protocol.slot_table import SlotTable
 from shmcache.server.common.poller import Selector
 from shmcache.server.router.forwarder import Primary
 from shmcache.server.router.routing import Routing
@@ -46,7 +47,7 @@ class FakeWire:
 class Replica:
     """A router with a clock, a replication region and connections of its own."""
 
-    is_replica, primary_shards = True, 2
+    is_replica, primary_table = True, SlotTable(2)
 
     def __init__(self, primary=A):
         self.now_us, self.applied, self.wires, self.replies = 1000 * MS, [0, 0], [], []
@@ -145,7 +146,7 @@ def test_a_failover_from_a_frozen_primary_sends_nothing_twice():
     for number in (1, 2):
         replica.write(number)
     assert (len(old.writes), replica.replies) == (1, [])
-    replica.primary_shards = 3
+    replica.primary_table = SlotTable(3)
     replica.follow(B)
     new = replica.wires[1]
     assert old.is_closed

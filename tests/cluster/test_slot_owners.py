@@ -1,11 +1,10 @@
 """How the slots are divided among replica sets, and how nodes agree on that."""
 
-import array
-
 import pytest
 
-from shmcache.protocol.directory import SLOTS, even_slots
+from shmcache.protocol.directory import SLOTS
 from shmcache.protocol.slot_owners import SlotOwners
+from shmcache.protocol.slot_table import SlotTable
 from tests.support.replica_set import memory_of
 from tests.support.sharded import sharded_cluster
 
@@ -16,9 +15,10 @@ def test_each_set_has_its_share_in_every_worker(sets):
     owners = SlotOwners.initial(names)
     assert owners == SlotOwners.from_json(owners.to_json()) == SlotOwners.initial(names[::-1])
     assert all(abs(owners.count(name) * sets / SLOTS - 1) < 0.15 for name in names)
-    for workers in (2, 3, 16, 64):
-        assert len(set(zip(owners.by_slot, array.array("H", even_slots(workers)), strict=True))) == (
-            sets * workers
+    for table in map(SlotTable, (2, 3, 16, 64) * 2, [False] * 4 + [True] * 4):
+        assert (
+            len({(name, table.shard_of(slot)) for slot, name in enumerate(owners.by_slot)})
+            == sets * table.shards
         )
     bitmap = owners.bitmap(names[-1])
     assert [bool(bitmap[slot // 8] >> slot % 8 & 1) for slot in range(SLOTS)] == [

@@ -10,6 +10,7 @@ from shmcache import _engine, config, limits
 from shmcache.errors import ConfigError, NoSpace
 from shmcache.protocol import codec, frames
 from shmcache.protocol.directory import SHARDS_MAX, DirectorySnapshot, even_slots, new_snapshot
+from shmcache.protocol.slot_table import SlotTable
 from shmcache.protocol.slots import slot_bitmap, slot_ranges
 from shmcache.server.common import paths
 from shmcache.server.router.routing import Routing
@@ -49,7 +50,7 @@ def test_slot_ranges_and_bitmaps_agree_with_the_table() -> None:
 
 
 def leftover(shard: int = 0, shards: int = 1, kinds: str = "data hints log") -> Leftover:
-    info = {"shards": shards, "heap_base": 1 << 20, "region_bytes": (1 << 20) + (9 << 20)}
+    info = {"shards": shards, "is_spread": False, "heap_base": 1 << 20, "region_bytes": (1 << 20) + (9 << 20)}
     return Leftover(shard, frozenset(kinds.split()), info)  # type: ignore[arg-type]
 
 
@@ -63,11 +64,11 @@ def test_whole_regions_start_warm() -> None:
 
 def test_regions_that_a_worker_can_take_stay_where_they_are() -> None:
     """The others move: of another number of workers, too small for the memory, or already on their way."""
-    assert regions.fits(leftover(0, 2), 2, 8 << 20)
-    assert regions.fits(Leftover(0, frozenset({"data"}), None), 2, 8 << 20)
-    assert not regions.fits(leftover(0, 2), 1, 8 << 20)
-    assert not regions.fits(leftover(0, 2), 2, 9 << 20)
-    assert not regions.fits(leftover(SHARDS_MAX, 2), 2, 8 << 20)
+    assert regions.fits(leftover(0, 2), SlotTable(2), 8 << 20)
+    assert regions.fits(Leftover(0, frozenset({"data"}), None), SlotTable(2), 8 << 20)
+    assert not regions.fits(leftover(0, 2), SlotTable(1), 8 << 20)
+    assert not regions.fits(leftover(0, 2), SlotTable(2), 9 << 20)
+    assert not regions.fits(leftover(SHARDS_MAX, 2), SlotTable(2), 8 << 20)
 
 
 def test_memory_that_can_never_fit_is_refused_and_a_tight_host_is_told() -> None:

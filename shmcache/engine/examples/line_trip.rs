@@ -28,6 +28,7 @@ fn main() -> std::io::Result<()> {
         log_bytes: 16 << 20,
         shard: 0,
         shards: 1,
+        is_spread: false,
         policy: Policy::NoEviction,
     };
     let mut owner = Owner::create(data.as_fd(), hints.as_fd(), log.as_fd(), &options).expect("an owner of nothing");

@@ -61,6 +61,8 @@ class RestoreSettings(Part):
 class WorkerSettings(Settings):
     shard: int
     shards: int
+    is_spread: bool = False
+    """See `SlotTable`."""
     endpoint: str
     epoch: int
     in_cluster: bool = False

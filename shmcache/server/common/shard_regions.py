@@ -51,6 +51,7 @@ def own(settings: WorkerSettings, fds: list[int], log: Any) -> _engine.Owner:
             memory_bytes=memory["memory_bytes"],
             shard=settings.shard,
             shards=settings.shards,
+            is_spread=settings.is_spread,
             log_bytes=settings.log_bytes,
             policy=memory["policy"],
         )

@@ -168,6 +168,7 @@ class Keeper:
             self._region,
             self._shards,
             policy=policy,
+            is_spread=self._snapshot.table.is_spread,
             segment_bytes=self._settings.aof_segment_bytes,
             cipher=self._cipher,
             log=self._log,
@@ -394,6 +395,7 @@ class Keeper:
         fields = {
             "instance": self._settings.instance,
             "lineage": self._region.word(Word.LINEAGE),
+            "is_spread": self._snapshot.table.is_spread,
             "release": version("shmcache"),
             "replication": self._replication(),
             "key": self._cipher.key_id if self._cipher else "",

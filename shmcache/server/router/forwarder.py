@@ -21,7 +21,7 @@ from ...limits import (
     ROUTER_BACKLOG_BYTES_MAX,
 )
 from ...protocol import codec, envelopes, frames
-from ...protocol.directory import SLOTS
+from ...protocol.slot_table import SlotTable
 from .upstream_clock import UpstreamClock
 
 Message = list[bytes]
@@ -59,8 +59,8 @@ class Replica(Protocol):
     """What this instance has of its primary."""
 
     @property
-    def primary_shards(self) -> int:
-        """0 until the relay's handshake."""
+    def primary_table(self) -> SlotTable:
+        """Without shards until the relay's handshake."""
 
     def has_applied(self, stamps: Sequence[int]) -> bool: ...
 
@@ -144,7 +144,7 @@ class Forwarder:
             return False
         if not connection.primary.term:
             return True
-        return self._replica.primary_shards > 0 and not connection.is_silent(self._clock())
+        return self._replica.primary_table.shards > 0 and not connection.is_silent(self._clock())
 
     @property
     def is_holding(self) -> bool:
@@ -314,7 +314,8 @@ class Forwarder:
 
     def _release_early(self, held: _Held) -> None:
         """The client waits for the rest of its time by itself, but only for the shard that it asked."""
-        self._release(held, held.stamps[held.slot * len(held.stamps) // SLOTS])
+        table = self._replica.primary_table._replace(shards=len(held.stamps))
+        self._release(held, held.stamps[table.shard_of(held.slot)])
 
     def _release(self, held: _Held, stamp: int = 0) -> None:
         route, request_id = held.route, frames.request_id_of(held.header)

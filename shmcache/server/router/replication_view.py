@@ -11,6 +11,7 @@ from ...limits import REPLICATION_LOOK_S
 from ...protocol.directory import DirectorySnapshot
 from ...protocol.regions import opened
 from ...protocol.replication import ReplicationRegion, Word
+from ...protocol.slot_table import SlotTable
 from .cluster_view import ClusterView
 from .forwarder import Primary
 
@@ -67,9 +68,9 @@ class ReplicationView:
         return self._word(Word.IS_REPLICA) != 0
 
     @property
-    def primary_shards(self) -> int:
-        """0 until the relay's handshake."""
-        return self._word(Word.UPSTREAM_SHARDS)
+    def primary_table(self) -> SlotTable:
+        """Without shards until the relay's handshake."""
+        return SlotTable(0) if self._region is None else self._region.upstream_table()
 
     @property
     def primary_coordinates(self) -> bool:

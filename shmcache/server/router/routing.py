@@ -285,8 +285,8 @@ class Routing:
             self._refuse(message[:-2], header, "UNAVAILABLE", "the primary has changed; not executed")
             return True
         forwarded = self._forwards and not header.flags & (frames.READ_ONLY | frames.CONTROL)
-        shards = self._replication.primary_shards if forwarded else len(self._snapshot.shards)
-        if plans.is_current(header.epoch, shards, forwarded=forwarded, is_direct=len(message) == 3):
+        table = self._replication.primary_table if forwarded else self._snapshot.table
+        if plans.is_current(header.epoch, table.code, forwarded=forwarded, is_direct=len(message) == 3):
             return False
         self._refuse(message[:-2], header, "REPLAN", "the slot map has changed; not executed")
         return True
@@ -397,7 +397,8 @@ class Routing:
             return True
         result: Any
         if call == "topology":
-            result = topology(self._snapshot, self._replication.primary_shards if self._forwards else 0, coordinates=self._replication.primary_coordinates)
+            primary, coordinates = self._replication.primary_table if self._forwards else None, self._replication.primary_coordinates
+            result = topology(self._snapshot, primary, coordinates=coordinates, is_compact=arguments.get("compact") is True)
             if self._cluster is not None:
                 result["cluster"] = describe(self._cluster.memory()) | {
                     "has_lease": self._cluster.has_lease(),

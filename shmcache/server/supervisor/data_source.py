@@ -80,6 +80,17 @@ class Found:
         return f"{memory}, and {'nothing in the data directory' if config.persistence.data_dir else 'no --data-dir'}"
 
 
+def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
+    """A sharded node spreads its slots, unless only that would move its data and cost its replicas a full sync."""
+    if not is_sharded or plan.workers == 1:
+        return plan
+    with contextlib.suppress(LayoutMismatch):
+        left = [] if config.instance.cold else [item for item in leftovers(plan.instance) if item.info]
+        if left and all(fits(item, plan.table, plan.shard_memory_bytes) for item in left):
+            return plan
+    return replace(plan, is_spread=True)
+
+
 def find_data(config: Config, plan: Plan, log: Any, new_slots: bytes | None = None) -> Found:
     """Look at what an earlier run left in /dev/shm and on disk; what is of no use in /dev/shm is removed.
 
@@ -222,7 +233,7 @@ def _fitted(
             refuse_foreign_keys(plan.instance, shard, new_slots, "/dev/shm")
         # A client that still maps these regions would report the keys of other sets as missing.
         reshard(config, plan, left, log, moves_all=True)
-    elif all(fits(item, plan.workers, plan.shard_memory_bytes) for item in left):
+    elif all(fits(item, plan.table, plan.shard_memory_bytes) for item in left):
         return warm
     else:
         reshard(config, plan, left, log)

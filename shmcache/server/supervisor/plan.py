@@ -12,6 +12,7 @@ from ...persistence.credentials import check_credentials
 from ...protocol.curve import is_loopback
 from ...protocol.directory import even_slots
 from ...protocol.security import Security, security_settings
+from ...protocol.slot_table import SlotTable
 from ...protocol.slots import slot_ranges
 from ...resp_options import RespConfig
 from ..common.paths import ipc_endpoint, state_dir
@@ -43,6 +44,12 @@ class Plan:
     """One for each worker; empty when they are not pinned."""
     log_bytes: int
     """Of each shard."""
+    is_spread: bool = False
+    """See `SlotTable`."""
+
+    @property
+    def table(self) -> SlotTable:
+        return SlotTable(self.workers, self.is_spread)
 
 
 def make_plan(
@@ -93,6 +100,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         instance=plan.instance,
         shard=shard,
         shards=plan.workers,
+        is_spread=plan.is_spread,
         in_cluster=bool(config.cluster.cluster),
         create=True,
         apply_options=True,

@@ -21,6 +21,7 @@ from ...protocol.names import (
     replication_name,
 )
 from ...protocol.regions import is_locked, opened, remove_region, unlink_region
+from ...protocol.slot_table import SlotTable
 
 SHM: Final = Path("/dev/shm")
 _BEGINNING: Final = struct.Struct("<8sQ")
@@ -167,14 +168,14 @@ def adoptable(found: list[Leftover]) -> frozenset[int]:
     return frozenset(item.shard for item in formatted)
 
 
-def fits(item: Leftover, workers: int, memory_bytes: int) -> bool:
+def fits(item: Leftover, table: SlotTable, memory_bytes: int) -> bool:
     """Whether a worker can take this region as it is."""
     info = item.info
     if info is None:
         return True
     # As the engine's `set_memory`.
     most = (info["region_bytes"] - info["heap_base"]) // 9 * 8
-    return item.shard < SHARDS_MAX and bool(info["shards"] == workers) and memory_bytes <= most
+    return item.shard < SHARDS_MAX and (info["shards"], info["is_spread"]) == table and memory_bytes <= most
 
 
 def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | None:

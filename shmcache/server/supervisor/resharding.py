@@ -33,7 +33,7 @@ def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, move
     """Move what was `found` and does not fit, or all of it. Raises NoSpace, EngineError, OSError."""
     began = time.monotonic()
     settings = [replace(worker_settings(config, plan, shard), create=False, data_dir="") for shard in range(plan.workers)]
-    unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.workers, plan.shard_memory_bytes))]
+    unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.table, plan.shard_memory_bytes))]
     is_replica = any(item.info is not None and item.info["is_replica"] for item in unfit)
     log.info("moving the data of an earlier run to the new shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
     repair(config, plan, unfit, log)
@@ -135,7 +135,7 @@ def _move(plan: Plan, shard: int, targets: list[_engine.Owner], log: Any) -> Non
         _engine.retire_region(data_fd)
         info = _engine.region_info(data_fd)
         reader = _engine.Reader([(data_fd, hints_fd)], even_slots(1))
-        splitter = _engine.RecordSplitter(even_slots(plan.workers), plan.workers)
+        splitter = _engine.RecordSplitter(plan.table.packed, plan.workers)
 
         def apply(records: bytes) -> None:
             for owner, part in zip(targets, splitter.split(records), strict=True):

@@ -37,6 +37,7 @@ from .data_source import (
     restore_libraries,
     sign_off,
     take_region,
+    with_slot_table,
 )
 from .early_stop import interrupt_at_signals, uninterrupted
 from .joining import check_cluster, new_set_slots, ready_text, take_cluster_region
@@ -106,6 +107,9 @@ def _run(config: Config, launch: Launch | None) -> int:
     with contextlib.ExitStack() as held:
         directory = _take_name(config, plan, held, Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE))
         joined = next((check_cluster(config, agent, log) for agent in settings[AGENT]), None)
+        plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.owners.is_sharded)
+        directory.update(slots=plan.table.packed)
+        settings[WORKER] = WORKER.settings(config, plan)
         remove_sockets(plan.folder, plan.instance)
         recorder = held.enter_context(Recorder(plan, log))
         if plan.instance == DEFAULT_INSTANCE:

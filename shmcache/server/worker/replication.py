@@ -9,7 +9,6 @@ from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
 from ...limits import DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol import codec, frames
 from ...protocol.cluster import ClusterRegion
-from ...protocol.directory import SLOTS
 from ...protocol.doorbell import Doorbell, Ringer
 from ...protocol.needs import Ack, needed, parse_ack
 from ...protocol.replication import ReplicationRegion, Word, digest_word
@@ -127,10 +126,8 @@ class Replicating:
                 age_ms = min(age_ms, self._cluster.lease_age_us() // 1000)
             if age_ms > staleness_ms:
                 return "STALE", f"this replica is {age_ms} ms behind; max_staleness allows {staleness_ms} ms"
-        if after is not None and region.word(Word.IS_REPLICA):
-            shards = region.word(Word.UPSTREAM_SHARDS)
-            if shards == 0 or region.stamp(slot * shards // SLOTS) < after:
-                return "UNAVAILABLE", "the write has not arrived at this replica yet"
+        if after is not None and region.word(Word.IS_REPLICA) and not region.has_arrived(slot, after):
+            return "UNAVAILABLE", "the write has not arrived at this replica yet"
         return None
 
     def _lacks_replicas(self) -> bool:

@@ -124,7 +124,7 @@ fn may_prepare(owner: &Owner, token: u64) -> PyResult<()> {
 #[pymethods]
 impl PyOwner {
     #[staticmethod]
-    #[pyo3(signature = (data_fd, hints_fd, log_fd, *, memory_bytes, shard = 0, shards = 1, log_bytes = DEFAULT_LOG_BYTES, policy = "noeviction", capacity_bytes = None))]
+    #[pyo3(signature = (data_fd, hints_fd, log_fd, *, memory_bytes, shard = 0, shards = 1, is_spread = false, log_bytes = DEFAULT_LOG_BYTES, policy = "noeviction", capacity_bytes = None))]
     #[allow(clippy::too_many_arguments)]
     fn create(
         data_fd: i32,
@@ -133,6 +133,7 @@ impl PyOwner {
         memory_bytes: u64,
         shard: u64,
         shards: u64,
+        is_spread: bool,
         log_bytes: u64,
         policy: &str,
         capacity_bytes: Option<u64>,
@@ -145,6 +146,7 @@ impl PyOwner {
             log_bytes,
             shard,
             shards,
+            is_spread,
             policy,
         };
         let owner =

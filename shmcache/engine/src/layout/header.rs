@@ -11,6 +11,8 @@ pub const HASH_SEED: u64 = 48;
 pub const SHARD: u64 = 56;
 pub const SHARDS: u64 = 64;
 pub const CREATED_MS: u64 = 72;
+/// 1: the instance gives neighbouring slots to different shards (`protocol/slot_table.py`).
+pub const IS_SPREAD: u64 = 120;
 
 // Line 2 (128): all that a reader needs at each lookup.
 pub const INDEX_STATE: u64 = 128;

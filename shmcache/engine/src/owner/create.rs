@@ -58,6 +58,7 @@ pub struct Options {
     pub log_bytes: u64,
     pub shard: u64,
     pub shards: u64,
+    pub is_spread: bool,
     pub policy: Policy,
 }
 
@@ -125,6 +126,7 @@ impl Owner {
             (header::PARTS_MARKED, 1),
             (header::SHARD, options.shard),
             (header::SHARDS, options.shards),
+            (header::IS_SPREAD, options.is_spread.into()),
             (header::CREATED_MS, now),
             (header::INDEX_STATE, state.0),
             (header::HEAP_COMMITTED, heap_base),

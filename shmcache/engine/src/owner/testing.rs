@@ -37,6 +37,7 @@ impl Regions {
             log_bytes,
             shard: 0,
             shards: 1,
+            is_spread: false,
             policy,
         };
         Owner::create(self.data.as_fd(), self.hints.as_fd(), self.log.as_fd(), &options).expect("memory for a test")
