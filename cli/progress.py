@@ -1,8 +1,12 @@
-"""A progress bar on stderr with rate and time left; nothing where stderr is no terminal."""
+"""A progress bar on stderr with rate and time left."""
 
 import contextlib
+import sys
+import time
 from collections.abc import Iterator
 from typing import Any, Protocol
+
+from shmcache.limits import PROGRESS_LINE_S
 
 
 class Update(Protocol):
@@ -14,7 +18,7 @@ class Update(Protocol):
 
 @contextlib.contextmanager
 def progress_bar(what: str, total: float | None, unit: str = "bytes", *, quiet: bool = False) -> Iterator[Update]:
-    """A bar while the block runs; yields what moves it. `unit`: `bytes`, or the word behind a number."""
+    """A bar while the block runs, if stderr is a terminal; yields what moves it. `unit`: `bytes`, or the word behind a number."""
     from rich.console import Console
     from rich.progress import (
         BarColumn,
@@ -49,3 +53,22 @@ def progress_bar(what: str, total: float | None, unit: str = "bytes", *, quiet: 
             bar.update(task, completed=done, total=new_total)
 
         yield update
+
+
+@contextlib.contextmanager
+def progress_lines(what: str, total: int, unit: str) -> Iterator[Update]:
+    """For work that may take hours: the bar on a terminal, and otherwise a line every few seconds."""
+    if sys.stderr.isatty():
+        with progress_bar(what, total, unit) as bar:
+            yield bar
+        return
+    printed_at = time.monotonic()
+
+    def update(done: float, new_total: float | None = None) -> None:
+        nonlocal printed_at, total
+        total = int(new_total or total)
+        if time.monotonic() - printed_at >= PROGRESS_LINE_S:
+            printed_at = time.monotonic()
+            print(f"{what}: {100 * done / total:.0f} % of {total:,} {unit}", file=sys.stderr, flush=True)
+
+    yield update

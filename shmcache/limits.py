@@ -892,6 +892,20 @@ CLUSTER_COMMAND_POLL_S: Final = 0.05
 """How often `shmcache cluster` asks an agent while it waits for a role change."""
 CLUSTER_LEASE_WAIT_S: Final = 30.0
 """It waits so long, plus `failover_after`, until a new primary takes writes."""
+MOVE_COMMAND_POLL_S: Final = 0.2
+"""How often a command that waits for slot moves reads etcd."""
+MOVE_COMMAND_WAIT_S: Final = 30.0
+"""It waits so long for etcd, and for the nodes to learn of a change."""
+MOVE_BYTES_SOFT_MAX: Final = 4 << 30
+"""Larger slot moves are split, by an estimate."""
+MOVE_BLOCK_SLOTS_MIN: Final = 16
+"""Planned moves take slots in aligned blocks of at least so many."""
+SLOT_RANGES_SOFT_MAX: Final = 6_144
+"""With more ranges in `slots`, planned moves divide no further block."""
+SLOT_RANGES_MAX: Final = 8_192
+"""Of `slots`, and of all queued moves together: about 100 KB each."""
+PROGRESS_LINE_S: Final = 5.0
+"""Between two lines of progress where stderr is not a terminal."""
 LOCAL_CLUSTER_SETS_MAX: Final = 10
 """Of `scripts/cluster`, which prints one URL with all nodes."""
 assert 3 * LOCAL_CLUSTER_SETS_MAX <= CLIENT_NODES_MAX

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import quote, urlencode
 
 import zmq
 
@@ -13,11 +14,13 @@ from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import CacheTimeout, ConfigError, InstanceNotFound, Unavailable
+from shmcache.limits import CLIENT_TIMEOUT_S
 from shmcache.protocol import control, curve
 from shmcache.protocol.cluster import ClusterRegion, Memory
 from shmcache.protocol.membership import NodeRecord
 from shmcache.protocol.security import Security
 
+from ..connection import open_client, process_endpoint
 from .local import call_agent, local_node
 
 
@@ -75,6 +78,11 @@ class Access:
 
     def apply(self, change: Change) -> None:
         """Raises ConfigError if a compared key has changed, Unavailable if the outcome is unknown."""
+        if not self.try_apply(change):
+            raise ConfigError("the cluster has changed meanwhile: see `shmcache cluster status`, and retry")
+
+    def try_apply(self, change: Change) -> bool:
+        """False if a compared key has changed. Raises Unavailable if the outcome is unknown."""
         try:
             outcome = self._etcd.swap(change.old, change.new, self.timeout_s)
         except Unavailable as error:
@@ -82,27 +90,48 @@ class Access:
             raise Unavailable(f"{error}. {advice}") from None
         # The request may have succeeded at an address whose answer was lost.
         is_made = all(outcome.values.get(key, "") == value for key, value in change.new.items())
-        if not outcome.succeeded and not is_made:
-            raise ConfigError("the cluster has changed meanwhile: see `shmcache cluster status`, and retry")
+        return outcome.succeeded or is_made
 
     def call(self, node: NodeRecord, name: str, **arguments: Any) -> dict[str, Any]:
         """A call to a node's agent, from any thread. Raises ShmcacheError."""
         if node.id == self._local_id:
             return call_agent(self.instance, name, self.timeout_s, **arguments)
+        return self._call_remote(node, node.agent, name, arguments, is_sealed=True)
+
+    def call_router(self, node: NodeRecord, name: str) -> dict[str, Any]:
+        """Raises ShmcacheError."""
+        if node.id == self._local_id:
+            return dict(control.call(process_endpoint(self.instance, "router"), name, {}, self.timeout_s))
+        return self._call_remote(node, node.router, name, {}, is_sealed=False)
+
+    def client(self, node: NodeRecord) -> Any:
+        """A client of this node alone; a context manager."""
+        url = f"shm://{self.instance}?direct=true"
+        if node.id != self._local_id:
+            options = {"direct": "true", "curve": "off"}
+            if self._security_for(node).needs_curve(node.router):
+                own = self._security.get("server_key") or self._client_key
+                options |= {"curve": "on", "server_key": node.key, "client_key": own}
+            url = f"{node.router}?{urlencode(options, quote_via=quote)}"
+        return open_client(url, max(self.timeout_s, CLIENT_TIMEOUT_S))
+
+    def _call_remote(
+        self, node: NodeRecord, endpoint: str, name: str, arguments: dict[str, Any], *, is_sealed: bool
+    ) -> dict[str, Any]:
         security = self._security_for(node)
 
         def prepare(dealer: "zmq.Socket[bytes]", endpoint: str) -> None:
             dealer.sndtimeo = int(self.timeout_s * 1000) + 1
             security.client(dealer, endpoint)
 
-        _check_port(node.agent, self.timeout_s)
+        _check_port(endpoint, self.timeout_s)
         try:
             answer = control.call(
-                node.agent, name, arguments, self.timeout_s, prepare=prepare, is_sealed=True
+                endpoint, name, arguments, self.timeout_s, prepare=prepare, is_sealed=is_sealed
             )
         except (CacheTimeout, zmq.ZMQError):
             causes = "it is paused or overloaded" + (", or refuses the CURVE keys" if node.key else "")
-            raise CacheTimeout(f"{node.agent} accepts connections but does not answer: {causes}") from None
+            raise CacheTimeout(f"{endpoint} accepts connections but does not answer: {causes}") from None
         return dict(answer)
 
     def _security_for(self, node: NodeRecord) -> Security:

@@ -1,34 +1,24 @@
 """`shmcache cluster status | failover | leave | forget | recover | upgrade | probe | manifests`."""
 
-import contextlib
-import functools
-import inspect
 import json
 import secrets
 import sys
-from collections.abc import Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from shmcache.errors import ConfigError
 from shmcache.protocol.shown import shown
 
-from ..instance import Choice
-from ..options import ClientKey, Json, ServerKey, finite
+from ..options import Json, finite
+from . import move_commands
 from .manifests import manifests
+from .options import LocalNode, Timeout, with_access
 
 if TYPE_CHECKING:
     from .access import Access
     from .repairs import Takeover
-
-_Node = Annotated[str | None, Choice(is_local=True, has_argument=False, or_all=True)]
-"""An instance of this host; None if the command line names none."""
-_Timeout = Annotated[
-    float, typer.Option("--timeout", help="Seconds to wait for each answer.", min=0.001, callback=finite)
-]
-_TIMEOUT_S: Final = 2.0
 
 
 class Probe(StrEnum):
@@ -36,55 +26,14 @@ class Probe(StrEnum):
     READY = "ready"
 
 
-def _text(flag: str, meaning: str) -> Any:
-    return Annotated[str | None, typer.Option(flag, help=meaning, show_default=False)]
-
-
-_ACCESS: Final[dict[str, tuple[Any, Any]]] = {
-    "instance": (_Node, None),
-    "cluster": (_text("--cluster", "Name of the cluster. Default: that of this host's node."), None),
-    "etcd": (_text("--etcd", "URLs of etcd, separated by commas. Default: those of this host's node."), None),
-    **{
-        f"etcd_{name}": (_text(f"--etcd-{name.replace('_', '-')}", "As for `serve`."), None)
-        for name in ("ca", "cert", "key", "user", "password_file")
-    },
-    "etcd_plaintext": (Annotated[bool, typer.Option("--etcd-plaintext", help="As for `serve`.")], False),
-    "server_key": (ServerKey, None),
-    "client_key": (ClientKey, None),
-    "timeout": (_Timeout, _TIMEOUT_S),
-}
-"""The options that say how to reach a cluster, with their defaults."""
-
-
 def register(app: typer.Typer) -> None:
     group = typer.Typer(no_args_is_help=True, help="Inspect and operate a cluster with automatic failover.")
-    for command in (status, failover, leave, forget, recover, upgrade, probe, manifests):
-        group.command(command.__name__)(command)
+    for command in (status, failover, leave, forget, recover, upgrade, probe, manifests, *move_commands.ALL):
+        group.command(command.__name__.replace("_", "-"))(command)
     app.add_typer(group, name="cluster")
 
 
-def _with_access(function: Callable[..., None]) -> Callable[..., None]:
-    """Replaces the first parameter, an `Access`, by the options that describe it."""
-
-    @functools.wraps(function)
-    def command(**given: Any) -> None:
-        from .access import Access
-
-        options = {name: given.pop(name) for name in _ACCESS}
-        with contextlib.closing(Access(options["instance"], options, options["timeout"])) as access:
-            function(access, **given)
-
-    _, *parameters = inspect.signature(function).parameters.values()
-    parameters += [
-        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind)
-        for name, (kind, default) in _ACCESS.items()
-    ]
-    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return command
-
-
-@_with_access
+@with_access
 def status(access: "Access", as_json: Json = False) -> None:
     """Show roles, leases, lags and problems. Exits with 1 if a set has no primary, 3 if it has no standby."""
     from .status import as_text, describe, exit_code
@@ -95,7 +44,7 @@ def status(access: "Access", as_json: Json = False) -> None:
     raise typer.Exit(exit_code(found))
 
 
-@_with_access
+@with_access
 def failover(
     access: "Access",
     replica_set: Annotated[
@@ -124,7 +73,7 @@ def failover(
     from .survey import take_survey
 
     survey = take_survey(access)
-    if to and replica_set is None and survey.owners.is_sharded:
+    if to and replica_set is None and len(survey.sets()) > 1:
         replica_set = survey.choose_node(to).set
     name = survey.choose_set(replica_set)
     if not accept_loss:
@@ -136,7 +85,7 @@ def failover(
     _take_over(access, [plan], [forced_failover(take_survey(access), name, to, token)])
 
 
-@_with_access
+@with_access
 def recover(access: "Access") -> None:
     """Write the cluster's state to etcd again after etcd lost it. Reads a confirmation from stdin."""
     from .repairs import recoveries
@@ -192,16 +141,16 @@ def _take_over(access: "Access", confirmed: list["Takeover"], plans: list["Takeo
         if plan.primary is not None:
             print(shown(await_lease(access, plan.primary, plan.state.epoch, plan.state.failover_ms)))
     if any(plan.primary is None for plan in plans):
-        print("etcd holds this cluster again. Start its nodes, then see `shmcache cluster status`")
+        print("etcd holds this cluster again. Start any stopped nodes, then see `shmcache cluster status`")
 
 
 def leave(
-    instance: _Node = None,
+    instance: LocalNode = None,
     wait: Annotated[
         float, typer.Option("--wait", help="Seconds to wait for the hand-over.", min=0, callback=finite)
     ] = 30.0,
     cancel: Annotated[bool, typer.Option("--cancel", help="Let the node take roles again.")] = False,
-    timeout: _Timeout = 5.0,
+    timeout: Timeout = 5.0,
 ) -> None:
     """Hand this host's role as primary or standby to another node. It stays a replica until it is stopped."""
     from . import handover
@@ -215,7 +164,7 @@ def leave(
         print(shown(handover.leave(instance, wait, timeout)))
 
 
-@_with_access
+@with_access
 def forget(
     access: "Access", node: Annotated[str, typer.Argument(help="Name of a node that is stopped.")]
 ) -> None:
@@ -227,7 +176,7 @@ def forget(
     print(f"node {shown(node)} is removed from cluster {access.cluster}")
 
 
-@_with_access
+@with_access
 def upgrade(access: "Access") -> None:
     """Raise the cluster's log format to this release's. Older nodes cannot join afterwards."""
     from shmcache._engine import LOG_VERSION
@@ -252,8 +201,8 @@ def probe(
             help="live: the supervisor answers. ready: the node takes writes, or could be the standby.",
         ),
     ],
-    instance: _Node = None,
-    timeout: _Timeout = 4.0,
+    instance: LocalNode = None,
+    timeout: Timeout = 4.0,
 ) -> None:
     """Exit with 0 if this host's node is live, or ready. It does not ask etcd."""
     from .local import local_node

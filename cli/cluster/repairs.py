@@ -11,6 +11,7 @@ from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.errors import ConfigError
 from shmcache.limits import ETCD_SWAP_KEYS_MAX, RECOVERY_EPOCHS, RECOVERY_VERSIONS
 from shmcache.protocol.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
+from shmcache.protocol.moves import Moves
 
 from .access import Change
 from .survey import Answer, Survey, check_eligible
@@ -94,7 +95,8 @@ def forced_failover(survey: Survey, set_name: str, to: str | None, token: str) -
     new = _appoint(state, target.node, token, state.epoch + 1)
     silent = _silent(survey, {state.primary, state.standby} if state.has_standby else {state.primary})
     change = _change(registry, {f"set/{set_name}": new.text}, f"node/{target.node.name}")
-    return Takeover(change, target.node, new, silent, _loss(target, running))
+    moved = " So are the keys of moved slots that it has not received." if survey.owners.version > 1 else ""
+    return Takeover(change, target.node, new, silent, _loss(target, running) + moved)
 
 
 def recoveries(survey: Survey, token: str) -> tuple[list[Takeover], list[str]]:
@@ -107,15 +109,32 @@ def recoveries(survey: Survey, token: str) -> tuple[list[Takeover], list[str]]:
                 plans.append(plan)
         except ConfigError as error:
             # Replacing another cluster lets every set write its state again, so all must be safe.
-            if survey.is_foreign or not survey.owners.is_sharded:
+            if survey.is_foreign or len(survey.sets()) == 1:
                 raise
             refusals.append(f"set {name} is not recovered: {error}")
+    if survey.has_etcd_lost_slots and not survey.is_foreign:
+        plans.append(_slots_recovery(survey))
     if plans and len(combined(plans).old) > ETCD_SWAP_KEYS_MAX:
         raise ConfigError(
             "the other cluster has too many keys for one transaction: stop its nodes, run "
             f"`etcdctl del --prefix {prefix_of(survey.cluster)}`, and retry"
         )
     return plans, refusals
+
+
+def _newest_slots(survey: Survey) -> dict[str, str]:
+    """The moves in etcd were planned for other owners, so they are dropped."""
+    stored = survey.reached_registry().moves
+    version = max(moves.version for moves in (stored, *(memory.moves for memory in survey.memories())))
+    moves = Moves(version=version).successor(()).text if version else ""
+    return {"slots": canonical(survey.owners.to_json()), "moves": moves}
+
+
+def _slots_recovery(survey: Survey) -> Takeover:
+    silent = _silent(survey, survey.records.keys() - survey.answers.keys())
+    consequence = "etcd gets the newest slot owners that a node knows. Queued slot moves are dropped."
+    change = _change(survey.reached_registry(), _newest_slots(survey))
+    return Takeover(change, None, SetState(), silent, consequence)
 
 
 def combined(plans: Iterable[Takeover]) -> Change:
@@ -160,7 +179,7 @@ def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
         new = {key: "" for key in registry.values if key.startswith(("node/", "set/"))}
         new["cluster"] = canonical({"id": survey.cluster_id, "format": registry.format})
         # In the same transaction, or a new node could divide the slots differently.
-        new["slots"] = canonical(survey.owners.to_json())
+        new |= _newest_slots(survey)
         concerned = set(survey.records)
     silent = _silent(survey, concerned - survey.answers.keys())
     # Without the cluster's id in etcd no node reports its stamp, and stopped nodes cannot start.
@@ -203,8 +222,14 @@ def removal(survey: Survey, name: str) -> Change:
     registry, state = survey.current_registry(node.set), survey.state(node.set)
     if node.id in survey.answers:
         raise ConfigError(f"node {name} is running: run `shmcache cluster leave` there, and stop it")
-    if not [other for other in registry.nodes.values() if other.set == node.set and other.name != name]:
-        raise ConfigError(f"node {name} is the last one of set {node.set}")
+    is_last = all(other.name == name for other in registry.nodes.values() if other.set == node.set)
+    if survey.is_outside(node.set) and not survey.running(node.set):
+        # Without its state, a later set of this name starts like a new one.
+        keys = [f"node/{name}", f"set/{node.set}"] if is_last else [f"node/{name}"]
+        return _change(registry, dict.fromkeys(keys, ""), "slots", f"set/{node.set}")
+    if is_last:
+        advice = f": run `shmcache cluster drain {node.set}` first" if len(survey.owners.ranges) > 1 else ""
+        raise ConfigError(f"node {name} is the last one of set {node.set}{advice}")
     for role, node_id in (("primary", state.primary), ("standby", state.standby)):
         if name_of(node_id) == name:
             raise ConfigError(

@@ -6,7 +6,9 @@ from typing import Any, Final
 from shmcache.option_values import format_size
 from shmcache.protocol.cluster import FOREVER_US
 from shmcache.protocol.membership import NodeRecord, SetState, name_of
+from shmcache.protocol.moves import CANCELLED, Move
 from shmcache.protocol.shown import shown
+from shmcache.protocol.slot_owners import mask_of
 
 from .survey import Answer, Survey
 
@@ -22,19 +24,21 @@ _COLUMNS: Final = ("node", "role", "lease", "lag", "lost writes", "release", "zo
 
 
 def describe(survey: Survey) -> dict[str, Any]:
-    registry, nodes = survey.registry, list(survey.nodes().values())
+    registry, nodes, moves = survey.registry, list(survey.nodes().values()), survey.moves()
     return {
         "cluster": survey.cluster,
         "id": survey.cluster_id,
         "format": registry.format if registry and not survey.is_foreign else None,
         "etcd": {"reachable": registry is not None, "error": survey.etcd_error},
         "sets": [_describe_set(survey, name, nodes) for name in survey.sets()],
+        "moves": [_describe_move(survey, move) for move in (*moves.queue, *moves.failed)],
         "warnings": list(dict.fromkeys(_warnings(survey))),
     }
 
 
 def exit_code(found: dict[str, Any]) -> int:
-    healths = {one["health"] for one in found["sets"]} or {"no_primary"}
+    """A set that is not part of the cluster does not count."""
+    healths = {one["health"] for one in found["sets"] if one["is_added"]} or {"no_primary"}
     return next(code for health, code in EXIT_CODES.items() if health in healths)
 
 
@@ -55,11 +59,31 @@ def _describe_set(survey: Survey, name: str, nodes: list[NodeRecord]) -> dict[st
         "name": name,
         "health": _health(survey, name),
         "slots": survey.owners.count(name),
+        "is_added": not survey.is_outside(name),
         "has_started": state.version > 0,
         "epoch": state.epoch,
         "primary": name_of(state.primary) or None,
         "standby": name_of(state.standby) or None,
         "nodes": [_describe_node(survey, node, state) for node in nodes if node.set == name],
+    }
+
+
+def _describe_move(survey: Survey, move: Move) -> dict[str, Any]:
+    state = "running" if survey.moves().running_at(move.target) == move else "waiting"
+    if move in survey.moves().failed:
+        state = "cancelled" if move.error == CANCELLED else "failed"
+    target = survey.answers.get(survey.state(move.target).primary)
+    report = target.progress_of(move) if target and state == "running" else None
+    return {
+        "source": move.source,
+        "target": move.target,
+        "ranges": move.slots,
+        "slots": mask_of(move.slots).bit_count(),
+        "state": state,
+        "progress": report and report.permille / 1000,
+        "copied_keys": report and report.copied_keys,
+        "copied_bytes": report and report.copied_bytes,
+        "error": move.error if move.error not in ("", CANCELLED) else None,
     }
 
 
@@ -109,6 +133,8 @@ def _problems(answer: Answer, primary: Answer | None) -> Iterator[str]:
 def _warnings(survey: Survey) -> Iterator[str]:
     if survey.registry is None:
         yield f"{survey.etcd_error}. Without etcd there is no failover"
+    if survey.has_etcd_lost_slots and not survey.is_foreign:
+        yield "etcd has lost the latest slot owners: if that lasts, run `shmcache cluster recover`"
     for name in survey.sets():
         state = survey.state(name)
         has_writer = any(one.lease_left_ms for one in survey.running(name))
@@ -120,6 +146,11 @@ def _warnings(survey: Survey) -> Iterator[str]:
             if survey.owners.is_sharded and not survey.running(name):
                 remedy = f"start the nodes that have its data, then {remedy}"
             yield f"etcd has lost the latest state of set {name}: {remedy}"
+        elif survey.is_outside(name):
+            yield outside_note(name)
+        elif survey.owners.ranges and not survey.owners.count(name):
+            if all(move.target != name for move in survey.moves().queue):
+                yield f"set {name} has no slots: run `shmcache cluster rebalance`, or `drain {name}`"
         elif survey.owners.is_sharded and not state.version and not survey.running(name):
             yield (
                 f"set {name} has not started, so the keys of its {survey.owners.count(name)} slots are "
@@ -134,6 +165,23 @@ def _warnings(survey: Survey) -> Iterator[str]:
             yield f"{where} is in another cluster of this name"
         elif answer.memory.is_superseded:
             yield f"{where} was replaced by another of its name: stop it"
+
+
+def outside_note(name: str) -> str:
+    return (
+        f"set {name} is not part of the cluster: run `shmcache cluster add-set {name}`, "
+        "or stop and forget its nodes"
+    )
+
+
+def _move_line(move: dict[str, Any]) -> str:
+    line = f"move of {move['slots']} slots from {move['source']} to {move['target']}: {move['state']}"
+    if move["progress"] is not None:
+        copied = f"{move['copied_keys']:,} keys, {format_size(move['copied_bytes'])}"
+        line += f", {100 * move['progress']:.0f} % ({copied})"
+    if move["error"]:
+        line += ": " if move["state"] == "failed" else "; the previous attempt ended: "
+    return line + (move["error"] or "")
 
 
 def _cells(node: dict[str, Any]) -> list[str]:
@@ -156,11 +204,13 @@ def as_text(found: dict[str, Any]) -> str:
     for one in found["sets"]:
         roles = f"epoch {one['epoch']}, primary {one['primary'] or '-'}, standby {one['standby'] or '-'}"
         if len(found["sets"]) > 1:
-            roles = f"{one['slots']} slots, {roles if one['has_started'] else 'not started'}"
+            slots = f"{one['slots']} slots" if one["is_added"] else "not added"
+            roles = f"{slots}, {roles if one['has_started'] else 'not started'}"
         lines.append(f"set {one['name']}: {_HEALTH[one['health']]} ({roles})")
         rows = [list(_COLUMNS), *map(_cells, one["nodes"])] if one["nodes"] else []
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines += ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
         lines += [f"  {node['name']}: {problem}" for node in one["nodes"] for problem in node["problems"]]
+    lines += map(_move_line, found["moves"])
     lines += [f"warning: {warning}" for warning in found["warnings"]]
     return "\n".join(map(shown, lines))

@@ -9,6 +9,7 @@ from shmcache.errors import ConfigError, ProtocolError, ShmcacheError, Unavailab
 from shmcache.limits import CLUSTER_NODES_MAX
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.membership import NodeRecord, RelayReport, Report, SetState
+from shmcache.protocol.moves import Move, MoveReport, Moves
 from shmcache.protocol.slot_owners import SlotOwners
 
 from .access import Access
@@ -27,6 +28,7 @@ class Answer:
     is_handing_over: bool = False
     is_leaving: bool = False
     has_left: bool = False
+    move: MoveReport | None = None
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:
@@ -38,6 +40,7 @@ class Answer:
                 Report.from_json(found["report"]),
                 found["relay"] and RelayReport.from_json(found["relay"]),
                 int(found["lease_left_ms"]),
+                move=MoveReport.from_json(found["move"]) if found.get("move") else None,
                 **{name: bool(found.get(name)) for name in flags},
             )
         except (KeyError, TypeError, ValueError, AttributeError) as error:
@@ -46,6 +49,14 @@ class Answer:
     @property
     def node(self) -> NodeRecord:
         return self.memory.node
+
+    def progress_of(self, move: Move) -> MoveReport | None:
+        """The relay's report, if it is about this move's current attempt."""
+        orders = self.memory.move_orders
+        is_current = (
+            self.move and move.attempt and (orders.attempt, orders.serial) == (move.attempt, self.move.serial)
+        )
+        return self.move if is_current else None
 
 
 @dataclass(slots=True)
@@ -64,7 +75,7 @@ class Survey:
     errors: dict[str, str] = field(default_factory=dict)
     """By id: why a node gave no answer."""
     owners: SlotOwners = field(default_factory=SlotOwners)
-    """From the same source as `cluster_id`."""
+    """The newest that etcd or a node has under `cluster_id`."""
 
     @property
     def is_foreign(self) -> bool:
@@ -75,7 +86,23 @@ class Survey:
         return self._is_same_cluster(answer.memory)
 
     def _is_same_cluster(self, other: Registry | Memory) -> bool:
-        return other.cluster_id in ("", self.cluster_id) and other.owners.ranges in ({}, self.owners.ranges)
+        is_older = other.cluster_id and other.owners.version < self.owners.version
+        has_same_slots = other.owners.ranges in ({}, self.owners.ranges)
+        return other.cluster_id in ("", self.cluster_id) and bool(is_older or has_same_slots)
+
+    @property
+    def has_etcd_lost_slots(self) -> bool:
+        return self.registry is not None and self.registry.owners.version < self.owners.version
+
+    def moves(self) -> Moves:
+        """Without etcd, the newest that a node has read."""
+        if self.registry is not None and not self.is_foreign:
+            return self.registry.moves
+        return max((one.moves for one in self.memories()), key=lambda moves: moves.version, default=Moves())
+
+    def is_outside(self, set_name: str) -> bool:
+        """Whether the set has not been added to the cluster, or has been removed."""
+        return bool(self.owners.ranges) and set_name not in self.owners.ranges
 
     def running(self, set_name: str) -> list[Answer]:
         """Without superseded nodes, which take no part."""
@@ -104,6 +131,8 @@ class Survey:
 
     def has_etcd_lost(self, set_name: str) -> bool:
         """Whether a node knows a state that etcd's does not succeed."""
+        if self.is_outside(set_name) and not self.running(set_name):
+            return False
         stored = self.stored(set_name)
         others = (state for state in self.states(set_name) if state.text != stored.text)
         is_lost = any(state.version >= stored.version or state.epoch > stored.epoch for state in others)
@@ -148,7 +177,7 @@ class Survey:
     def current_registry(self, *sets: str) -> Registry:
         """Raises Unavailable, or ConfigError if etcd has lost data of these sets, by default of any."""
         registry = self.reached_registry()
-        if any(map(self.has_etcd_lost, sets or self.sets())):
+        if any(map(self.has_etcd_lost, sets or self.sets())) or (self.has_etcd_lost_slots and not sets):
             raise ConfigError("etcd has lost this cluster's latest state: run `shmcache cluster recover`")
         return registry
 
@@ -162,9 +191,9 @@ def check_eligible(node: NodeRecord) -> None:
         )
 
 
-def ask(access: Access, node: NodeRecord) -> Answer:
+def ask(access: Access, node: NodeRecord, call: str = "state") -> Answer:
     """Raises ShmcacheError, also if another node has taken over the address."""
-    answer = Answer.from_json(access.call(node, "state"))
+    answer = Answer.from_json(access.call(node, call))
     if (answer.memory.cluster, answer.node.name) != (access.cluster, node.name):
         other = f"node {answer.node.name} of cluster {answer.memory.cluster}"
         raise Unavailable(f"{node.agent} now belongs to {other}")
@@ -191,7 +220,9 @@ def take_survey(access: Access) -> Survey:
     # A node that has not registered has no cluster id, and its slots may not be the cluster's.
     ranked = sorted(filter(None, sources), key=lambda source: not source.cluster_id)
     survey.cluster_id = ranked[0].cluster_id
-    survey.owners = next((source.owners for source in ranked if source.owners.ranges), survey.owners)
+    first = next((source.owners for source in ranked if source.owners.ranges), survey.owners)
+    same = (source.owners for source in ranked if source.cluster_id == survey.cluster_id)
+    survey.owners = max((first, *same), key=lambda owners: owners.version)
     return survey
 
 

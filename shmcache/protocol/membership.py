@@ -109,6 +109,8 @@ class NodeRecord(Record):
     router: str = ""
     resp: str = ""
     """HOST:PORT of its Redis port, if it has one."""
+    has_plain_resp: bool = False
+    """It serves Redis clients without `--resp-cluster`, so it cannot be in a sharded cluster."""
     place: str = ""
     """Names the kernel, /dev/shm and instance name. Only one server runs in a place at a time."""
     is_stopped: bool = False

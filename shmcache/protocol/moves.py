@@ -2,10 +2,13 @@
 
 import json
 from dataclasses import dataclass, replace
-from typing import Literal, Self
+from typing import Final, Literal, Self
 
 from ..limits import FAILED_MOVES_KEPT
 from .membership import Record, canonical
+
+CANCELLED: Final = "cancelled"
+"""The error of a move that an operator has ended."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -54,7 +54,7 @@ def registry(states=STATES, nodes=NODES, cluster_id="id", owners=OWNERS):
 def running(name, states=STATES, nodes=NODES, **more):
     others = dict(states)
     node = nodes[name]
-    memory = Memory("shop", "id", node.set, node, nodes, others.pop(node.set), OWNERS, others)
+    memory = Memory("shop", "id", node.set, node, nodes, others.pop(node.set), OWNERS, other_sets=others)
     return Answer(memory, Report(stamp=5), reaches_etcd=True, **more)
 
 
@@ -142,7 +142,7 @@ def test_the_largest_cluster_fits_the_region_and_the_messages():
     state = SetState(version=1 << 40).successor(f"{node_id}/{1 << 60}", primary=node_id, standby=node_id)
     states = dict.fromkeys(owners.sets, state)
     events = [{"reason": "e" * 500}] * CLUSTER_EVENTS_MAX
-    memory = Memory("shop", "id", node.set, node, nodes, state, owners, states, events=events)
+    memory = Memory("shop", "id", node.set, node, nodes, state, owners, other_sets=states, events=events)
     instance = f"t{uuid.uuid4().hex[:10]}"
     try:
         with contextlib.closing(ClusterRegion.take(instance)) as region:

@@ -181,6 +181,7 @@ def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
         release=OWN_VERSION,
         formats=_engine.LOG_VERSION,
         key=curve.load_keypair(security.server_key).public.decode() if security.server_key else "",
+        has_plain_resp=bool(config.resp.resp or config.resp.resp_tls) and not config.resp.resp_cluster,
         place=_place(config.instance.name),
         is_stopped=False,
     )
