@@ -112,7 +112,7 @@ def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: flo
     if is_direct:
         find_sets(parse_target(url), timeout, this_node=True)
     elif client._sets.sole_client(args) is not None:
-        note_one_set("one node", client._sets.home, len(client._sets.names))
+        note_one_set("one node", client._sets.keyless, len(client._sets.names))
 
 
 def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:

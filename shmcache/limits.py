@@ -64,6 +64,16 @@ CLIENT_ANSWER_AGE_MS_MAX: Final = 2_000
 """A client chooses a node only by `topology` replies that are at most this old."""
 CLIENT_NODES_MAX: Final = 32
 """Addresses in a URL, and further addresses that a client learns."""
+CLIENT_REDIRECT_DELAY_MS_MAX: Final = 20
+"""The longest pause before a client repeats a command whose slot is changing its owner."""
+CLIENT_REFRESH_S_MAX: Final = 0.5
+"""How long a client waits for the owners from a node that has answered WRONGSET."""
+CLIENT_IDLE_S: Final = 5.0
+"""A client that has not used a replica set for this long first asks whether its node is still there."""
+CLIENT_INFORMANTS_MAX: Final = 8
+"""Nodes of other sets that a client asks about a set whose nodes are all silent."""
+CLIENT_SCAN_PASSES_MAX: Final = 256
+"""States of scans over several sets that a client remembers. A scan whose state is gone may start again."""
 CLIENT_OUTSTANDING_MAX: Final = 4096
 """Messages that one channel queues per endpoint before a send is refused."""
 

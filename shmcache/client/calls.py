@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, NoReturn, Protocol
 
 from .._engine import Detour, Dispatcher, LinePool
-from ..errors import Moved, NotReached, ShmcacheError, StalePlan, Wider
+from ..errors import Moved, NotReached, ShmcacheError, StalePlan, Wider, WrongSet
 from ..protocol.codec import decode_results
 from ..protocol.commands import READ_ONLY, SINGLE_KEY, Args
 from ..protocol.database_keys import leave
@@ -30,6 +30,7 @@ from .session import (
     batch_results,
     command_steps,
     has_moved,
+    held_back,
     moved_steps,
     pipeline_steps,
 )
@@ -132,11 +133,13 @@ def calling(native: Dispatcher, database: int, decode: bool) -> Call:
 class Rest:
     """What a `Detour` has left of a call: the results of the first commands, and the frames that are in flight."""
 
-    __slots__ = ("deadline", "done", "sent")
+    __slots__ = ("client", "deadline", "done", "sent")
 
     def __init__(self, detour: tuple[Any, ...], timeout: float) -> None:
         """`detour`: the arguments of the exception, which are not empty."""
-        done, sent, until = detour
+        done, sent, until, *pinned = detour
+        self.client: Any = pinned[0] if pinned else None
+        """The pinned client that has sent the frames, in a cluster of several sets."""
         self.done: list[Any] = done
         self.sent = list(map(Sent._make, sent))
         self.deadline = Deadline(until, timeout)
@@ -218,7 +221,9 @@ class Rest:
                     results[place] = result
             if has_moved(results):
                 results = yield from moved_steps(route, commands[: len(results)], results, self.deadline, options)
-            if len(results) < len(commands):
+            if WrongSet in map(type, results):
+                results += [held_back()] * (len(commands) - len(results))
+            elif len(results) < len(commands):
                 results += yield from pipeline_steps(route, commands[len(results) :], self.deadline, options)
         except ShmcacheError as error:
             if not results:

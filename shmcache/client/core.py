@@ -12,7 +12,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Self
 
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired
-from ..errors import CommandFailed, ConfigError, ResponseError, TooStale
+from ..errors import CommandFailed, ConfigError, ResponseError, TooStale, WrongSet
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
@@ -69,6 +69,8 @@ def _no_pair_attached(_key: Any, _name: Any) -> Any:
     raise Retired("not attached yet")
 
 
+LOCAL_SWEEPS = frozenset({"DBSIZE", "KEYS", "RANDOMKEY", "SCAN"})
+"""Reads without keys. They need a current directory, which tells when a cluster has become sharded."""
 NOT_READ = object()
 """No result: the shared memory alone could not answer."""
 
@@ -88,6 +90,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _dispatcher: Dispatcher | None
     _channels: Pools
     _known_sets: "Sets | None"
+    _set_name = ""
+    """The set of a pinned client that `Sets` has made."""
     _after_move = staticmethod(_after_move)
 
     def __init__(
@@ -212,6 +216,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             return NOT_READ if client is None else client._read_now(args)
         if self._database and args[0] in OF_ALL_KEYS:
             return NOT_READ
+        if args[0] in LOCAL_SWEEPS and not route.ready:
+            return NOT_READ
         if args[0] in LOCAL and isinstance(route, LocalRoute) and route.attachment is not None:
             self._check_fresh()
             try:
@@ -240,16 +246,20 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if (route.layout is not None or not route.ready) and (sets := (yield from self._discover(deadline))):
             self._use_reader()
             return self._finished(args, (yield from sets.command_steps(args, deadline)))
+        if not self._is_pinned and route.set_epoch is not None:
+            from .redirects import one_set_steps
+
+            return self._finished(args, (yield from one_set_steps(self, args, deadline)))
         if args[0] in CURSOR_AT and isinstance(route, RouterRoute):
             return (yield from scan_steps(route, args, deadline, partial(self._remote_steps, deadline)))
         return self._finished(args, (yield from self._raw_steps(args, deadline)))
 
-    def _raw_steps(self, args: Args, deadline: Deadline) -> Generator[Step, Any, Any]:
-        """Run a command on this client's own route."""
+    def _raw_steps(self, args: Args, deadline: Deadline, *, is_entered: bool = False) -> Generator[Step, Any, Any]:
+        """Run a command on this client's own route. `is_entered`: it is a result of `_entered` already."""
         route = self._route
         if self._database and args[0] in OF_ALL_KEYS:
             return (yield from all_keys_steps(route, args[0], self._database, deadline, self._options))
-        stored = self._entered((*args,))
+        stored = args if is_entered else self._entered((*args,))
         if args[0] in LOCAL and isinstance(route, LocalRoute):
             yield from route.prepare(deadline)
             self._check_fresh()
@@ -267,10 +277,16 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
 
     def _rest_steps(self, args: tuple[Any, ...], rest: Rest) -> Generator[Step, Any, Any]:
         """Continue a command that the dispatcher has sent; returns the finished result."""
-        sets = self._sets
-        client = (sets and sets.sole_client(args)) or self
+        client = rest.client or self
         try:
             result = yield from rest.command_steps(client._route, self._entered(args), self._options)
+        except WrongSet as error:
+            if self._is_pinned:
+                raise
+            from .redirects import sets_steps
+
+            sets = yield from sets_steps(self, error, rest.deadline, client._route)
+            result = yield from sets.command_steps(args, rest.deadline)
         finally:
             client._use_reader()
         return self._finished(args, result)
@@ -303,7 +319,24 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
                 self._leave_reader()
             if route.layout is None and not route.ready:
                 yield from route.prepare(deadline)
+            if (layout := route.layout) is not None:
+                layout.look()
         return self._sets
+
+    def _refresh(self, deadline: Deadline) -> Generator[Step, Any, None]:
+        """In a cluster: learn the owners of the slots from the client's own set."""
+        from .redirects import refresh_steps
+
+        return refresh_steps(self, deadline)
+
+    def _follow(self, error: WrongSet, deadline: Deadline, attempt: int) -> Generator[Step, Any, None]:
+        """Prepare the retry of what any pinned client has refused. Raises Unavailable at the deadline."""
+        from .redirects import follow_steps
+
+        route, layout = self._route, self._route.layout
+        used = [] if layout is None else [one for one in list(layout.routes.values()) if one.ready]
+        is_used = layout is None or isinstance(route, LocalRoute)
+        return follow_steps(self, error, deadline, attempt, [route, *used] if is_used else used)
 
     def _client_of(self, *keys: Any) -> Self:
         """The pinned client of the keys' set, or this client if it does not route. Raises CrossSlot."""

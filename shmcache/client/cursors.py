@@ -15,7 +15,7 @@ from .routes import LocalRoute, RouterRoute
 
 CURSOR_AT: Final = {"SCAN": 1, "HSCAN": 2, "SSCAN": 2, "ZSCAN": 2}
 _BITS: Final = 64
-_DIGITS_MAX: Final = 36
+_DIGITS_MAX: Final = 48
 
 
 def _mark(target: Target | None) -> int:

@@ -20,6 +20,7 @@ from ..errors import (
     ShmcacheError,
     StalePlan,
     Unavailable,
+    WrongSet,
 )
 from ..limits import (
     ARRIVAL_POLL_MS,
@@ -227,6 +228,12 @@ class Deadline:
     def after(cls, timeout: float) -> Self:
         return cls(_clock() + timeout, timeout)
 
+    def branch(self) -> Self:
+        """A copy for one replica set's part of the call. Doubt about a write concerns that part only."""
+        copy = type(self)(self.at, self.timeout)
+        copy.has_doubt = self.has_doubt
+        return copy
+
     def of_message(self, target: Target) -> float:
         """When a message to it is too late to be executed."""
         return self.at
@@ -313,6 +320,8 @@ def exchange(
                 reply = yield Receive(_clock())
             if reply is None:
                 _review(route, waiting, idle, deadline)
+                if search is not None and (error := search.departure()):
+                    _abandon(error, waiting, idle, deadline)
             elif (request := waiting.pop(frames.request_id_of(reply.header), None)) is not None:
                 _take(route, request, reply, idle, deadline)
             if until_first and any(request.outcome is not None for request in requests):
@@ -342,6 +351,15 @@ def _watch_nodes(route: Route, search: "Search", idle: list[Request], waiting: d
     if not idle and now < due_at:
         return due_at
     return (yield from search.ask(is_urgent=bool(idle), also=former))
+
+
+def _abandon(error: ShmcacheError, waiting: dict[int, Request], idle: list[Request], deadline: Deadline) -> None:
+    """End the requests that another replica set may execute instead."""
+    for request in [*idle, *(one for one in waiting.values() if one.repeatable)]:
+        if waiting.pop(request.number, None) and not request.flags & (frames.READ_ONLY | frames.CONTROL):
+            deadline.has_doubt = True
+        request.outcome = error
+    idle.clear()
 
 
 def _pause(route: Route, waiting: dict[int, Request]) -> float:
@@ -438,7 +456,7 @@ def _final(route: Route, request: Request, refusal: ShmcacheError, deadline: Dea
     """The outcome of a refused request. In a cluster, a repeated write is planned again like any other."""
     if route.set_epoch is None:
         return refusal_error(refusal, may_have_happened=request.may_have_happened)
-    if type(refusal) is StalePlan:
+    if type(refusal) in (StalePlan, WrongSet):
         return refusal
     may_have_happened = request.may_have_happened or (deadline.has_doubt and isinstance(refusal, Unavailable))
     return refusal_error(refusal, may_have_happened=may_have_happened)

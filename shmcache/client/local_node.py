@@ -18,11 +18,14 @@ class LocalNode:
     def layout(self, known: "Layout | None") -> "Layout | None":
         """None unless the cluster has several sets; `known` if that is still true."""
         memory = self.region.memory()
-        if not memory.owners.is_sharded:
+        if not memory.is_sharded:
             return None
         from .set_routes import Layout
 
-        return known if known and known.describes(memory.cluster_id, memory.set) else Layout.of_memory(memory)
+        if known is None or not known.describes(memory.cluster_id, memory.set):
+            known = Layout.of_memory(memory)
+        known.watch(self.region)
+        return known
 
     def epoch(self) -> int:
         seen, epoch = self._seen

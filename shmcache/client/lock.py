@@ -94,7 +94,8 @@ class LockCore:
             if not (self.blocking if blocking is None else blocking) or left <= 0:
                 return False
             route = self.client._client_of(self.name)._route
-            readiness = readiness or Readiness(route, self.client._database, [(self.name, "MISSING")], pause)
+            if readiness is None or not readiness.is_at(route):
+                readiness = Readiness(route, self.client._database, [(self.name, "MISSING")], pause)
             yield self.client._drive(readiness.wait(left))
 
     def _change(self, command: str, milliseconds: int | None = None, *, is_added: bool = False, token: bytes | None = None) -> Calls:

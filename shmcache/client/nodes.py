@@ -263,6 +263,10 @@ class Nodes:
         first = next((answer.cluster_id for node, answer in found if node.is_seed), None)
         return [one for one in found if one[1].cluster_id == first]
 
+    def departure(self) -> ShmcacheError | None:
+        """The error for all requests, once the set has left its cluster and no longer answers."""
+        return None
+
     def refusal(self, *, of_all: bool) -> ShmcacheError | None:
         """An error that waiting will not end: of all the given addresses, or of any."""
         errors = [seed.error for seed in self.seeds if isinstance(seed.error, NotAuthorized | ConfigError)]

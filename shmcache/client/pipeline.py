@@ -3,17 +3,17 @@
 import copy
 from collections.abc import Generator, Sequence, Set
 from functools import partial
-from itertools import chain, groupby
+from itertools import chain, count, groupby
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from .._engine import Detour, EngineError
-from ..errors import DataError, ResponseError, ShmcacheError
+from ..errors import DataError, ResponseError, ShmcacheError, WrongSet
 from ..protocol.commands import LOCAL, SINGLE_KEY, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import bare
 from .arguments import Key, Value, all_plain
 from .calls import Rest
-from .core import ClientCore
+from .core import LOCAL_SWEEPS, ClientCore
 from .cursors import CURSOR_AT, for_server
 from .databases import all_keys_steps
 from .exchange import Deadline, Step
@@ -21,21 +21,21 @@ from .hub import PUBLISHING, publish_command, publisher, publishing_steps
 from .local import read, reads_steps
 from .methods import CommandMethods
 from .replies import finish_all
-from .routes import LocalRoute
+from .routes import LocalRoute, RouterRoute
 from .session import pipeline_steps
 from .transactions import transaction_steps
 from .unsupported import explain_missing
 from .watching import guarded_steps
 
 if TYPE_CHECKING:
-    from .sets import Division, Sets
+    from .sets import Sets
 
 
 class PipelineCore(CommandMethods):
     """Every method adds its command and returns the pipeline; `execute` runs them."""
 
-    _shared: tuple[Sequence[Args], Any] = (), None
-    """In a cluster of several sets: the latest commands, and their `_share`."""
+    _watched_in: tuple[LocalRoute | RouterRoute, dict[str, int]] | None = None
+    """The route of the watched keys' set, and the epochs of all sets, when the first key was watched."""
 
     def __init__(self, client: ClientCore, transaction: bool) -> None:
         self._client = client
@@ -111,7 +111,8 @@ class PipelineCore(CommandMethods):
             raise DataError("Cannot issue a WATCH after a MULTI")
         route = self._client._client_of(*self._stamps, *stamps)._route
         if not self._stamps:
-            self._epoch = route.set_epoch
+            layout = self._client._route.layout
+            self._epoch, self._watched_in = route.set_epoch, (route, layout.epochs if layout else {})
         self._stamps |= stamps
         # The short ways do not look whether commands run at once; only a pipeline that watches pays for that.
         self.__dict__.update(get=partial(CommandMethods.get, self), set=partial(CommandMethods.set, self))
@@ -137,7 +138,7 @@ class PipelineCore(CommandMethods):
     def _take(self) -> tuple[list[tuple[Any, ...]], Set[str]]:
         """The collected commands, checked, and their names; the pipeline is empty then. Raises DataError."""
         commands, stamps = self._commands, self._stamps
-        self._commands, self._is_guarded = [], bool(commands and stamps)
+        self._commands, self._is_guarded = [], bool(stamps)
         if stamps:
             self._stamps = {}
             self._collect()
@@ -163,6 +164,8 @@ class PipelineCore(CommandMethods):
             return None
         if not isinstance(route, LocalRoute) or route.attachment is None:
             return None
+        if not names.isdisjoint(LOCAL_SWEEPS) and not route.ready:
+            return None
         # The reader refuses keys of other sets, but DBSIZE and the replica's age concern only this one.
         is_routed = route.layout is not None and self._client._sets is not None
         if is_routed and (not names <= SINGLE_KEY or self._client._options.max_staleness is not None):
@@ -179,16 +182,15 @@ class PipelineCore(CommandMethods):
         """Raw results by the native dispatcher, or what it has left to do; None if it has sent nothing."""
         route = self._client._route
         if route.layout is not None and (sets := self._client._sets) is not None:
-            share = self._share(sets, commands, names)
-            is_native = isinstance(share, PipelineCore) and names.isdisjoint(CURSOR_AT)
-            return share._call(commands, names, timeout) if is_native else None  # type: ignore[union-attr]
+            name = self._sole_set(sets, commands, names)
+            return None if name is None else self._on(sets.client(name))._call(commands, names, timeout)
         is_read = names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute)
         if is_read or (self._is_guarded and self._epoch not in (None, route.set_epoch)):
             return None
         try:
             return self._client._call_many(commands, timeout, self._is_whole)
         except Detour as detour:
-            return Rest(detour.args, timeout) if any(detour.args[:2]) else None
+            return Rest((*detour.args, self._client), timeout) if any(detour.args[:2]) else None
 
     def _steps(
         self, commands: Sequence[Args], names: Set[str], timeout: float, rest: Rest | None
@@ -196,51 +198,93 @@ class PipelineCore(CommandMethods):
         client = self._client
         deadline = Deadline.after(timeout) if rest is None else rest.deadline
         route = client._route
-        if (route.layout is not None or not route.ready) and not names <= PUBLISHING:
+        if rest is None and (route.layout is not None or not route.ready) and not names <= PUBLISHING:
             try:
-                sets = client._sets if rest else (yield from client._discover(deadline))
+                yield from client._discover(deadline)
             except ShmcacheError as error:
                 if self._is_whole or not names <= LOCAL or not isinstance(route, LocalRoute):
                     raise
                 return [error] * len(commands)
-            if sets is not None:
-                client._use_reader()
-                return (yield from self._steps_in_sets(sets, commands, names, deadline, rest))
-        return (yield from self._own_steps(commands, names, deadline, rest))
+        if client._is_pinned or (route.layout is None and route.set_epoch is None):
+            return (yield from self._own_steps(commands, names, deadline, rest))
+        if not names.isdisjoint(PUBLISHING):
+            return (yield from self._steps_with_messages(commands, deadline))
+        return (yield from self._cluster_steps(commands, names, deadline, rest))
 
-    def _share(self, sets: "Sets", commands: Sequence[Args], names: Set[str]) -> "Self | Division | None":
-        """This pipeline on the pinned client that executes all commands, else their division. None: it publishes."""
-        if self._shared[0] is not commands:
-            self._shared = commands, self._new_share(sets, commands, names)
-        return self._shared[1]  # type: ignore[no-any-return]
-
-    def _new_share(self, sets: "Sets", commands: Sequence[Args], names: Set[str]) -> "Self | Division | None":
-        name: str | None
-        if self._is_whole:
-            name = sets.of_transaction(commands)
-        elif not names.isdisjoint(PUBLISHING):
+    def _sole_set(self, sets: "Sets", commands: Sequence[Args], names: Set[str]) -> str | None:
+        """The set whose dispatcher can take all commands. Raises CrossSlot."""
+        if not names.isdisjoint(PUBLISHING) or not names.isdisjoint(CURSOR_AT):
             return None
-        elif (name := (division := sets.divide(commands)).sole_set) is None:
-            return division
-        pinned = copy.copy(self)
-        pinned._client, pinned._shared = sets.client(name), ((), None)
-        return pinned
+        return sets.of_transaction(commands) if self._is_whole else sets.of_pipeline(commands)
 
-    def _steps_in_sets(
-        self, sets: "Sets", commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
+    def _on(self, client: ClientCore) -> Self:
+        """This pipeline on another view of its client."""
+        view = copy.copy(self)
+        view._client = client
+        if self._is_guarded and self._watched_in is not None and client._route is not self._watched_in[0]:
+            # The keys have moved with their stamps. A failover in either set still fails the watch.
+            former, epochs = self._watched_in
+            view._epoch = epochs.get(client._set_name, -1) if former.set_epoch == self._epoch else -1
+        return view
+
+    def _cluster_steps(
+        self, commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
     ) -> Generator[Step, Any, list[Any]]:
-        share = self._share(sets, commands, names)
-        if share is None:
-            return self._steps_with_messages(commands, deadline)
-        if not isinstance(share, PipelineCore):
-            return sets.divided_steps(share, deadline)
-        if rest is None and not names.isdisjoint(CURSOR_AT):
-            commands = [for_server(share._client._route, args) if args[0] in CURSOR_AT else args for args in commands]
-        return share._own_steps(commands, names, deadline, rest)
+        """Run the commands, and again those that a set refuses because their slots have moved."""
+        from .divisions import to_repeat
+        from .redirects import sets_steps
+        from .set_plans import needs_all_sets
+
+        client = self._client
+        if rest is None and client._sets is None and not names <= SINGLE_KEY and needs_all_sets(commands):
+            yield from client._refresh(deadline)
+        if (sets := client._sets) is not None:
+            client._use_reader()
+            if rest is None:
+                return (yield from self._steps_in_sets(sets, commands, deadline))
+        own = self if rest is None or rest.client is client else self._on(rest.client)
+        try:
+            results = yield from own._own_steps(commands, names, deadline, rest)
+        except WrongSet as error:
+            results = [error] * len(commands)
+        if self._is_whole:
+            places = list(range(len(commands))) if type(results[0]) is WrongSet else []
+        else:
+            places = to_repeat(commands, results)
+        if not places:
+            return results
+        try:
+            sets = yield from sets_steps(client, results[places[0]], deadline, own._client._route)
+        except ShmcacheError as error:
+            again = [error] * len(places)
+        else:
+            again = yield from self._steps_in_sets(sets, [commands[place] for place in places], deadline)
+        for place, result in zip(places, again, strict=True):
+            results[place] = result
+        return results
+
+    def _steps_in_sets(self, sets: "Sets", commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+        from .redirects import follow_steps
+
+        if not self._is_whole:
+            return (yield from sets.pipeline_steps(commands, deadline))
+        attempts = count(1)
+        while True:
+            own = self._on(sets.client(sets.of_transaction(commands)))
+            try:
+                results = yield from own._batch_steps(commands, deadline)
+            except WrongSet as error:
+                results = [error]
+            if type(results[0]) is not WrongSet:
+                return results
+            yield from follow_steps(self._client, results[0], deadline, next(attempts), [own._client._route])
 
     def _batch_steps(self, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
         """One set's part of a divided pipeline."""
-        return self._own_steps(commands, {command[0] for command in commands}, deadline, None)
+        names = {command[0] for command in commands}
+        if not names.isdisjoint(CURSOR_AT):
+            commands = [for_server(self._client._route, args) if args[0] in CURSOR_AT else args for args in commands]
+        return self._own_steps(commands, names, deadline, None)
 
     def _own_steps(
         self, commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
@@ -288,8 +332,9 @@ class PipelineCore(CommandMethods):
         others = [command for command in commands if command[0] not in PUBLISHING]
         messages = [command for command in commands if command[0] in PUBLISHING]
         done: list[Any] = []
-        if others and (sets := self._client._sets) is not None:
-            done = yield from sets.pipeline_steps(others, deadline)
+        client = self._client
+        if others and not client._is_pinned and (client._route.layout or client._route.set_epoch is not None):
+            done = yield from self._cluster_steps(others, {command[0] for command in others}, deadline, None)
         elif others:
             done = yield from pipeline_steps(self._client._route, others, deadline, self._client._options)
         sent = yield from publishing_steps(self._client, messages, deadline)
@@ -300,7 +345,6 @@ class PipelineCore(CommandMethods):
         self, commands: Sequence[Args], names: Set[str], results: list[Any], raise_on_error: bool
     ) -> list[Any]:
         """The callers' results; raises the first error if wished."""
-        self._shared = (), None
         if self._is_guarded:
             commands, results = commands[1:], results[1:]
         if self._client._database:

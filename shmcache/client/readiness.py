@@ -51,6 +51,9 @@ class Readiness:
         self.is_in_vain = False
         """Whether the workers answered the last wait, and no key was ready."""
 
+    def is_at(self, route: LocalRoute | RouterRoute) -> bool:
+        return route is self._route
+
     def wait(self, seconds: float) -> Steps:
         """Return when a condition holds or after `seconds`, and possibly sooner."""
         started = time.monotonic()

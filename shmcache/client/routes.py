@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from .._engine import Pages, Reader
-from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable
+from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable, WrongSet
 from ..limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
 from ..protocol import frames
 from ..protocol.attach import open_reader
@@ -36,6 +36,7 @@ from .launcher import Launcher
 from .policy import refusal_error, retry_delay
 
 if TYPE_CHECKING:
+    from ..protocol.slot_owners import Served
     from .local_node import LocalNode
     from .nodes import Choice, Node, Nodes
     from .search import Search
@@ -169,6 +170,8 @@ class LocalRoute:
                 return old
             snapshot = old.directory.snapshot()
             if snapshot.state != "retired" and _same_regions(old.snapshot, snapshot):
+                if snapshot.is_sharded and self.layout is None and self._as_client:
+                    self.layout = _local_layout(self._instance, None)
                 return self._adopt(old.directory, snapshot, version, old.reader, old.slots, old.mark)
         instance = self._find()
         directory = Directory.open(instance)
@@ -311,6 +314,17 @@ class LocalRoute:
         node = self._replication_region() and self._node
         return node.epoch() if node else None
 
+    def served(self) -> "Served":
+        """The slots that this cluster node serves. It also updates `layout`. After `prepare`."""
+        node = self._replication_region() and self._node
+        if not node:
+            raise Unavailable(f"{self.where} is not running as a cluster node")
+        if self.layout is not None:
+            self.layout.look()
+        elif node.region.served().serial:
+            self.layout = node.layout(None)
+        return node.region.served()
+
     def search(self) -> None:
         """The router of this host follows a failover."""
 
@@ -434,21 +448,25 @@ class RouterRoute:
             target = Target(marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node)
             if target != former or not self.ready or self.forwards != ("write_slots" in answer.topology):
                 self.clock = node.clock
-                self._learn_layout(node, answer.topology["cluster"])
+                self.learn_layout(node, answer.topology["cluster"])
                 self._adopt(answer.topology)
                 self._target, self.set_epoch, self._stale = target, answer.epoch, False
             self._recheck_at = time.monotonic() + CLIENT_RECHECK_S
         if self._target != former:
             self._changed(self)
 
-    def _learn_layout(self, node: "Node", cluster: dict[str, Any]) -> None:
-        known = self.layout
-        if len(cluster["sets"]) < 2:
+    def learn_layout(self, node: "Node | None", cluster: dict[str, Any]) -> None:
+        """Take the field `cluster` of the node's `topology` reply."""
+        known, slots = self.layout, cluster.get("slots") or {"version": 0}
+        if known is not None and known.describes(cluster["id"], known.home):
+            known.learn(cluster)
+        elif len(cluster["sets"]) < 2 and slots["version"] < 2:
             self.layout = None
-        elif known is None or not known.describes(cluster["id"], known.home):
+        elif node is not None:
             from .set_routes import Layout
 
             self.layout = Layout.of_node(node, cluster)
+            self._changed(self)
 
     def _adopt(self, answer: Any) -> int:
         """Take the slot maps of a `topology` reply. Returns the clock there."""
@@ -469,6 +487,8 @@ class RouterRoute:
             self._target = Target(self.endpoint, (0, 0))
             self._changed(self)
             yield from self.prepare(deadline)
+        elif isinstance(error, WrongSet):
+            raise error
         elif error:
             raise refusal_error(error, may_have_happened=deadline.has_doubt)
 

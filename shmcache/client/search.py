@@ -90,6 +90,9 @@ class Search:
     def is_answered(self) -> bool:
         return not self._out
 
+    def departure(self) -> ShmcacheError | None:
+        return self._nodes.departure()
+
     def has_moved(self) -> bool:
         """Whether requests have got a new destination since the last call."""
         seen, self._moves = self._moves, self._nodes.moves
@@ -105,6 +108,8 @@ def find_steps(nodes: Nodes, deadline: Deadline) -> Generator[Step, Any, Shmcach
     search, seen = Search(nodes), nodes.confirmations
     try:
         while nodes.confirmations == seen:
+            if error := nodes.departure():
+                return error
             if time.monotonic() >= deadline.at:
                 return nodes.refusal(of_all=False) or _unreachable(nodes, deadline)
             until = yield from search.ask(is_urgent=True)

@@ -7,6 +7,7 @@ import contextlib
 import time
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, Final
 
 from .._engine import MAX_BATCH_COMMANDS
@@ -25,6 +26,7 @@ from ..errors import (
     StalePlan,
     Unavailable,
     Wider,
+    WrongSet,
     WrongType,
 )
 from ..limits import CLIENT_BATCH_COMMANDS_MAX, REPLICAS_MAX, WAIT_MARGIN_MS
@@ -273,7 +275,10 @@ def pipeline_steps(
     if slots.reaches and len(runs := _runs(commands, slots)) > 1:
         found: list[Any] = []
         for run in runs:
-            found += yield from pipeline_steps(route, run, deadline, options, is_last=is_last)
+            answers = yield from pipeline_steps(route, run, deadline, options, is_last=is_last)
+            found += answers
+            if WrongSet in map(type, answers):
+                return found + [held_back()] * (len(commands) - len(found))
         return found
     # Split by the primary's slots, all of it goes there, its reads too: here they would not be one shard's.
     with_reads = not slots.forwarded
@@ -293,8 +298,14 @@ def pipeline_steps(
                 stale.update(pair for unsent in (batch, *queue) for pair in zip(unsent.places, unsent.commands, strict=True))
                 queue.clear()
                 continue
-            for place, answer in zip(batch.places, batch_results(request), strict=True):
+            answers = batch_results(request)
+            for place, answer in zip(batch.places, answers, strict=True):
                 results[place] = answer
+            if queue and WrongSet in map(type, answers):
+                error = held_back()
+                for place in chain.from_iterable(unsent.places for unsent in queue):
+                    results[place] = error
+                queue.clear()
         queues = [queue for queue in queues if queue]
     if stale:
         merges = merges or [(None, [place]) for place in range(len(commands))]
@@ -311,6 +322,11 @@ def pipeline_steps(
     if not is_last and has_moved(results):
         results = yield from moved_steps(route, commands, results, deadline, options, by_shard=by_shard)
     return results
+
+
+def held_back() -> WrongSet:
+    """The result of commands behind a refused one. They could overtake its retry if they were sent."""
+    return WrongSet(WrongSet.default_code, "not executed: an earlier command belongs to another replica set")
 
 
 def _to_send_again(commands: Sequence[Args], merges: "list[Merge]", stale: dict[int, Args], results: list[Any]) -> dict[int, Args]:
@@ -378,14 +394,14 @@ def moved_steps(
     Slots that have moved: only among commands with one key. All of one key have met the same shard, so their order stays. Else the next call will do better.
     Replies that filled a message: all that follow were not executed, and are sent as long as some of them are answered.
     """
-    found = list(results)
+    found, is_refused = list(results), WrongSet in map(type, results)
     for place, result in enumerate(results):
-        if type(result) in (Wider, NotReached):
+        if type(result) in (Wider, NotReached) and not is_refused:
             try:
                 found[place] = yield from command_steps(route, commands[place], deadline, options, by_shard=by_shard, is_wider=type(result) is Wider)
             except ShmcacheError as error:
-                found[place] = error
-    while places := [place for place, result in enumerate(found) if type(result) is Moved]:
+                found[place], is_refused = error, type(error) is WrongSet
+    while not is_refused and (places := [place for place, result in enumerate(found) if type(result) is Moved]):
         is_full = found[places[0]].message.startswith("not executed")
         if not is_full:
             route.forget()
@@ -394,9 +410,10 @@ def moved_steps(
         again = yield from pipeline_steps(route, [commands[place] for place in places], deadline, options, is_last=True, by_shard=by_shard)
         for place, result in zip(places, again, strict=True):
             found[place] = result
+        is_refused = WrongSet in map(type, again)
         if not is_full or type(again[0]) is Moved:
             break
-    return found
+    return [held_back() if type(result) in _ELSEWHERE else result for result in found] if is_refused else found
 
 
 _TRIES_MAX: Final = 2

@@ -4,22 +4,19 @@ import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from ..errors import CommandFailed, CrossSlot, OutcomeUnknown
+from ..errors import CrossSlot, OutcomeUnknown
 from ..protocol.commands import (
     LOOK_FURTHER,
     TABLE,
     Args,
     has_arity,
     key_positions,
-    pack_cursor,
     slots_of_keys,
-    unpack_cursor,
 )
 from ..protocol.database_keys import stored_at
 from ..protocol.info import merge_info
 from ..protocol.scripts import merge_scripts
 from ..protocol.slot_owners import SlotOwners
-from .cursors import read_cursor
 
 Merge = Callable[[list[Any]], Any]
 
@@ -61,6 +58,10 @@ _OF_ALL_SETS: Final[dict[str, Merge]] = {
     "UNLEASE": sum,
     "WAIT": min,
 }
+SWEEPS: Final = frozenset({"DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS", "RANDOMKEY", "SCAN"})
+"""Commands about all keys (sweeps.py)."""
+_OF_USED_SETS: Final = frozenset({"UNLEASE", "WAIT"})
+"""They concern only this client's writes, so a set that it does not know yet does not matter."""
 _FUNCTION_CHANGES: Final = frozenset({b"DELETE", b"FLUSH", b"LOAD", b"RESTORE"})
 _SPLIT: Final = frozenset({"DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"})
 
@@ -73,7 +74,7 @@ def cross_sets(what: str) -> CrossSlot:
     )
 
 
-def _word(part: Any) -> bytes:
+def word(part: Any) -> bytes:
     return part if type(part) is bytes else str(part).encode()
 
 
@@ -84,7 +85,7 @@ def keys_of(args: Args) -> list[Any]:
         return []
     keys = [args[at] for at in key_positions(spec, args)]
     if spec.name in LOOK_FURTHER:
-        words = list(map(_word, args))
+        words = list(map(word, args))
         keys += [words[at] for at in stored_at(spec, words)]
         begin, _, options = spec.named
         for option, pattern in zip(words[begin:], words[begin + 1 :], strict=False):
@@ -105,17 +106,24 @@ def set_of_keys(keys: Sequence[Any], owners: SlotOwners, what: str) -> str:
 
 
 def _merge_of_all_sets(args: Args) -> Merge | None:
-    if args[0] == "FUNCTION" and len(args) > 1 and _word(args[1]).upper() in _FUNCTION_CHANGES:
+    if args[0] == "FUNCTION" and len(args) > 1 and word(args[1]).upper() in _FUNCTION_CHANGES:
         return _first
     return _OF_ALL_SETS.get(args[0])
 
 
+def concerns_all_sets(args: Args) -> bool:
+    return _merge_of_all_sets(args) is not None or (args[0] == "SCAN" and len(args) > 1)
+
+
+def needs_all_sets(commands: Iterable[Args]) -> bool:
+    """Whether it would be wrong to leave out a set that was added since the client last looked."""
+    return any(concerns_all_sets(args) and args[0] not in _OF_USED_SETS for args in commands)
+
+
 def plan_sets(args: Args, owners: SlotOwners, home: str) -> SetPlan:
-    """`home` answers commands without keys, and refuses malformed ones. Raises CrossSlot, CommandFailed."""
+    """`home` answers commands without keys, and refuses malformed ones. Not for SCAN. Raises CrossSlot."""
     if (merge := _merge_of_all_sets(args)) is not None:
-        return SetPlan(dict.fromkeys(owners.sets, args), merge)
-    if args[0] == "SCAN" and len(args) > 1:
-        return _plan_scan(args, owners.sets)
+        return SetPlan(dict.fromkeys(owners.holders if args[0] in SWEEPS else owners.sets, args), merge)
     keys = keys_of(args)
     if not keys or (args[0] == "MSET" and len(args) % 2 == 0):
         return SetPlan({home: args})
@@ -144,23 +152,11 @@ def plan_sets(args: Args, owners: SlotOwners, home: str) -> SetPlan:
     return SetPlan(parts, in_order if args[0] == "MGET" else sum)
 
 
-def _plan_scan(args: Args, names: list[str]) -> SetPlan:
-    """The cursor combines a set and its cursor, as that combines a shard and its cursor."""
-    cursor = read_cursor(args[1])
-    if type(cursor) is not int or cursor < 0:
-        raise CommandFailed("ERR", "invalid cursor")
-    number, inner = unpack_cursor(cursor, len(names))
-    return SetPlan(
-        {names[number]: ("SCAN", inner, *args[2:])},
-        lambda results: [pack_cursor(number, int(results[0][0]), len(names)), results[0][1]],
-    )
-
-
 def set_of_transaction(commands: Iterable[Args], owners: SlotOwners, home: str) -> str:
     """Raises CrossSlot."""
     keys = []
     for args in commands:
-        if args[0] == "SCAN" or _merge_of_all_sets(args) is not None:
+        if concerns_all_sets(args):
             raise CrossSlot(
                 "CROSSSLOT", f"{args[0]} concerns all replica sets, so it cannot be part of a transaction"
             )

@@ -1,63 +1,73 @@
 """A client in a cluster of several replica sets: it passes each command to a pinned client of the key's set.
 
-A pinned client has its own route and dispatcher, and shares the channels of the application's client. No I/O.
+A pinned client has its own route and dispatcher, and shares the channels of the application's client. It
+passes WRONGSET on, and the steps here repeat what was refused. No I/O.
 """
 
-from collections.abc import Generator, Sequence
+import contextlib
+import time
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from itertools import count
+from typing import TYPE_CHECKING, Any
 
 from .._engine import Detour, key_slot
-from ..errors import ConfigError, ResponseError, ShmcacheError
-from ..protocol.commands import SINGLE_KEY, Args, slot_of_key, slots_of_keys
+from ..errors import ConfigError, ResponseError, ShmcacheError, WrongSet
+from ..protocol.commands import SINGLE_KEY, Args, slot_of_key
 from ..protocol.curve import is_loopback
+from ..protocol.waits import wait_ms, with_wait
 from .access import find_access, settings_of
 from .arguments import plain
-from .cursors import CURSOR_AT, for_server, scan_steps
+from .cursors import CURSOR_AT
+from .divisions import Division, runs_of, to_repeat
 from .exchange import Deadline, Step, Steps
 from .parallel import parallel
+from .redirects import follow_steps, part_steps, served_steps
 from .routes import LocalRoute, RouterRoute
-from .set_plans import SetPlan, plan_sets, set_of_keys, set_of_transaction
+from .set_plans import SWEEPS, concerns_all_sets, needs_all_sets, plan_sets, set_of_keys, set_of_transaction
 from .set_routes import Layout, SetRoute
+from .sweeps import set_scan_steps, sweep_steps
 
 if TYPE_CHECKING:
     from .core import ClientCore
 
-
-class Division(NamedTuple):
-    """The commands of a pipeline by set."""
-
-    commands: dict[str, list[Args]]
-    plans: list[str | SetPlan | ResponseError]
-    """For each command: its set if it goes there unchanged, else its plan, or why it has none."""
-
-    @property
-    def sole_set(self) -> str | None:
-        """The set that gets all commands unchanged, if there is one."""
-        first = self.plans[0]
-        return first if type(first) is str and self.plans.count(first) == len(self.plans) else None
+Results = Generator[Step, Any, list[Any]]
+"""Steps that return raw results, with errors in their places."""
+_Sender = Callable[["ClientCore", list[Args], Deadline], Results]
 
 
 class Sets:
     def __init__(self, template: "ClientCore", layout: Layout) -> None:
         """`template`: a pinned copy of the application's client."""
-        self.layout, self.names, self.home = layout, layout.owners.sets, layout.home
-        self._template, self._by_slot = template, layout.owners.by_slot
+        self.layout, self.home, self._template = layout, layout.home, template
         self._clients: dict[str, ClientCore] = {}
 
+    @property
+    def names(self) -> list[str]:
+        """The sets that own slots."""
+        return self.layout.owners.holders
+
+    @property
+    def keyless(self) -> str:
+        """The set that answers commands without keys: the client's own, while that is in the cluster."""
+        return self.home if self.home in self.layout.owners.ranges else self.names[0]
+
     def of_key(self, key: Any) -> str:
-        return self._by_slot[slot_of_key(plain((key,))[0])]
+        return self.layout.owners.by_slot[slot_of_key(plain((key,))[0])]
 
     def client(self, name: str) -> Any:
         """The pinned client of a set. Raises ConfigError if the keys for it are missing."""
         client = self._clients.get(name)
         if client is None:
-            client = self._clients[name] = self._template._pinned_to(self._route(name))
+            client = self._template._pinned_to(self._route(name))
+            client._set_name, self._clients[name] = name, client
+        if type(route := client._route) is SetRoute:
+            route.note_use()
         return client
 
     def client_of(self, keys: Sequence[Any], what: str = "one call") -> Any:
         """Raises CrossSlot."""
-        return self.client(set_of_keys(plain((*keys,)), self.layout.owners, what) if keys else self.home)
+        return self.client(set_of_keys(plain((*keys,)), self.layout.owners, what) if keys else self.keyless)
 
     def _route(self, name: str) -> LocalRoute | RouterRoute:
         home, layout, is_direct = self._template._route, self.layout, False
@@ -105,95 +115,142 @@ class Sets:
 
     def sole_client(self, args: Args) -> Any:
         """The pinned client that executes a plain command unchanged; None if there is none."""
+        if concerns_all_sets(args):
+            return None
         try:
-            parts, merge = plan_sets(args, self.layout.owners, self.home)
+            parts, merge = plan_sets(args, self.layout.owners, self.keyless)
         except ResponseError:
             return None
         return self.client(*parts) if merge is None else None
 
     def call(self, args: tuple[Any, ...], timeout: float) -> Any:
-        """As `Dispatcher.call`."""
+        """As `Dispatcher.call`. A Detour that has sent something also names the pinned client."""
         if self._template._route.layout is not self.layout or args[0] in CURSOR_AT:
             raise Detour
         if args[0] in SINGLE_KEY and len(args) > 1 and type(args[1]) in (str, bytes):
-            name = self._by_slot[key_slot(args[1])]
-            client = self._clients.get(name) or self.client(name)
+            client = self.client(self.layout.owners.by_slot[key_slot(args[1])])
         elif (client := self.sole_client(plain(args))) is None:
             raise Detour
         call = client._call
-        return call(args, timeout)
+        try:
+            return call(args, timeout)
+        except Detour as detour:
+            if detour.args:
+                detour.args += (client,)
+            raise
 
-    def command_steps(self, args: Args, deadline: Deadline) -> Steps:
+    def command_steps(self, args: Args, deadline: Deadline, *, is_entered: bool = False) -> Steps:
         """The raw result of one command. Raises ShmcacheError if any set fails."""
-        plan = plan_sets(args, self.layout.owners, self.home)
-        tasks = [
-            _part_steps(self.client(name), (*part,), _copy(deadline)) for name, part in plan.parts.items()
-        ]
-        result = plan.result((yield from parallel(tasks)) if len(tasks) > 1 else [(yield from tasks[0])])
+        if args[0] in SWEEPS and concerns_all_sets(args):
+            steps = set_scan_steps if args[0] == "SCAN" else sweep_steps
+            return (yield from steps(self, args, deadline, is_entered))
+        send = partial(_each_steps, is_entered=is_entered)
+        if concerns_all_sets(args):
+            result = yield from self._all_sets_steps(args, deadline, send)
+        else:
+            (result,) = yield from self._run_steps([args], deadline, send)
         if isinstance(result, Exception):
             raise result
         return result
 
+    def _all_sets_steps(self, args: Args, deadline: Deadline, send: _Sender) -> Steps:
+        if needs_all_sets([args]):
+            yield from self.refresh_steps(deadline)
+        plan = plan_sets(args, self.layout.owners, self.keyless)
+        results = yield from self._send_steps(list(plan.parts.values()), list(plan.parts), deadline, send)
+        # Only a set that has left the cluster refuses such a command.
+        return plan.result([result for result in results if type(result) is not WrongSet] or results)
+
+    def refresh_steps(self, deadline: Deadline) -> Steps:
+        """Learn the owners that the client's own set knows. They can lag a second behind others' moves."""
+        if isinstance(self._template._route, LocalRoute):
+            self.layout.look()
+        else:
+            with contextlib.suppress(WrongSet):
+                yield from served_steps(self.client(self.keyless)._route, deadline)
+
     def of_transaction(self, commands: Sequence[Args]) -> str:
         """Raises CrossSlot."""
-        return set_of_transaction(commands, self.layout.owners, self.home)
+        return set_of_transaction(commands, self.layout.owners, self.keyless)
 
-    def divide(self, commands: Sequence[Args]) -> Division:
-        division = Division({}, [])
-        has_one_key = [
-            args[0] in SINGLE_KEY and len(args) > 1 and args[0] not in CURSOR_AT for args in commands
-        ]
-        slots = iter(
-            slots_of_keys([args[1] for args, is_one in zip(commands, has_one_key, strict=True) if is_one])
-        )
-        for args, is_one in zip(commands, has_one_key, strict=True):
-            if is_one:
-                name = self._by_slot[next(slots)]
-                division.commands.setdefault(name, []).append(args)
-                division.plans.append(name)
+    def of_pipeline(self, commands: Sequence[Args]) -> str | None:
+        """The set that can get all commands unchanged and at once, if there is one."""
+        if len(runs_of(commands)) > 1 or concerns_all_sets(commands[0]):
+            return None
+        return Division.of(commands, self.layout.owners, self.keyless).sole_set
+
+    def pipeline_steps(self, commands: Sequence[Args], deadline: Deadline) -> Results:
+        """The sets work in parallel, each on its commands in order."""
+        results: list[Any] = []
+        for run in runs_of(commands):
+            if not concerns_all_sets(run[0]):
+                results += yield from self._run_steps(run, deadline, _batch_steps)
                 continue
             try:
-                plan = plan_sets(args, self.layout.owners, self.home)
-            except ResponseError as error:
-                division.plans.append(error)
-                continue
-            for name, part in plan.parts.items():
-                own = for_server(self.client(name)._route, part) if args[0] in CURSOR_AT else part
-                division.commands.setdefault(name, []).append(own)
-            is_unchanged = plan.merge is None and args[0] not in CURSOR_AT
-            division.plans.append(next(iter(plan.parts)) if is_unchanged else plan)
-        return division
+                results.append((yield from self.command_steps(run[0], deadline, is_entered=True)))
+            except ShmcacheError as error:
+                results.append(error)
+        return results
 
-    def pipeline_steps(self, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        """Raw results, errors in their places. The sets work in parallel, each on its commands in order."""
-        return self.divided_steps(self.divide(commands), deadline)
+    def _run_steps(self, commands: Sequence[Args], deadline: Deadline, send: _Sender) -> Results:
+        """Send the commands, then the refused parts to their new owners, and so on."""
+        rounds: list[tuple[Division, list[Any], list[int]]] = []
+        repeated: list[Any] = []
+        for attempt in count(1):
+            division = Division.of(commands, self.layout.owners, self.keyless)
+            results = yield from self._send_steps(division.parts, division.names, deadline, send)
+            places = to_repeat(division.parts, results)
+            rounds.append((division, results, places))
+            if not places:
+                break
+            routes = [self.client(name)._route for name in {division.names[place] for place in places}]
+            try:
+                yield from follow_steps(self._template, results[places[0]], deadline, attempt, routes)
+            except ShmcacheError as error:
+                repeated = [error] * len(places)
+                break
+            commands = [division.parts[place] for place in places]
+        for division, results, places in reversed(rounds):
+            for place, result in zip(places, repeated, strict=True):
+                results[place] = result
+            repeated = division.merged(results)
+        return repeated
 
-    def divided_steps(self, division: Division, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        pipelines = {name: self.client(name).pipeline() for name in division.commands}
+    def _send_steps(self, parts: list[Args], names: list[str], deadline: Deadline, send: _Sender) -> Results:
+        shares: dict[str, list[Args]] = {}
+        for name, part in zip(names, parts, strict=True):
+            shares.setdefault(name, []).append(part)
+        deadlines = {name: deadline.branch() for name in shares}
         outcomes = yield from parallel(
-            [pipelines[name]._batch_steps(own, _copy(deadline)) for name, own in division.commands.items()]
+            [send(self.client(name), shares[name], deadlines[name]) for name in shares]
         )
-        results = {
-            name: iter([outcome] * len(own) if isinstance(outcome, ShmcacheError) else outcome)
-            for (name, own), outcome in zip(division.commands.items(), outcomes, strict=True)
-        }
-        return [
-            next(results[plan])
-            if isinstance(plan, str)
-            else plan.result([next(results[name]) for name in plan.parts])
-            if isinstance(plan, SetPlan)
-            else plan
-            for plan in division.plans
-        ]
+        results = {}
+        for (name, own), outcome in zip(shares.items(), outcomes, strict=True):
+            found = [outcome] * len(own) if isinstance(outcome, ShmcacheError) else outcome
+            deadline.has_doubt |= deadlines[name].has_doubt and WrongSet in map(type, found)
+            results[name] = iter(found)
+        return [next(results[name]) for name in names]
 
 
-def _copy(deadline: Deadline) -> Deadline:
-    """Doubt about a write concerns one set only."""
-    return type(deadline)(deadline.at, deadline.timeout)
+def _batch_steps(client: Any, commands: list[Args], deadline: Deadline) -> Results:
+    return client.pipeline()._batch_steps(commands, deadline)  # type: ignore[no-any-return]
 
 
-def _part_steps(client: "ClientCore", args: tuple[Any, ...], deadline: Deadline) -> Steps:
-    run = partial(client._raw_steps, deadline=deadline)
-    if args[0] in CURSOR_AT and isinstance(client._route, RouterRoute):
-        return list((yield from scan_steps(client._route, args, deadline, run)))
-    return (yield from run(args))
+def _shortened(args: Args, deadline: Deadline) -> Args:
+    """A command with WAIT asks its new set only for the rest of its time."""
+    if not (asked_ms := wait_ms([args])):
+        return args
+    spent_ms = int((time.monotonic() - deadline.at + deadline.timeout) * 1000)
+    return with_wait(args, max(1, asked_ms - max(0, spent_ms)))
+
+
+def _each_steps(client: "ClientCore", parts: list[Args], deadline: Deadline, *, is_entered: bool) -> Results:
+    results = []
+    for part in parts:
+        try:
+            results.append(
+                (yield from part_steps(client, _shortened(part, deadline), deadline, is_entered=is_entered))
+            )
+        except ShmcacheError as error:
+            results.append(error)
+    return results

@@ -42,10 +42,10 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int, cl
             raise Unblocked.by_demotion() if took_writes else result
         if (result is not None and result != []) or until <= time.monotonic():
             return result
-        if client is not None and route.layout is not None:
-            client = client._client_of(*keys_in(TABLE[args[0]], args))
-            route = client._route
-        parked = NotServed.CANNOT_PARK if client is None else (yield park_steps(client, args, until))
+        own = client and client._client_of(*keys_in(TABLE[args[0]], args))
+        if own is not None and own._route is not route:
+            route, readiness = own._route, None
+        parked = NotServed.CANNOT_PARK if own is None else (yield park_steps(own, args, until))
         if isinstance(parked, ReadOnly):
             raise parked
         if parked is NotServed.TRY_AGAIN:

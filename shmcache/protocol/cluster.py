@@ -26,7 +26,7 @@ from .membership import NodeRecord, Orders, SetState
 from .moves import MoveOrders, Moves
 from .names import cluster_name
 from .regions import mapped, opened, taken
-from .slot_owners import SlotOwners
+from .slot_owners import ALL_SLOTS, Served, SlotOwners
 
 CLUSTER_LAYOUT_VERSION: Final = 2
 FOREVER_US: Final = 1 << 62
@@ -244,6 +244,14 @@ class ClusterRegion:
     def served_slots(self) -> bytes:
         """Only of a sharded node. During a change each bit is the old or the new one."""
         return self._map[SERVED_SLOTS_AT:_BODIES_AT]
+
+    def served(self) -> Served:
+        """During a change no slot is certain, so the mask is empty."""
+        if not (serial := self.word(Word.SERVED_SERIAL)):
+            return Served(0, ALL_SLOTS)
+        mask = int.from_bytes(self.served_slots(), "little")
+        is_steady = serial % 2 == 0 and self.word(Word.SERVED_SERIAL) == serial
+        return Served(serial, mask if is_steady else 0)
 
     def store_served_slots(self, bitmap: bytes) -> None:
         """Makes the node sharded. Both the old and the new slots must be safe to serve meanwhile."""

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Any, Final, Self
+from functools import cached_property, lru_cache
+from typing import Any, Final, NamedTuple, Self
 
 from .directory import SLOTS
 
@@ -12,6 +12,8 @@ STRIPES_PER_SET: Final = 64
 """A node divides the slots among its workers in order, so evenly spaced stripes keep up to 64 busy."""
 _RANGE: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?", re.ASCII)
 
+ALL_SLOTS: Final = (1 << SLOTS) - 1
+"""As a mask."""
 Run = tuple[int, int, str]
 """The first and last slot of a range, and its set."""
 
@@ -60,6 +62,11 @@ class SlotOwners:
         return len(self.ranges) > 1 or self.version > 1
 
     @cached_property
+    def holders(self) -> list[str]:
+        """The sets that own slots."""
+        return [name for name in self.sets if self.ranges[name]]
+
+    @cached_property
     def runs(self) -> list[Run]:
         """In the order of the slots."""
         return sorted((*run, name) for name, text in self.ranges.items() for run in _runs(str(text)))
@@ -89,6 +96,22 @@ class SlotOwners:
         return type(self)({one: text for one, text in self.ranges.items() if one != name}, self.version + 1)
 
 
+class Served(NamedTuple):
+    """The slots that a node serves at one moment."""
+
+    serial: int
+    """It changes whenever they do."""
+    mask: int
+
+    def to_json(self) -> list[Any]:
+        return [self.serial, _cached_text_of(self.mask)]
+
+    @classmethod
+    def from_json(cls, found: Any) -> Self:
+        serial, text = found
+        return cls(serial, mask_of(text))
+
+
 def _runs(text: str) -> Iterator[tuple[int, int]]:
     for part in text.split(",") if text else ():
         match = _RANGE.fullmatch(part)
@@ -108,6 +131,9 @@ def mask_of(text: str) -> int:
 def text_of(mask: int) -> str:
     """The inverse of `mask_of`."""
     return ",".join(f"{run.start()}-{run.end() - 1}" for run in re.finditer("1+", f"{mask:b}"[::-1]))
+
+
+_cached_text_of = lru_cache(maxsize=1)(text_of)
 
 
 def bitmap_of(mask: int) -> bytes:

@@ -57,6 +57,9 @@ class ClusterView:
             self._body, self._memory = body, self._region.memory()
         return self._memory
 
+    def served(self) -> list[Any]:
+        return self._region.served().to_json()
+
     def has_lease(self) -> bool:
         return self._region.lease_left_us() > 0
 

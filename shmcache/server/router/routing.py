@@ -402,6 +402,7 @@ class Routing:
             if self._cluster is not None:
                 result["cluster"] = describe(self._cluster.memory()) | {
                     "has_lease": self._cluster.has_lease(),
+                    "served": self._cluster.served(),
                     "hub": list(self._snapshot.hub_endpoints[2:4]),
                 }
         elif call == "clock":
