@@ -881,6 +881,16 @@ CLUSTER_SETS_MAX: Final = 64
 MOVES_MAX: Final = 256
 """Slot moves that run or wait in a cluster."""
 FAILED_MOVES_KEPT: Final = 16
+MOVE_ATTEMPTS_MAX: Final = 20
+MOVE_RETRY_MS: Final = 50
+"""The pause before a move's second attempt. It doubles with each attempt, up to MOVE_RETRY_MS_MAX."""
+MOVE_RETRY_MS_MAX: Final = 3_000
+MOVE_BLOCK_MS: Final = 350
+"""A source serves its blocked slots again if it cannot send the cutover within this time."""
+MOVE_POLL_MS: Final = 10
+"""The shortest pause between an agent's reads of etcd during a move."""
+MOVE_SETTLE_S: Final = 5.0
+"""Moves rest so long after etcd was silent or has lost data, so that nodes can write newer slots again."""
 CLUSTER_ENDED_IDS_MAX: Final = 4
 """Former ids that a node's record names as ended."""
 CLUSTER_EVENTS_MAX: Final = 32
@@ -960,6 +970,10 @@ AGENT_RECONNECT_S: Final = 1.0
 AGENT_RELAY_POLL_MS: Final = 250
 AGENT_RELAY_BUSY_MS: Final = 5
 """How often the agent asks its relay for a report: normally, and during a role change."""
+AGENT_RELAY_MOVE_MS: Final = 20
+"""The same during a slot move, and for AGENT_RELAY_MOVE_S after the slots have changed."""
+AGENT_RELAY_MOVE_S: Final = 2.0
+AGENT_FILE_RETRY_S: Final = 1.0
 AGENT_RELAY_SILENCE_S: Final = 1.0
 AGENT_RELAY_STUCK_S: Final = 5.0
 """After so long without an answer, the agent has its relay replaced."""

@@ -17,7 +17,8 @@ class OtherSets:
 
     def newest(self, memory: Memory, registry: Registry, now_us: int) -> dict[str, SetState]:
         """The next value of `memory.other_sets`."""
-        states, older = dict(memory.other_sets), {}
+        states = {name: state for name, state in memory.other_sets.items() if name in memory.owners.ranges}
+        older = {}
         for name, stored in registry.sets.items():
             if name == memory.set or name not in memory.owners.ranges:
                 continue

@@ -21,7 +21,7 @@ def prefix_of(cluster: str) -> str:
 
 def own_keys(memory: Memory) -> list[str]:
     """The keys that a node's role depends on. None for a single set, whose nodes read all keys."""
-    if not memory.owners.is_sharded:
+    if not memory.is_sharded:
         return []
     names = {memory.node.name, *(node.name for node in memory.members())}
     return ["cluster", f"set/{memory.set}", *(f"node/{name}" for name in sorted(names))]
@@ -90,16 +90,11 @@ class Registry:
                 "in. Check --etcd. If etcd has lost its data, `shmcache cluster recover` on this node "
                 "restores its cluster; --cold joins the other one and discards this node's data"
             )
-        if self.owners.ranges and memory.set not in self.owners.ranges:
-            raise ConfigError(
-                f"replica_set: the sets of cluster {memory.cluster!r} are {', '.join(self.owners.sets)}, and "
-                "this release cannot add one to a running cluster"
-            )
-        if self.owners.ranges and memory.owners.ranges not in ({}, self.owners.ranges):
+        if self.owners.version == memory.owners.version and self.owners != memory.owners:
             raise ConfigError(
                 f"initial_sets: this node has divided the slots among {', '.join(memory.owners.sets)}, but "
-                f"etcd divides them among {', '.join(self.owners.sets)}. Give all nodes the same list; "
-                "--cold joins with etcd's slots and discards this node's data"
+                f"etcd divides them differently, among {', '.join(self.owners.sets)}. Give all nodes the "
+                "same list; --cold joins with etcd's slots and discards this node's data"
             )
         if (namesake := self.nodes.get(node.name)) is not None and namesake.set != memory.set:
             raise ConfigError(
@@ -116,6 +111,10 @@ class Registry:
                 "`shmcache cluster forget` removes old ones"
             )
 
+    def is_behind(self, memory: Memory) -> bool:
+        """Whether the node knows newer slots or moves: etcd has lost data, or this read is outdated."""
+        return self.owners.version < memory.owners.version or self.moves.version < memory.moves.version
+
     def supersedes(self, node: NodeRecord) -> bool:
         """Whether another server has registered under the name of this registered node."""
         found = self.nodes.get(node.name)
@@ -130,7 +129,9 @@ class Registry:
             missing[key] = canonical(kept | node.to_json())
         if not self.cluster_id:
             missing["cluster"] = canonical({"id": memory.cluster_id or new_id, "format": FORMAT})
-        if not self.owners.ranges:
+        if self.is_behind(memory) and (memory.moves.version or self.moves.version):
+            missing["moves"] = max(self.moves, memory.moves, key=lambda moves: moves.version).restored().text
+        if not self.owners.ranges or self.owners.version < memory.owners.version:
             owners = memory.owners if memory.owners.ranges else SlotOwners.initial([memory.set])
             missing["slots"] = canonical(owners.to_json())
         return missing

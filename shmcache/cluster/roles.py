@@ -116,7 +116,9 @@ def _renewal(view: View, now_us: int) -> Report | None:
     view.renew_at_us = now_us + view.timing.renew
     # A primary that is heard but hears no answers must not keep the others from taking over.
     binds = view.is_primary and now_us - max(view.heard_us, view.woke_us) < view.timing.deaf
-    return replace(view.report(), number=now_us, promise_ms=view.failover_ms if binds else 0)
+    renewal = replace(view.report(), number=now_us, promise_ms=view.failover_ms if binds else 0)
+    versions = (view.peer(node.id).report.owners_version for node in view.others())
+    return view.with_owners(renewal, min(versions, default=renewal.owners_version))
 
 
 def _order(view: View, orders: Orders) -> None:

@@ -3,10 +3,12 @@
 Times are microseconds of the node's own clock. `roles.decide` acts on a view.
 """
 
+import json
 from dataclasses import dataclass, field, replace
 
 from ..protocol.cluster import Memory
-from ..protocol.membership import NodeRecord, RelayReport, Report, SetState
+from ..protocol.membership import NodeRecord, RelayReport, Report, SetState, canonical
+from ..protocol.slot_owners import SlotOwners
 from .timing import Timing
 
 
@@ -43,6 +45,7 @@ class View:
     """The end of the agent's latest pause. Silence before that is not the other nodes' fault."""
     changed_us: int = field(init=False)
     """When it learned the current state."""
+    owners_changed_us: int = 0
     abandoned_us: int = 0
     """When it learned that the primary and the standby of that state are both gone."""
     heard_us: int = 0
@@ -118,6 +121,19 @@ class View:
             # The others learn it at once.
             self.renew_at_us = 0
 
+    def see_owners(self, owners: SlotOwners, now_us: int) -> None:
+        """Before the state that came with them: a new primary must not serve under older ones."""
+        if owners.version > self.memory.owners.version:
+            self.memory.owners, self.owners_changed_us = owners, now_us
+            if self.is_primary:
+                self.renew_at_us = 0
+
+    def with_owners(self, report: Report, known_version: int) -> Report:
+        """For receivers that know this version of the slots. Every node starts with at least the first."""
+        owners = self.memory.owners
+        is_known = max(known_version, 1) >= owners.version
+        return report if is_known else replace(report, owners=canonical(owners.to_json()))
+
     def _begin_epoch(self, state: SetState, now_us: int) -> None:
         if self.memory.state.version:
             self.memory.failovers += 1
@@ -147,6 +163,7 @@ class View:
         return Report(
             id=self.id,
             state=memory.state.text,
+            owners_version=memory.owners.version,
             stamp=relay.stamp if is_able and self.reaches_etcd else -1,
             libraries=relay.libraries,
             can_stand_by=is_able and not relay.is_syncing and not relay.needs_sync,
@@ -165,7 +182,8 @@ class View:
             self.promise_us = max(self.promise_us, now_us + promise_ms * 1000)
             self.primary_heard_us = now_us
             self.primary_stamp = max(self.primary_stamp, call.stamp + (promise_ms << 16))
-        return replace(self.report(), number=call.number, promise_ms=promise_ms)
+        answer = replace(self.report(), number=call.number, promise_ms=promise_ms)
+        return self.with_owners(answer, call.owners_version)
 
     def _may_lead(self, now_us: int) -> bool:
         """If its put has succeeded unseen, this node is a primary that sends no heartbeats."""
@@ -189,7 +207,10 @@ class View:
 
     def _hear(self, report: Report, now_us: int) -> SetState:
         state = self.memory.state if report.state == self.memory.state.text else SetState.parse(report.state)
-        self.see(state, now_us)
+        if report.owners and report.owners_version > self.memory.owners.version:
+            self.see_owners(SlotOwners.from_json(json.loads(report.owners)), now_us)
+        if report.owners_version <= self.memory.owners.version:
+            self.see(state, now_us)
         if self.memory.record_of(report.id) is not None:
             peer = self.peers.setdefault(report.id, Peer())
             peer.report, peer.heard_us = report, now_us

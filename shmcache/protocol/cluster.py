@@ -23,7 +23,7 @@ from typing import Any, Final, Self, cast
 from .._engine import LEASE_EPOCH_AT, LEASE_UNTIL_AT, Pages
 from .bodies import Bodies
 from .membership import NodeRecord, Orders, SetState
-from .moves import MoveOrders, Moves
+from .moves import MoveOrders, MoveProgress, Moves
 from .names import cluster_name
 from .regions import mapped, opened, taken
 from .slot_owners import ALL_SLOTS, Served, SlotOwners
@@ -54,6 +54,8 @@ class Word(IntEnum):
     SERVED_SERIAL = 2
     """0 until the node is sharded: it serves all slots. Then it grows by 1 before and after each change of
     the served slots, and ends even."""
+    CUTOVER = 3
+    """1 while the node serves less than its set owns, or may own slots that it does not know of yet."""
     BODY = 8
     ORDERS = 9
     """The serial of `Memory.orders`."""
@@ -94,8 +96,9 @@ class Memory:
     owners: SlotOwners = field(default_factory=SlotOwners)
     """The newest that this node has seen. It serves a part of its set's slots while a move ends."""
     moves: Moves = field(default_factory=Moves)
-    """As etcd last had them."""
+    """The newest that etcd has had."""
     move_orders: MoveOrders = field(default_factory=MoveOrders)
+    move_progress: MoveProgress = field(default_factory=MoveProgress)
     other_sets: dict[str, SetState] = field(default_factory=dict)
     """By name: the newest that etcd has had (cluster/other_sets.py)."""
     pending: Pending | None = None
@@ -159,6 +162,7 @@ class Memory:
             "owners": self.owners.to_json(),
             "moves": self.moves.text,
             "move_orders": self.move_orders.to_json(),
+            "move_progress": self.move_progress.to_json(),
             "other_sets": {name: state.text for name, state in self.other_sets.items()},
             "pending": self.pending and [self.pending.state.text, self.pending.sent_us],
             "orders": self.orders.to_json(),
@@ -176,6 +180,7 @@ class Memory:
             "orders": Orders.from_json(found["orders"]),
             "moves": Moves.parse(found.get("moves", "")),
             "move_orders": MoveOrders.from_json(found.get("move_orders", {})),
+            "move_progress": MoveProgress.from_json(found.get("move_progress", {})),
             "other_sets": {name: SetState.parse(text) for name, text in found.get("other_sets", {}).items()},
         }
         if "owners" in found:
@@ -253,13 +258,15 @@ class ClusterRegion:
         is_steady = serial % 2 == 0 and self.word(Word.SERVED_SERIAL) == serial
         return Served(serial, mask if is_steady else 0)
 
-    def store_served_slots(self, bitmap: bytes) -> None:
+    def store_served_slots(self, bitmap: bytes, is_cutover: bool = False) -> None:
         """Makes the node sharded. Both the old and the new slots must be safe to serve meanwhile."""
         serial = self.word(Word.SERVED_SERIAL)
         if not serial:
             self._map[SERVED_SLOTS_AT:_BODIES_AT] = bitmap
         self.store(Word.SERVED_SERIAL, serial | 1)
+        self.store(Word.CUTOVER, 1)
         self._map[SERVED_SLOTS_AT:_BODIES_AT] = bitmap
+        self.store(Word.CUTOVER, is_cutover)
         self.store(Word.SERVED_SERIAL, (serial | 1) + 1)
 
     def store_memory(self, memory: Memory) -> None:

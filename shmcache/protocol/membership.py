@@ -201,6 +201,9 @@ class Report(Record):
     id: str = ""
     state: str = ""
     """The text of the newest `SetState` that the sender knows."""
+    owners_version: int = 0
+    owners: str = ""
+    """The newest `SlotOwners` that the sender knows, as JSON, unless the receiver has them."""
     number: int = 0
     """The answer repeats it. The caller uses its clock, in microseconds."""
     promise_ms: int = 0

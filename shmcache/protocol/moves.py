@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass, replace
 from typing import Final, Literal, Self
 
-from ..limits import FAILED_MOVES_KEPT
+from ..limits import FAILED_MOVES_KEPT, RECOVERY_VERSIONS
 from .membership import Record, canonical
 
 CANCELLED: Final = "cancelled"
@@ -20,8 +20,9 @@ class Move(Record):
     """Such as `0-31,64-95`."""
     attempt: str = ""
     """The target's primary writes a new one before each copy, so that no earlier copy can be committed."""
+    attempts: int = 0
     error: str = ""
-    """Why the move has failed."""
+    """Why the move has failed, or in the queue its latest attempt."""
 
 
 @dataclass(frozen=True)
@@ -55,6 +56,20 @@ class Moves:
         queue = tuple(other for other in self.queue if other.id != move.id)
         return self.successor(queue, (replace(move, error=error),) if error else ())
 
+    def changed(self, move: Move) -> Self:
+        """The next value, with this move in the place of the one that has its id."""
+        return self.successor(tuple(move if other.id == move.id else other for other in self.queue))
+
+    @property
+    def restores(self) -> int:
+        """How often nodes have found that etcd had lost data."""
+        return self.version // RECOVERY_VERSIONS
+
+    def restored(self) -> Self:
+        """The value for an etcd that has lost data. All moves fail: some of them may have run already."""
+        failed = tuple(replace(move, error="etcd has lost data") for move in self.queue)
+        return replace(self, version=(self.restores + 1) * RECOVERY_VERSIONS).successor((), failed)
+
     def running_at(self, name: str) -> Move | None:
         """A set takes part in one move at a time. A move runs once it is the first of both its sets."""
         busy: set[str] = set()
@@ -63,6 +78,22 @@ class Moves:
                 return move if busy.isdisjoint((move.source, move.target)) else None
             busy.update((move.source, move.target))
         return None
+
+
+@dataclass(frozen=True, kw_only=True)
+class MoveProgress(Record):
+    """What the agent of a primary must not forget."""
+
+    epoch: int = 0
+    """Of its set. `doubt` and `empty` begin again with each."""
+    attempt: str = ""
+    """The latest one that it has begun. It begins none twice."""
+    doubt: str = ""
+    """The slots of a cutover that it has sent, until it knows the outcome."""
+    empty: str = "0"
+    """The slots of other sets that are known to have no keys here, as a hexadecimal mask."""
+    settles_us: int = 0
+    """Until when it does not trust etcd, which may have lost data."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -120,6 +120,7 @@ def _runs(text: str) -> Iterator[tuple[int, int]]:
         yield int(match[1]), int(match[2] or match[1])
 
 
+@lru_cache(maxsize=16)
 def mask_of(text: str) -> int:
     """Slot s is bit s. Raises ValueError unless the text is like `0-31,64,70-95`, or empty."""
     mask = 0

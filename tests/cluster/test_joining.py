@@ -78,7 +78,6 @@ def test_an_unreachable_etcd_and_a_used_name_leave_the_data_alone(etcd):
         other.stop()
         joining = {"cluster": nodes.name, "replica_set": "s0", "etcd": etcd.option, "cold": True}
         assert "'a' is running" in refusal(other, **joining, node_name="a")
-        assert "cannot add one" in refusal(other, **joining | {"replica_set": "s1"})
         closed = f"http://127.0.0.1:{free_port()}"
         assert f"unreachable ({closed}: Connection refused" in refusal(other, **joining | {"etcd": closed})
         with shmcache.connect(other.start().url) as client:

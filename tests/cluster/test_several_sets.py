@@ -62,7 +62,8 @@ def test_a_node_that_does_not_fit_is_refused(sets, etcd):
     joining = {"cluster": sets.name, "replica_set": "s0", "etcd": etcd.option}
     with instance_folder(**joining, node_name="z") as node:
         assert "is a node of set s1" in refusal(node, node_name="s1a")
-        assert "are s0, s1, and they cannot be changed" in refusal(node, initial_sets="s0,s1,s2")
+        founding = {"cluster": f"{sets.name}x", "initial_sets": "s1,s2"}
+        assert "the list lacks this node's set, s0" in refusal(node, **founding)
     assert sorted(stored(etcd, sets.name).nodes) == ["s0a", "s1a"]
 
 
@@ -75,7 +76,6 @@ def test_a_restart_keeps_the_slots_without_the_option_and_without_etcd():
             write(node, key)
             node.stop()
             etcd.kill()
-            assert "cannot be changed" in refusal(node, initial_sets="s0")
             del node.options["initial_sets"]
             assert write(node.start(), key) == 2
             assert memory_of(node).states()["s1"].primary.startswith("s1a.")

@@ -22,7 +22,15 @@ from tests.support.replica_set import SETTLE_S, ReplicaSet, agent_call, memory_o
 
 def served_mask(node: RunningInstance) -> int:
     with contextlib.closing(ClusterRegion.open(node.name)) as region:
-        return int.from_bytes(region.served_slots(), "little")
+        return region.served().mask
+
+
+def _serves_all(node: RunningInstance) -> bool:
+    memory = memory_of(node)
+    return (
+        served_mask(node) == memory.owners.mask(memory.set)
+        and memory.is_sharded == node.snapshot().is_sharded
+    )
 
 
 class Sharded:
@@ -62,6 +70,7 @@ class Sharded:
             )
 
         wait_until(is_known, SETTLE_S, "all nodes know all primaries")
+        wait_until(lambda: all(map(_serves_all, self.running())), SETTLE_S, "all nodes serve their slots")
 
     def _etcd(self) -> contextlib.closing[Etcd]:
         node = next(node for one in self.sets.values() for node in one.nodes.values())
@@ -118,8 +127,7 @@ class Sharded:
 
         def is_done(node: RunningInstance) -> bool:
             memory = memory_of(node)
-            is_served = not memory.is_sharded or served_mask(node) == owners.mask(memory.set)
-            return memory.owners == owners and is_served and not memory.move_orders.step
+            return memory.owners == owners and _serves_all(node) and not memory.move_orders.step
 
         wait_until(lambda: all(map(is_done, self.running())), SETTLE_S, "all nodes serve their slots")
         started, self._started = self._started, set()

@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from typing import Any
 
+from ...cluster.moves import Mover, Swap
 from ...cluster.other_sets import OtherSets
 from ...cluster.registry import Registry, own_keys
 from ...cluster.roles import Decision, Put, decide
@@ -14,6 +15,7 @@ from ...errors import ConfigError, ShmcacheError
 from ...limits import CLUSTER_EVENTS_MAX, ETCD_POLL_MS, ETCD_RETRY_MS, ETCD_SILENCE_S
 from ...protocol.cluster import ClusterRegion, Word, boot_us
 from ...protocol.membership import NodeRecord, SetState, name_of
+from ...protocol.slot_owners import bitmap_of
 from .etcd_thread import EtcdThread
 
 
@@ -24,10 +26,11 @@ class Node:
         self.view = View(region.memory(), region.word(Word.PROMISE_UNTIL_US), failover_ms, boot_us())
         self.view.memory.failover_ms = failover_ms
         self.view.resume_lease(region.word(Word.LEASE_UNTIL_US))
+        self.mover = Mover(self.view)
         self._put: Put | None = None
         self._registry: Registry | None = None
         """The latest read, until the node has checked its registration against it."""
-        self._read_at_us = 0
+        self._read_at_us = self._answered_us = 0
         self._other_sets = OtherSets()
         self.refusal: ConfigError | None = None
         """Why the cluster in etcd does not admit this node, which has never registered."""
@@ -36,6 +39,13 @@ class Node:
     def is_registered(self) -> bool:
         memory = self.view.memory
         return memory.nodes.get(memory.node.name) == memory.node
+
+    @property
+    def read_at_us(self) -> int:
+        """When etcd is read next."""
+        if not self.view.reaches_etcd:
+            return self._read_at_us
+        return min(self._read_at_us, self._answered_us + self.mover.poll_us(self.view.ran_us))
 
     def change_record(self, **changes: Any) -> None:
         self.view.memory.node = replace(self.view.memory.node, **changes)
@@ -47,33 +57,49 @@ class Node:
     def read_now(self) -> None:
         self._read_at_us = 0
 
-    def step(self) -> Decision:
+    def step(self, *, is_report_latest: bool = False) -> Decision:
         """Decide, store the decision, and start what it needs of etcd."""
         view, now_us = self.view, boot_us()
         if 0 < self._etcd.busy_since_us < now_us - ETCD_SILENCE_S * 1e6:
             view.reaches_etcd = False
         decision = decide(view, now_us)
-        self._note_loss()
-        self.store(decision.lease_until_us)
-        self._region.store(Word.AGENT_RAN_US, now_us)
         self._put = decision.put or (self._put if view.memory.pending else None)
+        registration = self._registration()
+        can_send = not (self._etcd.busy_since_us or registration or self._put)
+        swap = self.mover.decide(now_us, has_lease=decision.lease_until_us > now_us, can_send=can_send)
+        self._note_loss()
+        self._store(decision.lease_until_us, is_report_latest=is_report_latest)
+        self._region.store(Word.AGENT_RAN_US, now_us)
         if not self._etcd.busy_since_us:
-            self._ask_etcd(now_us)
+            self._ask_etcd(registration or swap, now_us)
         return decision
 
-    def store(self, lease_until_us: int) -> None:
-        """A kill at any point leaves a lease that the stored memory allows."""
+    def _store(self, lease_until_us: int, *, is_report_latest: bool) -> None:
+        """A kill at any point leaves a lease and served slots that the stored memory allows."""
         region, view = self._region, self.view
-        epoch = view.memory.state.epoch
+        epoch, served_before = view.memory.state.epoch, region.served().mask
+        served = self.mover.served(served_before, is_report_latest=is_report_latest)
         region.store(Word.PROMISE_UNTIL_US, view.promise_us)
         region.store(Word.PRIMARY_CONTACT_US, view.primary_heard_us or region.word(Word.PRIMARY_CONTACT_US))
         if view.memory != self._stored:
             before_us = region.word(Word.LEASE_UNTIL_US) if region.word(Word.LEASE_EPOCH) == epoch else 0
             region.store_lease(epoch, min(lease_until_us, before_us))
+            self._serve(served & served_before)
             self._note_changes(self._stored.state)
             region.store_memory(view.memory)
             self._stored = copy.copy(view.memory)
+        self._serve(served)
         region.store_lease(epoch, lease_until_us)
+
+    def _serve(self, mask: int) -> None:
+        region, memory = self._region, self.view.memory
+        if not memory.is_sharded:
+            return
+        is_cutover = mask != memory.owners.mask(memory.set) or self.mover.may_gain
+        serial = region.word(Word.SERVED_SERIAL)
+        is_stored = (mask, is_cutover) == (region.served().mask, bool(region.word(Word.CUTOVER)))
+        if not is_stored or not serial or serial % 2:
+            region.store_served_slots(bitmap_of(mask), is_cutover=is_cutover)
 
     def _note_changes(self, old: SetState) -> None:
         memory = self.view.memory
@@ -110,19 +136,21 @@ class Node:
         is_trouble = kind in ("failover", "no_standby", "etcd_lost", "superseded")
         (self._log.warning if is_trouble else self._log.info)(f"cluster: {kind.replace('_', ' ')}", **details)
 
-    def _ask_etcd(self, now_us: int) -> None:
-        memory = self.view.memory
+    def _registration(self) -> Swap | None:
+        """What the latest read lacks. A node registers only with a cluster that it has checked."""
         registry, self._registry = self._registry, None
-        if registry is not None and (missing := registry.registration(memory, secrets.token_hex(8))):
-            # A node registers only with the cluster and the slots that it has checked.
-            compared = (*missing, "cluster", "slots")
-            self._etcd.start(
-                {key: registry.values.get(key, "") for key in compared}, missing, own_keys(memory)
-            )
+        if registry is None or not (missing := registry.registration(self.view.memory, secrets.token_hex(8))):
+            return None
+        return Swap({key: registry.values.get(key, "") for key in (*missing, "cluster", "slots")}, missing)
+
+    def _ask_etcd(self, swap: Swap | None, now_us: int) -> None:
+        memory = self.view.memory
+        if swap is not None:
+            self._etcd.start(swap.old, swap.new, own_keys(memory))
         elif self._put is not None:
             put, self._put = self._put, None
             self._etcd.start({f"set/{memory.set}": put.old}, {f"set/{memory.set}": put.new}, own_keys(memory))
-        elif now_us >= self._read_at_us:
+        elif now_us >= self.read_at_us:
             self._etcd.start({}, {}, own_keys(memory))
 
     def hear_etcd(self) -> None:
@@ -141,8 +169,9 @@ class Node:
             if is_lasting or now_us - self._region.word(Word.ETCD_CONTACT_US) > ETCD_SILENCE_S * 1e6:
                 memory.etcd_error = memory.etcd_error or str(error)[:500]
             return
+        self.mover.see_etcd(outcome, self._region.word(Word.ETCD_CONTACT_US), now_us)
         self._region.store(Word.ETCD_CONTACT_US, now_us)
-        self._read_at_us = now_us + ETCD_POLL_MS * 1000
+        self._answered_us, self._read_at_us = now_us, now_us + ETCD_POLL_MS * 1000
         memory.etcd_error, memory.cluster_id = "", outcome.cluster_id or memory.cluster_id
         view.see_etcd(outcome.state_of(memory.set), result.asked_us, now_us)
         if (other_sets := self._other_sets.newest(memory, outcome, now_us)) != memory.other_sets:

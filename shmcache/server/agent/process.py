@@ -21,6 +21,9 @@ from ...limits import (
     AGENT_HEALTHY_TICK_MS,
     AGENT_READY_S_MAX,
     AGENT_RELAY_BUSY_MS,
+    AGENT_RELAY_MOVE_MS,
+    AGENT_RELAY_MOVE_S,
+    AGENT_RELAY_POLL_MS,
     AGENT_SIGN_OFF_S,
     AGENT_TICK_MS,
     SWITCHOVER_S_MAX,
@@ -30,6 +33,7 @@ from ...protocol.cluster import ClusterRegion, boot_us
 from ...protocol.directory import Directory
 from ...protocol.membership import Report, name_of
 from ...protocol.security import Security
+from ...protocol.slot_owners import text_of
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
 from ..common.poller import Selector
@@ -43,6 +47,7 @@ from .etcd_thread import EtcdThread
 from .node import Node
 from .peers import Peers
 from .relay_link import RelayLink
+from .slots_writer import SlotsWriter
 
 _MALFORMED = (KeyError, TypeError, ValueError, AttributeError, RecursionError)
 
@@ -109,10 +114,13 @@ class Agent:
     def run(self, endpoint: str, stop: StopFlag) -> None:
         """Raises ConfigError if etcd has changed since the supervisor's check, and excludes this node."""
         ready_by = time.monotonic() + AGENT_READY_S_MAX
+        slots_writer = SlotsWriter(self._settings.data_dir, self._log)
         while not stop.set:
             self._step()
             if ready_by and self._node.refusal is not None:
                 raise self._node.refusal
+            if self._node.is_registered:
+                slots_writer.follow(self._view.memory)
             if ready_by and (self._has_role() or time.monotonic() >= ready_by):
                 ready_by = 0
                 report(self._settings, ready=True, endpoints=[endpoint])
@@ -135,7 +143,8 @@ class Agent:
         view, node = self._view, self._node
         self._relay.excuse(view.woke_us if boot_us() - view.ran_us <= view.timing.renew else boot_us())
         view.relay = self._relay.report(boot_us())
-        decision = node.step()
+        node.mover.report = view.relay and self._relay.move
+        decision = node.step(is_report_latest=self._relay.is_report_latest)
         now_us, memory = view.ran_us, view.memory
         replies, self._replies = self._replies, []
         for socket, message in replies:
@@ -147,13 +156,23 @@ class Agent:
             if view.is_primary:
                 renewal = replace(renewal, stamp=time.time_ns() // 1_000_000 << 16)
             self._peers.send(control.request("renew", self._addressed(renewal)))
-        is_obeyed = view.relay is not None and view.relay.serial == memory.orders.serial
-        is_urgent = view.relay is not None and bool(
-            not is_obeyed or view.candidate or memory.orders.is_paused
-        )
         wants_stamp = not view.is_primary and now_us >= view.promise_us
-        self._relay.poll(now_us, memory.orders.serial, is_urgent=is_urgent, wants_stamp=wants_stamp)
-        self._selector.run(AGENT_RELAY_BUSY_MS if is_urgent else self._idle_ms(decision.lease_until_us))
+        serial, pause_ms = memory.orders.serial + memory.move_orders.serial, self._relay_pause_ms()
+        self._relay.poll(now_us, serial, pause_ms, wants_stamp=wants_stamp)
+        self._selector.run(min(pause_ms, self._idle_ms(decision.lease_until_us)))
+
+    def _relay_pause_ms(self) -> int:
+        """Between two requests for the relay's report."""
+        view, memory = self._view, self._view.memory
+        if view.relay is None:
+            return AGENT_RELAY_POLL_MS
+        is_changing = view.relay.serial != memory.orders.serial or view.candidate or memory.orders.is_paused
+        if is_changing or memory.move_orders.step == "block" or self._node.mover.may_gain:
+            return AGENT_RELAY_BUSY_MS
+        # A replica's relay waits for the agent before it applies a drop, and its acknowledgements with it.
+        is_recent = 0 < view.owners_changed_us > view.ran_us - AGENT_RELAY_MOVE_S * 1e6
+        is_moving = is_recent or memory.move_orders.step or self._node.mover.is_involved
+        return AGENT_RELAY_MOVE_MS if is_moving else AGENT_RELAY_POLL_MS
 
     def _idle_ms(self, lease_until_us: int) -> float:
         """Until the next step. Waking up is most of an agent's cost, so a healthy node does it less often."""
@@ -163,7 +182,8 @@ class Agent:
             idle_us = min(view.timing.renew // 2, AGENT_HEALTHY_TICK_MS * 1000)
         else:
             idle_us = min(view.timing.renew // 5, AGENT_TICK_MS * 1000)
-        due = (at_us - now_us for at_us in (view.promise_us, view.renew_at_us) if at_us > now_us)
+        times = view.promise_us, view.renew_at_us, self._node.read_at_us
+        due = (at_us - now_us for at_us in times if at_us > now_us)
         return min([idle_us, *due]) / 1000
 
     def _addressed(self, report: Report) -> dict[str, Any]:
@@ -252,6 +272,8 @@ class Agent:
             "memory": view.memory.to_json(),
             "lease_left_ms": max(0, self._region.lease_left_us() // 1000),
             "relay": view.relay and view.relay.to_json(),
+            "move": view.relay and self._relay.move and self._relay.move.to_json(),
+            "served": text_of(self._region.served().mask),
             "reaches_etcd": view.reaches_etcd,
             "hears_primary": 0 < view.primary_heard_us > boot_us() - view.timing.promise,
             "is_handing_over": view.handover is not None,

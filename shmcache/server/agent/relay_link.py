@@ -8,9 +8,10 @@ from typing import Any
 import zmq
 
 from ...errors import ShmcacheError
-from ...limits import AGENT_RELAY_BUSY_MS, AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
-from ...protocol import control
+from ...limits import AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
+from ...protocol import control, frames
 from ...protocol.membership import RelayReport
+from ...protocol.moves import MoveReport
 from ..common.poller import Selector
 from ..common.settings import AgentSettings
 from ..common.sockets import send_now
@@ -26,7 +27,14 @@ class RelayLink:
         selector.add(self._socket, self._on_reply)
         self._report: RelayReport | None = None
         self._asked_us = self._unanswered_since_us = 0
-        self._serial = -1
+        self._serial, self._asked, self._answered = -1, 0, -1
+        self.move: MoveReport | None = None
+        """From the same reply as the latest report."""
+
+    @property
+    def is_report_latest(self) -> bool:
+        """Whether the relay has had no call since. The next one tells it that the agent has acted."""
+        return self._asked == self._answered
 
     def report(self, now_us: int) -> RelayReport | None:
         """None while the relay is silent."""
@@ -40,16 +48,16 @@ class RelayLink:
         if self._unanswered_since_us:
             self._unanswered_since_us = max(self._unanswered_since_us, woke_us)
 
-    def poll(self, now_us: int, serial: int, *, is_urgent: bool, wants_stamp: bool) -> None:
+    def poll(self, now_us: int, serial: int, pause_ms: int, *, wants_stamp: bool) -> None:
         """Ask for a report if it is time to, and at once for new orders."""
-        is_quick = is_urgent and not self._unanswered_since_us
-        pause_ms = AGENT_RELAY_BUSY_MS if is_quick else AGENT_RELAY_POLL_MS
+        if self._unanswered_since_us:
+            pause_ms = AGENT_RELAY_POLL_MS
         if serial == self._serial and now_us - self._asked_us < pause_ms * 1000:
             return
         with contextlib.suppress(zmq.Again):
-            send_now(self._socket, control.request("cluster", {"wants_stamp": wants_stamp}))
+            send_now(self._socket, control.request("cluster", {"wants_stamp": wants_stamp}, self._asked + 1))
             self._selector.used(self._socket)
-            self._serial, self._asked_us = serial, now_us
+            self._serial, self._asked_us, self._asked = serial, now_us, self._asked + 1
             self._unanswered_since_us = self._unanswered_since_us or now_us
         if self._report is not None:
             self._unanswered_since_us = self._unanswered_since_us or now_us
@@ -65,3 +73,5 @@ class RelayLink:
     def _on_reply(self, message: list[bytes]) -> None:
         if isinstance(result := control.read_reply(message), dict):
             self._report, self._unanswered_since_us = RelayReport.from_json(result), 0
+            self.move = MoveReport.from_json(result.get("move") or {})
+            self._answered = frames.request_id_of(message[-2])

@@ -1,6 +1,6 @@
-"""The check that a node of a cluster with several replica sets starts with keys of its own set only.
+"""The check that data from elsewhere have only keys of a node's replica set.
 
-Scans, counts and lock-free reads of such a node rely on that.
+The node would delete the others, as it does those of slots that have moved away.
 """
 
 from ... import _engine
@@ -10,7 +10,7 @@ from ...protocol.names import region_name
 from ...protocol.regions import opened
 
 
-def refuse_foreign_keys(instance: str, shard: int, set_slots: bytes, source: str) -> None:
+def refuse_foreign_keys(instance: str, shard: int, forbidden: bytes, source: str) -> None:
     """Walk a shard that nothing writes to. `source`: where its data come from. Raises ConfigError."""
     with (
         opened(region_name(instance, shard, "data")) as data,
@@ -19,7 +19,7 @@ def refuse_foreign_keys(instance: str, shard: int, set_slots: bytes, source: str
         reader = _engine.Reader([(data, hints)], even_slots(1))
     try:
         # At time 0 no key has expired: DBSIZE counts expired keys until they are deleted.
-        reader.slot_entries(0, bytes(~byte & 0xFF for byte in set_slots), 0, 0, keys_only=True)
+        reader.slot_entries(0, forbidden, 0, 0, keys_only=True)
     except _engine.EngineError as error:
         has = "may have" if isinstance(error, _engine.Busy | _engine.Retired) else "have"
         raise ConfigError(

@@ -55,6 +55,8 @@ class RestoreSettings(Part):
     """0: none."""
     segments: tuple[int, ...]
     until_ms: int
+    forbidden_slots: str = ""
+    """The data are refused if they have keys of these slots."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -142,6 +144,7 @@ class AgentSettings(Settings):
     advertise: str
     """The host by which other nodes reach this one."""
     resp_port: int = 0
+    data_dir: str = ""
     failover_ms: int
     etcd: dict[str, Any]
     """An `EtcdSettings`."""

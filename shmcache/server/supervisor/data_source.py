@@ -91,10 +91,10 @@ def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
     return replace(plan, is_spread=True)
 
 
-def find_data(config: Config, plan: Plan, log: Any, new_slots: bytes | None = None) -> Found:
+def find_data(config: Config, plan: Plan, log: Any, forbidden: bytes | None = None) -> Found:
     """Look at what an earlier run left in /dev/shm and on disk; what is of no use in /dev/shm is removed.
 
-    `new_slots`: as `new_set_slots`. Raises ConfigError, LayoutMismatch, DamagedFile, OSError.
+    `forbidden`: as `forbidden_in_memory`. Raises ConfigError, LayoutMismatch, DamagedFile, OSError.
     """
     # A recovery to a point in time may be refused, so it keeps the regions until it has found its files.
     replaces_later = config.instance.cold and bool(config.persistence.until and config.persistence.data_dir)
@@ -112,7 +112,7 @@ def find_data(config: Config, plan: Plan, log: Any, new_slots: bytes | None = No
                 "/dev/shm are incomplete: specify the same --data-dir again, or --cold to start empty"
             )
         is_complete = any(item.info is not None and item.info["shards"] <= len(warm) for item in left)
-        return Found(_fitted(config, plan, left, warm, new_slots, log), is_complete=is_complete)
+        return Found(_fitted(config, plan, left, warm, forbidden, log), is_complete=is_complete)
     cipher = open_cipher(config.persistence.data_key_file)
     prepare_folder(folder)
     check_keys(folder, cipher)
@@ -123,7 +123,7 @@ def find_data(config: Config, plan: Plan, log: Any, new_slots: bytes | None = No
     if warm and until_ms:
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
-        return Found(_fitted(config, plan, left, warm, new_slots, log), is_complete=True)
+        return Found(_fitted(config, plan, left, warm, forbidden, log), is_complete=True)
     if _fetch(config, folder, log):
         check_keys(folder, cipher)
     scan = close_open_segments(OS_FILES, folder, cipher, log)
@@ -224,13 +224,13 @@ def restore_epoch(config: Config, plan: Plan, found: Found) -> bool:
 
 
 def _fitted(
-    config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], new_slots: bytes | None, log: Any
+    config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], forbidden: bytes | None, log: Any
 ) -> frozenset[int]:
     """Shards that start warm, after what is there has moved if it does not fit the workers. Raises ConfigError, NoSpace."""
-    if warm and new_slots is not None:
+    if warm and forbidden is not None:
         repair(config, plan, [item for item in left if item.shard in warm], log)
         for shard in sorted(warm):
-            refuse_foreign_keys(plan.instance, shard, new_slots, "/dev/shm")
+            refuse_foreign_keys(plan.instance, shard, forbidden, "/dev/shm")
         # A client that still maps these regions would report the keys of other sets as missing.
         reshard(config, plan, left, log, moves_all=True)
     elif all(fits(item, plan.table, plan.shard_memory_bytes) for item in left):

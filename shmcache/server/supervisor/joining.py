@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import os
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -17,13 +18,15 @@ from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
 from ...protocol import control, curve
 from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
 from ...protocol.membership import NodeRecord, SetState, name_of, replica_id_of
+from ...protocol.moves import MoveOrders
 from ...protocol.names import cluster_name
 from ...protocol.regions import unlink_region
 from ...protocol.replication import ReplicationRegion, new_identity
 from ...protocol.security import Security, security_settings
-from ...protocol.slot_owners import SlotOwners
+from ...protocol.slot_owners import SlotOwners, bitmap_of
 from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings
+from ..common.slots_file import Provenance
 from ..common.versions import OWN_VERSION
 from .node_names import node_name
 from .plan import Plan
@@ -38,6 +41,9 @@ class Joined:
     epoch: int
     """Of its set in etcd; 0 if that is not known."""
     owners: SlotOwners
+    cluster_id: str
+    """Empty for a new cluster."""
+    is_sharded: bool
 
 
 def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
@@ -56,6 +62,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         relay_endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
         listen=options.agent_listen or _agent_address(config),
         advertise=_advertised(config),
+        data_dir=_absolute(config.persistence.data_dir),
         failover_ms=options.failover_after,
         etcd=etcd_settings(options).to_json(),
         security=security_settings(config),
@@ -78,8 +85,6 @@ def check_options(config: Config) -> None:
     needed = {"etcd": options.etcd, "replica-set": options.replica_set, "listen": config.network.listen}
     if missing := [f"--{name}" for name, value in needed.items() if not value]:
         raise ConfigError(f"cluster: a node also needs {' and '.join(missing)}")
-    if options.initial_sets and options.replica_set not in options.initial_sets:
-        raise ConfigError(f"initial_sets: the list lacks this node's set, {options.replica_set}")
     if config.resp.resp_cluster and replication.forward_writes:
         raise ConfigError("resp_cluster: it cannot be combined with --forward-writes: replicas answer MOVED")
     if (
@@ -90,7 +95,8 @@ def check_options(config: Config) -> None:
         raise ConfigError(
             "resp_cluster: redirects name one TCP port: give one in either --resp or --resp-tls"
         )
-    _check_redis_port(config, SlotOwners.initial(options.initial_sets or [options.replica_set]))
+    if len(options.initial_sets) > 1:
+        _check_redis_port(config, options.initial_sets)
     excluded = {
         "replica-of": (replication.replica_of, "the cluster decides which node it follows"),
         "peers": (replication.peers, "active-active replication has no primary"),
@@ -103,11 +109,12 @@ def check_options(config: Config) -> None:
             raise ConfigError(f"cluster: it cannot be combined with --{name}: {reason}")
 
 
-def _check_redis_port(config: Config, owners: SlotOwners) -> None:
+def _check_redis_port(config: Config, sets: Sequence[str]) -> None:
+    """Of a sharded node."""
     resp = config.resp
-    if owners.is_sharded and (resp.resp or resp.resp_tls) and not resp.resp_cluster:
+    if (resp.resp or resp.resp_tls) and not resp.resp_cluster:
         raise ConfigError(
-            f"resp: the keys are divided among the replica sets {', '.join(owners.sets)}, so Redis clients "
+            f"resp: the keys are divided among the replica sets {', '.join(sorted(sets))}, so Redis clients "
             "must be redirected: add --resp-cluster, and use a Redis Cluster client"
         )
 
@@ -218,9 +225,8 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
             except Unavailable as error:
                 if memory.state.version:
                     log.warning("starting without etcd, in the previous role", reason=str(error))
-                    _check_owners(config, memory.owners)
                     _check_read_replica(memory.node, memory.state)
-                    return Joined(0, memory.owners)
+                    return _joined(config, memory, 0)
                 if time.monotonic() >= until:
                     raise
                 time.sleep(0.2)
@@ -228,11 +234,29 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
     _check_read_replica(memory.node, registry.state_of(memory.set))
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
         _check_unused(found, memory, settings)
-    initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
-    # The agent writes them to an etcd that has none, and takes no role if another node has written others.
-    owners = next(one for one in (registry.owners, memory.owners, initial) if one.ranges)
-    _check_owners(config, owners)
-    return Joined(registry.state_of(memory.set).epoch, owners)
+    # The agent writes the newest slots to etcd, and takes no role if another node has written others.
+    memory.cluster_id = registry.cluster_id or memory.cluster_id
+    known = [registry.owners, memory.owners]
+    stored = Provenance.load(config.persistence.data_dir)
+    if stored and stored.owners.version > 1:
+        # After moves, --initial-sets no longer tells which slots these data are of.
+        cluster_id = memory.cluster_id or stored.cluster_id
+        if stored.is_in(memory.cluster, cluster_id, memory.set):
+            memory.cluster_id, known = cluster_id, [*known, stored.owners]
+    memory.owners = max(known, key=lambda owners: owners.version)
+    if not memory.owners.ranges:
+        memory.owners = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
+        if memory.set not in memory.owners.ranges:
+            raise ConfigError(f"initial_sets: the list lacks this node's set, {memory.set}")
+    if memory.set not in memory.owners.ranges:
+        log.warning("this node's set has no slots until `shmcache cluster add-set`", set=memory.set)
+    return _joined(config, memory, registry.state_of(memory.set).epoch)
+
+
+def _joined(config: Config, memory: Memory, epoch: int) -> Joined:
+    if memory.is_sharded:
+        _check_redis_port(config, sorted({memory.set, *memory.owners.sets}))
+    return Joined(epoch, memory.owners, memory.cluster_id, memory.is_sharded)
 
 
 def _check_read_replica(node: NodeRecord, state: SetState) -> None:
@@ -241,16 +265,6 @@ def _check_read_replica(node: NodeRecord, state: SetState) -> None:
             f"read_replica: node {node.name} is the primary of set {node.set}. Start it without this option, "
             "and run `shmcache cluster failover` first"
         )
-
-
-def _check_owners(config: Config, owners: SlotOwners) -> None:
-    """With another list, this node would divide the slots differently if it found etcd empty."""
-    if sorted(config.cluster.initial_sets) not in ([], owners.sets):
-        raise ConfigError(
-            f"initial_sets: the sets of cluster {config.cluster.cluster!r} are {', '.join(owners.sets)}, "
-            "and they cannot be changed. Give all nodes the same list"
-        )
-    _check_redis_port(config, owners)
 
 
 def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
@@ -264,14 +278,6 @@ def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) ->
             f"node_name: a node named {found.name!r} is running in cluster {memory.cluster!r} at "
             f"{found.router}: give this one another --node-name"
         )
-
-
-def new_set_slots(config: Config, joined: Joined | None) -> bytes | None:
-    """The slots of a sharded node's set, unless the data in /dev/shm were written under the same ones."""
-    if joined is None or not joined.owners.is_sharded:
-        return None
-    slots, former = joined.owners.bitmap(config.cluster.replica_set), former_memory(config)
-    return None if former and former.owners.bitmap(former.set) == slots else slots
 
 
 def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined: Joined | None) -> None:
@@ -301,9 +307,16 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
         memory = _memory(config, former, identity.replica_id)
         if memory.state.version:
             memory.epoch_min = max(memory.epoch_min, joined.epoch)
-        memory.owners = joined.owners
+        memory.owners, memory.cluster_id = joined.owners, joined.cluster_id
+        memory.move_orders = MoveOrders(serial=memory.move_orders.serial + 1)
         if memory.is_sharded:
-            region.store_served_slots(joined.owners.bitmap(memory.set))
+            # The agent adds slots when the node is the primary, or has all their keys from it.
+            owned = joined.owners.mask(memory.set)
+            served = owned & region.served().mask if memory is former else 0
+            region.store_served_slots(bitmap_of(served), is_cutover=served != owned)
+        else:
+            region.store(Word.SERVED_SERIAL, 0)
+            region.store(Word.CUTOVER, 0)
         region.store_lease(0, 0)
         if memory is not former:
             # The promises of a former server in this place are not known.

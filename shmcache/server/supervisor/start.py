@@ -40,10 +40,10 @@ from .data_source import (
     with_slot_table,
 )
 from .early_stop import interrupt_at_signals, uninterrupted
-from .joining import check_cluster, new_set_slots, ready_text, take_cluster_region
+from .joining import check_cluster, ready_text, take_cluster_region
 from .launch import Launch
 from .lifetime import Lifetime
-from .partial_data import check_partial_data
+from .partial_data import check_partial_data, forbidden_in_memory, with_forbidden_slots
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .privacy import Privacy
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
@@ -107,7 +107,7 @@ def _run(config: Config, launch: Launch | None) -> int:
     with contextlib.ExitStack() as held:
         directory = _take_name(config, plan, held, Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE))
         joined = next((check_cluster(config, agent, log) for agent in settings[AGENT]), None)
-        plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.owners.is_sharded)
+        plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.is_sharded)
         directory.update(slots=plan.table.packed)
         settings[WORKER] = WORKER.settings(config, plan)
         remove_sockets(plan.folder, plan.instance)
@@ -122,13 +122,14 @@ def _run(config: Config, launch: Launch | None) -> int:
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
         _check_space(config, plan, allowed.memory_bytes, log)
-        found = find_data(config, plan, log, new_set_slots(config, joined))
+        found = find_data(config, plan, log, forbidden_in_memory(config, joined))
+        settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         if joined is not None:
-            check_partial_data(config, found, joined.owners)
+            check_partial_data(config, found, joined)
+            settings[WORKER] = [with_forbidden_slots(config, joined, worker) for worker in settings[WORKER]]
         privacy.begin(found)
         restore_libraries(config, plan, found, log)
         take_region(config, plan, found, log)
-        settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         # Else what was left out would be the newest on disk.
         settings[KEEPER] = [replace(keeper, saves_first=found.restore is not None and bool(found.restore.until_ms)) for keeper in settings[KEEPER]]
         begins[RELAY] |= had_relay(plan.instance, bool(found.warm))
@@ -139,7 +140,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             begins[ROUTER] = begins[HUB] = False
         begin_as_replica(config, plan, found)
         take_cluster_region(config, plan, is_complete=found.is_complete, joined=joined)
-        if joined is not None and joined.owners.is_sharded:
+        if joined is not None and joined.is_sharded:
             directory.mark_sharded()
         with uninterrupted():
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}

@@ -40,7 +40,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
             # Before the relay says so: what is read from disk is a state of the primary, and must stay one.
             owner.configure(replica=True)
             owner.set_primary(settings.replica_of)
-        loaded = restore_shard(owner, settings, slots, set_slots, log)
+        loaded = restore_shard(owner, settings, slots, log)
     except (_engine.EngineError, ShmcacheError, OSError) as error:
         report(settings, error=f"shard {settings.shard}: {error}", kind=type(error).__name__)
         return exit_codes.START_FAILED

@@ -11,6 +11,7 @@ from ...persistence.blocks import open_cipher
 from ...persistence.recovery import Loaded, Restore, load
 from ...persistence.snapshots import read_manifest
 from ...protocol.persistence import PersistenceRegion, Row
+from ...protocol.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
 
@@ -19,11 +20,11 @@ _SAY_S: Final = 5 * SYNC_MS / 1000
 
 
 def restore_shard(
-    owner: _engine.Owner, settings: WorkerSettings, slots: bytes, set_slots: bytes | None, log: Any
+    owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
 ) -> Loaded | None:
     """A worker's part: read its shard, if it is a new one and there is anything.
 
-    `set_slots`: as `set_slots_of`. Raises ConfigError, DamagedFile, OSError, EngineError.
+    Raises ConfigError, DamagedFile, OSError, EngineError.
     """
     if not settings.data_dir or not settings.create:
         return None
@@ -33,9 +34,9 @@ def restore_shard(
         loaded = None
         if settings.restore is not None:
             loaded = _load(owner, settings, slots, log)
-            if set_slots is not None:
+            if forbidden := mask_of(settings.restore.forbidden_slots):
                 # The shard is still marked as restoring, so no later start takes it for data.
-                refuse_foreign_keys(settings.instance, shard, set_slots, settings.data_dir)
+                refuse_foreign_keys(settings.instance, shard, bitmap_of(forbidden), settings.data_dir)
         region.store_row(shard, Row.BASE, owner.log_position)
         region.store_row(shard, Row.RESTORING, 0)
         return loaded
