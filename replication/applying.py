@@ -11,7 +11,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, Final
 
-from shmcache._engine import RecordSplitter
+from shmcache._engine import RecordSplitter, dropped_slots
 from shmcache.limits import APPLY_BYTES_IN_FLIGHT_MAX, APPLY_PARTS_IN_FLIGHT, FRAME_BYTES_MAX
 from shmcache.protocol import codec, frames
 from shmcache.protocol.directory import DirectorySnapshot
@@ -40,11 +40,12 @@ class Batch:
 class _Part:
     """What one worker is to do: a call, or records to apply, which are gathered until they are sent."""
 
-    __slots__ = ("batches", "number", "on_result", "payload", "records", "size")
+    __slots__ = ("batches", "number", "on_error", "on_result", "payload", "records", "size")
 
     def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", on_result: Any = None) -> None:
         self.number, self.size, self.batches = number, size, [batch]
         self.records, self.payload, self.on_result = records, payload, on_result
+        self.on_error: OnError | None = None
 
     def message(self) -> list[bytes]:
         payload = self.payload or b"".join((_APPLY, _BYTES.pack(0xC6, self.size), *self.records))
@@ -67,18 +68,22 @@ class _Lane:
 class ApplyFailed(Exception):
     """A worker cannot apply: `reason` says why (no memory, damage)."""
 
-    def __init__(self, shard: int, reason: str) -> None:
-        super().__init__(shard, reason)
-        self.shard, self.reason = shard, reason
+    def __init__(self, shard: int, error: Exception) -> None:
+        super().__init__(shard, str(error))
+        self.shard, self.reason, self.code = shard, str(error), getattr(error, "code", "")
+
+
+OnError = Callable[[ApplyFailed], None]
+"""Hears of a worker's refusal, instead of the caller of `Applier.answer`. The call is then never done."""
 
 
 def _read(shard: int, message: list[bytes]) -> Any:
     """The result that a worker has told. Raises ApplyFailed."""
     if frames.unpack_header(message[-2]).flags & frames.ERROR:
-        raise ApplyFailed(shard, str(codec.decode_error(message[-1])))
+        raise ApplyFailed(shard, codec.decode_error(message[-1]))
     result = codec.decode_results(message[-1])[0]
     if isinstance(result, Exception):
-        raise ApplyFailed(shard, str(result))
+        raise ApplyFailed(shard, result)
     return result
 
 
@@ -91,6 +96,15 @@ class Applier:
         self._send, self._own_node = send, own_node
         self._numbers = count(1)
         self.bytes_in_flight = 0
+        self.on_drop: Callable[[bytes], None] | None = None
+        """In a cluster: hears of slots that are about to lose their keys, and may set `is_held`."""
+        self.is_held = False
+        """The workers get nothing until `release`."""
+
+    @property
+    def generations(self) -> list[int]:
+        """Changes when a worker is replaced."""
+        return [lane.generation for lane in self._lanes]
 
     @property
     def shards(self) -> int:
@@ -111,6 +125,8 @@ class Applier:
         What this instance wrote itself and a peer sends back is left out, but for a copy (`own_too`): this instance may have lost it.
         """
         parts = self._splitter.split(records, 0 if own_too else self._own_node)
+        if self.on_drop is not None and (slots := dropped_slots(records)):
+            self.on_drop(slots)
         batch.parts_left = len(parts)
         for shard, part in enumerate(parts):
             if part:
@@ -118,24 +134,46 @@ class Applier:
             else:
                 self._count_down(batch)
 
+    def import_records(self, records: bytes, slots: bytes, done: Callable[[], None], on_error: OnError) -> None:
+        """Apply another replica set's records of slots that move here. Raises EngineError if they are damaged."""
+        parts = {shard: part for shard, part in enumerate(self._splitter.split(records)) if part}
+        batch = Batch(lambda _: done())
+        batch.parts_left = len(parts)
+        for shard, part in parts.items():
+            self._submit_call(shard, "import", {"records": part, "slots": slots}, batch, None, on_error, len(part))
+
+    def release(self) -> None:
+        self.is_held = False
+        for shard in range(len(self._lanes)):
+            self._pump(shard)
+
     def everywhere(
-        self, call: str, arguments: dict[str, Any], done: Callable[[], None], on_result: Callable[[Any], None] | None = None
+        self,
+        call: str,
+        arguments: dict[str, Any],
+        done: Callable[[], None],
+        on_result: Callable[[Any], None] | None = None,
+        on_error: OnError | None = None,
     ) -> None:
         """Have every worker carry out a call, in its turn after what was given to it before."""
         batch = Batch(lambda _: done())
         batch.parts_left = len(self._lanes)
         for shard in range(len(self._lanes)):
-            self._submit_call(shard, call, arguments, batch, on_result)
+            self._submit_call(shard, call, arguments, batch, on_result, on_error)
 
-    def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None]) -> None:
+    def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None], on_error: OnError | None = None) -> None:
         """As `everywhere`, for one worker."""
         batch = Batch(lambda _: None)
         batch.parts_left = 1
-        self._submit_call(shard, call, arguments, batch, on_result)
+        self._submit_call(shard, call, arguments, batch, on_result, on_error)
 
-    def _submit_call(self, shard: int, call: str, arguments: dict[str, Any], batch: Batch, on_result: Any) -> None:
-        self._lanes[shard].waiting.append(_Part(next(self._numbers), _CALL_BYTES, batch, [], codec.encode_control(call, arguments), on_result))
-        self.bytes_in_flight += _CALL_BYTES
+    def _submit_call(
+        self, shard: int, call: str, arguments: dict[str, Any], batch: Batch, on_result: Any, on_error: OnError | None, size: int = _CALL_BYTES
+    ) -> None:
+        part = _Part(next(self._numbers), size, batch, [], codec.encode_control(call, arguments), on_result)
+        part.on_error = on_error
+        self._lanes[shard].waiting.append(part)
+        self.bytes_in_flight += size
         self._pump(shard)
 
     def _submit_records(self, shard: int, records: bytes, batch: Batch) -> None:
@@ -151,7 +189,7 @@ class Applier:
 
     def _pump(self, shard: int) -> None:
         lane = self._lanes[shard]
-        while lane.up and lane.waiting and len(lane.sent) < APPLY_PARTS_IN_FLIGHT:
+        while lane.up and lane.waiting and len(lane.sent) < APPLY_PARTS_IN_FLIGHT and not self.is_held:
             part = lane.waiting.popleft()
             lane.sent.append(part)
             self._send(shard, part.message())
@@ -163,8 +201,14 @@ class Applier:
             return
         part = lane.sent.popleft()
         self.bytes_in_flight -= part.size
-        # Most answers need not be read any further.
-        result = None if message[-1].startswith(_APPLIED) else _read(shard, message)
+        try:
+            # Most answers need not be read any further.
+            result = None if message[-1].startswith(_APPLIED) else _read(shard, message)
+        except ApplyFailed as failure:
+            if part.on_error is None:
+                raise
+            self._pump(shard)
+            return part.on_error(failure)
         if lane.waiting:
             # Before anyone hears of it, who might submit more: the worker is to have its next part by then.
             self._pump(shard)

@@ -71,6 +71,14 @@ class Wires(Protocol):
     def acknowledge(self, data: bytes) -> None: ...
 
 
+class Listener(Protocol):
+    """Gets what arrives on `Wires`: see `Link`."""
+
+    def answer(self, request_id: int, result: Any) -> None: ...
+    def damaged(self) -> None: ...
+    def log(self, message: bytes) -> None: ...
+
+
 class Link:
     """One upstream."""
 
@@ -432,8 +440,8 @@ class Link:
         shard, together = self.shards[number], self._together
         if not frame.records:
             shard.heartbeats.append((frame.to_position, min(frame.sent_ms, time.time_ns() // 1_000_000), frame.last_stamp))
-        if shard.phase in ("marking", "copying"):
-            # The copy brings its own log with it.
+        if shard.phase in ("marking", "copying") or (self._applier.is_held and self._applier.is_full):
+            # The copy brings its own log with it. What a held applier has no room for is fetched later.
             shard.follower.head = max(shard.follower.head, frame.to_position)
             return
         was = shard.follower.position
@@ -603,6 +611,8 @@ class Link:
 
     def _take_slice(self, number: int, shard: ShardLink, result: dict[str, Any]) -> None:
         shard.copied_bytes += len(result["records"])
+        if "unserved" in result and self._applier.on_drop is not None:
+            self._applier.on_drop(result["unserved"])
         self._apply(number, result["records"], result["position"], result["last_stamp"], own_too=True)
         if result["done"]:
             shard.follower.jump(result["position"])

@@ -29,10 +29,11 @@ from shmcache.limits import (
 from shmcache.protocol.attach import open_reader, open_tailer
 from shmcache.protocol.directory import DirectorySnapshot
 from shmcache.protocol.rounds import EVERYTHING, Rounds
+from shmcache.protocol.slot_owners import bitmap_of
 
 from .frames import Encoder, Fields
 from .pieces import piece
-from .siblings import PartialSync, SlotFilter
+from .siblings import PartialSync
 
 TAILER_NAME = "relay"
 """By which workers know whom to wake (protocol/doorbell)."""
@@ -46,6 +47,8 @@ class OwnLogs:
         self.reader: Reader = open_reader(snapshot)
         self.whole = False
         """Whether somebody follows who does not know strings that change in part: then all get whole values."""
+        self.unserved: Callable[[], int] = int
+        """In a cluster: the slots that this node does not serve, as the bits of a number."""
 
     @property
     def shards(self) -> int:
@@ -151,6 +154,15 @@ class Publisher:
     def log_ends(self) -> dict[int, int]:
         """The end of each log, published or not."""
         return {shard: tailer.position + tailer.lag_bytes for shard, tailer in enumerate(self._tailers)}
+
+    @property
+    def ring_bytes(self) -> int:
+        return self._tailers[0].ring_bytes
+
+    @property
+    def lag_bytes(self) -> int:
+        """What is still to be published."""
+        return sum(tailer.lag_bytes for tailer in self._tailers) if self._attended else 0
 
     def log_seqs(self) -> dict[int, int]:
         """The sequence number of each log's last record."""
@@ -259,14 +271,14 @@ class Copy:
     def __init__(self, logs: OwnLogs, shard: int, token: int, *, flushes: bool, partial: PartialSync | None = None) -> None:
         """`flushes`: also what the shard remembers of flushes, for those that remember it too (two-way peers). Others mark and sweep."""
         self._logs, self.shard, self.token, self._flushes = logs, shard, token, flushes
-        self._filter = SlotFilter(partial.slots) if partial else None
+        self._slots = partial.slots if partial else None
         self._start = partial.position if partial else None
         """A partial sync has the entries of some slots, and the log of all from an earlier position."""
         self._next = 0
         self._kept: dict[int, dict[str, Any]] = {}
         """The latest slices by number: an answer may get lost."""
         self._cursor = 0
-        self.done = False
+        self.done = self._is_walked = False
         self._tailer: LogTailer | None = None
         self.used_at = time.monotonic()
 
@@ -293,31 +305,36 @@ class Copy:
         found = self._kept[number]
         return found | piece(found["records"], start)
 
-    def _read(self) -> dict[str, Any]:
-        """Several parts: each message costs both relays as much as reading a part does."""
+    def _open(self) -> LogTailer:
         if self._tailer is None:
             # From the log's end before the first slice is read.
             try:
                 self._tailer = self._logs.tailer(self.shard, "copy", self._start)
             except Overtaken:
                 raise ResponseError("GONE", f"the log of shard {self.shard} no longer has position {self._start}") from None
+        return self._tailer
+
+    def _read(self) -> dict[str, Any]:
+        """Several parts: each message costs both relays as much as reading a part does."""
+        tailer, unserved = self._open(), self._logs.unserved()
         records: list[bytes] = []
         last_stamp = read_bytes = 0
-        while not self.done and read_bytes < SLICE_BYTES_MAX:
-            # A worker on the same core has requests meanwhile.
-            os.sched_yield()
+        while not self._is_walked and read_bytes < SLICE_BYTES_MAX:
             try:
                 entries, log = self._read_part()
             except ResponseError as error:
                 if error.code != "BUSY" or not records:
                     raise
                 break
-            read_bytes += len(entries) + sum(len(frame.records) for frame in log)
-            records += [self._filter.keep(entries) if self._filter else entries, *(frame.records for frame in log)]
+            read_bytes += max(len(entries), SLICE_PART_BYTES_MAX) + sum(len(frame.records) for frame in log)
+            records += [entries, *(frame.records for frame in log)]
             last_stamp = max([last_stamp, *(frame.last_stamp for frame in log)])
-        position = self._tailer.position
         # The entries may include writes up to the end of the log.
-        ends = {"position": position, "head": position + self._tailer.lag_bytes}
+        ends: dict[str, Any] = {"position": tailer.position, "head": tailer.position + tailer.lag_bytes}
+        if unserved := unserved | self._logs.unserved():
+            # A slot move may have been importing or dropping their keys.
+            ends["unserved"] = bitmap_of(unserved)
+        self.done = self._is_walked
         if self.done:
             self.close()
         return {"records": records[0] if len(records) == 1 else b"".join(records), "done": self.done, "last_stamp": last_stamp, **ends}
@@ -325,8 +342,10 @@ class Copy:
     def _read_part(self) -> tuple[bytes, list[LogFrame]]:
         """Entries of some buckets, and the log that had been written when they were read. Raises ResponseError."""
         assert self._tailer is not None
+        # A worker on the same core has requests meanwhile.
+        os.sched_yield()
         try:
-            cursor, applied, records = self._logs.reader.sync_slice(self.shard, self._cursor, SLICE_PART_BYTES_MAX)
+            cursor, applied, records = self._logs.reader.sync_slice(self.shard, self._cursor, SLICE_PART_BYTES_MAX, slots=self._slots)
         except Busy:
             raise ResponseError("BUSY", f"shard {self.shard} is being repaired") from None
         if applied < self._tailer.position:
@@ -335,18 +354,24 @@ class Copy:
         if self._flushes and self._cursor == 0:
             # The log may not have them any more. In front: it costs less to drop everything first.
             records = self._logs.reader.flush_records(self.shard) + records
+        log = self._read_log(applied)
+        self._cursor, self._is_walked = cursor, cursor == 0
+        return records, log
+
+    def _read_log(self, end: int) -> list[LogFrame]:
+        """Up to that position, or to a large value that is being changed. Raises ResponseError."""
+        assert self._tailer is not None
         log = []
         try:
-            while self._tailer.position < applied:
-                most = min(FRAME_BYTES_MAX, applied - self._tailer.position)
+            while self._tailer.position < end:
+                most = min(FRAME_BYTES_MAX, end - self._tailer.position)
                 frame = self._logs.frame(self._tailer, self.shard, most)
                 if frame is None:
                     break
                 log.append(frame)
         except Overtaken:
             raise ResponseError("GONE", f"log overrun: writes to shard {self.shard} outran its full sync") from None
-        self._cursor, self.done = cursor, cursor == 0
-        return records, log
+        return log
 
     def close(self) -> None:
         """No further slice is read."""

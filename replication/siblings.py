@@ -99,17 +99,3 @@ def partial_syncs(welcome: Welcome, own: Identity, backlog: Backlog) -> dict[int
         slots = changed & int.from_bytes(slot_bitmap(welcome.slots, shard), "little")
         syncs[shard] = PartialSync(slots.to_bytes(SLOTS // 8, "little"), fork.heads[shard])
     return syncs
-
-
-class SlotFilter:
-    """The sibling's side of a partial sync."""
-
-    def __init__(self, slots: bytes) -> None:
-        """Raises ValueError if `slots` is no bitmap."""
-        if not isinstance(slots, bytes) or len(slots) != SLOTS // 8:
-            raise ValueError(f"a bitmap of slots has {SLOTS // 8} bytes")
-        bits = (slots[slot >> 3] >> (slot & 7) & 1 for slot in range(SLOTS))
-        self._splitter = RecordSplitter(struct.pack(f"<{SLOTS}H", *bits), 2)
-
-    def keep(self, records: bytes) -> bytes:
-        return self._splitter.split(records)[1]

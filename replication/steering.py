@@ -2,25 +2,32 @@
 
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from math import inf
 from typing import Any
 
 from shmcache.limits import STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
-from shmcache.protocol.cluster import ClusterRegion, Word
+from shmcache.protocol.cluster import ClusterRegion, Memory, Word
 from shmcache.protocol.membership import Orders, RelayReport, name_of, replica_id_of
 from shmcache.protocol.shown import shown
+from shmcache.protocol.slot_owners import text_of
 
 from .greeting import Welcome
 from .library_acks import LibraryAcks, Request
+from .move_target import Connect
+from .moving import Mover
 from .relay import Relay
+from .whole_slots import WholeSlots
 
 
 class Steering:
     """Orders are in the cluster region, so a restarted relay finds them, and repeating them is harmless."""
 
-    def __init__(self, relay: Relay, region: ClusterRegion, request: Request) -> None:
+    def __init__(self, relay: Relay, region: ClusterRegion, request: Request, connect: Connect) -> None:
         self._relay, self._region = relay, region
+        self._body, self._latest = -1, Memory()
+        self.mover = Mover(relay, self._memory, connect)
+        self.whole_slots = WholeSlots(relay, region)
         self.library_acks = LibraryAcks(relay.libraries, relay.acks, relay.region, request)
         self._orders = Orders(serial=-1)
         self._obeyed = -1
@@ -31,20 +38,28 @@ class Steering:
         self._holds_replies = True
         self._stamp = -1
         self._is_asking = False
+        self._whole_slots_text = lru_cache(maxsize=1)(text_of)
         relay.objection = self._objection
-        relay.is_read_replica = region.memory().node.is_read_replica
+        relay.is_read_replica = self._memory().node.is_read_replica
         relay.publisher.age_us = region.lease_age_us
 
+    def _memory(self) -> Memory:
+        if (body := self._region.word(Word.BODY)) != self._body:
+            self._body, self._latest = body, self._region.memory()
+        return self._latest
+
     def follow(self) -> None:
-        """Act on new orders."""
+        """Act on new orders, and go on with a slot move."""
+        memory, now = self._memory(), time.monotonic()
         if self._orders.role == "primary":
-            self.library_acks.announce(time.monotonic())
-        if self._region.word(Word.ORDERS) == self._orders.serial:
-            return
-        before, orders = self._orders, self._region.memory().orders
-        if orders.serial == before.serial:
-            return
-        relay, self._orders = self._relay, orders
+            self.library_acks.announce(now)
+        if memory.orders.serial != self._orders.serial:
+            self._obey(memory.orders)
+        self.mover.tick(now)
+        self.whole_slots.tick(memory, now)
+
+    def _obey(self, orders: Orders) -> None:
+        relay, before, self._orders = self._relay, self._orders, orders
         self._siblings_until, self._holds_replies = inf, True
         standbys = [replica_id_of(one) for one in orders.standbys]
         self.library_acks.require(standbys, is_new_epoch=before.epoch != orders.epoch)
@@ -115,6 +130,7 @@ class Steering:
             lags=tuple((members[row["replica"]], row["lag_ms"], row["lag_bytes"]) for row in connected),
             reached=tuple(one for one in orders.standbys if is_obeyed and self._has(one, self._ends)),
             is_drained=is_drained,
+            whole_slots=self._whole_slots_text(self.whole_slots.report()),
             lost_writes=relay.lost_writes,
             loss_ms=relay.loss.at_ms,
             loss_writes=relay.loss.writes,

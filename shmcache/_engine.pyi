@@ -764,7 +764,9 @@ class Reader:
     """Whether other databases than 0 may have keys; these are passed over by `scan` and KEYS unless the pattern begins with their prefix."""
     def scan(self, shard: int, cursor: int, match: bytes | None, count: int, kind: str | None) -> tuple[int, list[bytes]]:
         """One SCAN step over one shard; the next cursor is 0 when the shard is done."""
-    def sync_slice(self, shard: int, cursor: int, max_bytes: int, within: tuple[int, int] | None = None) -> tuple[int, int, bytes]:
+    def sync_slice(
+        self, shard: int, cursor: int, max_bytes: int, within: tuple[int, int] | None = None, slots: bytes | None = None
+    ) -> tuple[int, int, bytes]:
         """A piece of a full copy of a shard: (next cursor, applied position, records). Cursor 0 begins, next cursor 0 ends.
 
         The records are `set` records (seq 0; stamp, node, deadline and value of the entry, also past its deadline) and, for tombstones, `delete` records;
@@ -772,7 +774,8 @@ class Reader:
         slices in order, then the log from the FIRST slice's applied position on, are the whole state; older records must not be
         applied after a slice. Raises `Busy` (nothing was read: call again), `Retired`. Other threads run meanwhile.
 
-        `within`: of a region that nobody writes to any more, retired or not, the entries that begin between two places of its heap."""
+        `within`: of a region that nobody writes to any more, retired or not, the entries that begin between two places of its heap.
+        `slots`: a bitmap of the slots to copy. The piece may then be empty."""
     def flush_records(self, shard: int) -> bytes:
         """The flushes that a shard with several writers remembers, oldest first, as `flush` records (seq 0; stamp, node and slots of the flush).
 
@@ -878,6 +881,8 @@ class LogTailer:
         """Sequence number of the log's last record: advice, it may be a moment ahead of what can be read."""
     @property
     def first_position(self) -> int: ...
+    @property
+    def ring_bytes(self) -> int: ...
     def poll(self, max_bytes: int = 1 << 20) -> bytes:
         """Whole records (and whole groups) in order, b"" if there are none. Raises `Overtaken`; then `resume_at_oldest` or resynchronise."""
     def poll_frame(
@@ -974,6 +979,12 @@ def decode_changes(records: bytes) -> list[tuple[int, bytes, int]]:
 
 def needs_of(records: bytes) -> list[tuple[int, int]]:
     """`LogFrame.needs` of records from another host. Raises as `decode_records`."""
+
+def count_keys(entries: bytes) -> int:
+    """The keys in a result of `Reader.sync_slice`, without subkeys."""
+
+def dropped_slots(records: bytes) -> bytes | None:
+    """A bitmap of the slots that a slot move empties with these records, if any. Checksums are not verified."""
 
 class RecordSplitter:
     """Divides log records among the receiver's shards."""

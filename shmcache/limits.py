@@ -891,6 +891,17 @@ MOVE_POLL_MS: Final = 10
 """The shortest pause between an agent's reads of etcd during a move."""
 MOVE_SETTLE_S: Final = 5.0
 """Moves rest so long after etcd was silent or has lost data, so that nodes can write newer slots again."""
+MOVE_LAG_BYTES_MAX: Final = 2 << 20
+"""A move's target imports nothing while its standby lacks this much, or a quarter of a log's ring."""
+MOVE_QUEUE_BYTES_MAX: Final = 64 << 20
+"""Log records that a move's source keeps for a target that pauses. Then the ring may overtake the copy."""
+MOVE_CLOSE_BYTES: Final = 256 << 10
+MOVE_CLOSE_MS: Final = 50
+"""A target is close if it has caught up with its source within either of these."""
+MOVE_POLL_MS: Final = 3
+"""How often a target that has caught up asks for more."""
+MOVE_REPORT_MS: Final = 100
+"""How often it repeats its report to the source."""
 CLUSTER_ENDED_IDS_MAX: Final = 4
 """Former ids that a node's record names as ended."""
 CLUSTER_EVENTS_MAX: Final = 32

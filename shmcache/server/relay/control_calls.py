@@ -38,7 +38,14 @@ class RelayCalls:
             raise ConfigError(f"this instance is a node of a cluster, which decides its role: {_ROLE_CHANGES[call]}")
         match call:
             case "cluster" if trusted and self._steering is not None:
-                return self._steering.report(wants_stamp=bool(arguments["wants_stamp"])).to_json()
+                report = self._steering.report(wants_stamp=bool(arguments["wants_stamp"]))
+                return report.to_json() | {"move": self._steering.mover.report.to_json()}
+            case "move" if trusted and self._steering is not None:
+                return self._steering.mover.report.to_json()
+            case "move_begin" | "move_slice" | "move_report" if self._steering is not None:
+                return self._steering.mover.answer(call, arguments, _start(arguments))
+            case "served" if self._steering is not None:
+                return self._steering.whole_slots.answer()
             case "hello":
                 return relay.hello(route, arguments, time.monotonic())
             case "fetch":
@@ -146,7 +153,7 @@ class RelayCalls:
             ],
             "replicas": relay.followers(now),
             "process": process_stats(),
-        }
+        } | ({} if self._steering is None else {"move": self._steering.mover.report.to_json()})
 
 
 def _start(arguments: dict[str, Any]) -> int | None:

@@ -11,7 +11,7 @@ from ...limits import MESSAGE_BYTES_MAX, PUBLISH_QUEUE_FRAMES
 from ...protocol import codec, frames
 from ...protocol.control import read_reply, seal, unseal
 from ...replication.frames import topic
-from ...replication.link import Link
+from ...replication.link import Listener
 from ..common.sockets import send_now
 
 _NOW = int(zmq.NOBLOCK)
@@ -24,7 +24,7 @@ class SocketWires:
         self,
         host: Any,
         address: str,
-        link: Callable[[], Link | None],
+        link: Callable[[], Listener | None],
         on_request: Callable[[str, dict[str, Any], Callable[[str, dict[str, Any]], None]], None],
     ) -> None:
         self._host, self._address, self._link, self._on_request = host, address, link, on_request

@@ -31,6 +31,7 @@ from ...limits import (
     CHANNEL_UPSTREAMS_MAX,
     COPIED_FRAME_BYTES_MAX,
     LINK_LOOK_MS,
+    MOVE_POLL_MS,
     PUBLISH_QUEUE_FRAMES,
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
@@ -46,6 +47,7 @@ from ...protocol.doorbell import Doorbell, Ringer
 from ...protocol.replication import ReplicationRegion
 from ...protocol.security import Security
 from ...replication.applying import Applier, ApplyFailed
+from ...replication.link import Listener
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
 from ...replication.steering import Steering
@@ -152,7 +154,7 @@ class RelayProcess:
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
         self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, self._log)
         if settings.in_cluster:
-            self.steering = Steering(self.relay, ClusterRegion.open(name), self.request)
+            self.steering = Steering(self.relay, ClusterRegion.open(name), self.request, self._connect)
         self._calls = RelayCalls(self.relay, self._directory, self.steering)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
@@ -173,8 +175,11 @@ class RelayProcess:
         look_at = 0.0
         while not stop.set:
             now = time.monotonic()
+            poll_ms = RELAY_POLL_MS
             if self.steering is not None:
                 self.steering.follow()
+                if self.steering.mover.is_importing:
+                    poll_ms = MOVE_POLL_MS
             if now >= publisher.due_at:
                 publisher.step(relay.identity.history, relay.identity.epoch, now)
             if now >= look_at:
@@ -183,7 +188,7 @@ class RelayProcess:
                     unfinished.look()
                 self._look_around()
             relay.tick(now)
-            self.selector.run(max(0, min(RELAY_POLL_MS, (publisher.due_at - now) * 1000)))
+            self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000)))
             for link in relay.links.values():
                 if link.acks_due:
                     link.flush()
@@ -239,6 +244,10 @@ class RelayProcess:
         wires = SocketWires(self, address, lambda: self.relay.links.get(address), self._on_upstream_request)
         self._wires.append(wires)
         return wires
+
+    def _connect(self, address: str, listener: Listener) -> SocketWires:
+        """To the source of a slot move, which requests nothing. The caller closes the sockets."""
+        return SocketWires(self, address, lambda: listener, lambda *_: None)
 
     def drop_wires(self) -> None:
         for wires in self._wires:

@@ -7,7 +7,7 @@ use crate::commands::events::EVENTS;
 use crate::layout::SLOT_COUNT;
 use crate::log::mark::{self, Needs};
 use crate::log::record::{records, Effect};
-use crate::log::{shipped, split, LogTailer};
+use crate::log::{moved, shipped, split, LogTailer};
 use crate::parts::PREFIX;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList};
@@ -59,6 +59,11 @@ impl PyLogTailer {
     #[getter]
     fn lag_bytes(&mut self) -> PyResult<u64> {
         Ok(self.get()?.lag_bytes())
+    }
+
+    #[getter]
+    fn ring_bytes(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.ring_bytes())
     }
 
     #[getter]
@@ -196,6 +201,16 @@ fn needs_of(records: &[u8]) -> PyResult<Needs> {
         at = end;
     }
     Ok(needs)
+}
+
+#[pyfunction]
+fn count_keys(entries: &[u8]) -> usize {
+    moved::count_keys(entries)
+}
+
+#[pyfunction]
+fn dropped_slots<'py>(py: Python<'py>, records: &[u8]) -> Option<Bound<'py, PyBytes>> {
+    moved::dropped_slots(records).map(|slots| PyBytes::new(py, &slots))
 }
 
 fn damaged((at, what): (usize, &'static str)) -> PyErr {
@@ -341,6 +356,8 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
     module.add_function(wrap_pyfunction!(decode_changes, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;
+    module.add_function(wrap_pyfunction!(count_keys, module)?)?;
+    module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
     module.add_class::<PyRecordSplitter>()?;
     module.add_function(wrap_pyfunction!(pack_frame, module)?)?;
     module.add_function(wrap_pyfunction!(unpack_frame, module)?)?;

@@ -350,7 +350,7 @@ impl PyReader {
         self.has_databases()
     }
 
-    #[pyo3(signature = (shard, cursor, max_bytes, within = None))]
+    #[pyo3(signature = (shard, cursor, max_bytes, within = None, slots = None))]
     fn sync_slice<'py>(
         &self,
         py: Python<'py>,
@@ -358,10 +358,12 @@ impl PyReader {
         cursor: u64,
         max_bytes: usize,
         within: Option<(u64, u64)>,
+        slots: Option<&[u8]>,
     ) -> PyResult<(u64, u64, Bound<'py, PyBytes>)> {
+        let scope = slots.map(super::convert::slot_bitmap).transpose()?.map_or(&[][..], |bitmap| bitmap);
         let reader = self.shard(shard)?;
         let slice = py
-            .detach(|| reader.copy_slice(cursor, max_bytes, within))
+            .detach(|| reader.copy_slice(cursor, max_bytes, within, scope))
             .map_err(errors::unread)?;
         Ok((slice.next_cursor, slice.applied_position, PyBytes::new(py, &slice.records)))
     }

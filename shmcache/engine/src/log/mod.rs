@@ -3,6 +3,7 @@
 pub mod annex;
 pub mod frame;
 pub mod mark;
+pub mod moved;
 pub mod record;
 pub mod ring;
 pub mod shipped;

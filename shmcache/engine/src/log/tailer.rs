@@ -187,6 +187,10 @@ impl LogTailer {
         self.map.load(log::TAIL)
     }
 
+    pub fn ring_bytes(&self) -> u64 {
+        self.map.load(log::RING_BYTES)
+    }
+
     pub fn lag_bytes(&self) -> u64 {
         ring::readable_to(self.map.word(log::HEAD)) - self.position
     }

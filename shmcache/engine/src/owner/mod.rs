@@ -24,7 +24,7 @@ mod create;
 mod evict;
 pub mod expecting;
 pub mod fencing;
-mod flush;
+pub mod flush;
 mod group;
 #[cfg(test)]
 mod group_tests;

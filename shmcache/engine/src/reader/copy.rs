@@ -12,8 +12,10 @@ use super::{ShardReader, Unread};
 use crate::layout::{header, Kind, Offset};
 use crate::log::record::{Effect, Record};
 use crate::owner::collections::root_value;
+use crate::owner::flush::in_scope;
 use crate::owner::hidden_roots::{HiddenRoot, HIDDEN_ROOT_BYTES};
 use crate::owner::marks;
+use crate::slots::slot_of;
 
 /// Some buckets' entries as log records.
 #[derive(Debug)]
@@ -25,15 +27,20 @@ pub struct Slice {
     pub records: Vec<u8>,
 }
 
-struct Copy {
+/// What an entry outside the scope counts towards a slice's size, so that a slice of few slots takes no longer than others.
+const SKIPPED_BYTES: usize = 32;
+
+struct Copy<'a> {
     key: KeyBuffer,
     epoch: u32,
     max_bytes: usize,
     records: Vec<u8>,
     within: Option<(u64, u64)>,
+    scope: &'a [u8],
+    skipped: usize,
 }
 
-impl Visitor for Copy {
+impl Visitor for Copy<'_> {
     fn mark(&self) -> usize {
         self.records.len()
     }
@@ -46,6 +53,11 @@ impl Visitor for Copy {
     fn visit(&mut self, sight: &Sight) {
         if self.within.is_some() && sight.stamp() == 0 {
             // Its memory was given back (`release_entries`): somebody has copied it.
+            return;
+        }
+        let key = sight.key(&mut self.key);
+        if !self.scope.is_empty() && !in_scope(self.scope, slot_of(key)) {
+            self.skipped += 1;
             return;
         }
         let deleted = sight.is_tombstone();
@@ -65,7 +77,7 @@ impl Visitor for Copy {
             created: false,
             // A tombstone's own deadline says when it may be forgotten here, nothing about the key.
             deadline: if deleted { 0 } else { sight.deadline },
-            key: sight.key(&mut self.key),
+            key,
             value: &[],
         };
         if deleted && sight.meta().value_bytes() == HIDDEN_ROOT_BYTES as u64 {
@@ -88,7 +100,7 @@ impl Visitor for Copy {
     }
 
     fn go_on(&mut self) -> bool {
-        self.records.len() < self.max_bytes
+        self.records.len() + self.skipped * SKIPPED_BYTES < self.max_bytes
     }
 
     fn wants(&self, offset: Offset) -> bool {
@@ -126,8 +138,8 @@ impl ShardReader {
     }
 
     /// All entries from `cursor` on, up to the bucket with which they take `max_bytes`. `within`: of a region that nobody writes to any more, those that
-    /// begin between these two places.
-    pub fn copy_slice(&self, cursor: u64, max_bytes: usize, within: Option<(u64, u64)>) -> Result<Slice, Unread> {
+    /// begin between these two places. `scope`: a bitmap of the slots to copy; empty for all.
+    pub fn copy_slice(&self, cursor: u64, max_bytes: usize, within: Option<(u64, u64)>, scope: &[u8]) -> Result<Slice, Unread> {
         let applied_position = self.header_acquire(header::APPLIED_POSITION);
         let mut copy = Copy {
             key: KeyBuffer::default(),
@@ -135,6 +147,8 @@ impl ShardReader {
             max_bytes,
             records: Vec::with_capacity(max_bytes.min(16 << 20) + (16 << 10)),
             within,
+            scope,
+            skipped: 0,
         };
         let next_cursor = self.walk(cursor, &mut copy)?;
         Ok(Slice {
