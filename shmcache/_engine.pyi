@@ -1049,6 +1049,8 @@ class HubCore:
         """Whether there are other hubs, for which `flush` reports forward, subscribe, unsubscribe and probe."""
     def set_own_slots(self, bitmap: bytes) -> None:
         """Refuse the shard channels of all other slots (`SlotOwners.bitmap`)."""
+    def notify_foreign(self) -> bool:
+        """Tell the subscribers of shard channels that are refused now. False if there are none."""
     def shard_refusal(self, channel: bytes) -> tuple[str, str] | None:
         """An error's code and text if the shard channel belongs to another replica set."""
     def listen(self, listener_fd: int, outer_fd: int) -> None:

@@ -488,6 +488,8 @@ CHANNEL_LINK_S: Final = 1.0
 again.
 """
 CHANNEL_LINK_LOST_S: Final = 4.0
+CHANNEL_MOVE_RETRY_S: Final = 0.005
+"""The first pause before a subscriber follows a slot move. It doubles up to CHANNEL_CHECK_S."""
 CHANNEL_BACKLOG_S: Final = 10.0
 CHANNEL_BACKLOG_BYTES_MAX: Final = 128 * 1024 * 1024
 """Messages that wait for another replica set's hub. Beyond either limit the oldest are lost."""
@@ -771,8 +773,8 @@ LOAD_TIMEOUT_S: Final = 30
 LOAD_TIMEOUT_S_MAX: Final = 365 * 86_400
 FUNCTION_TAG_S: Final = 30 * 86_400
 """The tag that all results of a memoized function share outlasts a load of this length without renewal."""
-FUNCTION_TAG_SUFFIXES_MAX: Final = 1_000
-"""So many names are tried to put that tag into a result's replica set. If none fits, hits read it at another set."""
+FUNCTION_TAG_SUFFIXES_MAX: Final = 255
+"""In a sharded cluster that tag has so many further names, all of which `cache_clear` deletes. Never lower it."""
 LOAD_ERROR_BYTES_MAX: Final = 1_000
 """Waiters get so much of the text of a load's exception."""
 LOAD_ERROR_DETAIL_BYTES_MAX: Final = 16_000

@@ -5,7 +5,7 @@ from typing import Final, TypeVar
 
 from ..client.core import ClientCore
 from ..client.options import NO_OPTIONS, RequestOptions
-from ..client.routes import RouterRoute
+from ..client.routes import LocalRoute, RouterRoute
 from ..errors import ConfigError, DataError
 from ..protocol.needs import Ack
 from .arguments import Seconds, milliseconds
@@ -34,11 +34,13 @@ def in_cluster(client: ClientCore) -> bool:
     return client._route.set_epoch is not None or client._sets is not None
 
 
-def node_of(client: ClientCore) -> object:
-    """It changes with the primary of any set, and with a node that answers the client's reads."""
-    if client._sets is not None:
-        return [node_of(one.client) for one in set_clients(client)]
-    route = client._route
+def node_of(client: ClientCore) -> dict[object, object]:
+    """By connected set: it changes with the primary, and with a node that answers the reads."""
+    routes = {one.name: one.client._route for one in set_clients(client)}
+    return {name: _node_of(route) for name, route in routes.items() if route.set_epoch is not None}
+
+
+def _node_of(route: LocalRoute | RouterRoute) -> object:
     current = route.nodes.current if isinstance(route, RouterRoute) and route.nodes else None
     return route.set_epoch, current and current[0]
 

@@ -109,7 +109,7 @@ class Cache(BaseCache):
 
     async def count(self) -> int:
         """Return the number of keys. It scans the instance."""
-        scan, total = key_scan(self._loops), 0
+        scan, total = key_scan(self._loops, counts=True), 0
         while not scan.is_done:
             total = (0 if scan.is_at_start else total) + len(await next_keys(self._loops, scan))
             await asyncio.sleep(0)

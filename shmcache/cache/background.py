@@ -94,12 +94,12 @@ class Renewals:
         self._burst, self._idle_since = 0, -math.inf
         _all_renewals.add(weakref.ref(self, _all_renewals.discard))
 
-    def add(self, renewal: Renewal) -> None:
+    def add(self, renewal: Renewal, *, is_due: bool = False) -> None:
         with self._lock:
             now = time.monotonic()
             if not self._due:
                 self._burst = self._burst + 1 if now - self._idle_since < RENEWAL_BURST_GAP_S else 0
-            due = self._due[renewal] = now + renewal.every_s
+            due = self._due[renewal] = now if is_due else now + renewal.every_s
             if self._thread is None:
                 self._start()
             elif due < self._wakes_at:

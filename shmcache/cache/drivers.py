@@ -9,12 +9,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from inspect import isawaitable, iscoroutine
+from itertools import count
 from typing import Any, Final, TypeVar
 
 from .._engine import is_interrupt
 from ..client import aio
 from ..client.core import ClientCore
-from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable
+from ..client.exchange import Steps
+from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable, WrongSet
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
 from ..protocol.commands import SlotMap, slot_of_key
 from ..protocol.plain_sockets import is_monkey_patched
@@ -27,7 +29,7 @@ from .flights import Flight
 from .near import note_sent
 from .outage import UNREACHED, Down, answering, is_outage, probe, slots_of
 from .repair import repair_key, repair_overflow
-from .sets import SetClient, SetName, key_of, owners_of, pinned, set_clients, set_of
+from .sets import SetClient, SetName, key_of, owners_of, set_clients, set_of
 from .state import State, pipeline_of
 
 _Result = TypeVar("_Result")
@@ -91,7 +93,7 @@ class Driver(ABC):
         `close` and the end of the program wait for it, at most `until` (monotonic).
         """
 
-    def node(self) -> object:
+    def node(self) -> dict[object, object]:
         return node_of(self.client)
 
     @property
@@ -157,9 +159,25 @@ class Driver(ABC):
 
     async def catch_up(self) -> None:
         """Wait until each cluster replica that answers this client's reads has all writes of its primary."""
-        for target in set_clients(self.client):
-            if (slots := slots_of(target.client)) is not None and slots.forwarded and in_cluster(target.client):
-                await self._catch_up(target, slots)
+        deadline = self.client._deadline(None)
+        for attempt in count(1):
+            try:
+                for target in set_clients(self.client):
+                    if (slots := slots_of(target.client)) is not None and slots.forwarded and in_cluster(target.client):
+                        await self._catch_up(target, slots)
+                return
+            except WrongSet as error:
+                if self.client._is_pinned:
+                    raise
+                await self._drive(self.client._follow(error, deadline, attempt))
+
+    async def refresh(self) -> None:
+        """In a cluster: learn the present owners of the slots."""
+        if in_cluster(self.client) and not self.client._is_pinned:
+            await self._drive(self.client._refresh(self.client._deadline(None)))
+
+    async def _drive(self, steps: Steps) -> None:
+        await self._ask(lambda client: client._drive(steps))
 
     async def _catch_up(self, target: SetClient, slots: SlotMap) -> None:
         timeout, began = self.state.timeout, time.monotonic()
@@ -236,7 +254,7 @@ class Driver(ABC):
             if client._route.known is None and client._sets is None and any(map(is_critical, commands)):
                 # Their `ack` depends on whether the server is in a cluster.
                 await self.result(client.open())  # type: ignore[attr-defined]
-            sender = client_for(pinned(client, commands), commands)
+            sender = client_for(client, commands)
             result = await (self._repeat(send, sender, repeats_until) if repeats_until else self.result(send(sender)))
         except UNREACHED as error:
             await self.note_unreached(error, began, commands)

@@ -42,8 +42,8 @@ async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> d
     }
 
 
-def key_scan(store: Store) -> Scan:
-    return Scan(store.driver, "TYPE", "string")
+def key_scan(store: Store, *, counts: bool = False) -> Scan:
+    return Scan(store.driver, "TYPE", "string", counts=counts)
 
 
 async def next_keys(store: Store, scan: Scan) -> list[bytes]:

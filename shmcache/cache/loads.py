@@ -22,7 +22,7 @@ from .key_patterns import refuse_address
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
 from .outage import UNREACHED
 from .pickles import Unreadable
-from .sets import set_of, tag_in
+from .sets import tag_beside
 from .store import Entry, Store, now_ms
 from .values import Generations
 
@@ -296,7 +296,7 @@ class _Call:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""
         tags, lasting = self._rules.tags, self._rules.function_tag
         if lasting is not None and (owners := self._driver.owners) is not None:
-            shared, lasting = lasting, tag_in(owners, set_of(owners, name), lasting)
+            shared, lasting = lasting, tag_beside(owners, name, lasting)
             tags = tuple(lasting if tag == shared else tag for tag in tags)
         try:
             return await self._store.generations(tags, self._rules.longest_ms, lasting)

@@ -34,9 +34,9 @@ def _probe_key(target: SetClient, slots: SlotMap, shard: int) -> bytes:
     shard_of, owners = slots.shard_of, target.owners
     shard, number = shard_of[slots.slot_of[shard]], 0
     if owners is not None:
-        spans = [(shard_of[first], shard_of[last]) for first, last, name in owners.runs if name == target.name]
-        if not any(first <= shard <= last for first, last in spans):
-            shard = spans[0][0]
+        own = [range(first, last + 1) for first, last, name in owners.runs if name == target.name]
+        if not any(shard_of[slot] == shard for run in own for slot in run):
+            shard = shard_of[own[0][0]]
     while shard_of[slot_of_key(key := b"probe:%d" % number)] != shard or set_of(owners, key) != target.name:
         number += 1
     return key
@@ -80,14 +80,14 @@ class Outage:
         self._client = client
         self.down: dict[SetName, Down] | None = None
         """Replaced whole. None while nothing is down."""
-        self._owners: SlotOwners | None = None
+        self.owners: SlotOwners | None = None
         self._lock = threading.RLock()
         self._watched: set[SetName] = set()
         self._asked_at: dict[SetName, float] = {}
 
     def _down_at(self, key: bytes | None) -> tuple[SetName, Down | None]:
         downs = self.down or {}
-        name = None if None in downs else set_of(self._owners, key)
+        name = None if None in downs else set_of(self.owners, key)
         return name, downs.get(name)
 
     def error_for(self, key: bytes | None) -> Unavailable | None:
@@ -115,7 +115,7 @@ class Outage:
         with self._lock:
             if (known := (self.down or {}).get(name)) is not None and down.slots is not None:
                 down = down._replace(shards=down.shards | known.among(down.slots))
-            self._owners, self._asked_at[name] = target.owners or self._owners, time.monotonic()
+            self.owners, self._asked_at[name] = target.owners or self.owners, time.monotonic()
             self._put(name, down)
             if name in self._watched or start_thread(partial(self._watch, name), "outage"):
                 self._watched.add(name)

@@ -8,14 +8,17 @@ from .drivers import Driver
 
 
 class Scan:
-    """In a cluster it starts again after a failover of any set, because a cursor belongs to one node."""
+    """In a cluster it starts again after a failover of any set, because a cursor belongs to one node.
 
-    def __init__(self, driver: Driver, *options: str) -> None:
-        self._driver = driver
+    The client's SCAN follows slots that move, but repeats their keys, so a scan that `counts` restarts.
+    """
+
+    def __init__(self, driver: Driver, *options: str, counts: bool = False) -> None:
+        self._driver, self._counts = driver, counts
         pattern = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", driver.state.prefix) + b"*"
         self._options = ("MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, *options)
         self._cursor = self._restarts = 0
-        self._node: object = None
+        self._marks: dict[object, object] = {}
         self.is_done = False
 
     @property
@@ -23,15 +26,26 @@ class Scan:
         return not self._cursor
 
     async def step(self) -> list[bytes]:
-        """The next keys. Raises Unavailable after too many failovers."""
+        """The next keys. Raises Unavailable after too many new starts."""
         if self.is_at_start:
             await self._driver.open_all()
-            self._node = self._driver.node()
+            self._marks = self._driver.node()
         cursor, names = await self._driver.call("SCAN", self._cursor, *self._options, needed=True)
-        if self._driver.node() == self._node:
+        if all(self._marks.setdefault(name, mark) == mark for name, mark in self._present_marks().items()):
             self._cursor, self.is_done = cursor, not cursor
             return list(names)
         self._cursor, self._restarts = 0, self._restarts + 1
         if self._restarts > CACHE_SCAN_RESTARTS_MAX:
-            raise Unavailable(f"a scan of the cache's keys was interrupted by {self._restarts} failovers")
+            raise Unavailable(
+                f"a scan of the cache's keys was interrupted by {self._restarts} failovers or slot moves"
+            )
         return []
+
+    def _present_marks(self) -> dict[object, object]:
+        """What must not change during the scan."""
+        marks, sets = self._driver.node(), self._driver.client._sets
+        marks["is", "sharded"] = sets is not None
+        if self._counts and sets is not None:
+            marks["owners", "version"] = sets.layout.owners.version
+            marks.update({("served", name): served for name, served in sets.layout.served.copy().items()})
+        return marks

@@ -1,10 +1,10 @@
-"""Which replica set has a cache's key, and which client reaches it (docs/internals/cluster.md). No I/O.
+"""Which replica set has a cache's key, and the client of each set (docs/internals/cluster.md). No I/O.
 
 Without several sets, and before a client has connected, all keys are in one set, whose name is None.
 """
 
-from collections.abc import Iterable
-from typing import NamedTuple, TypeVar
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from ..client.core import ClientCore
 from ..limits import FUNCTION_TAG_SUFFIXES_MAX
@@ -12,7 +12,6 @@ from ..protocol.commands import SINGLE_KEY, slot_of_key
 from ..protocol.slot_owners import SlotOwners
 from .background import Command
 
-_Client = TypeVar("_Client", bound=ClientCore)
 SetName = str | None
 
 
@@ -28,20 +27,19 @@ def set_of(owners: SlotOwners | None, key: bytes | None) -> SetName:
     return None if owners is None or key is None else owners.by_slot[slot_of_key(key)]
 
 
-def pinned(client: _Client, commands: Iterable[Command]) -> _Client:
-    """The client of the commands' set. If they have several, the given client, which splits them."""
-    # Only the given client can find the sets of a cluster that has replaced the known one.
-    if (sets := client._sets) is None or sets.layout.is_outdated:
-        return client
-    names = {set_of(sets.layout.owners, key_of(command)) for command in commands}
-    return sets.client(name) if len(names) == 1 and (name := names.pop()) is not None else client
+def _are_at_home(client: ClientCore, keys: Iterable[bytes | None]) -> bool:
+    sets = client._sets
+    return sets is None or all(set_of(sets.layout.owners, key) == sets.home for key in keys)
+
+
+def are_local(client: ClientCore, keys: Iterable[bytes | None]) -> bool:
+    """Whether the client has attached the shared memory of these keys' set."""
+    return client.attachment is not None and _are_at_home(client, keys)
 
 
 def writes_by_line(client: ClientCore, keys: Iterable[bytes]) -> bool:
     """Whether the workers of all these keys notice the end of this process."""
-    if not client.writes_by_line:
-        return False
-    return (sets := client._sets) is None or all(sets.of_key(key) == sets.home for key in keys)
+    return client.writes_by_line and _are_at_home(client, keys)
 
 
 class SetClient(NamedTuple):
@@ -53,27 +51,32 @@ class SetClient(NamedTuple):
 
     @classmethod
     def of(cls, client: ClientCore, name: SetName) -> "SetClient":
-        if (sets := client._sets) is None or name not in sets.names:
+        if (
+            (sets := client._sets) is None
+            or name is None
+            or not (owners := sets.layout.owners).ranges.get(name)
+        ):
             return cls(client)
-        assert name is not None
-        return cls(sets.client(name), name, sets.layout.owners)
+        return cls(sets.client(name), name, owners)
 
 
 def set_clients(client: ClientCore) -> list[SetClient]:
+    """Of the sets that own slots."""
     sets = client._sets
-    return [SetClient(client)] if sets is None else [SetClient.of(client, name) for name in sets.names]
+    if sets is None:
+        return [SetClient(client)]
+    owners = sets.layout.owners
+    return [SetClient(sets.client(name), name, owners) for name in owners.holders]
 
 
-def tag_in(owners: SlotOwners | None, name: SetName, tag: bytes) -> bytes:
-    """The key of a memoized function's tag in one set, so that one node has a result and its tag."""
-    key, number = tag, 0
-    while set_of(owners, key) != name:
-        if (number := number + 1) > FUNCTION_TAG_SUFFIXES_MAX:
-            return tag
-        key = b"%b:%d" % (tag, number)
-    return key
+def tag_names(tag: bytes) -> Iterator[bytes]:
+    """All keys that a memoized function's tag may have. They do not depend on the owners of slots."""
+    yield tag
+    for number in range(1, FUNCTION_TAG_SUFFIXES_MAX + 1):
+        yield b"%b:%d" % (tag, number)
 
 
-def tag_in_each_set(owners: SlotOwners | None, tag: bytes) -> list[bytes]:
-    """All results of `tag_in`."""
-    return [tag] if owners is None else list({tag_in(owners, name, tag) for name in owners.sets})
+def tag_beside(owners: SlotOwners, key: bytes, tag: bytes) -> bytes:
+    """One of `tag_names` in the key's set if there is any, so that one node has a result and its tag."""
+    name = set_of(owners, key)
+    return next((one for one in tag_names(tag) if set_of(owners, one) == name), tag)

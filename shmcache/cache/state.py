@@ -27,7 +27,7 @@ from .flights import Flights, Refreshes
 from .near import NearCache, checked_size
 from .outage import Outage, is_outage
 from .set_renewals import SetRenewals
-from .sets import key_of, owners_of, pinned
+from .sets import are_local, key_of, owners_of
 from .tables import table_in
 from .values import Codec
 
@@ -58,11 +58,10 @@ def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = Fa
 
 def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> list[Any]:
     """The result or the error of each. A shard that is down must not delay the renewals of other shards."""
-    client = pinned(client, commands)
     is_partial = outage.down is not None and any(outage.is_partial(key_of(command)) for command in commands)
     errors = [outage.error_for(key_of(command)) if is_partial else None for command in commands]
     pipeline = pipeline_of(without_ack(client), [command for command, error in zip(commands, errors, strict=True) if error is None])
-    is_forwarded = client.attachment is not None and in_cluster(client) and not client.writes_by_line
+    is_forwarded = in_cluster(client) and not client.writes_by_line and are_local(client, map(key_of, commands))
     results = iter(pipeline.execute(raise_on_error=False, timeout=RENEWAL_FORWARDED_S_MAX if is_forwarded else None))
     return [error or next(results) for error in errors]
 
@@ -148,6 +147,7 @@ class State:
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
         self.outage = Outage(self.client)
         self.renewals = SetRenewals(partial(_send, self.client, self.outage))
+        self._owners_version = -1
         if self.near:
             self.near.begin_process()
 
@@ -174,8 +174,9 @@ class State:
 
     def follow(self, client: ClientCore) -> None:
         """Read from the instance that this client has just reached."""
-        if client._route.layout is not None and (owners := owners_of(client)) is not None:
-            self.renewals.owners = owners
+        if client._route.layout is not None and (owners := owners_of(client)) and owners.version > self._owners_version:
+            self._owners_version, self.outage.owners = owners.version, owners
+            self.renewals.follow(owners)
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)

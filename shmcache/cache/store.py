@@ -18,7 +18,7 @@ from .near import note_sent
 from .outage import UNREACHED, is_outage
 from .repair import delete_unchanged
 from .scans import Scan
-from .sets import tag_in_each_set
+from .sets import tag_names
 from .state import MISSING, UNSURE
 from .values import Envelope, Generations, envelope_of
 
@@ -171,14 +171,18 @@ class Store:
         await self.delete([tag_key(tag, self.state.prefix) for tag in tags])
 
     async def delete_function_tag(self, tag: bytes) -> None:
-        """A memoized function's tag has a key in each replica set."""
-        owners = self.driver.owners
+        """In a sharded cluster a memoized function's tag has many keys."""
+        driver = self.driver
+        if driver.owners is not None:
+            await self.delete(list(tag_names(tag)))
+            return
         try:
-            await self.delete(tag_in_each_set(owners, tag))
+            await self.delete([tag])
+            await driver.refresh()
         finally:
-            if owners is None and self.driver.owners is not None:
-                # It was the first call, which has only now found the sets.
-                await self.delete(tag_in_each_set(self.driver.owners, tag))
+            if driver.owners is not None:
+                # This was the first call, or the cluster has become sharded.
+                await self.delete_function_tag(tag)
 
     # --- writing ------------------------------------------------------------------------------------
     async def encode(self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = ()) -> bytes:

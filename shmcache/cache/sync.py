@@ -135,7 +135,7 @@ class Cache(BaseCache):
 
     def count(self) -> int:
         """Return the number of keys, like `len`. It scans the instance."""
-        scan, total = key_scan(self._threads), 0
+        scan, total = key_scan(self._threads, counts=True), 0
         while not scan.is_done:
             total = (0 if scan.is_at_start else total) + len(run(next_keys(self._threads, scan)))
         return total

@@ -6,7 +6,7 @@ from .. import _engine
 from ..errors import DataError
 from .arguments import Key
 from .outage import UNREACHED
-from .sets import pinned
+from .sets import are_local
 from .state import MISSING, UNSURE
 from .store import Entry, Store
 from .tables import table_in
@@ -26,7 +26,7 @@ async def complete_view(store: Store, key: Key, value: Any) -> Any:
     try:
         if value is UNSURE:
             await driver.open(name)
-            if pinned(driver.client, [("EXISTS", name)]).attachment is not None:
+            if are_local(driver.client, [name]):
                 # A command makes the client attach anew if its regions are retired.
                 await driver.call("EXISTS", name)
                 value = state.view(name[len(state.prefix) :])

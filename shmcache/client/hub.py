@@ -1,8 +1,8 @@
 """The hub as a client sees it: where it is, and the commands that go to it instead of a shard."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from itertools import repeat
+from collections.abc import Callable, Generator, Iterable, Sequence
+from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..errors import (
@@ -14,6 +14,7 @@ from ..errors import (
     ResponseError,
     ShmcacheError,
     Unavailable,
+    WrongSet,
 )
 from ..limits import CHANNEL_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
 from ..protocol import frames
@@ -49,6 +50,8 @@ class ShardRequest(NamedTuple):
     channels: Sequence[bytes] | None
     """None: it concerns all sets."""
     make: Callable[[Sequence[bytes]], Request]
+    is_query: bool = True
+    """Hubs answer a query also for other sets' channels, so the client looks at the slot owners first."""
 
 
 class HubRoute:
@@ -250,11 +253,25 @@ def asking_steps(client: "ClientCore", request: Request | ShardRequest, deadline
     """As `hub_steps`. The results of several hubs follow each other."""
     if isinstance(request, ShardRequest):
         return _shard_steps(client, request, deadline)
+    if client._route.layout is not None and request.commands and (sets := client._sets) is not None:
+        client = client_in(client, sets, sets.keyless)
     return hub_steps(client._hub, request, deadline)
 
 
 def _shard_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+    attempts = count(1)
+    while True:
+        try:
+            return (yield from _shares_steps(client, request, deadline))
+        except WrongSet as error:
+            yield from refused_steps(client, request.channels or (), error, deadline, next(attempts))
+
+
+def _shares_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
     sets = yield from sets_steps(client, deadline)
+    if request.is_query and not client._is_pinned:
+        yield from client._refresh(deadline)
+        sets = client._sets
     if sets is None:
         return (yield from hub_steps(client._hub, request.make(request.channels or ()), deadline))
     shares: dict[str, list[bytes]] = {name: [] for name in sets.names} if request.channels is None else {}
@@ -264,6 +281,20 @@ def _shard_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline
     for name, channels in shares.items():
         results += yield from hub_steps(client_in(client, sets, name)._hub, request.make(channels), deadline)
     return results
+
+
+def refused_steps(
+    client: "ClientCore", channels: Iterable[bytes], error: WrongSet, deadline: Deadline, attempt: int
+) -> Generator[Step, Any, None]:
+    """Ask the sets that have refused these shard channels for the owners. Raises the error for a pinned client."""
+    # Imported here, so that clients outside of clusters do not pay for it.
+    from .redirects import follow_steps
+
+    if client._is_pinned:
+        raise error
+    sets = client._sets
+    clients = [client] if sets is None else [client_in(client, sets, name) for name in set(map(sets.of_key, channels))]
+    yield from follow_steps(client, error, deadline, attempt, [one._route for one in clients])
 
 
 def sets_steps(client: "ClientCore", deadline: Deadline) -> Generator[Step, Any, "Sets | None"]:
@@ -292,28 +323,42 @@ def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Genera
 
 def publishing_steps(client: "ClientCore", commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
     """Publish in order at each hub; the results, errors in their places: of a request that failed, in those of all its messages."""
-    has_shards = any(command[0] == "SPUBLISH" for command in commands)
+    results: list[Any] = [None] * len(commands)
+    places, attempts = list(range(len(commands))), count(1)
     try:
-        sets = (yield from sets_steps(client, deadline)) if has_shards else None
+        has_shards = any(command[0] == "SPUBLISH" for command in commands)
+        sets = (yield from sets_steps(client, deadline)) if has_shards else client._sets
+        while True:
+            shares: dict[str, list[int]] = {}
+            for place in places:
+                shares.setdefault("" if sets is None else _set_of(sets, commands[place]), []).append(place)
+            for name, own in shares.items():
+                found = yield from _batch_steps(client, sets, name, [commands[place] for place in own], deadline)
+                for place, result in zip(own, found, strict=True):
+                    results[place] = result
+            places = [place for place in places if isinstance(results[place], WrongSet)]
+            if not places:
+                return results
+            channels = [as_bytes(commands[place][1]) for place in places]
+            yield from refused_steps(client, channels, results[places[0]], deadline, next(attempts))
+            sets = client._sets
     except ShmcacheError as error:
-        return [error] * len(commands)
-    if sets is None:
-        return (yield from _batch_steps(client._hub, commands, deadline))
-    names = [sets.of_key(as_bytes(command[1])) if command[0] == "SPUBLISH" else sets.home for command in commands]
-    results: dict[str, Iterator[Any]] = {}
-    for name in dict.fromkeys(names):
-        own = [command for command, owner in zip(commands, names, strict=True) if owner == name]
-        try:
-            results[name] = iter((yield from _batch_steps(client_in(client, sets, name)._hub, own, deadline)))
-        except ShmcacheError as error:
-            results[name] = repeat(error)
-    return [next(results[name]) for name in names]
+        for place in places:
+            results[place] = error
+        return results
 
 
-def _batch_steps(hub: HubRoute, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+def _set_of(sets: "Sets", command: Args) -> str:
+    return sets.of_key(as_bytes(command[1])) if command[0] == "SPUBLISH" else sets.keyless
+
+
+def _batch_steps(
+    client: "ClientCore", sets: "Sets | None", name: str, commands: Sequence[Args], deadline: Deadline
+) -> Generator[Step, Any, list[Any]]:
     results: list[Any] = []
     for request in batches(commands):
         try:
+            hub = (client if sets is None else client_in(client, sets, name))._hub
             yield from _answer_steps(hub, request, deadline)
             outcome = request.outcome
         except ShmcacheError as error:
@@ -383,8 +428,9 @@ class ChannelMethods:
 
     def spublish(self, shard_channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
         """Like `publish`, to a shard channel. In a cluster it goes to the replica set that owns the channel's slot."""
-        request = publishing_one(SHARD, shard_channel, message)
-        return self._ask_hub(ShardRequest((as_bytes(shard_channel),), lambda _: request), _first, timeout)
+        name = as_bytes(shard_channel)
+        request = ShardRequest((name,), lambda _: publishing_one(SHARD, name, message), is_query=False)
+        return self._ask_hub(request, _first, timeout)
 
     def _batches(self, messages: Iterable[tuple[Key, Value]]) -> list[Request]:
         return batches(publish_command("PUBLISH", channel, message) for channel, message in messages)
@@ -407,7 +453,7 @@ class ChannelMethods:
         names = [as_bytes(name) for name in args]
 
         def in_order(results: list[Any]) -> list[Any]:
-            counts = {name: count for flat in results for name, count in zip(flat[::2], flat[1::2], strict=True)}
+            counts = {name: number for flat in results for name, number in zip(flat[::2], flat[1::2], strict=True)}
             return [(self._text(name), counts[name]) for name in names]
 
         return self._ask_hub(ShardRequest(names, lambda own: asking(("PUBSUB", "SHARDNUMSUB", *own))), in_order, timeout)
@@ -424,7 +470,7 @@ class ChannelMethods:
 
     def _counts(self, results: list[Any]) -> list[Any]:
         flat = results[0]
-        return [(self._text(name), count) for name, count in zip(flat[::2], flat[1::2], strict=True)]
+        return [(self._text(name), number) for name, number in zip(flat[::2], flat[1::2], strict=True)]
 
 
 def _first(results: list[Any]) -> Any:

@@ -1,33 +1,29 @@
 """Subscribing: what the sync and the asyncio subscriber have in common, and the sync one.
 
-As in an exchange, generators say what to wait for: `Readable` for something at the SUB socket, `Call` for
-an exchange
-with the hub. A subscription is in force when the hub has answered a question that was sent behind it.
+A subscriber has a link to its client's hub, and one to the hub of each other replica set that it needs.
 """
 
-import os
+import contextlib
+import math
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, final
+from typing import TYPE_CHECKING, Any, Self
 
 import zmq
 
-from ..errors import CacheTimeout, LimitExceeded, ShmcacheError, WrongSet
-from ..limits import (
-    CHANNEL_CHECK_S,
-    CHANNEL_PROBE_S,
-    CHANNEL_PROBES_MAX,
-    CHANNEL_SUBSCRIPTIONS_MAX,
-)
-from ..protocol.channels import CHANNEL, FOREIGN, PATTERN, SHARD, name_of, topic_of
+from ..errors import ConfigError, LimitExceeded, ShmcacheError, WrongSet
+from ..limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_SUBSCRIPTIONS_MAX
+from ..protocol.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from .arguments import Key
 from .exchange import Deadline
-from .hub import HubRoute, as_bytes, calling, client_in, hub_steps, sets_steps
-from .sockets import leave_alone, open_sub
-from .streams import SCHEME, StreamSub
-from .subscriber import Entry, Handler, Missed, Subscriber
+from .hub import HubRoute, as_bytes, refused_steps
+from .hub_link import HURRY_S, Call, HubLink, PubSubSteps, Readable
+from .streams import StreamSub
+from .subscriber import Entry, Events, Handler, Missed, Subscriber
 
 if TYPE_CHECKING:
     from .blocking import Client
@@ -35,13 +31,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
 
-_NOW = int(zmq.NOBLOCK)
-_PROBED_AT_ONCE = 1_000
-_EVENTS_AHEAD = 1_000
-_EVENTS_WHILE_WAITING = 1_000_000
-"""Events that a subscriber holds for its caller: normally, and while it waits for a confirmation."""
-_SILENT_CHECKS_MAX = 3
-"""Unanswered checks after which the hub is looked up again."""
 _VERBS = {
     CHANNEL: ("subscribe", "unsubscribe"),
     PATTERN: ("psubscribe", "punsubscribe"),
@@ -49,42 +38,24 @@ _VERBS = {
 }
 
 
-@final
-class Readable(NamedTuple):
-    """Wait until the SUB socket has something, or a moment of the monotonic clock."""
-
-    until: float
-
-
-@final
-class Call(NamedTuple):
-    """Drive an exchange; answered by its result."""
-
-    steps: Generator[Any, Any, Any]
-
-
-PubSubSteps = Generator[Readable | Call, Any, Any]
-
-
 class PubSubCore:
     """Everything but the waiting."""
 
     def __init__(self, client: "ClientCore", ignore_subscribe_messages: bool = False) -> None:
         self._client = client
-        self._route = client._route
-        self._hub = HubRoute(self._route)
-        self._state = Subscriber(client.decode_responses)
         self._ignore = ignore_subscribe_messages
-        self._socket: zmq.Socket[bytes] | StreamSub | None = None
-        self._endpoint = ""
-        self._pid = os.getpid()
-        self._heard_at = self._checked_at = 0.0
-        self._silent_checks = 0
+        self._events: Events = deque()
+        self._links: dict[str | None, HubLink] = {}
+        """By replica set. None stands for the client's own hub."""
+        self._move_at, self._move_pause_s = math.inf, CHANNEL_MOVE_RETRY_S
+        """When subscriptions are moved to the hubs that they belong to, and the pause before the next try."""
+        self._version = 0
+        """Of the slot owners at the latest move."""
 
     @property
     def subscribed(self) -> bool:
         """Whether there are subscriptions or unread messages."""
-        return bool(self._state.entries or self._state.events)
+        return bool(self._count() or self._events)
 
     @property
     def channels(self) -> dict[Any, Handler | None]:
@@ -102,59 +73,50 @@ class PubSubCore:
         return self._named(SHARD)
 
     def _named(self, kind: bytes) -> dict[Any, Handler | None]:
-        entries = self._state.entries.values()
-        return {self._state.text(name_of(e.topic)): e.handler for e in entries if e.topic[:1] == kind}
+        return {self._text(e.topic): e.handler for e in self._entries() if e.topic[:1] == kind}
 
-    # --- socket ----------------------------------------------------------------------------------
-    def _connect(self) -> "zmq.Socket[bytes] | StreamSub":
-        """The socket, subscribed to all that is wanted. After `prepare`."""
-        endpoint = self._hub.messages
-        if self._socket is not None and self._pid != os.getpid():
-            leave_alone(self._socket)
-            self._socket = None
-        if self._socket is not None and endpoint == self._endpoint:
-            return self._socket
-        self._disconnect()
-        self._pid, self._endpoint = os.getpid(), endpoint
-        if endpoint.startswith(SCHEME):
-            self._socket = StreamSub(endpoint)
+    def _entries(self) -> Iterator[Entry]:
+        return (entry for link in self._links.values() for entry in link.state.entries.values())
+
+    def _text(self, topic: bytes) -> Any:
+        return name_of(topic).decode("utf-8", "replace") if self._client.decode_responses else name_of(topic)
+
+    def _count(self) -> int:
+        return sum(len(link.state.entries) for link in self._links.values())
+
+    def _entry(self, topic: bytes) -> Entry | None:
+        return next(filter(None, (link.state.entries.get(topic) for link in self._links.values())), None)
+
+    # --- hubs ------------------------------------------------------------------------------------
+    def _set_for(self, topic: bytes, present: str | None = None) -> str | None:
+        """The key in `_links` for a topic. An ordinary one stays at `present` while that set is in the cluster."""
+        if (sets := self._client._sets) is None:
+            return present
+        if topic[:1] == SHARD:
+            name = sets.of_key(name_of(topic))
+        elif is_local(name_of(topic)) or present in sets.layout.owners.ranges:
+            return present
         else:
-            self._socket = open_sub(endpoint, self._client._channels.access)
-        self._state.probes.clear()
-        for topic in self._state.entries:
-            self._socket.subscribe(topic)
-        return self._socket
+            name = sets.keyless
+        return None if name == sets.home else name
 
-    def _disconnect(self) -> None:
-        if self._socket is not None:
-            if self._pid == os.getpid():
-                self._socket.close(linger=0)
-            else:
-                leave_alone(self._socket)
-        self._socket = None
+    def _link(self, name: str | None) -> HubLink:
+        """Raises ConfigError if the CURVE keys for that set are missing."""
+        if (link := self._links.get(name)) is None:
+            client, sets = self._client, self._client._sets
+            route = client._route if name is None or sets is None else sets.client(name)._route
+            state = Subscriber(client.decode_responses, self._events)
+            link = self._links[name] = HubLink(client, HubRoute(route), state)
+        return link
 
-    def _drain(self, most: int = _EVENTS_AHEAD) -> bool:
-        """Take what has come, up to so many events that nobody has read; whether something had."""
-        socket = self._socket
-        if socket is None or self._pid != os.getpid():
-            return False
-        came = False
-        events = self._state.events
-        try:
-            while len(events) < most:
-                answered = self._state.feed(socket.recv(_NOW))
-                came = True
-                if answered is not None:
-                    socket.unsubscribe(answered)
-                if isinstance(socket, StreamSub) and not socket.has_more:
-                    # To ask once more would cost whoever waits for this one a system call.
-                    break
-        except (zmq.Again, BlockingIOError):
-            pass
-        if came:
-            self._heard_at = time.monotonic()
-            self._silent_checks = 0
-        return came
+    def _forget(self, topics: Collection[bytes]) -> None:
+        for link in self._links.values():
+            link.forget(topics)
+        self._close_unused()
+
+    def _close_unused(self) -> None:
+        for name in [name for name, link in self._links.items() if name and not link.state.entries]:
+            self._links.pop(name).disconnect()
 
     # --- subscribing -----------------------------------------------------------------------------
     def _subscribe_steps(
@@ -169,186 +131,176 @@ class PubSubCore:
         deadline = self._client._deadline(timeout)
         wanted: dict[bytes, Handler | None] = {topic_of(kind, as_bytes(name)): None for name in _flat(names)}
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}
-        if self._state.room(set(wanted)) < 0:
+        fresh = [topic for topic in wanted if self._entry(topic) is None]
+        if (before := self._count()) + len(fresh) > CHANNEL_SUBSCRIPTIONS_MAX:
             raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
-        if wanted and not self._state.entries:
-            yield from self._choose_hub_steps(next(iter(wanted)), deadline)
-        yield Call(self._hub.prepare_subscriber(deadline))
-        socket = self._connect()
-        entries = self._state.entries
-        fresh = []
+        if self._client._route.layout is None:
+            yield from self._link(None).open_steps(deadline)
+        else:
+            yield Call(self._client._discover(deadline))
         for topic, handler in wanted.items():
-            if topic in entries:
-                entries[topic].handler = handler
-                continue
-            fresh.append(topic)
-            entries[topic] = Entry(topic, handler, holds=bool(replay or replay_seconds) and kind != PATTERN)
-            socket.subscribe(topic)
+            if (entry := self._entry(topic)) is not None:
+                entry.handler = handler
+        holds, topics = bool(replay or replay_seconds) and kind != PATTERN, fresh
         try:
-            for at in range(0, len(fresh), _PROBED_AT_ONCE):
-                yield from self._confirm_steps(fresh[at : at + _PROBED_AT_ONCE], deadline)
-            for topic in fresh:
-                if entries[topic].holds:
-                    yield from self._replay_steps(entries[topic], replay, replay_seconds, deadline)
+            for attempt in count(1):
+                entries = [Entry(topic, wanted[topic], holds=holds) for topic in topics]
+                if not (topics := (yield from self._add_steps(entries, replay, replay_seconds, deadline))):
+                    break
+                self._forget(topics)
+                yield Call(refused_steps(self._client, map(name_of, topics), _wrong_set(topics[0]), deadline, attempt))
         except BaseException:
             self._forget(fresh)
             raise
-        for count, topic in enumerate(wanted, len(entries) - len(fresh) + 1):
-            self._tell(_VERBS[kind][0], topic, min(count, len(entries)))
+        for number, topic in enumerate(wanted, before + 1):
+            self._tell(_VERBS[kind][0], topic, min(number, before + len(fresh)))
 
-    def _choose_hub_steps(self, topic: bytes, deadline: Deadline) -> PubSubSteps:
-        """The first subscription decides: a shard channel needs a hub of its own replica set, and any hub has the rest."""
-        client = self._client
-        if topic[:1] == SHARD and (sets := (yield Call(sets_steps(client, deadline)))) is not None:
-            client = client_in(client, sets, sets.of_key(name_of(topic)))
-        if client._route is not self._route:
-            self._route, self._hub = client._route, HubRoute(client._route)
-
-    def _confirm_steps(self, topics: list[bytes], deadline: Deadline) -> PubSubSteps:
-        """Wait until the hub has taken note of these subscriptions."""
-        entries = self._state.entries
-        wait_s = CHANNEL_PROBE_S
-        while True:
-            open_topics = [t for t in topics if not entries[t].confirmed and not entries[t].refused]
-            if not open_topics:
-                break
-            if time.monotonic() >= deadline.at:
-                self._hub.forget()
-                raise CacheTimeout(
-                    f"{self._hub.where} did not confirm a subscription within {deadline.timeout:g} s"
-                )
-            if wait_s > CHANNEL_PROBE_S and self._hub.set_epoch is not None:
-                yield Call(self._hub.recheck(deadline))
-            socket = self._connect()
-            for topic in open_topics:
-                socket.subscribe(self._state.probe(topic))
-            until = min(time.monotonic() + wait_s, deadline.at)
-            wait_s *= 2
-            while any(not entries[t].confirmed and not entries[t].refused for t in open_topics):
-                # Nobody reads meanwhile: older subscriptions' messages may not keep us from the answer.
-                if self._drain(_EVENTS_WHILE_WAITING):
-                    continue
-                if time.monotonic() >= until:
-                    break
-                yield Readable(until)
-        if foreign := [name_of(t) for t in topics if entries[t].refused & FOREIGN]:
-            raise WrongSet(
-                "WRONGSET",
-                f"shard channel {foreign[0]!r} belongs to another replica set than {self._hub.where}; "
-                "use one subscriber for each set's shard channels",
-            )
-        refused = [name_of(t) for t in topics if entries[t].refused]
-        if refused:
-            raise LimitExceeded(f"{self._hub.where} has reached its subscription limit: {refused[0]!r} refused")
-
-    def _replay_steps(self, entry: Entry, messages: int, seconds: float, deadline: Deadline) -> PubSubSteps:
-        before = entry.last or 0
-        frames: list[bytes] = []
-        after = 0
-        while True:
-            request = calling(
-                "replay", topic=entry.topic, upto=before, messages=messages, seconds=seconds, after=after
-            )
-            (part,) = yield Call(hub_steps(self._hub, request, deadline))
-            if not part:
-                break
-            frames += part
-            after = _seq_of(part[-1], entry.topic)
-            if after >= before:
-                break
-        self._state.release(entry, frames, before)
+    def _add_steps(self, entries: list[Entry], replay: int, replay_seconds: float, deadline: Deadline) -> PubSubSteps:
+        """Subscribe at each topic's hub. Returns the topics that belong to another replica set."""
+        by_set: dict[str | None, list[Entry]] = {}
+        for entry in entries:
+            by_set.setdefault(self._set_for(entry.topic), []).append(entry)
+        for name, own in by_set.items():
+            link = self._link(name)
+            try:
+                yield from link.open_steps(deadline)
+                for entry in own:
+                    link.add(entry)
+                yield from link.confirm_steps(own, deadline)
+            except WrongSet:
+                # The set has left the cluster.
+                for entry in own:
+                    entry.refused = FOREIGN
+            for entry in own:
+                if entry.holds and not entry.refused:
+                    yield from link.replay_steps(entry, replay, replay_seconds, deadline)
+        return [entry.topic for entry in entries if entry.refused and (entry.holds or not entry.confirmed)]
 
     def _unsubscribe(self, kind: bytes, names: tuple[Any, ...]) -> None:
         chosen = {topic_of(kind, as_bytes(name)) for name in _flat(names)}
         if not names:
-            chosen = {topic for topic in self._state.entries if topic[:1] == kind}
+            chosen = {entry.topic for entry in self._entries() if entry.topic[:1] == kind}
         for topic in chosen:
             self._forget([topic])
-            self._tell(_VERBS[kind][1], topic, len(self._state.entries))
+            self._tell(_VERBS[kind][1], topic, self._count())
 
-    def _forget(self, topics: list[bytes]) -> None:
-        for topic in topics:
-            if (
-                self._state.entries.pop(topic, None) is not None
-                and self._socket is not None
-                and self._pid == os.getpid()
-            ):
-                self._socket.unsubscribe(topic)
-
-    def _tell(self, verb: str, topic: bytes, count: int) -> None:
+    def _tell(self, verb: str, topic: bytes, number: int) -> None:
         if not self._ignore:
-            name = self._state.text(name_of(topic))
-            self._state.events.append(
-                ({"type": verb, "pattern": None, "channel": name, "data": count, "seq": None}, None)
-            )
+            event = {"type": verb, "pattern": None, "channel": self._text(topic), "data": number, "seq": None}
+            self._events.append((event, None))
 
     # --- reading ---------------------------------------------------------------------------------
     def _message_steps(self, timeout: float | None) -> PubSubSteps:
         """The next event and its handler; None when the time is over. `timeout` None waits as long as it
         takes.
         """
-        state = self._state
-        until = None if timeout is None else time.monotonic() + timeout
-        while True:
-            if state.events or self._drain():
-                if state.dropped:
-                    yield from self._report_steps()
-                if state.events:
-                    return state.events.popleft()
+        events, links = self._events, self._links.values()
+        until = math.inf if timeout is None else time.monotonic() + timeout
+        while not events:
+            if self._move_at != math.inf and time.monotonic() >= self._move_at:
+                yield from self._move_steps()
+            came, check_at = False, math.inf
+            for link in links:
+                came |= link.drain()
+                if link.state.dropped:
+                    yield from link.report_steps()
+                if link.state.has_refusals:
+                    link.state.has_refusals = False
+                    self._plan_move()
+                if link.state.entries and link.check_at < check_at:
+                    check_at = link.check_at
+            if came:
                 continue
             now = time.monotonic()
-            if until is not None and now >= until:
+            if now >= until or (timeout is None and check_at == math.inf):
                 return None
-            if not state.entries and until is None:
-                return None
-            check_at = max(self._heard_at, self._checked_at) + CHANNEL_CHECK_S
-            if state.entries and now >= check_at:
+            if now >= check_at:
                 yield from self._check_steps(now)
-                continue
-            wait_until = check_at if state.entries else now + CHANNEL_CHECK_S
-            yield Readable(wait_until if until is None else min(wait_until, until))
+            else:
+                yield Readable(links, min(check_at, until, self._move_at, now + CHANNEL_CHECK_S))
+        return events.popleft()
 
     def _check_steps(self, now: float) -> PubSubSteps:
-        """Nothing came for a while: ask how far the topics are, and look the hub up again if it does not
-        say.
-        """
-        self._checked_at = now
-        self._silent_checks += 1
-        in_cluster = self._hub.set_epoch is not None
-        if in_cluster or self._socket is None or self._silent_checks > _SILENT_CHECKS_MAX or self._pid != os.getpid():
-            if self._silent_checks > _SILENT_CHECKS_MAX:
-                self._hub.forget()
-            self._silent_checks = 0
-            try:
-                look_up = self._hub.recheck if in_cluster else self._hub.prepare_subscriber
-                yield Call(look_up(Deadline.after(CHANNEL_CHECK_S)))
-                self._connect()
-            except ShmcacheError:
-                return
-        socket = self._socket
-        assert socket is not None
-        for probe in self._state.probes:
-            socket.unsubscribe(probe)
-        self._state.probes.clear()
-        for topic in self._state.next_topics(CHANNEL_PROBES_MAX):
-            socket.subscribe(self._state.probe(topic))
+        """Check the silent hubs. One may be silent because its set has left the cluster."""
+        for link in self._links.values():
+            if link.state.entries and now >= link.check_at:
+                yield from link.check_steps(now)
+        if (sets := self._client._sets) is not None:
+            self._move_pause_s = CHANNEL_MOVE_RETRY_S
+            with contextlib.suppress(ShmcacheError):
+                yield Call(self._client._refresh(Deadline.after(CHANNEL_CHECK_S)))
+            if sets.layout.owners.version != self._version:
+                self._plan_move()
 
-    def _report_steps(self) -> PubSubSteps:
-        """Tell the hub what its queue for us had no room for."""
-        dropped, self._state.dropped = self._state.dropped, {}
-        for topic, count in dropped.items():
+    # --- slot moves ------------------------------------------------------------------------------
+    def _plan_move(self) -> None:
+        """The pause grows while hubs keep refusing, or cannot be reached."""
+        if self._move_at == math.inf:
+            self._move_at = time.monotonic() + self._move_pause_s
+            self._move_pause_s = min(2 * self._move_pause_s, CHANNEL_CHECK_S)
+
+    def _move_steps(self) -> PubSubSteps:
+        """Subscribe again where the topics belong now. Raises WrongSet or ConfigError if that is impossible."""
+        client = self._client
+        if refused := [entry.topic for entry in self._entries() if entry.refused & FOREIGN]:
+            refusal, deadline = _wrong_set(refused[0]), Deadline.after(CHANNEL_CHECK_S)
+            with contextlib.suppress(ShmcacheError):
+                yield Call(refused_steps(client, map(name_of, refused), refusal, deadline, 1))
+        version = 0 if (sets := client._sets) is None else sets.layout.owners.version
+        if version != self._version:
+            self._version, self._move_pause_s = version, CHANNEL_MOVE_RETRY_S
+        moves: dict[str | None, list[tuple[HubLink, Entry]]] = {}
+        for present, link in self._links.items():
+            for topic, entry in link.state.entries.items():
+                name = self._set_for(topic, present)
+                if name != present or entry.refused & FOREIGN or (entry.refused and entry.has_moved):
+                    moves.setdefault(name, []).append((link, entry))
+        is_done = True
+        for name, own in moves.items():
             try:
-                steps = hub_steps(
-                    self._hub, calling("dropped", topic=topic, count=count), Deadline.after(CHANNEL_CHECK_S)
-                )
-                yield Call(steps)
-            except ShmcacheError:
-                # Only statistics.
-                return
+                if client._is_pinned:
+                    raise _wrong_set(own[0][1].topic)
+                yield from self._link(name).open_steps(Deadline.after(CHANNEL_CHECK_S))
+            except ShmcacheError as error:
+                if client._is_pinned or isinstance(error, ConfigError):
+                    self._forget([entry.topic for _, entry in own])
+                    raise
+                is_done = False
+                continue
+            for former, entry in own:
+                former.forget([entry.topic])
+                self._link(name).add(Entry(entry.topic, entry.handler, has_moved=True))
+        self._close_unused()
+        self._move_at = math.inf
+        if not is_done:
+            self._plan_move()
 
     def _reset(self) -> None:
-        self._disconnect()
-        self._state = Subscriber(self._client.decode_responses)
+        while self._links:
+            self._links.popitem()[1].disconnect()
+        self._events.clear()
+        self._move_at = math.inf
+
+
+def _wrong_set(topic: bytes) -> WrongSet:
+    return WrongSet("WRONGSET", f"shard channel {name_of(topic)!r} belongs to another replica set")
+
+
+def _wait(links: Iterable[HubLink], left_s: float) -> None:
+    """Wait until one of the sockets may have something."""
+    sockets = [link.socket for link in links if link.socket is not None]
+    if not sockets:
+        time.sleep(max(0.0, left_s))
+    elif len(sockets) == 1:
+        sockets[0].poll(max(0, int(left_s * 1000) + 1))
+    else:
+        poller = zmq.Poller()
+        for socket in sockets:
+            if isinstance(socket, StreamSub) and socket.hurried:
+                left_s = min(left_s, HURRY_S)
+            else:
+                poller.register(socket.fd if isinstance(socket, StreamSub) else socket, zmq.POLLIN)
+        poller.poll(max(0, int(left_s * 1000) + 1))
 
 
 def _flat(names: tuple[Any, ...]) -> Iterator[Any]:
@@ -357,11 +309,6 @@ def _flat(names: tuple[Any, ...]) -> Iterator[Any]:
             yield from name
         else:
             yield name
-
-
-def _seq_of(frame: bytes, topic: bytes) -> int:
-    at = len(topic) + 16
-    return int.from_bytes(frame[at : at + 8], "little")
 
 
 class PubSub(PubSubCore):
@@ -375,11 +322,7 @@ class PubSub(PubSubCore):
             step = next(steps)
             while True:
                 if type(step) is Readable:
-                    left = step.until - time.monotonic()
-                    if self._socket is None:
-                        time.sleep(max(0.0, left))
-                    else:
-                        self._socket.poll(max(0, int(left * 1000) + 1))
+                    _wait(step.links, step.until - time.monotonic())
                     step = steps.send(None)
                 else:
                     assert type(step) is Call
@@ -422,7 +365,7 @@ class PubSub(PubSubCore):
         timeout: float | None = None,
         **kwargs: Handler,
     ) -> None:
-        """Subscribe to shard channels."""
+        """Subscribe to shard channels. In a cluster each follows its slot, with a `Missed` after a move."""
         self._drive(self._subscribe_steps(SHARD, args, kwargs, replay, replay_seconds, timeout))
 
     def unsubscribe(self, *args: Key) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
@@ -12,13 +12,11 @@ import zmq
 from ..errors import ShmcacheError
 from ..protocol.channels import CHANNEL, PATTERN, SHARD
 from .arguments import Key
+from .hub_link import HURRY_S, HubLink, PubSubSteps, Readable
 from .loop import _wake
-from .pubsub import PubSubCore, PubSubSteps, Readable
+from .pubsub import PubSubCore
 from .streams import StreamSub
 from .subscriber import Handler
-
-_HURRY_S = 0.01
-"""Between two looks at a plain socket that is not connected or takes nothing at present."""
 
 if TYPE_CHECKING:
     from .aio import Client
@@ -32,64 +30,53 @@ class PubSub(PubSubCore):
 
     _client: "Client"
     _waiter: "asyncio.Future[None] | None" = None
-    _watched: "tuple[asyncio.AbstractEventLoop, int] | None" = None
+    _watched: "tuple[asyncio.AbstractEventLoop, list[int]] | None" = None
 
-    def _watch(self, loop: asyncio.AbstractEventLoop) -> None:
-        socket = self._socket
-        assert socket is not None
-        watched = (loop, socket.fd if isinstance(socket, StreamSub) else socket.fileno())
-        if watched != self._watched:
+    def _watch(self, loop: asyncio.AbstractEventLoop, descriptors: list[int]) -> None:
+        if (loop, descriptors) != self._watched:
             self._unwatch()
-            loop.add_reader(watched[1], self._on_readable)
-            self._watched = watched
+            for descriptor in descriptors:
+                loop.add_reader(descriptor, self._on_readable)
+            self._watched = loop, descriptors
 
     def _unwatch(self) -> None:
         if self._watched is not None and not self._watched[0].is_closed():
-            self._watched[0].remove_reader(self._watched[1])
+            for descriptor in self._watched[1]:
+                self._watched[0].remove_reader(descriptor)
         self._watched = None
-
-    def _disconnect(self) -> None:
-        self._unwatch()
-        super()._disconnect()
 
     def _on_readable(self) -> None:
         if self._waiter is not None:
             _wake(self._waiter)
 
-    async def _wait(self, until: float) -> None:
-        """Until the socket has something. Its descriptor is edge-triggered: a look comes before each wait."""
-        loop = asyncio.get_running_loop()
-        if self._socket is None:
-            await asyncio.sleep(max(0.0, until - time.monotonic()))
-            return
-        stream = self._socket if isinstance(self._socket, StreamSub) else None
-        if stream is not None and stream.fd < 0:
-            self._unwatch()
-            await asyncio.sleep(max(0.0, min(until - time.monotonic(), _HURRY_S)))
-            return
-        self._watch(loop)
-        while isinstance(self._socket, StreamSub) or not int(self._socket.get(zmq.EVENTS)) & zmq.POLLIN:
-            left = until - time.monotonic()
-            if left <= 0:
-                break
-            if stream is not None and stream.hurried:
-                left = min(left, _HURRY_S)
-            self._waiter = waiter = loop.create_future()
-            timer = loop.call_later(left, _wake, waiter)
-            try:
-                await waiter
-            finally:
-                self._waiter = None
-                timer.cancel()
-            if stream is not None:
-                break
+    async def _wait(self, links: Collection[HubLink], until: float) -> None:
+        """Until a socket may have something. ZeroMQ's descriptors are edge-triggered, so a look comes first."""
+        loop, left, descriptors = asyncio.get_running_loop(), until - time.monotonic(), []
+        for link in links:
+            link.before_close = self._unwatch
+            if isinstance(socket := link.socket, StreamSub):
+                left = min(left, HURRY_S) if socket.hurried else left
+                if socket.fd >= 0:
+                    descriptors.append(socket.fd)
+            elif socket is not None:
+                if int(socket.get(zmq.EVENTS)) & zmq.POLLIN:
+                    return
+                descriptors.append(socket.fileno())
+        self._watch(loop, descriptors)
+        self._waiter = waiter = loop.create_future()
+        timer = loop.call_later(left, _wake, waiter)
+        try:
+            await waiter
+        finally:
+            self._waiter = None
+            timer.cancel()
 
     async def _drive(self, steps: PubSubSteps) -> Any:
         try:
             step = next(steps)
             while True:
                 if type(step) is Readable:
-                    await self._wait(step.until)
+                    await self._wait(step.links, step.until)
                     step = steps.send(None)
                 else:
                     try:

@@ -1,4 +1,4 @@
-"""What a subscriber knows of its topics: what came, what was missed, what comes twice. No I/O."""
+"""What a subscriber knows of its topics at one hub: what came, what was missed, what comes twice. No I/O."""
 
 import os
 from collections import deque
@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ..errors import ProtocolError
-from ..limits import CHANNEL_SUBSCRIPTIONS_MAX
 from ..protocol.channels import (
     CHANNEL,
     END,
@@ -28,6 +27,7 @@ from ..protocol.channels import (
 
 TYPES: Final = {CHANNEL: "message", PATTERN: "pmessage", SHARD: "smessage"}
 Handler = Callable[[dict[str, Any]], Any]
+Events = deque[tuple[dict[str, Any], Handler | None]]
 
 
 class Missed(dict[str, Any]):
@@ -58,14 +58,18 @@ class Entry:
     holds: bool = False
     """Live messages wait until older ones have been fetched."""
     held: list[Message] = field(default_factory=list)
+    has_moved: bool = False
+    """It comes from another hub. A `Missed` is due as soon as it is in force here."""
 
 
 class Subscriber:
-    """State of one subscriber object. Events for the caller collect in `events`."""
+    """Events for the caller collect in `events`, which all hubs of a subscriber share."""
 
-    def __init__(self, decode: bool) -> None:
+    def __init__(self, decode: bool, events: Events) -> None:
         self.entries: dict[bytes, Entry] = {}
-        self.events: deque[tuple[dict[str, Any], Handler | None]] = deque()
+        self.events = events
+        self.has_refusals = False
+        """Set when the hub refuses a subscription, as it does after a slot move."""
         self.dropped: dict[bytes, int] = {}
         """Topic -> messages that a full queue cost, to be reported to the hub."""
         self.probes: dict[bytes, None] = {}
@@ -79,10 +83,6 @@ class Subscriber:
         return data.decode("utf-8", "replace") if self._decode else data
 
     # --- subscriptions ---------------------------------------------------------------------------
-    def room(self, topics: set[bytes]) -> int:
-        """How many more topics there may be, negative if these are too many."""
-        return CHANNEL_SUBSCRIPTIONS_MAX - len(self.entries) - len(topics - self.entries.keys())
-
     def probe(self, topic: bytes) -> bytes:
         """What to subscribe to in order to be told how far a topic is."""
         probe = probe_topic(os.urandom(NONCE_BYTES), topic)
@@ -119,13 +119,14 @@ class Subscriber:
         middle = at + HEADER_BYTES
         if len(frame) < middle:
             return False
-        version, _, _, _, length, _, payload_length, _, seq, topic_seq, generation, _, _, _ = HEADER.unpack_from(frame, at)
+        version, _, _, flags, length, _, payload_length, _, seq, topic_seq, generation, _, _, _ = HEADER.unpack_from(frame, at)
         payload_at = middle + length
         if (
             payload_at + payload_length != len(frame)
             or topic_seq - 1 != entry.last
             or generation != self.generation
             or version != VERSION
+            or flags
         ):
             return False
         entry.last = topic_seq
@@ -135,12 +136,14 @@ class Subscriber:
     def _take(self, message: Message) -> bytes | None:
         if message.generation != self.generation:
             self._new_generation(message.generation)
-        if message.kind == PROBE:
-            if message.topic not in self.probes:
-                return None
+        if message.topic in self.probes:
             del self.probes[message.topic]
-            self._probed(message)
+            self._probed(probed_topic(message.topic), message)
             return message.topic
+        if message.kind == PROBE:
+            # Under a shard topic it tells that the slot has moved.
+            self._probed(message.topic, message)
+            return None
         entry = self.entries.get(message.topic)
         if entry is not None:
             if entry.holds:
@@ -158,13 +161,14 @@ class Subscriber:
                     entry.last = None
         self.generation = generation
 
-    def _probed(self, message: Message) -> None:
-        entry = self.entries.get(probed_topic(message.topic))
+    def _probed(self, topic: bytes, message: Message) -> None:
+        entry = self.entries.get(topic)
         if entry is None:
             return
         if message.flags & REFUSED:
-            entry.refused = message.flags
+            entry.refused, self.has_refusals = message.flags, True
             return
+        self._note_arrival(entry)
         # It comes in order with the messages: what has not come before it never will.
         if not entry.holds and entry.last is not None and message.topic_seq > entry.last:
             self._missed(entry, message.topic_seq - entry.last)
@@ -172,7 +176,13 @@ class Subscriber:
             entry.last = message.topic_seq
         entry.confirmed = True
 
+    def _note_arrival(self, entry: Entry) -> None:
+        if entry.has_moved:
+            entry.has_moved = False
+            self._missed(entry, None)
+
     def _accept(self, entry: Entry, message: Message) -> None:
+        self._note_arrival(entry)
         last, seq = entry.last, message.topic_seq
         if last is not None and seq != last + 1:
             if seq <= last:

@@ -118,9 +118,9 @@ def test_a_hub_refuses_shard_channels_of_another_set(cluster):
     own, foreign = cluster.key_in("s0", "shard"), cluster.key_in("s1", "shard")
     with subscribed([cluster.sets["s0"].primary()], "plain") as ((client,), (subscriber,)):
         subscriber.ssubscribe(own)
-        with pytest.raises(WrongSet, match="one subscriber for each set"):
-            subscriber.ssubscribe(foreign)
-        assert list(subscriber.shard_channels) == [own.encode()]
+        with shmcache.connect(cluster.sets["s0"].primary().tcp + "?direct=true", timeout=SETTLE_S) as pinned:
+            with pinned.pubsub() as refused, pytest.raises(WrongSet, match="another replica set"):
+                refused.ssubscribe(foreign)
         script = "return redis.call('SPUBLISH', ARGV[1], 'x')"
         with pytest.raises(ResponseError, match="another replica set"):
             client.eval(script, 1, own, foreign)
@@ -149,10 +149,10 @@ def test_clients_find_the_set_of_a_shard_channel(cluster, scheme):
         assert data(subscriber, 3) == [b"one", b"async", b"two"]
         assert client.pubsub_shardnumsub(foreign, own) == [(foreign, 1), (own, 0)]
         assert client.pubsub_shardchannels(f"{scheme}*") == [foreign]
-        subscriber.sunsubscribe()
         subscriber.ssubscribe(own)
-        assert client.spublish(own, "home") == 1
-        assert data(subscriber, 1) == [b"home"]
+        for channel in (own, foreign):
+            assert client.spublish(channel, channel) == 1
+            assert data(subscriber, 1) == [channel]
     with shmcache.connect(cluster.sets["s0"].primary().tcp + "?direct=true", timeout=SETTLE_S) as pinned:
         with pytest.raises(WrongSet):
             pinned.spublish(foreign, "x")

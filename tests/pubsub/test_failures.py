@@ -132,10 +132,10 @@ def test_end_of_a_burst_that_was_dropped_is_noticed(with_channels: RunningInstan
         subscriber.subscribe("tail-loss")
         client.publish("tail-loss", "1")
         messages(subscriber, 1)
-        subscriber._socket.unsubscribe(b"ctail-loss\0")
+        subscriber._links[None].socket.unsubscribe(b"ctail-loss\0")
         wait_until(lambda: client.pubsub_numsub("tail-loss") == [(b"tail-loss", 0)])
         assert client.publish("tail-loss", "never comes") == 0
-        subscriber._socket.subscribe(b"ctail-loss\0")
+        subscriber._links[None].socket.subscribe(b"ctail-loss\0")
         (gap,) = messages(subscriber, 1)
         assert isinstance(gap, Missed)
         assert gap.count >= 1
@@ -255,8 +255,8 @@ def test_malformed_frames_do_not_reach_the_caller(with_channels: RunningInstance
         subscriber.subscribe("frames")
         client.publish("frames", "x")
         time.sleep(0.1)
-        good = subscriber._socket.recv()
-        state = subscriber._state
+        good = subscriber._links[None].socket.recv()
+        state = subscriber._links[None].state
         for cut in range(len(good) - 2):
             state.feed(good[:cut])
         state.feed(good[:8] + b"\xff" + good[8:])

@@ -63,8 +63,8 @@ class NearSessions:
 
     def __init__(self, directory: Directory, log: Any, cluster: ClusterRegion | None = None) -> None:
         self._directory, self._log, self._cluster = directory, log, cluster
-        self._epoch = 0
-        """Of the primary lease under which the sessions began."""
+        self._epoch = self._serial = 0
+        """Of the primary lease and the served slots under which the sessions began."""
         self._logs: NearLogs | None = None
         self._sessions: dict[int, _Session] = {}
         self._dependents: dict[bytes, set[_Copy]] = {}
@@ -114,11 +114,15 @@ class NearSessions:
         epoch = self._cluster.word(Word.LEASE_EPOCH)
         return epoch if self._cluster.lease_left_us() > 0 else 0
 
+    def _served_serial(self) -> int:
+        """It changes before another set takes writes to any of this node's keys."""
+        return 0 if self._cluster is None else self._cluster.word(Word.SERVED_SERIAL)
+
     def _open(self) -> int:
         if not (epoch := self._lease_epoch()):
             raise LimitExceeded("near: in a cluster only the primary serves near caches")
         if self._logs is None:
-            self._epoch = epoch
+            self._epoch, self._serial = epoch, self._served_serial()
         if len(self._sessions) >= NEAR_SESSIONS_MAX:
             raise LimitExceeded(f"near: the hub serves at most {NEAR_SESSIONS_MAX} near caches")
         try:
@@ -173,6 +177,8 @@ class NearSessions:
         try:
             if self._lease_epoch() != self._epoch:
                 raise LostTrack("the primary lease has ended")
+            if self._served_serial() != self._serial:
+                raise LostTrack("the served slots have changed")
             for key, stays_until_ms in self._logs.changes(self._dependents):
                 for copy in [copy for copy in self._dependents.get(key, ()) if copy.ends_ms > stays_until_ms]:
                     self._unlink(copy)

@@ -17,7 +17,7 @@ import zmq
 from ... import limits
 from ..._engine import HubCore
 from ...errors import ConfigError
-from ...protocol.channels import probed_topic
+from ...protocol.channels import INVALIDATE_CHANNEL, probed_topic
 from ...protocol.cluster import ClusterRegion
 from ...protocol.directory import Directory
 from ...protocol.doorbell import Doorbell
@@ -89,7 +89,7 @@ class Hub:
         )
         cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self._sets: OtherSets | None = None
-        if cluster is not None and cluster.memory().owners.is_sharded:
+        if cluster is not None:
             connect = partial(SetLink, self._context, self._selector, self._security, settings.message_bytes, log)
             self._sets = OtherSets(cluster, self.core, connect)
         forward = self._link.forward if self._sets is None else self._forward
@@ -118,11 +118,18 @@ class Hub:
         """
         self._security.check((), endpoints)
         self._link.set_routers(list(endpoints))
-        self._requests.forwards = bool(endpoints) or self._sets is not None
+        self._update_linked()
+
+    @property
+    def _is_sharded(self) -> bool:
+        return self._sets is not None and self._sets.is_sharded
+
+    def _update_linked(self) -> None:
+        self._requests.forwards = bool(self._link.endpoints) or self._is_sharded
         self.core.set_linked(self._requests.forwards)
 
     def _forward(self, entry: Forwarded) -> None:
-        """In a cluster of several sets."""
+        """In a cluster."""
         assert self._sets is not None
         if self._link.endpoints:
             self._link.forward(entry)
@@ -199,7 +206,7 @@ class Hub:
         # ZeroMQ does not report an unfinished message or handshake of a TCP peer.
         has_tcp = any(counter.tcp_since for side in self._sides for counter in side.counters)
         is_waiting = self._losses.unreported or not self._is_accepting or (events is not None and not events.is_complete)
-        if has_tcp or is_waiting or self._requests.forwards:
+        if has_tcp or is_waiting or self._requests.forwards or self._sets is not None:
             return _TICK_S
         return limits.IDLE_SLEEP_MS_MAX / 1000 if events is None else _EVENTS_SLEEP_S
 
@@ -238,6 +245,8 @@ class Hub:
                 self._selector.used(side.out)
 
     def _probe(self, probe: bytes) -> None:
+        if self._sets is not None:
+            self._sets.follow()
         if not self._link.holds_back(probed_topic(probe), probe):
             self.core.answer_probe(probe)
 
@@ -249,6 +258,10 @@ class Hub:
         self._link.tick(now)
         if self._sets is not None:
             self._sets.tick(now)
+            self._update_linked()
+            if self._sets.take_served_change() and "I" in self.notify(None):
+                # This node no longer sees the writes to keys that have moved away.
+                self.core.announce(INVALIDATE_CHANNEL, b"")
         self._near.tick(now)
         for side in self._sides:
             for counter in side.counters:
@@ -271,7 +284,7 @@ class Hub:
             "upstream": self._link.figures(),
             "near": self._near.figures(),
             "log_missed_bytes": self._events.missed_bytes if self._events else 0,
-        } | process_stats() | ({} if self._sets is None else {"sets": self._sets.figures()})
+        } | process_stats() | ({"sets": self._sets.figures()} if self._sets and self._is_sharded else {})
 
     def close(self) -> None:
         """Send what is on its way, bounded by a second, and stop listening."""

@@ -4,6 +4,7 @@ Each primary's hub sends the messages that were published in its set to every ot
 delivers them within its own set and passes them to no other, so no set depends on a third one.
 """
 
+import math
 import time
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
@@ -16,13 +17,14 @@ from ...limits import (
     CHANNEL_BACKLOG_S,
     CHANNEL_BROADCAST_BYTES_MAX,
     CHANNEL_BROADCAST_RETRY_S,
+    CHANNEL_CHECK_S,
     CHANNEL_LINK_LOST_S,
     CHANNEL_MISSED_BATCH_MAX,
     CHANNEL_MISSED_MAX,
     CHANNEL_ORIGINS_MAX,
 )
 from ...protocol.channels import CHANNEL, is_local
-from ...protocol.cluster import ClusterRegion, Word
+from ...protocol.cluster import ClusterRegion, Memory, Word
 from ...protocol.membership import name_of
 from .connection import HubConnection
 from .requests import Forwarded
@@ -140,21 +142,49 @@ class SetLink(HubConnection):
 
 
 class OtherSets:
-    """The links to all other sets, which follow the cluster region, and the messages that come from them."""
+    """The links to all other sets, which follow the cluster region, and the messages that come from them.
+
+    It does nothing until the node is sharded.
+    """
 
     def __init__(self, region: ClusterRegion, core: HubCore, connect: Callable[[], SetLink]) -> None:
-        self._region = region
-        self._body, self._memory = region.word(Word.BODY), region.memory()
-        self._links = {name: connect() for name in self._memory.owners.sets if name != self._memory.set}
+        self._region, self._core, self._connect = region, core, connect
+        self._body, self._memory = -1, Memory()
+        self._links: dict[str, SetLink] = {}
         self._outbox: list[Forwarded] = []
         self._outbox_bytes = 0
         self._newest: OrderedDict[int, int] = OrderedDict()
         """The number of the latest message from each hub of another set."""
-        core.set_own_slots(self._memory.owners.bitmap(self._memory.set))
+        self._notify_at = math.inf
+        """When subscribers are told that their shard channels belong to another set."""
+        self._serial = region.word(Word.SERVED_SERIAL)
+        self.follow()
+
+    @property
+    def is_sharded(self) -> bool:
+        return self._memory.is_sharded
+
+    def follow(self) -> None:
+        """Read the cluster region, and adopt its slots and sets."""
+        if (body := self._region.word(Word.BODY)) == self._body:
+            return
+        former, memory = self._memory, self._region.memory()
+        self._body, self._memory = body, memory
+        if not memory.is_sharded or memory.owners == former.owners:
+            return
+        self._core.set_own_slots(memory.owners.bitmap(memory.set))
+        self._notify_at = 0
+        for name in memory.owners.sets:
+            if name != memory.set and name not in self._links:
+                self._links[name] = self._connect()
+
+    def take_served_change(self) -> bool:
+        """Whether the served slots have changed since the last call."""
+        former, self._serial = self._serial, self._region.word(Word.SERVED_SERIAL)
+        return former != self._serial
 
     def is_primary(self) -> bool:
-        if (body := self._region.word(Word.BODY)) != self._body:
-            self._body, self._memory = body, self._region.memory()
+        self.follow()
         return self._memory.orders.role == "primary"
 
     def forward(self, entry: Forwarded) -> None:
@@ -186,6 +216,11 @@ class OtherSets:
 
     def tick(self, now: float) -> None:
         is_primary, memory = self.is_primary(), self._memory
+        if now >= self._notify_at:
+            # It is repeated, because a subscriber's full queue drops it.
+            self._notify_at = now + CHANNEL_CHECK_S if self._core.notify_foreign() else math.inf
+        for name in self._links.keys() - memory.owners.sets:
+            self._links.pop(name).close()
         for name, link in self._links.items():
             state = memory.other_sets.get(name)
             node = memory.nodes.get(name_of(state.primary)) if state else None

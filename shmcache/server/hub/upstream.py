@@ -16,6 +16,7 @@ from ..._engine import HubCore
 from ...errors import ProtocolError
 from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, HIGH_WATER_MESSAGES
 from ...protocol.channels import (
+    FOREIGN,
     NONCE_BYTES,
     PATTERN,
     PROBE,
@@ -136,7 +137,9 @@ class UpstreamLink(HubConnection):
             self._generation = message.generation
             self._last.clear()
         if message.kind == PROBE:
-            self._confirmed(message)
+            # Under a shard topic it reports a slot move, which this hub reads from its own cluster region.
+            if message.topic[:1] == PROBE:
+                self._confirmed(message)
             return
         topic = message.topic
         last = self._last.get(topic)
@@ -152,7 +155,7 @@ class UpstreamLink(HubConnection):
         topic = probed_topic(message.topic)
         if self._sub is not None:
             self._sub.unsubscribe(message.topic)
-        if message.flags & REFUSED:
+        if message.flags & REFUSED and not message.flags & FOREIGN:
             self._log.warning("upstream refuses a subscription", topic=topic.decode("utf-8", "replace"))
         elif self._core.subscribers(topic):
             self._last.setdefault(topic, message.topic_seq)

@@ -5,7 +5,6 @@ use crate::clock::now_ms;
 use crate::commands::glob;
 use crate::hub::wire::{self, Origin, CHANNEL, SHARD};
 use crate::hub::{Hub, Limits, Work};
-use crate::set_slots::SetSlots;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict, PyTuple};
 use pyo3::IntoPyObjectExt;
@@ -49,8 +48,12 @@ impl PyHubCore {
     }
 
     fn set_own_slots(&mut self, bitmap: &[u8]) -> PyResult<()> {
-        self.0.channels.own_slots = Some(SetSlots::new(bitmap.try_into()?));
+        self.0.channels.own_slots = Some(Box::new(bitmap.try_into()?));
         Ok(())
+    }
+
+    fn notify_foreign(&mut self) -> bool {
+        self.0.channels.notify_foreign()
     }
 
     fn shard_refusal(&self, channel: &[u8]) -> Option<(&'static str, String)> {

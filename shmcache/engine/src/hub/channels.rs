@@ -9,7 +9,8 @@ use super::wire::{self, Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, 
 use super::{Limits, Names, Work};
 use crate::clock::now_ms;
 use crate::commands::Fail;
-use crate::set_slots::{SetSlots, WRONG_SET};
+use crate::layout::SLOT_COUNT;
+use crate::set_slots::WRONG_SET;
 use crate::slots::slot_of;
 use hashlink::LinkedHashSet;
 use std::io;
@@ -47,8 +48,8 @@ pub struct Channels {
     pub generation: u64,
     /// Whether the hub passes messages on to other hubs.
     pub is_linked: bool,
-    /// In a cluster of several replica sets: the slots of this one.
-    pub own_slots: Option<SetSlots>,
+    /// In a cluster of several replica sets: the slots that this one owns, as bits. A cutover does not block channels.
+    pub own_slots: Option<Box<[u8; SLOT_COUNT / 8]>>,
     pub table: Table,
     /// By topic, oldest first.
     pub tracked: Names<Channel>,
@@ -96,7 +97,11 @@ impl Channels {
 
     /// Whether this is a shard channel of another replica set.
     fn is_foreign(&self, kind: u8, channel: &[u8]) -> bool {
-        kind == SHARD && self.own_slots.as_ref().is_some_and(|slots| !slots.has(channel))
+        let Some(slots) = self.own_slots.as_ref().filter(|_| kind == SHARD) else {
+            return false;
+        };
+        let slot = slot_of(channel) as usize;
+        slots[slot / 8] >> (slot % 8) & 1 == 0
     }
 
     /// Whether a client may publish to this channel here.
@@ -310,13 +315,13 @@ impl Channels {
     }
 
     /// Adds a subscription or probe of a stream connection, or else of a ZeroMQ socket.
+    ///
+    /// It also keeps one to another set's shard channel: the subscriber may have learned of a slot move before this hub.
     pub fn subscribe(&mut self, from: Option<RawFd>, topic: &[u8]) {
         self.end_frame();
         let is_probe = topic.first() == Some(&PROBE);
         let holders = if is_probe {
             from.map(|_| self.probes.entry(topic.to_vec()).or_insert_with(Vec::new))
-        } else if wire::is_whole(topic) && self.is_foreign(topic[0], wire::name_of(topic)) {
-            return;
         } else if let Some(entry) = self.table.add(topic, &self.limits) {
             entry.remote += from.is_none() as u64;
             if entry.count == 1 && self.is_linked {
@@ -397,19 +402,47 @@ impl Channels {
             return;
         };
         self.end_frame();
+        let mut record = Vec::new();
+        wire::begin_record(&mut record, FRAME);
+        record.extend_from_slice(probe);
+        self.status(topic).write(&mut record);
+        wire::end_record(&mut record, 0);
+        if to_remote {
+            self.work.push(Work::Frame(record[PREFIX_BYTES..].to_vec()));
+        }
+        let record = record.into();
+        for &fd in self.probes.get(probe).into_iter().flatten() {
+            self.peers.put(fd, &record, false);
+        }
+    }
+
+    /// Sends the subscribers of other sets' shard channels a refusal under the topic itself. False if there are none.
+    pub fn notify_foreign(&mut self) -> bool {
+        let topics = self.table.topics.keys();
+        let foreign = topics.filter(|topic| self.is_foreign(topic[0], wire::name_of(topic)));
+        let foreign: Vec<_> = foreign.cloned().collect();
+        for topic in &foreign {
+            self.end_frame();
+            self.send(topic, &self.status(topic));
+            // A full queue that drops the refusal loses no message.
+            self.frame_messages = 0;
+        }
+        self.end_frame();
+        !foreign.is_empty()
+    }
+
+    /// A topic's sequence number, and whether subscriptions to it are refused.
+    fn status<'a>(&self, topic: &'a [u8]) -> Message<'a> {
         let entry = self.table.topics.get(topic);
         let seq = match topic[0] {
             PATTERN => entry.map_or(0, |entry| entry.seq),
             _ => self.tracked.get(topic).map_or(self.floor, |channel| channel.seq),
         };
-        let mut record = Vec::new();
-        wire::begin_record(&mut record, FRAME);
-        record.extend_from_slice(probe);
-        let answer = Message {
+        Message {
             kind: PROBE,
             flags: match entry {
+                _ if self.is_foreign(topic[0], wire::name_of(topic)) => wire::REFUSED | wire::FOREIGN,
                 Some(_) => 0,
-                None if self.is_foreign(topic[0], wire::name_of(topic)) => wire::REFUSED | wire::FOREIGN,
                 None => wire::REFUSED,
             },
             seq,
@@ -422,15 +455,6 @@ impl Channels {
             },
             channel: wire::name_of(topic),
             payload: &[],
-        };
-        answer.write(&mut record);
-        wire::end_record(&mut record, 0);
-        if to_remote {
-            self.work.push(Work::Frame(record[PREFIX_BYTES..].to_vec()));
-        }
-        let record = record.into();
-        for &fd in self.probes.get(probe).into_iter().flatten() {
-            self.peers.put(fd, &record, false);
         }
     }
 }

@@ -417,14 +417,18 @@ impl Feed {
     fn take_frame(&mut self, frame: &[u8], on: &mut impl FnMut(Event)) -> Option<()> {
         let (topic, mut rest) = wire::split_topic(frame)?;
         if topic[0] == PROBE {
-            let result = match wire::next_message(&mut rest)?.0 & wire::REFUSED {
-                0 => Ok(()),
-                _ => Err(Fail::err("the hub has reached its subscription limit")),
+            // The gateway follows slot moves by its own table, so it ignores refusals with FOREIGN.
+            let result = match wire::next_message(&mut rest)?.0 & (wire::REFUSED | wire::FOREIGN) {
+                wire::REFUSED => Err(Fail::err("the hub has reached its subscription limit")),
+                _ => Ok(()),
             };
             self.answer_probe(u64::from_le_bytes(topic[1..PROBE_BYTES].try_into().ok()?), result, on);
         } else if let Some(Topic { clients, .. }) = self.topics.get(topic).filter(|entry| !entry.clients.is_empty()) {
             while !rest.is_empty() {
-                let (_, channel, payload) = wire::next_message(&mut rest)?;
+                let (flags, channel, payload) = wire::next_message(&mut rest)?;
+                if flags & wire::FOREIGN != 0 {
+                    continue;
+                }
                 on(Event::Message {
                     kind: topic[0],
                     topic: wire::name_of(topic),
