@@ -17,8 +17,8 @@ from shmcache.limits import (
     COPY_SILENCE_MS_MAX,
     MOVE_CLOSE_BYTES,
     MOVE_CLOSE_MS,
-    MOVE_POLL_MS,
     MOVE_REPORT_MS,
+    MOVE_TAIL_MS,
     SLICES_IN_FLIGHT,
 )
 from shmcache.protocol.cluster import Memory
@@ -155,9 +155,9 @@ class Import(Job):
         try:
             if code == "BUSY" and call == "move_slice":
                 self._shards[shard].refused.add(number)
-                self._shards[shard].retry_at = now + MOVE_POLL_MS / 1000
+                self._shards[shard].retry_at = now + MOVE_TAIL_MS / 1000
             elif code == "BUSY":
-                self._call_at = now + MOVE_POLL_MS / 1000
+                self._call_at = now + MOVE_TAIL_MS / 1000
             elif isinstance(result, Exception):
                 if code != "DONE":
                     self.interrupt(result.message if isinstance(result, ResponseError) else str(result))
@@ -207,7 +207,7 @@ class Import(Job):
                     return self.interrupt(f"the source has sent corrupt records: {error}")
             found = shard.ready.popleft()
             if found["is_current"]:
-                shard.current, shard.idle_until = shard.taken, now + MOVE_POLL_MS / 1000
+                shard.current, shard.idle_until = shard.taken, now + MOVE_TAIL_MS / 1000
             shard.taken += 1
             shard.is_done, shard.permille = found["done"], found["permille"]
             self._keys += found["keys"]

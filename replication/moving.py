@@ -8,6 +8,7 @@ from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_REPORT_MS
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.moves import MoveOrders, MoveReport
+from shmcache.protocol.slot_owners import mask_of
 
 from .move_job import Drop, Job
 from .move_source import Export
@@ -28,7 +29,7 @@ class Mover:
         """The latest attempt that this relay or its predecessor may have imported. Its copy may still be
         committed, so it is never begun again."""
         self._exported = ""
-        """The latest attempt whose slots this node has gone on to drop."""
+        """The latest attempt of this source that was committed."""
 
     @property
     def is_importing(self) -> bool:
@@ -74,7 +75,8 @@ class Mover:
             return job.block(orders)
         if job is not None:
             job.close()
-            if orders.step == "drop" and isinstance(job, Export) and job.report.phase == "complete":
+            memory = self._memory()
+            if isinstance(job, Export) and not memory.owners.mask(memory.set) & mask_of(before.slots):
                 self._exported = before.attempt
         self._job = None
 

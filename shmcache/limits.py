@@ -900,7 +900,7 @@ MOVE_QUEUE_BYTES_MAX: Final = 64 << 20
 MOVE_CLOSE_BYTES: Final = 256 << 10
 MOVE_CLOSE_MS: Final = 50
 """A target is close if it has caught up with its source within either of these."""
-MOVE_POLL_MS: Final = 3
+MOVE_TAIL_MS: Final = 3
 """How often a target that has caught up asks for more."""
 MOVE_REPORT_MS: Final = 100
 """How often it repeats its report to the source."""

@@ -31,7 +31,7 @@ from ...limits import (
     CHANNEL_UPSTREAMS_MAX,
     COPIED_FRAME_BYTES_MAX,
     LINK_LOOK_MS,
-    MOVE_POLL_MS,
+    MOVE_TAIL_MS,
     PUBLISH_QUEUE_FRAMES,
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
@@ -179,7 +179,7 @@ class RelayProcess:
             if self.steering is not None:
                 self.steering.follow()
                 if self.steering.mover.is_importing:
-                    poll_ms = MOVE_POLL_MS
+                    poll_ms = MOVE_TAIL_MS
             if now >= publisher.due_at:
                 publisher.step(relay.identity.history, relay.identity.epoch, now)
             if now >= look_at:
