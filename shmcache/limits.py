@@ -72,6 +72,10 @@ CLIENT_IDLE_S: Final = 5.0
 """A client that has not used a replica set for this long first asks whether its node is still there."""
 CLIENT_INFORMANTS_MAX: Final = 8
 """Nodes of other sets that a client asks about a set whose nodes are all silent."""
+CLIENT_REPLICA_WAIT_S: Final = 0.25
+"""With `read_from_replicas`: how long a read waits for a replica before it goes to the primary."""
+CLIENT_REPLICA_REST_S: Final = 5.0
+"""How long a replica gets no reads after it was silent or too stale."""
 CLIENT_SCAN_PASSES_MAX: Final = 256
 """States of scans over several sets that a client remembers. A scan whose state is gone may start again."""
 CLIENT_OUTSTANDING_MAX: Final = 4096

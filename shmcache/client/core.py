@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Self
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired
 from ..errors import CommandFailed, ConfigError, ResponseError, TooStale, WrongSet
 from ..limits import CLIENT_TIMEOUT_S
-from ..protocol.commands import LOCAL, Args
+from ..protocol.commands import LOCAL, READ_ONLY, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.needs import Ack
@@ -77,6 +77,9 @@ NOT_READ = object()
 
 class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     """Where the client is connected, and its commands as steps."""
+
+    # Copying a client creates its `__dict__`, and CPython 3.11 does not specialize loads from that.
+    __slots__ = ("__dict__", "_call", "_reader_get", "_reader_hget", "_reader_mget", "_reader_sismember", "_reader_zscore")
 
     _reader_get: Callable[[Any], Any]
     """The reader's own methods, as long as it is attached."""
@@ -162,7 +165,12 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         return isinstance(self._route, LocalRoute) and bool(self._route.guards())
 
     def with_options(
-        self, *, ack: Ack | None = None, ack_timeout: float | None = None, max_staleness: float | None = None
+        self,
+        *,
+        ack: Ack | None = None,
+        ack_timeout: float | None = None,
+        max_staleness: float | None = None,
+        read_from_replicas: bool | None = None,
     ) -> Self:
         """Return a client with other replication options, which shares this client's connections.
 
@@ -173,11 +181,18 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         * `ack_timeout`: seconds to wait for these acknowledgements.
         * `max_staleness`: seconds that a replica may lag when it answers a read. Otherwise the read raises
           TooStale.
+        * `read_from_replicas`: in a cluster, send reads over TCP to all nodes of their set in turn. It needs
+          `max_staleness`. The primary answers for a replica that lags further or is silent.
         """
         given: dict[str, Any] = {"ack": ack, "ack_timeout": ack_timeout, "max_staleness": max_staleness}
+        given["read_from_replicas"] = read_from_replicas
         view = copy.copy(self)
         view._options = replace(self._options, **{name: value for name, value in given.items() if value is not None})
         return view._as_new_view()
+
+    def _without_replicas(self) -> Self:
+        """The client for reads on which a write depends."""
+        return self.with_options(read_from_replicas=False) if self._options.read_from_replicas else self
 
     def wait(self, num_replicas: int, timeout: int) -> Any:
         """Wait until `num_replicas` replicas have all writes so far. Return how many have them.
@@ -264,6 +279,10 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             yield from route.prepare(deadline)
             self._check_fresh()
             result = yield from read_steps(route, stored, deadline, self._options)
+        elif self._options.read_from_replicas and args[0] in READ_ONLY and isinstance(route, RouterRoute):
+            from .replica_reads import spread_steps
+
+            result = yield from spread_steps(route, stored, deadline, self._options)
         else:
             try:
                 result = yield from command_steps(route, stored, deadline, self._options)
@@ -396,6 +415,10 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         own = native and native.with_options(self._options.for_reads, self._options.for_writes)
         if own is not None:
             call = calling(own, self._database, self.decode_responses) if self._database else own.call
+        if self._options.read_from_replicas and isinstance(self._route, RouterRoute) and self._route.nodes is not None:
+            from .replica_reads import without_reads
+
+            call = without_reads(call)
         # One statement, so that no other thread comes between.
         self._dispatcher, self._call, self._call_many = native, call, no_call if own is None else own.run
 

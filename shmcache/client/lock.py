@@ -36,7 +36,7 @@ class LockCore:
         raise_on_release_error: bool = True,
     ) -> None:
         """See `Client.lock` for the arguments."""
-        self.client, self.name, self.timeout, self.sleep = client, name, timeout, sleep
+        self.client, self.name, self.timeout, self.sleep = client._without_replicas(), name, timeout, sleep
         self.blocking, self.blocking_timeout, self.raise_on_release_error = blocking, blocking_timeout, raise_on_release_error
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
         self.local.token = None

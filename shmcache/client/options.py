@@ -19,8 +19,12 @@ class RequestOptions:
     """Seconds to wait for them."""
     max_staleness: float | None = None
     """Seconds that a replica may be behind when it answers a read."""
+    read_from_replicas: bool = False
+    """Whether reads over TCP go to all nodes of a replica set in turn."""
 
     def __post_init__(self) -> None:
+        if self.read_from_replicas and self.max_staleness is None:
+            raise ConfigError("read_from_replicas needs max_staleness, the seconds that a replica may lag")
         if self.ack is not None:
             parse_ack(self.ack)
         for name in ("ack_timeout", "max_staleness"):

@@ -58,7 +58,7 @@ class PipelineCore(CommandMethods):
         if timeout is not None:
             raise DataError("a pipeline has one timeout: pass it to execute()")
         if self._runs_at_once:
-            return self._client._run(args)  # type: ignore[no-any-return]
+            return self._client._without_replicas()._run(args)  # type: ignore[no-any-return]
         self._commands.append(args)
         return self
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from ..protocol.slot_owners import Served
     from .local_node import LocalNode
     from .nodes import Choice, Node, Nodes
+    from .replica_reads import Replicas
     from .search import Search
     from .set_routes import Layout
 
@@ -424,6 +425,8 @@ class RouterRoute:
         self.set_epoch: int | None = None
         self.layout: Layout | None = None
         """Once the router turns out to be of a cluster with several sets."""
+        self.replicas: Replicas | None = None
+        """Once a client with `read_from_replicas` has read."""
         self.nodes = self._new_nodes() if len(self.seeds) > 1 else None
         """With a single address, None until that turns out to be a cluster node."""
 
