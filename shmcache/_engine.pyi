@@ -229,6 +229,9 @@ def arm_fail_point(name: str, after: int = 0) -> None:
 LOG_HEAD_STAMP_AT: Final[int]
 """Offset in a log region of the largest stamp of its published records."""
 LEASE_UNTIL_AT: Final[int]
+SERVED_SERIAL_AT: Final[int]
+CUTOVER_AT: Final[int]
+SERVED_SLOTS_AT: Final[int]
 LEASE_EPOCH_AT: Final[int]
 """Offsets of the primary lease's words in the cluster region."""
 LEASE_ENDED: Final[str]
@@ -616,8 +619,16 @@ class Owner:
         entry (0 to 65536 elements; 0 to 65522 bytes of each field, value or member). A collection changes its form with its next write, and large ones
         stay large. Raises `EngineError`.
         """
-    def set_fence(self, fd: int) -> None:
-        """Obey the primary lease in this cluster region."""
+    def set_cluster(self, fd: int | None) -> None:
+        """Obey the primary lease and the served slots in this cluster region; None: the shard is in no cluster.
+        A unit with a key of a slot that is not served gets WRONGSET."""
+    def barrier(self, slots: bytes) -> None:
+        """From now on the log gets no write in these slots. Raises `CommandError`: WRONGSET if one is served."""
+    def import_records(self, records: bytes, slots: bytes) -> int:
+        """As `apply`, on a primary, of the records in these unserved slots. It evicts nothing.
+        Raises `CommandError`: WRONGSET, UNAVAILABLE, OOM, NOSPACE, ERR."""
+    def drop_slots(self, slots: bytes, budget_us: int) -> bool:
+        """Delete some entries of these unserved slots; True when none is left. Raises `CommandError`."""
     def lease_epoch(self) -> int:
         """The epoch in which the shard may write now; 0 if it is fenced, 1 if it is in no cluster."""
     @property
@@ -629,8 +640,6 @@ class Owner:
     def set_slots(self, bitmap: bytes | None) -> None:
         """Own only the slots whose bit is set (2048 bytes, slot s is bit s%8 of byte s//8); None owns all.
         A command on another slot is answered with the error code MOVED. FLUSHALL concerns these slots only."""
-    def set_replica_set(self, bitmap: bytes) -> None:
-        """The slots of this node's replica set, as in `set_slots`. A unit with a key of another gets WRONGSET."""
     def set_peers(
         self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None], is_stopped: Callable[[int], bool] | None = None
     ) -> None:
@@ -736,10 +745,10 @@ def region_info(data_fd: int) -> dict[str, Any]:
 class Reader:
     """Lock-free, read-only view of all shards of one instance on this host. Thread-safe; survives fork."""
 
-    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False, set_slots: bytes | None = None) -> None:
+    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False, cluster_fd: int | None = None) -> None:
         """`shards`: (data_fd, hints_fd) of shard 0, 1, ..., each mapped before the next is taken; `slots`: 16384 little-endian uint16, slot -> shard.
         `decode`: values come back as `str` (UTF-8, strict) instead of `bytes`. The descriptors may be closed afterwards.
-        `set_slots`: as in `Owner.set_replica_set`; a read of another set's key raises `Busy`."""
+        `cluster_fd`: the node's cluster region; a read in a slot that the node does not serve raises `Busy`."""
     def get(self, key: bytes | str | int, /) -> Any:
         """Value or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""
     def mget(self, keys: Sequence[bytes | str | int], /) -> list[Any]:

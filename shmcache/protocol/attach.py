@@ -7,10 +7,11 @@ import weakref
 from collections.abc import Generator
 from typing import Literal
 
-from .._engine import EngineError, LogTailer, Overtaken, Reader
+from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader
 from .._engine import LayoutMismatch as EngineLayoutMismatch
 from ..errors import InstanceNotFound, LayoutMismatch, Unavailable
 from .directory import DirectorySnapshot
+from .names import cluster_name
 from .presence import join
 from .regions import opened
 
@@ -46,7 +47,7 @@ def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client:
 
 
 def set_slots_of(snapshot: DirectorySnapshot) -> bytes | None:
-    """The slots of a sharded node's replica set, as a bitmap; None for any other instance."""
+    """The slots that a sharded node serves, as a bitmap; None for any other instance."""
     if not snapshot.is_sharded:
         return None
     # Most clients never need this module.
@@ -56,11 +57,17 @@ def set_slots_of(snapshot: DirectorySnapshot) -> bytes | None:
         return region.served_slots()
 
 
+def has_served_slots(instance: str) -> bool:
+    """Whether a cluster node is sharded, which its directory says a moment later. Raises OSError."""
+    with opened(cluster_name(instance)) as fd:
+        return any(os.pread(fd, 8, SERVED_SERIAL_AT))
+
+
 def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader | None) -> Reader:
     with _sharing:
         # An inode number is not used again while its object is mapped.
         inodes = [os.lstat(f"/dev/shm{name}").st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
-        key = (snapshot.instance, bytes(snapshot.slots), set_slots_of(snapshot), decode, *inodes)
+        key = (snapshot.instance, bytes(snapshot.slots), decode, *inodes, _cluster_inode(snapshot))
         reader = _shared[key]() if key in _shared else None
         if reader is None or reader is replaces:
             reader = _new_reader(snapshot, decode, as_client=True)
@@ -71,8 +78,20 @@ def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader |
 
 
 def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -> Reader:
-    with contextlib.closing(_descriptors(snapshot, as_client)) as shards:
-        return Reader(shards, snapshot.slots, decode, set_slots_of(snapshot))
+    with contextlib.ExitStack() as held:
+        # The node of a single replica set can become sharded while the reader is in use.
+        is_node = snapshot.is_sharded or _cluster_inode(snapshot)
+        cluster = held.enter_context(opened(cluster_name(snapshot.instance))) if is_node else None
+        shards = held.enter_context(contextlib.closing(_descriptors(snapshot, as_client)))
+        return Reader(shards, snapshot.slots, decode, cluster)
+
+
+def _cluster_inode(snapshot: DirectorySnapshot) -> int:
+    """0 if the instance is in no cluster."""
+    try:
+        return os.lstat(f"/dev/shm{cluster_name(snapshot.instance)}").st_ino
+    except FileNotFoundError:
+        return 0
 
 
 def _descriptors(snapshot: DirectorySnapshot, as_client: bool) -> Generator[tuple[int, int], None, None]:

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, fields
 from enum import IntEnum
 from typing import Any, Final, Self, cast
 
-from .._engine import LEASE_EPOCH_AT, LEASE_UNTIL_AT, Pages
+from .._engine import CUTOVER_AT, LEASE_EPOCH_AT, LEASE_UNTIL_AT, SERVED_SERIAL_AT, SERVED_SLOTS_AT, Pages
 from .bodies import Bodies
 from .membership import NodeRecord, Orders, SetState
 from .moves import MoveOrders, MoveProgress, Moves
@@ -33,7 +33,6 @@ FOREVER_US: Final = 1 << 62
 _MAGIC: Final = b"SHMCCLUS"
 _HEADER: Final = struct.Struct("<8sI")
 _WORDS_AT: Final = 64
-SERVED_SLOTS_AT: Final = _WORDS_AT + 64 * 8
 _BODIES_AT: Final = SERVED_SLOTS_AT + 2048
 _BODY_BYTES: Final = 1 << 19
 """The most nodes and sets, with the longest names, need about 300 KB."""
@@ -51,10 +50,10 @@ class Word(IntEnum):
     LEASE_UNTIL_US = (LEASE_UNTIL_AT - _WORDS_AT) // 8
     """Until when the workers may write; 0 on a replica."""
     LEASE_EPOCH = (LEASE_EPOCH_AT - _WORDS_AT) // 8
-    SERVED_SERIAL = 2
+    SERVED_SERIAL = (SERVED_SERIAL_AT - _WORDS_AT) // 8
     """0 until the node is sharded: it serves all slots. Then it grows by 1 before and after each change of
     the served slots, and ends even."""
-    CUTOVER = 3
+    CUTOVER = (CUTOVER_AT - _WORDS_AT) // 8
     """1 while the node serves less than its set owns, or may own slots that it does not know of yet."""
     BODY = 8
     ORDERS = 9

@@ -54,7 +54,8 @@ the
 checksum tells it, and it reads again.
 
 Version 3 keeps out earlier releases, which would report the keys of other sets as missing. The supervisor
-switches to it in the state `starting`; the inverted checksum stops those that have mapped the region by then.
+switches to it when the node starts or becomes sharded; the inverted checksum stops those that have mapped the
+region by then.
 """
 
 import contextlib
@@ -518,7 +519,7 @@ class DirectoryWriter:
         self.publish(replace(self._current, **changes))
 
     def mark_sharded(self) -> None:
-        """Before any process starts, and after the cluster region has the set's slots."""
+        """After the cluster region has the served slots."""
         _U32.pack_into(self._map, _LAYOUT_AT, SHARDED_LAYOUT_VERSION)
         self.update(is_sharded=True)
 

@@ -409,6 +409,12 @@ impl Index {
         self.hash(map.slice(offset.0 + meta.key_at(), meta.key_bytes()))
     }
 
+    /// Make readers in the middle of a lookup begin again.
+    pub fn restart_lookups(&mut self, map: &mut OwnerMap) {
+        self.state = IndexState::new(self.state.flush_epoch().wrapping_add(1), self.state.level(), self.state.split());
+        map.publish(header::INDEX_STATE, self.state.0);
+    }
+
     /// Drop all entries at once. Readers in the middle of a lookup see the flush epoch change.
     pub fn flush(&mut self, map: &mut OwnerMap) {
         self.state = IndexState::new(self.state.flush_epoch().wrapping_add(1), FIRST_LEVEL, 0);

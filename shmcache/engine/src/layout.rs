@@ -91,6 +91,10 @@ pub mod line;
 /// Values of `header::STATE`.
 pub const STATE_SERVING: u64 = 1;
 pub const STATE_RETIRED: u64 = 2;
+/// Serving, on a sharded node. A reader that does not check the served slots takes the region for retired.
+pub const STATE_SHARDED: u64 = 3;
+/// `state & STATE_SERVING_MASK` is STATE_SERVING in both serving states.
+pub const STATE_SERVING_MASK: u64 = !(STATE_SHARDED ^ STATE_SERVING);
 
 // ---------------------------------------------------------------- index words and buckets
 

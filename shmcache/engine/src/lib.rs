@@ -44,7 +44,7 @@ pub mod reader;
 pub mod resp;
 pub mod samples;
 pub mod scripting;
-pub mod set_slots;
+pub mod served;
 pub mod slots;
 pub mod sockets;
 pub mod sync;

@@ -7,6 +7,7 @@ pub mod copy;
 pub mod digest;
 mod large_keys;
 pub mod moment;
+pub mod route;
 pub mod survey;
 mod sampling;
 pub mod walk;
@@ -21,7 +22,7 @@ use crate::memory::{object_bytes, ReaderMap};
 use crate::owner::OwnError;
 use crate::presence;
 use crate::samples::{rings_at, Countdown, Samples};
-use crate::set_slots::SetSlots;
+use crate::served::ServedSlots;
 use crate::sync::Ordering;
 use std::os::fd::{AsFd, BorrowedFd};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -32,7 +33,7 @@ const YIELDS: u32 = 20;
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub enum Unread {
-    /// The bucket kept changing, or its owner died in the middle of a change; or the key is of another replica set.
+    /// The bucket kept changing, or its owner died in the middle of a change; or the node does not serve the key's slot.
     Busy,
     /// This region is no longer the instance's.
     Retired,
@@ -44,6 +45,7 @@ pub struct Ticket {
     bucket: u64,
     version: u64,
     flush_epoch: u16,
+    served_serial: u64,
 }
 
 /// An entry in the middle of a lookup: nothing is certain yet.
@@ -62,8 +64,10 @@ pub struct ShardReader {
     seed: u64,
     index_base: u64,
     heap_base: u64,
-    /// None unless the cluster has several replica sets.
-    pub replica_set: Option<SetSlots>,
+    /// None outside of a cluster.
+    served: Option<ServedSlots>,
+    /// STATE_SERVING_MASK if there is `served`, else all bits.
+    state_mask: u64,
 }
 
 impl ShardReader {
@@ -102,8 +106,14 @@ impl ShardReader {
             seed,
             index_base,
             heap_base,
-            replica_set: None,
+            served: None,
+            state_mask: u64::MAX,
         })
+    }
+
+    /// Answer only for these slots.
+    pub fn set_served(&mut self, served: ServedSlots) {
+        (self.served, self.state_mask) = (Some(served), STATE_SERVING_MASK);
     }
 
     pub fn header(&self, field: u64) -> u64 {
@@ -150,50 +160,71 @@ impl ShardReader {
         }
     }
 
-    /// Find the key's live entry and copy what is wanted with `copy`, which may be called several times and whose result counts
-    /// only if the lookup says so.
+    /// As `Route::read`.
     #[inline]
     pub fn read<T>(&self, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
-        self.read_hashed(self.hash(key), key, copy)
+        self.route().read(key, copy)
     }
 
-    #[inline]
-    pub fn read_hashed<T>(&self, hash: u64, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
-        Ok(self.read_ticketed(hash, key, copy)?.0)
-    }
-
-    /// As `read_hashed`, of one key among several: the caller sees to it that they belong together (`moment.rs`).
+    /// A lookup that counts as an access. With its ticket the caller can check that several keys belong together (`moment.rs`).
     #[inline]
     fn read_ticketed<T>(
         &self,
+        slot: Option<u16>,
         hash: u64,
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<(Option<T>, Ticket), Unread> {
-        let (found, ticket) = self.find::<T, true>(hash, key, copy)?;
-        let value = match found {
-            Some((value, place)) => {
-                self.touch(place);
-                Some(value)
-            }
-            // A node holds no key of another set, so a hit needs no check.
-            None if self.replica_set.as_ref().is_some_and(|set| !set.has(key)) => return Err(Unread::Busy),
-            None => None,
-        };
+        let (found, ticket) = self.find_served(slot, hash, key, copy)?;
+        let value = found.map(|(value, place)| {
+            self.touch(place);
+            value
+        });
         self.sample(hash, key, value.is_some());
         Ok((value, ticket))
     }
 
-    /// As `read_hashed`, of a key that the command has read before: it is no further access.
+    /// As `find`, of a live entry. Hit or miss, the node must have served the slot from before the lookup until after it.
     #[inline]
-    pub fn reread<T>(&self, hash: u64, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
-        Ok(self.find::<T, true>(hash, key, copy)?.0.map(|(value, _)| value))
+    fn find_served<T>(
+        &self,
+        slot: Option<u16>,
+        hash: u64,
+        key: &[u8],
+        copy: impl FnMut(&ReaderMap, Glimpse) -> T,
+    ) -> Result<(Option<(T, u64)>, Ticket), Unread> {
+        let served_serial = self.served_serial();
+        if !self.serves(served_serial, slot, key) {
+            return Err(self.unserved());
+        }
+        let (found, ticket) = self.find::<T, true>(hash, key, copy)?;
+        if self.served_serial() != served_serial {
+            return Err(Unread::Busy);
+        }
+        Ok((found, Ticket { served_serial, ..ticket }))
+    }
+
+    /// The caller of a retired region has to attach again: the next one may serve the slot.
+    #[cold]
+    fn unserved(&self) -> Unread {
+        if self.is_retired() { Unread::Retired } else { Unread::Busy }
+    }
+
+    #[inline]
+    pub fn is_retired(&self) -> bool {
+        self.map.load(header::STATE) & STATE_SERVING_MASK != STATE_SERVING
+    }
+
+    /// The same for a command, which must not read a sharded node without checking its slots.
+    #[inline]
+    pub fn is_retired_for_commands(&self) -> bool {
+        self.map.load(header::STATE) & self.state_mask != STATE_SERVING
     }
 
     /// The region is retired, or some keys have intents.
     #[cold]
     fn look_closer<const LIVE: bool>(&self, hash: u64) -> Result<(), Unread> {
-        if self.map.load(header::STATE) != STATE_SERVING {
+        if self.is_retired() || LIVE && self.is_retired_for_commands() {
             return Err(Unread::Retired);
         }
         if LIVE {
@@ -230,7 +261,7 @@ impl ShardReader {
     #[inline]
     fn holds(&self, hash: u64, ticket: Ticket) -> bool {
         let version = self.map.word(self.index_base + ticket.bucket * BUCKET_BYTES);
-        let holds = bucket::validate(version, ticket.version);
+        let holds = bucket::validate(version, ticket.version) && self.served_serial() == ticket.served_serial;
         let state = self.state();
         holds && state.flush_epoch() == ticket.flush_epoch && state.bucket_of(hash) == ticket.bucket
     }
@@ -254,7 +285,8 @@ impl ShardReader {
                 self.wait(attempt);
             }
             let state = self.state();
-            let is_special = self.map.load(header::STATE) ^ STATE_SERVING | intents::flag(self.map.word(header::READER_FLAGS));
+            let mask = if LIVE { self.state_mask } else { STATE_SERVING_MASK };
+            let is_special = (self.map.load(header::STATE) & mask) ^ STATE_SERVING | intents::flag(self.map.word(header::READER_FLAGS));
             if is_special != 0 {
                 self.look_closer::<LIVE>(hash)?;
             }
@@ -284,6 +316,7 @@ impl ShardReader {
                 bucket,
                 version: begun,
                 flush_epoch: state.flush_epoch(),
+                served_serial: 0,
             };
             return Ok((answer, ticket));
         }
@@ -394,7 +427,7 @@ impl ShardReader {
             if attempt > 0 {
                 self.wait(attempt);
             }
-            if self.map.load(header::STATE) != STATE_SERVING {
+            if self.is_retired() {
                 return Err(Unread::Retired);
             }
             let state = self.state();

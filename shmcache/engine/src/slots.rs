@@ -77,6 +77,68 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hash_tag(crate::databases::bare(key))) % SLOT_COUNT as u16
 }
 
+/// Some slots, as a bitmap: slot s is bit s % 8 of byte s / 8.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SlotSet(Box<[u8; SlotSet::BYTES]>);
+
+impl SlotSet {
+    pub const BYTES: usize = SLOT_COUNT / 8;
+
+    pub fn of(bitmap: &[u8; SlotSet::BYTES]) -> SlotSet {
+        SlotSet(Box::new(*bitmap))
+    }
+
+    pub fn all() -> SlotSet {
+        SlotSet::of(&[u8::MAX; SlotSet::BYTES])
+    }
+
+    /// The slots of a flush record's value, which is a bitmap or empty.
+    pub fn of_scope(scope: &[u8]) -> SlotSet {
+        scope.try_into().map_or_else(|_| SlotSet::all(), SlotSet::of)
+    }
+
+    /// `word(n)`: the bits of the slots from 64 n on.
+    pub fn of_words(word: impl Fn(usize) -> u64) -> SlotSet {
+        let mut set = SlotSet::all();
+        set.0.chunks_exact_mut(8).enumerate().for_each(|(number, bytes)| bytes.copy_from_slice(&word(number).to_le_bytes()));
+        set
+    }
+
+    fn word(&self, number: usize) -> u64 {
+        u64::from_le_bytes(*self.0[number * 8..].first_chunk().expect("eight bytes"))
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.0[..]
+    }
+
+    #[inline]
+    pub fn has(&self, slot: u16) -> bool {
+        self.0[slot as usize / 8] >> (slot % 8) & 1 == 1
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self.0 == [0; SlotSet::BYTES]
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
+        let words = (0..SLOT_COUNT as u16 / 64).filter(|&number| self.word(number.into()) != 0);
+        words.flat_map(|number| number * 64..(number + 1) * 64).filter(|&slot| self.has(slot))
+    }
+
+    pub fn and(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::of_words(|number| self.word(number) & other.word(number))
+    }
+
+    pub fn or(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::of_words(|number| self.word(number) | other.word(number))
+    }
+
+    pub fn without(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::of_words(|number| self.word(number) & !other.word(number))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

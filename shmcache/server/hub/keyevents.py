@@ -25,6 +25,7 @@ _OF_EFFECTS: Final = {
     "evicted": ("e", "evicted"),
 }
 """Kinds of records that mean one event, whichever command wrote them: class letter and name."""
+_OF_MOVES: Final = frozenset({"imported", "dropping", "dropped"})
 _REMOVALS: Final = frozenset(
     ["hdel", "lpop", "rpop", "lrem", "ltrim", "srem", "spop", "zrem", "zpopmin", "zpopmax", "zremrangebyrank", "zremrangebyscore", "zremrangebylex"]
 )
@@ -61,7 +62,7 @@ def events_of(record: LogRecord, letters: str) -> list[tuple[bytes, bytes]]:
     A flush concerns all keys: its payload, where a key's name would stand, is empty. Of a large collection the root tells, not its parts.
     """
     key = record.key
-    if key.startswith(PART_PREFIX):
+    if key.startswith(PART_PREFIX) or record.event in _OF_MOVES:
         return []
     messages = []
     names = _names(record)

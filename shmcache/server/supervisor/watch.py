@@ -17,6 +17,7 @@ from ...limits import (
     SAME_SIGNAL_S,
     WORKERS_HEAD_START_S,
 )
+from ...protocol.attach import has_served_slots
 from ...protocol.directory import DirectoryWriter
 from ...protocol.lines import line_endpoint
 from ..common import exit_codes
@@ -114,6 +115,7 @@ class Supervisor:
             while not self._signals:
                 self._step(min(_LOOP_S_MAX, self._watchdog.wait_s()))
                 self._kill_stalled_workers()
+                self._mark_sharded()
                 reap_orphans(self._children)
                 if self._serving and self._lifetime.has_lost_names():
                     return self._abandon()
@@ -137,6 +139,14 @@ class Supervisor:
             worker.signal(signal.SIGKILL)
             worker.error = f"killed after {self._watchdog.timeout_s:g} s without progress"
             self._log.error("worker makes no progress, replacing it", role=worker.role, pid=worker.pid)
+
+    def _mark_sharded(self) -> None:
+        """The agent has stored served slots: the directory must keep out clients of earlier releases."""
+        snapshot = self._directory.current
+        if self._config.cluster.cluster and not snapshot.is_sharded:
+            with contextlib.suppress(ShmcacheError, OSError):
+                if has_served_slots(snapshot.instance):
+                    self._directory.mark_sharded()
 
     def _abandon(self) -> int:
         """A successor may run already, whose sockets an ordered stop would remove."""
@@ -189,6 +199,9 @@ class Supervisor:
                 self._log.info("stop requested")
                 self._stop_reason = "SHUTDOWN, or `shmcache stop`"
                 self._on_signal()
+                return {}
+            case "mark_sharded":
+                self._mark_sharded()
                 return {}
             case "replace_relay":
                 for child in self._children:

@@ -374,6 +374,9 @@ class Service:
             if call in TRANSACTION_CALLS:
                 return self._part(call, message, header, arguments)
             result = self._relay_call(call, arguments) if call in RELAY_CALLS else self._call(call, arguments)
+        except _engine.CommandError as error:
+            code, text = (error.code, error.message) if call in RELAY_CALLS else ("PROTOCOL", str(error))
+            return self._refuse(message[:-2], header, code, text)
         except (ProtocolError, _engine.EngineError, AttributeError, TypeError, KeyError, ValueError, OverflowError) as error:
             return self._refuse(message[:-2], header, "PROTOCOL", str(error))
         except LimitExceeded as error:

@@ -51,11 +51,11 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
         peers = PeerLines(directory)
         owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped)
-    if set_slots is not None:
-        owner.set_replica_set(set_slots)
     if settings.in_cluster:
         with opened(cluster_name(settings.instance)) as fd:
-            owner.set_fence(fd)
+            owner.set_cluster(fd)
+    else:
+        owner.set_cluster(None)
     service = Service(owner, directory, settings, log)
     service.bind()
     if settings.core is not None:

@@ -217,6 +217,17 @@ class Replicating:
             case "sweep":
                 cursor, deleted = self._owner.sweep_stale(arguments["cursor"], arguments["slots"], MARK_SLICE_US)
                 return {"cursor": cursor, "deleted": deleted}
+            case "import":
+                self._owner.raise_stamp(int(arguments.get("stamp", 0)))
+                effective = self._owner.import_records(arguments["records"], arguments["slots"])
+                self.ring_tailers()
+                return {"effective": effective}
+            case "drop":
+                is_done = self._owner.drop_slots(arguments["slots"], MARK_SLICE_US)
+                self.ring_tailers()
+                return {"done": is_done}
+            case "barrier":
+                self._owner.barrier(arguments["slots"])
             case "role":
                 self._open_region()
                 self._note_needs()
@@ -229,7 +240,7 @@ class Replicating:
                 self._owner.set_primary(str(arguments["primary"]))
                 self._log.info("role", **arguments)
                 return {"position": self._owner.log_position}
-        # "nothing": how far its log is; between two batches, so that all with such a stamp is in it.
+        # "nothing" and "barrier": how far its log is; between two batches, so that all with such a stamp is in it.
         return {"shard": self._shard, "position": self._owner.log_position, "stamp": self._owner.last_stamp}
 
     def _pause(self, *, is_paused: bool, is_replica: bool) -> None:

@@ -11,7 +11,8 @@ use crate::owner::collections::root_id;
 use crate::owner::large::score_of;
 use crate::memory::ReaderMap;
 use crate::parts::{part_key, MAX_NAME_BYTES};
-use crate::reader::{Glimpse, ShardReader, Unread};
+use crate::reader::route::Route;
+use crate::reader::{Glimpse, Unread};
 use crate::slots::slot_of;
 use pyo3::prelude::*;
 use smallvec::SmallVec;
@@ -40,7 +41,7 @@ fn copy_into(copy: &mut Copy) -> impl FnMut(&ReaderMap, Glimpse) -> u8 + '_ {
 }
 
 #[inline]
-fn find(shard: &ShardReader, key: &[u8], kind: Kind, name: &[u8], copy: &mut Copy) -> Result<Found, Unread> {
+fn find(shard: Route, key: &[u8], kind: Kind, name: &[u8], copy: &mut Copy) -> Result<Found, Unread> {
     let hash = shard.hash(key);
     for _ in 0..TRIES {
         let found = shard.read_hashed(hash, key, copy_into(copy))?;
@@ -55,7 +56,7 @@ fn find(shard: &ShardReader, key: &[u8], kind: Kind, name: &[u8], copy: &mut Cop
         };
         let mut there = false;
         if name.len() <= MAX_NAME_BYTES {
-            let part = part_key(slot_of(key), id, name);
+            let part = part_key(shard.slot.unwrap_or_else(|| slot_of(key)), id, name);
             there = shard.read(&part, copy_into(copy))?.is_some();
         }
         // The part is of the collection that the key has only if it still has it.

@@ -91,6 +91,11 @@ pub fn slot_bitmap(bytes: &[u8]) -> PyResult<&[u8; SLOT_COUNT / 8]> {
         .map_err(|_| EngineError::new_err(format!("a slot bitmap has {} bytes", SLOT_COUNT / 8)))
 }
 
+/// Map a cluster region.
+pub fn served_slots(fd: i32) -> PyResult<crate::served::ServedSlots> {
+    crate::served::ServedSlots::map(borrow_fd(fd)?).map_err(|error| EngineError::new_err(error.to_string()))
+}
+
 /// Builds the Python objects of one reply.
 pub struct PySink<'py> {
     py: Python<'py>,

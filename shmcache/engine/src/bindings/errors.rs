@@ -54,12 +54,10 @@ pub fn own(error: OwnError) -> PyErr {
 
 pub fn apply(error: ApplyError) -> PyErr {
     match error {
-        ApplyError::Corrupt(at, what) => EngineError::new_err(format!("the record at byte {at} is corrupt: {what}")),
         ApplyError::Refused(Refused::NoSpace) => {
             NoSpace::new_err("a record cannot be applied: NoSpace, the system has no memory left for the region")
         }
-        ApplyError::Refused(refused) => EngineError::new_err(format!("a record cannot be applied: {refused:?}")),
-        ApplyError::Reference => EngineError::new_err("a set_ref record has no value: fetch it from its region first"),
+        other => EngineError::new_err(other.to_string()),
     }
 }
 

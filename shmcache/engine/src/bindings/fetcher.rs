@@ -113,7 +113,7 @@ impl PyFetcher {
                 (_, None) => decode.bind(py).call1((&name[..], data))?,
             },
         };
-        self.count_hit(shard);
+        self.count_hit(&shard);
         Ok(Some(value))
     }
 
@@ -134,7 +134,7 @@ impl PyFetcher {
                     map.read(at, buffer);
                     Ok(())
                 };
-                (claimed, viewers.pin(shard, map, at, bytes).ok_or_else(|| PyBytes::new_with(py, bytes as usize, copy)))
+                (claimed, viewers.pin(&shard, map, at, bytes).ok_or_else(|| PyBytes::new_with(py, bytes as usize, copy)))
             })
         });
         let miss = || {
@@ -160,7 +160,7 @@ impl PyFetcher {
             envelope::ARROW => Some(table_in.bind(py).call1((payload,))?),
             _ => wrap(&payload, &envelope)?,
         };
-        Ok(value.inspect(|_| self.count_hit(shard)))
+        Ok(value.inspect(|_| self.count_hit(&shard)))
     }
 
     #[inline]

@@ -5,6 +5,7 @@ use crate::clock::now_ms;
 use crate::commands::glob;
 use crate::hub::wire::{self, Origin, CHANNEL, SHARD};
 use crate::hub::{Hub, Limits, Work};
+use crate::slots::SlotSet;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict, PyTuple};
 use pyo3::IntoPyObjectExt;
@@ -48,7 +49,7 @@ impl PyHubCore {
     }
 
     fn set_own_slots(&mut self, bitmap: &[u8]) -> PyResult<()> {
-        self.0.channels.own_slots = Some(Box::new(bitmap.try_into()?));
+        self.0.channels.own_slots = Some(SlotSet::of(bitmap.try_into()?));
         Ok(())
     }
 

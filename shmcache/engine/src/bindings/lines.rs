@@ -346,6 +346,9 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LOG_HEAD_STAMP_AT", crate::layout::log::HEAD_STAMP)?;
     module.add("LEASE_UNTIL_AT", fencing::LEASE_UNTIL_AT)?;
     module.add("LEASE_EPOCH_AT", fencing::LEASE_EPOCH_AT)?;
+    module.add("SERVED_SERIAL_AT", crate::served::SERVED_SERIAL_AT)?;
+    module.add("CUTOVER_AT", crate::served::CUTOVER_AT)?;
+    module.add("SERVED_SLOTS_AT", crate::served::SERVED_SLOTS_AT)?;
     module.add("LEASE_ENDED", lines::LEASE_ENDED)?;
     module.add("LINES_ANSWER", ANSWERS)?;
     module.add("LINES_HOLD", HOLDS)?;

@@ -7,7 +7,7 @@ use crate::commands::read::{Busy, Part, Seen, View};
 use crate::commands::scan::{self, Names, Walk};
 use crate::commands::table::{Command, Spec};
 use crate::commands::{read_local, reply::Sink, Args, Fail, ASK_OWNER};
-use crate::layout::{header, IndexState, Kind, WORD};
+use crate::layout::{header, IndexState, Kind, STATE_SHARDED, WORD};
 use crate::memory::ReaderMap;
 use crate::reader::moment::{Moment, CHANGES, LOOKS};
 use crate::reader::walk::{KeyBuffer, Sight, Visitor};
@@ -219,11 +219,16 @@ impl<'a> Local<'a> {
         Ok(total)
     }
 
+    /// Then the header's count includes keys that the node does not serve.
+    fn is_sharded(&self) -> bool {
+        self.reader.shards.iter().any(|shard| shard.served_serial() != 0 || shard.header(header::STATE) == STATE_SHARDED)
+    }
+
     pub(super) fn over_all_shards(&mut self, command: Command, args: &[&[u8]], out: &mut PySink) -> Result<(), Fail> {
         let total = self.total()?;
         match command {
             // Where only some of the keys count it takes more than a look.
-            Command::Dbsize | Command::Randomkey if self.reader.has_databases() => return Err(Busy.into()),
+            Command::Dbsize | Command::Randomkey if self.reader.has_databases() || self.is_sharded() => return Err(Busy.into()),
             Command::Dbsize => out.int(total as i64),
             Command::Randomkey => {
                 // A random shard first; another one if that is empty.
@@ -287,16 +292,29 @@ impl<F: Fn(&[u8]) -> bool> Visitor for Matching<'_, F> {
     }
 }
 
-/// Steps over the buckets of one shard.
+/// Steps over the buckets of one shard. It shows the keys of served slots, and fails if these change.
 pub(super) struct ShardWalk<'a> {
     reader: &'a ShardReader,
+    served_serial: u64,
     /// Why the last step failed.
     pub(super) failed: Option<Unread>,
 }
 
 impl ShardWalk<'_> {
     pub(super) fn new(reader: &ShardReader) -> ShardWalk<'_> {
-        ShardWalk { reader, failed: None }
+        ShardWalk { reader, served_serial: reader.served_serial(), failed: None }
+    }
+
+    fn checked<T>(&mut self, found: Result<T, Unread>) -> Result<T, Busy> {
+        let found = found.and_then(|found| match self.reader {
+            reader if reader.is_retired_for_commands() => Err(Unread::Retired),
+            reader if reader.served_serial() != self.served_serial => Err(Unread::Busy),
+            _ => Ok(found),
+        });
+        found.map_err(|unread| {
+            self.failed = Some(unread);
+            Busy
+        })
     }
 }
 
@@ -306,10 +324,11 @@ impl Walk for ShardWalk<'_> {
     }
 
     fn bucket(&mut self, bucket: u64) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
-        self.reader.bucket_keys(bucket).map_err(|unread| {
-            self.failed = Some(unread);
-            Busy
-        })
+        let mut found = self.reader.bucket_keys(bucket);
+        if let (Ok(keys), true) = (&mut found, self.served_serial != 0) {
+            keys.retain(|(key, _)| self.reader.serves(self.served_serial, None, key));
+        }
+        self.checked(found)
     }
 
     fn hash(&self, key: &[u8]) -> u64 {
@@ -321,18 +340,16 @@ impl Walk for ShardWalk<'_> {
     }
 
     fn all(&mut self, keep: impl Fn(&[u8]) -> bool, names: &mut Names) -> Result<(), Busy> {
+        let (reader, serial) = (self.reader, self.served_serial);
         let mut matching = Matching {
-            keep,
+            keep: |key: &[u8]| keep(key) && reader.serves(serial, None, key),
             now_ms: now_ms(),
             key: KeyBuffer::default(),
             names,
         };
         let mut cursor = 0;
         loop {
-            cursor = self.reader.walk(cursor, &mut matching).map_err(|unread| {
-                self.failed = Some(unread);
-                Busy
-            })?;
+            cursor = self.checked(reader.walk(cursor, &mut matching))?;
             if cursor == 0 {
                 return Ok(());
             }

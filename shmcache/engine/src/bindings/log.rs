@@ -178,7 +178,7 @@ fn decode_changes<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, P
     let list = PyList::empty(py);
     for item in self::records(records) {
         let (record, _) = item.map_err(damaged)?;
-        if record.key.starts_with(&PREFIX) {
+        if record.key.starts_with(&PREFIX) || record.is_move() {
             continue;
         }
         let what = match record.effect {

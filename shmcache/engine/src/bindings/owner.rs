@@ -1,7 +1,7 @@
 //! `Owner`: the one writer of a shard.
 
 use super::calls::{calls_dict, told};
-use super::convert::{borrow_fd, slot_bitmap, to_bytes, PySink};
+use super::convert::{borrow_fd, served_slots, slot_bitmap, to_bytes, PySink};
 use super::errors::{self, EngineError};
 use super::workers::PyWorkers;
 use crate::commands::batch::Unfit;
@@ -14,7 +14,7 @@ use crate::layout::SLOT_COUNT;
 use crate::log::mark::Mark;
 use crate::owner::lease_table::Caller;
 use crate::owner::{Options, Owner, Policy, MIN_CAPACITY_BYTES};
-use crate::set_slots::SetSlots;
+use crate::slots::SlotSet;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use std::time::Duration;
@@ -38,17 +38,13 @@ pub(super) fn damaged(what: String) -> PyErr {
     EngineError::new_err(format!("the region is inconsistent: {what}"))
 }
 
-fn bitmap_length() -> PyErr {
-    EngineError::new_err(format!("a slot bitmap has {} bytes", SLOT_COUNT / 8))
+fn slot_set(bitmap: &[u8]) -> PyResult<SlotSet> {
+    slot_bitmap(bitmap).map(SlotSet::of)
 }
 
 /// Slots that a walk concerns: none given, all.
 fn scope(slots: Option<&[u8]>) -> PyResult<&[u8]> {
-    match slots {
-        None => Ok(&[]),
-        Some(bitmap) if bitmap.len() == SLOT_COUNT / 8 => Ok(bitmap),
-        Some(_) => Err(bitmap_length()),
-    }
+    slots.map_or(Ok(&[]), |bitmap| Ok(slot_bitmap(bitmap)?))
 }
 
 impl PyOwner {
@@ -245,6 +241,7 @@ impl PyOwner {
         // In a transaction and in a script time stands still.
         if !owner.in_group() {
             owner.set_time();
+            owner.refresh_served();
         }
         let spec = resolve(&args).map_err(|fail| errors::fail(py, fail))?;
         let mut sink = PySink::new(py, false);
@@ -396,19 +393,7 @@ impl PyOwner {
     }
 
     fn set_slots(&mut self, bitmap: Option<&[u8]>) -> PyResult<()> {
-        let slots = match bitmap {
-            None => None,
-            Some(bitmap) => {
-                let bits: [u8; SLOT_COUNT / 8] = bitmap.try_into().map_err(|_| bitmap_length())?;
-                Some(Box::new(bits))
-            }
-        };
-        self.get()?.set_slots(slots);
-        Ok(())
-    }
-
-    fn set_replica_set(&mut self, bitmap: &[u8]) -> PyResult<()> {
-        self.get()?.replica_set = Some(SetSlots::new(slot_bitmap(bitmap)?));
+        self.get()?.set_slots(bitmap.map(slot_set).transpose()?);
         Ok(())
     }
 
@@ -442,9 +427,8 @@ impl PyOwner {
         Ok(self.get()?.take_rests())
     }
 
-    fn set_fence(&mut self, fd: i32) -> PyResult<()> {
-        let region = crate::memory::Pages::new(borrow_fd(fd)?).map_err(|error| EngineError::new_err(error.to_string()))?;
-        self.get()?.set_fence(region);
+    fn set_cluster(&mut self, fd: Option<i32>) -> PyResult<()> {
+        self.get()?.set_cluster(fd.map(served_slots).transpose()?);
         Ok(())
     }
 
@@ -492,6 +476,19 @@ impl PyOwner {
         let owner = self.get()?;
         // Others may run meanwhile: what is read from disk next, for one.
         py.detach(|| owner.apply(records)).map_err(errors::apply)
+    }
+
+    fn barrier(&mut self, py: Python<'_>, slots: &[u8]) -> PyResult<()> {
+        self.get()?.barrier(&slot_set(slots)?).map_err(|fail| errors::fail(py, fail))
+    }
+
+    fn import_records(&mut self, py: Python<'_>, records: &[u8], slots: &[u8]) -> PyResult<u64> {
+        self.get()?.import(records, &slot_set(slots)?).map_err(|fail| errors::fail(py, fail))
+    }
+
+    fn drop_slots(&mut self, py: Python<'_>, slots: &[u8], budget_us: u64) -> PyResult<bool> {
+        let done = self.get()?.drop_slots(&slot_set(slots)?, Duration::from_micros(budget_us));
+        done.map_err(|fail| errors::fail(py, fail))
     }
 
     fn ticks_ms(&mut self) -> PyResult<Vec<u64>> {

@@ -1,6 +1,6 @@
 //! `Reader`: all shards of an instance, lock-free. Its `get` is the hottest path of the project.
 
-use super::convert::{borrow_fd, bytes_of, slot_bitmap, slot_table, to_bytes, value_object, PySink};
+use super::convert::{borrow_fd, bytes_of, served_slots, slot_bitmap, slot_table, to_bytes, value_object, PySink};
 use super::errors::{self, EngineError};
 use super::lines::Frame;
 use super::local::{Local, ShardWalk};
@@ -14,8 +14,8 @@ use crate::memory::ReaderMap;
 use crate::owner::Policy;
 use crate::reader::digest::SlotEntry;
 use crate::reader::moment::{Moment, CHANGES};
+use crate::reader::route::Route;
 use crate::reader::{Glimpse, ShardReader, Unread};
-use crate::set_slots::SetSlots;
 use crate::slots::slot_of;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
@@ -46,11 +46,14 @@ impl PyReader {
     }
 
     #[inline]
-    pub(super) fn shard_of(&self, key: &[u8]) -> &ShardReader {
+    pub(super) fn shard_of(&self, key: &[u8]) -> Route<'_> {
         // One shard needs no hash slot. `new` checked that the table names existing shards.
         match self.shards.as_slice() {
-            [only] => only,
-            shards => &shards[self.slots[slot_of(key) as usize] as usize],
+            [only] => only.route(),
+            shards => {
+                let slot = slot_of(key);
+                Route { shard: &shards[self.slots[slot as usize] as usize], slot: Some(slot) }
+            }
         }
     }
 
@@ -73,7 +76,7 @@ impl PyReader {
     fn read_hashed<'py>(
         &self,
         py: Python<'py>,
-        shard: &ShardReader,
+        shard: Route,
         hash: u64,
         key: &[u8],
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
@@ -89,7 +92,7 @@ impl PyReader {
     fn find<'a, 'py>(
         &'a self,
         py: Python<'py>,
-        shard: &'a ShardReader,
+        shard: Route<'a>,
         hash: u64,
         key: &[u8],
         look: impl Look<'a>,
@@ -129,7 +132,7 @@ impl PyReader {
         py: Python<'py>,
         moment: &mut Moment<'a>,
         key: &Bound<'py, PyAny>,
-        (shard, hash): (&'a ShardReader, u64),
+        (shard, hash): (Route<'a>, u64),
         again: Option<usize>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let found = bytes_of(key, |key| self.find(py, shard, hash, key, Among(moment, again)))??;
@@ -141,7 +144,7 @@ impl PyReader {
 trait Look<'a> {
     fn read<T>(
         self,
-        shard: &'a ShardReader,
+        shard: Route<'a>,
         hash: u64,
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
@@ -154,7 +157,7 @@ impl<'a> Look<'a> for Alone {
     #[inline]
     fn read<T>(
         self,
-        shard: &'a ShardReader,
+        shard: Route<'a>,
         hash: u64,
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
@@ -170,7 +173,7 @@ impl<'a> Look<'a> for Among<'_, 'a> {
     #[inline]
     fn read<T>(
         self,
-        shard: &'a ShardReader,
+        shard: Route<'a>,
         hash: u64,
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
@@ -188,13 +191,13 @@ fn copy_value(map: &ReaderMap, glimpse: Glimpse) -> Vec<u8> {
 #[pymethods]
 impl PyReader {
     #[new]
-    #[pyo3(signature = (shards, slots, decode = false, set_slots = None))]
-    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool, set_slots: Option<&[u8]>) -> PyResult<PyReader> {
-        let replica_set = set_slots.map(slot_bitmap).transpose()?.map(SetSlots::new);
+    #[pyo3(signature = (shards, slots, decode = false, cluster_fd = None))]
+    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool, cluster_fd: Option<i32>) -> PyResult<PyReader> {
+        let served = cluster_fd.map(served_slots).transpose()?;
         let open = |pair: PyResult<Bound<PyAny>>| {
             let (data, hints) = pair?.extract()?;
             let mut shard = ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)?;
-            shard.replica_set = replica_set.clone();
+            served.iter().for_each(|served| shard.set_served(served.clone()));
             Ok(shard)
         };
         let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;

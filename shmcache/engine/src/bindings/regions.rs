@@ -2,7 +2,7 @@
 
 use super::convert::borrow_fd;
 use super::errors::{self, EngineError};
-use crate::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING};
+use crate::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
 use crate::memory::{object_bytes, OwnerMap, ReaderMap};
 use crate::owner::{check_header, figures_in, Policy};
 use crate::pins::table::Pinned;
@@ -124,7 +124,7 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
     dict.set_item("is_replica", load(header::REPLICA) != 0)?;
     dict.set_item("policy", Policy::from_code(load(header::POLICY)).name())?;
     let state = match load(header::STATE) {
-        STATE_SERVING => "serving",
+        STATE_SERVING | STATE_SHARDED => "serving",
         STATE_RETIRED => "retired",
         _ => "new",
     };

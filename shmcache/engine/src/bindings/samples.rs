@@ -3,7 +3,6 @@
 use super::convert::borrow_fd;
 use super::errors;
 use super::regions::header_dict;
-use crate::layout::{header, STATE_SERVING};
 use crate::reader::ShardReader;
 use crate::samples::{Ring, Sample, ALL, DRAWS_BIT, LEVELS};
 use pyo3::prelude::*;
@@ -17,7 +16,7 @@ struct PySampler {
 
 impl PySampler {
     fn take(&mut self, ring: Ring, bit: usize) -> Option<(Vec<Sample>, u64)> {
-        if self.shard.header(header::STATE) != STATE_SERVING {
+        if self.shard.is_retired() {
             return None;
         }
         self.shard.request_samples(bit);

@@ -53,6 +53,8 @@ pub struct Job<'a> {
     pub(crate) is_mixed: bool,
     /// The units before this command were in a round that failed: each runs alone.
     pub(crate) alone_until: usize,
+    /// Of the served slots with which it began (`Owner::view_number`).
+    view_number: u64,
     /// The script that was stopped last.
     stopped: Option<usize>,
     /// No script so far could touch an undeclared key.
@@ -77,7 +79,7 @@ impl<'a> Job<'a> {
         let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
         let mut out = Vec::with_capacity(64 + batch.count() * 16);
         out.array(batch.count());
-        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, stopped: None, is_confined: true, next: 0, out })
+        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, view_number: 0, stopped: None, is_confined: true, next: 0, out })
     }
 
     /// The same job with a copy of its payload.
@@ -117,6 +119,13 @@ impl<'a> Job<'a> {
     pub(crate) fn fail_up_to(&mut self, end: usize, fail: &Fail) {
         (self.next..end).for_each(|_| self.out.error(fail.code, &fail.message));
         (self.next, self.is_confined) = (end, false);
+    }
+
+    /// A job runs under one view of the served slots, so that no command overtakes one that was refused for its slot.
+    fn keep_view(&mut self, view_number: u64) {
+        if std::mem::replace(&mut self.view_number, view_number) != view_number && self.next > 0 {
+            self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
+        }
     }
 
     /// The sender repeats a unit that was refused with UNAVAILABLE or WIDER, so no later unit may take effect before it.
@@ -182,6 +191,8 @@ impl Owner {
             job.caller.ticket = 0;
         }
         self.set_time();
+        self.refresh_served();
+        job.view_number = self.view_number();
         self.advance(job, &mut Watch::begin(latencies, self.time(), self.counters.errors));
         if let Some(former) = self.leases.parked.take() {
             // The command is counted when it is answered.
@@ -198,6 +209,10 @@ impl Owner {
         jobs[0].caller.ticket = 0;
         while !jobs[0].is_done() {
             self.set_time();
+            self.refresh_served();
+            if self.is_sharded() {
+                jobs.iter_mut().for_each(|job| job.keep_view(self.view_number()));
+            }
             let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
             self.advance(&mut jobs[0], &mut watch);
             if !jobs[0].is_done() {
@@ -221,6 +236,7 @@ impl Owner {
     ) -> Result<Vec<u8>, Unfit> {
         let mut job = Job::new(payload, flags | FLAG_TRANSACTION)?;
         self.set_time();
+        self.refresh_served();
         let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
         // The client sends each shard its own part.
         self.is_asked = true;

@@ -65,7 +65,21 @@ pub const EVENTS: &[(char, &str)] = &[
     ('g', "move"),
     ('h', "hsetex"),
     ('h', "hexpired"),
+    // Of slot moves (`owner/transfer.rs`). They cause no notification.
+    (' ', "imported"),
+    (' ', "dropping"),
+    (' ', "dropped"),
 ];
+
+pub const IMPORTED: u8 = event("imported");
+pub const DROPPING: u8 = event("dropping");
+pub const DROPPED: u8 = event("dropped");
+
+/// Whether a change only moves keys between replica sets.
+#[inline]
+pub fn is_move(event: u8) -> bool {
+    matches!(event, IMPORTED | DROPPING | DROPPED)
+}
 
 /// The only event of an expiry record: a hash's last field has expired.
 pub const HEXPIRED: u8 = event("hexpired");

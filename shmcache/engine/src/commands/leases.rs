@@ -156,7 +156,7 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         }
         say_token((is_held || is_released).then_some(token), "VOID", out);
     } else if options.reclaim {
-        let most = owner.reclaim_ms().and(options.permits).unwrap_or(0);
+        let most = owner.reclaim_ms(claim.key).and(options.permits).unwrap_or(0);
         say_token(owner.leases.reclaim(claim, most as usize, hold_ms), "VOID", out);
     } else if let Some(dismissal) = owner.leases.dismissal() {
         match dismissal {
@@ -184,10 +184,10 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
     Ok(())
 }
 
-/// How long a request for a new permit has to wait, because holders from before a failover may have all of them.
+/// How long a request for a new permit has to wait, because holders from before a failover or a slot move may have all of them.
 fn reserved_ms(owner: &Owner, claim: Claim) -> Option<u64> {
     let is_new = claim.want == Want::Permit && owner.leases.token_of(claim).is_none();
-    is_new.then(|| owner.reclaim_ms()).flatten()
+    is_new.then(|| owner.reclaim_ms(claim.key)).flatten()
 }
 
 /// Reply with the key's new value or remembered failure. False if it has neither.

@@ -66,6 +66,7 @@ use crate::layout::Kind;
 use crate::owner::large::WrongKind;
 use crate::owner::{Owner, Refused};
 use crate::parts::is_reserved;
+use crate::served::unserved;
 use crate::slots::slot_of;
 use read::{Busy, View};
 use reply::Sink;
@@ -82,7 +83,11 @@ pub struct Fail {
 
 impl Fail {
     pub(crate) fn is_for_memory(&self) -> bool {
-        matches!(self.code, "OOM" | "NOSPACE")
+        Fail::is_memory_code(self.code)
+    }
+
+    pub(crate) fn is_memory_code(code: &str) -> bool {
+        matches!(code, "OOM" | "NOSPACE")
     }
 
     pub fn new(code: &'static str, message: impl Into<Cow<'static, str>>) -> Fail {
@@ -236,19 +241,27 @@ impl Owner {
     /// Whether this shard takes the command at present.
     #[inline]
     fn admit(&self, spec: &Spec, args: &Args) -> Result<(), Fail> {
-        if let Some(set) = &self.replica_set {
-            set.check_command(spec, args)?;
+        let is_routed = self.has_slots() && !self.gathers;
+        let mut elsewhere = None;
+        if is_routed || self.is_sharded() {
+            for at in spec.key_positions(args) {
+                let slot = slot_of(args[at]);
+                if !self.serves_slot(slot) {
+                    return Err(unserved(slot));
+                }
+                if is_routed && !self.owns_slot(slot) {
+                    elsewhere.get_or_insert(slot);
+                }
+            }
+            if let Some(named) = spec.named {
+                self.check_served(named.stored(args))?;
+            }
         }
         if self.is_replica() && spec.flags & table::WRITE != 0 {
             return Err(Fail::new("READONLY", self.refusal()));
         }
-        if self.has_slots() && !self.gathers {
-            for at in spec.key_positions(args) {
-                let slot = slot_of(args[at]);
-                if !self.owns_slot(slot) {
-                    return Err(Fail::new("MOVED", format!("slot {slot} belongs to another shard")));
-                }
-            }
+        if let Some(slot) = elsewhere {
+            return Err(Fail::new("MOVED", format!("slot {slot} belongs to another shard")));
         }
         if self.in_group() && !spec.has_keys() && spec.flags & table::WRITE != 0 {
             return Err(Fail::err(format!("{} has no key: not allowed in a transaction", spec.name)));

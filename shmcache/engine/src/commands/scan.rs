@@ -104,6 +104,10 @@ impl Walk for Owner {
 
     /// Outside of transactions whoever asks counts the keys of several databases by itself.
     fn size(&mut self) -> Result<u64, Busy> {
+        if self.is_sharded() {
+            // Only the walk after an attach tells how many keys are foreign. `tick` reports a damaged region.
+            let _ = self.finish_walk();
+        }
         if let Some(keys) = if self.in_group() { self.visible_keys_in(0) } else { Some(self.visible_keys()) } {
             return Ok(keys);
         }

@@ -115,6 +115,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             Ok(())
         }
         Command::Flushall | Command::Flushdb => {
+            owner.check_sweep()?;
             match args {
                 [_] => {}
                 [_, b"SWEEP", numbers @ ..] => return owner.sweep(Sweep::parse(command, numbers)?).map(|()| out.ok()),

@@ -130,9 +130,7 @@ fn fetch(owner: &mut Owner, keys: &[&[u8]]) -> Result<(), Fail> {
 impl Owner {
     /// See that a key that a command comes upon can be looked up: of another shard, a copy of it. Fails if this command has not been told to look there.
     pub fn reach(&mut self, key: &[u8]) -> Result<(), Fail> {
-        if let Some(set) = &self.replica_set {
-            set.check([key])?;
-        }
+        self.check_served([key])?;
         if !self.has_slots() || self.owns_slot(crate::slots::slot_of(key)) {
             return Ok(());
         }

@@ -308,10 +308,11 @@ impl Owner {
             let _ = self.flush_outboxes(0);
         }
         let peers = self.peers();
-        if let Some(refused) = peers.failed.or_else(|| peers.confirm_reads().err()) {
+        if let Some(refused) = peers.failed.or_else(|| peers.confirm_reads().err()).or_else(|| self.check_common_view().err()) {
             self.abandon_group();
             return Err(refused);
         }
+        let peers = self.peers();
         let (written, token, own) = (peers.written(), peers.token(), peers.own());
         if written.is_empty() {
             self.drop_others();
@@ -341,6 +342,11 @@ impl Owner {
         let last = self.peers().await_commits();
         self.note_stamp(last);
         Ok(())
+    }
+
+    /// Each held shard loaded the served slots after this one. If they have not changed since, all have the same view.
+    fn check_common_view(&self) -> Result<(), Refused> {
+        self.is_view_current().then_some(()).ok_or(Refused::Unavailable)
     }
 
     /// The mark of the open group's parts, if there are several: in these shards, and perhaps here.
@@ -394,6 +400,7 @@ impl Owner {
     /// From here on another worker's transaction has this shard. `now_us`: when all of it happens.
     pub(crate) fn begin_asked(&mut self, now_us: u64) {
         (self.now_us, self.now_ms) = (now_us, now_us / 1000);
+        self.refresh_served();
         self.is_asked = true;
         self.open_group();
     }

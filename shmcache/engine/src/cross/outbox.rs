@@ -3,7 +3,7 @@
 use crate::commands::batch::error_code;
 use crate::commands::decode::Decoder;
 use crate::commands::reply::Sink;
-use crate::commands::Args;
+use crate::commands::{Args, Fail};
 
 /// A larger buffer is freed when its transaction ends.
 const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -123,7 +123,7 @@ impl Outbox {
             data: &self.results,
             at: self.read,
         };
-        std::iter::from_fn(|| decoder.value().ok()).any(|result| matches!(error_code(result), Some("OOM" | "NOSPACE")))
+        std::iter::from_fn(|| decoder.value().ok()).any(|result| error_code(result).is_some_and(Fail::is_memory_code))
     }
 
     /// The transaction has ended.

@@ -15,7 +15,7 @@ use crate::databases;
 use crate::owner::{Owner, Refused};
 use crate::plan::script_keys;
 use crate::scripting::Entry;
-use crate::set_slots::{SetSlots, WRONG_SET};
+use crate::served::WRONG_SET;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -67,7 +67,7 @@ pub(crate) struct Round {
     settled: usize,
     /// The time spent on the deferred steps.
     deferred_ns: u64,
-    /// Its only unit has a key of another replica set, and no steps.
+    /// Its only unit has a key that the node does not serve, and no steps.
     refusal: Option<Fail>,
 }
 
@@ -85,12 +85,12 @@ fn is_script(name: &[u8]) -> bool {
 
 /// Check the keys that the commands of a unit declare.
 #[inline(never)]
-fn check_unit(set: &SetSlots, job: &Job, unit: &Unit) -> Result<(), Fail> {
+fn check_unit(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
     unit.commands.clone().try_for_each(|number| {
         let args = job.batch.args(number);
         match table::find(args[0]) {
-            Some(spec) if spec.arity_fits(args.len()) => set.check_command(spec, &args),
-            None if is_script(args[0]) => set.check(args[script_keys(&args)].iter().copied()),
+            Some(spec) if spec.arity_fits(args.len()) => owner.check_command(spec, &args),
+            None if is_script(args[0]) => owner.check_served(args[script_keys(&args)].iter().copied()),
             _ => Ok(()),
         }
     })
@@ -100,7 +100,7 @@ impl Round {
     /// Add the steps of a unit. `written`: by shard, the keys that the round writes.
     fn add(&mut self, owner: &Owner, at: usize, job: &Job, unit: Unit, written: &mut [usize]) -> Needs {
         let (mut needs, own, reaches) = (Needs::default(), owner.own_shard(), owner.reaches());
-        if let Some(fail) = owner.replica_set.as_ref().and_then(|set| check_unit(set, job, &unit).err()) {
+        if let Some(Err(fail)) = owner.is_sharded().then(|| check_unit(owner, job, &unit)) {
             // Behind other units it ends the round, and begins the next one.
             self.refusal = self.units.is_empty().then_some(fail);
             self.units.push((at, unit, self.steps.len()));

@@ -22,7 +22,8 @@ impl Owner {
         if self.own_shard() != 0 {
             return Err(moved());
         }
-        if let Err(refused) = self.hold_all().and_then(|()| self.peers().ask_all(CLOSE)) {
+        let held = self.hold_all().and_then(|()| self.check_common_view());
+        if let Err(refused) = held.and_then(|()| self.peers().ask_all(CLOSE)) {
             self.drop_others();
             return Err(refused.into());
         }

@@ -9,9 +9,8 @@ use super::wire::{self, Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, 
 use super::{Limits, Names, Work};
 use crate::clock::now_ms;
 use crate::commands::Fail;
-use crate::layout::SLOT_COUNT;
-use crate::set_slots::WRONG_SET;
-use crate::slots::slot_of;
+use crate::served::WRONG_SET;
+use crate::slots::{slot_of, SlotSet};
 use hashlink::LinkedHashSet;
 use std::io;
 use std::mem::take;
@@ -48,8 +47,8 @@ pub struct Channels {
     pub generation: u64,
     /// Whether the hub passes messages on to other hubs.
     pub is_linked: bool,
-    /// In a cluster of several replica sets: the slots that this one owns, as bits. A cutover does not block channels.
-    pub own_slots: Option<Box<[u8; SLOT_COUNT / 8]>>,
+    /// In a cluster of several replica sets: the slots that this one owns. A cutover does not block channels.
+    pub own_slots: Option<SlotSet>,
     pub table: Table,
     /// By topic, oldest first.
     pub tracked: Names<Channel>,
@@ -97,11 +96,7 @@ impl Channels {
 
     /// Whether this is a shard channel of another replica set.
     fn is_foreign(&self, kind: u8, channel: &[u8]) -> bool {
-        let Some(slots) = self.own_slots.as_ref().filter(|_| kind == SHARD) else {
-            return false;
-        };
-        let slot = slot_of(channel) as usize;
-        slots[slot / 8] >> (slot % 8) & 1 == 0
+        kind == SHARD && self.own_slots.as_ref().is_some_and(|slots| !slots.has(slot_of(channel)))
     }
 
     /// Whether a client may publish to this channel here.

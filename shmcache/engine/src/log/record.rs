@@ -131,6 +131,12 @@ impl<'a> Record<'a> {
         self.key == mark::KEY
     }
 
+    /// Whether it is an import or a drop of a slot move, which no client is told of.
+    #[inline]
+    pub fn is_move(&self) -> bool {
+        crate::commands::events::is_move(self.event)
+    }
+
     /// Where something lies that the record only names, and its length.
     pub fn place(&self) -> Option<(u64, u64)> {
         let (at, bytes) = self.value.split_first_chunk::<8>()?;

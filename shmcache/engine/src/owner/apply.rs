@@ -20,6 +20,16 @@ pub enum ApplyError {
     Reference,
 }
 
+impl std::fmt::Display for ApplyError {
+    fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
+        match self {
+            ApplyError::Corrupt(at, what) => write!(out, "the record at byte {at} is corrupt: {what}"),
+            ApplyError::Refused(refused) => write!(out, "a record cannot be applied: {refused:?}"),
+            ApplyError::Reference => write!(out, "a set_ref record has no value: fetch it from its region first"),
+        }
+    }
+}
+
 impl From<Refused> for ApplyError {
     fn from(refused: Refused) -> ApplyError {
         ApplyError::Refused(refused)
@@ -30,6 +40,7 @@ impl Owner {
     /// Replay records; each takes effect only if it is newer than the entry, and goes to this shard's log then. Returns how many did.
     pub fn apply(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
         self.set_time();
+        self.refresh_served();
         // The records were admitted where they were written, perhaps into the reserve.
         let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
         let effective = self.replay_all(data);
@@ -43,34 +54,44 @@ impl Owner {
         let mut effective = 0;
         let mut group: Vec<Record> = Vec::new();
         let mut start = 0;
-        let mut items = records(data);
-        loop {
-            let next: SmallVec<[_; EXPECTED]> = items.by_ref().take(EXPECTED).collect();
-            if next.is_empty() {
-                break;
+        self.replay_each(records(data), |owner, record, end| {
+            let single = !record.more && group.is_empty();
+            check(&record, std::mem::replace(&mut start, end), single)?;
+            if single {
+                effective += owner.replay(&record)? as u64;
+                return Ok(());
             }
-            self.expect_keys(next.iter().flatten().map(|(record, _)| record.key));
-            for item in next {
-                let (record, end) = item.map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
-                let single = !record.more && group.is_empty();
-                check(&record, start, single)?;
-                start = end;
-                if single {
-                    effective += self.replay(&record)? as u64;
-                    continue;
-                }
-                let last = !record.more;
-                group.push(record);
-                if last {
-                    effective += self.replay_group(&group)?;
-                    group.clear();
-                }
+            group.push(record);
+            if !record.more {
+                effective += owner.replay_group(&group)?;
+                group.clear();
             }
-        }
+            Ok(())
+        })?;
         if !group.is_empty() {
             return Err(ApplyError::Corrupt(start, "the records end in the middle of a group"));
         }
         Ok(effective)
+    }
+
+    /// Give `replay` each record and the position behind it. The keys of several are prefetched together.
+    #[inline]
+    pub(super) fn replay_each<'a>(
+        &mut self,
+        mut items: impl Iterator<Item = Result<(Record<'a>, usize), (usize, &'static str)>>,
+        mut replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        loop {
+            let next: SmallVec<[_; EXPECTED]> = items.by_ref().take(EXPECTED).collect();
+            if next.is_empty() {
+                return Ok(());
+            }
+            self.expect_keys(next.iter().flatten().map(|(record, _)| record.key));
+            for item in next {
+                let (record, end) = item.map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
+                replay(self, record, end)?;
+            }
+        }
     }
 
     /// Stamps made here are larger than all that were seen.
@@ -82,7 +103,7 @@ impl Owner {
         }
     }
 
-    fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
+    pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
         self.event = record.event;
         let newest = self.last_stamp;
         self.see_stamp(record.stamp);
@@ -327,7 +348,7 @@ impl Owner {
 
 /// What no owner writes, and what cannot be applied.
 #[inline]
-fn check(record: &Record, at: usize, single: bool) -> Result<(), ApplyError> {
+pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), ApplyError> {
     if record.kind == Kind::Tombstone {
         return Err(ApplyError::Corrupt(at, "its value is a tombstone"));
     }
@@ -335,7 +356,7 @@ fn check(record: &Record, at: usize, single: bool) -> Result<(), ApplyError> {
         Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
         Effect::Patch if !single || record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
         Effect::Flush if !single => Err(ApplyError::Corrupt(at, "a flush cannot be part of a group")),
-        Effect::Flush if !matches!(record.value.len(), 0 | super::flush::SCOPE_BYTES) => {
+        Effect::Flush if !matches!(record.value.len(), 0 | crate::slots::SlotSet::BYTES) => {
             Err(ApplyError::Corrupt(at, "the scope of its flush is no slot bitmap"))
         }
         _ => Ok(()),

@@ -83,6 +83,8 @@ pub struct Collections {
     searched_ms: u64,
     /// Slots in a full sync. A collection that loses its root there may get one under another key, so it keeps its parts until the sweep.
     syncing: HashSet<u16>,
+    /// Dying collections of slots that the node does not serve. An import may yet bring their roots.
+    foreign: HashSet<CollectionId>,
 }
 
 /// The value of a large collection's root.
@@ -211,6 +213,11 @@ impl Collections {
         }
     }
 
+    /// The node has gained or dropped slots: look at the dying collections of unserved slots again.
+    pub fn release_foreign(&mut self) {
+        self.dying.extend(self.foreign.drain().filter(|id| self.by_id.contains_key(id)));
+    }
+
     pub fn ids(&self) -> Vec<CollectionId> {
         self.by_id.keys().copied().collect()
     }
@@ -250,8 +257,9 @@ impl Collections {
 
     /// Those that have no root, are not dying yet, and of which `garbage` says so.
     fn condemn_where(&mut self, garbage: impl Fn(&Collection) -> bool) {
+        let dying: HashSet<CollectionId> = self.dying.iter().copied().collect();
         for (&id, collection) in &mut self.by_id {
-            if collection.roots.is_empty() && garbage(collection) && !self.dying.contains(&id) {
+            if collection.roots.is_empty() && garbage(collection) && !dying.contains(&id) {
                 collection.free_up_to(ALL_PARTS);
                 self.dying.push_back(id);
             }
@@ -479,6 +487,10 @@ impl Owner {
             if self.pinned.contains(&id) {
                 // The command under way still reads it.
                 break;
+            }
+            if !self.serves_slot(id.slot) {
+                self.collections.foreign.extend(self.collections.dying.pop_front());
+                continue;
             }
             if self.replica && self.collections.syncing.contains(&id.slot) {
                 break;

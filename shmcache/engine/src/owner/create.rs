@@ -234,7 +234,10 @@ impl Owner {
             primary: String::new(),
             stale_to: 0,
             slots: None,
-            replica_set: None,
+            cluster: None,
+            served: None,
+            view_number: 0,
+            is_importing: false,
             held_slots: map.load(header::HELD_SLOTS),
             counters: Counters::load(&map),
             work: Work::begin(),
@@ -265,7 +268,9 @@ impl Owner {
     /// Readers may read: called when recovery is through.
     pub(super) fn serve(&mut self) {
         self.evict_excess_gradually();
-        self.map.publish(header::STATE, STATE_SERVING);
+        if self.map.load(header::STATE) != STATE_SHARDED {
+            self.map.publish(header::STATE, STATE_SERVING);
+        }
     }
 
     pub fn retire(&mut self) {

@@ -260,7 +260,7 @@ impl Owner {
         if self.free_dying() || self.drop_tombstone(DROP_PROBES) {
             return true;
         }
-        if self.replica || self.evictor.policy == Policy::NoEviction || self.keys == 0 {
+        if !self.evicts() || self.keys == 0 {
             return self.drop_tombstone(u64::MAX);
         }
         for _ in 0..4 {
@@ -327,6 +327,9 @@ impl Owner {
             // A collection is evicted whole, by its root.
             if self.parts > 0 {
                 places.retain(|(_, word)| !Meta(self.map.load(word.offset().0 + WORD)).is_part());
+            }
+            if self.may_have_foreign() {
+                places.retain(|(_, word)| !self.is_foreign(word.offset()));
             }
             if self.heap.has_had_viewers() {
                 places.retain(|(_, word)| !self.heap.is_viewed(word.offset(), self.meta_of(word.offset()).entry_bytes()));

@@ -6,6 +6,7 @@
 use super::Owner;
 use crate::clock::boot_us;
 use crate::memory::Pages;
+use crate::slots::{slot_of, SlotSet};
 
 /// Where the cluster region has the end of the lease, in microseconds of CLOCK_BOOTTIME.
 pub const LEASE_UNTIL_AT: u64 = 64;
@@ -13,12 +14,11 @@ pub const LEASE_UNTIL_AT: u64 = 64;
 pub const LEASE_EPOCH_AT: u64 = 72;
 /// The epoch of a shard that is in no cluster.
 const UNFENCED: u64 = 1;
-/// How long a shard that resumes writing grants permits only to their former holders.
+/// How long a shard that resumes writing, or gains a slot, grants permits only to their former holders.
 const RECLAIM_US: u64 = 2_000_000;
 
 #[derive(Default)]
 pub struct Fence {
-    region: Option<Pages>,
     /// The clock at the latest exact check.
     checked_us: u64,
     /// The result of the latest check. It does not change within a batch.
@@ -27,12 +27,14 @@ pub struct Fence {
     epoch: u64,
     /// When the shard last resumed writing.
     resumed_us: u64,
+    /// Slots that the node has lately begun to serve, and when it gained the last of them.
+    gained: Option<(SlotSet, u64)>,
 }
 
 impl Fence {
     #[inline]
-    fn epoch_at(&mut self, now_us: impl FnOnce(u64) -> u64) -> u64 {
-        let Some(region) = &self.region else { return UNFENCED };
+    fn epoch_at(&mut self, region: Option<&Pages>, now_us: impl FnOnce(u64) -> u64) -> u64 {
+        let Some(region) = region else { return UNFENCED };
         self.checked_us = now_us(self.checked_us);
         let epoch = region.word(LEASE_EPOCH_AT);
         self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT);
@@ -48,36 +50,33 @@ impl Fence {
         self.resumed_us = boot_us();
     }
 
-    /// The time that is left for holders to reclaim permits which this shard does not know. None outside of a cluster.
-    pub fn reclaim_ms(&self) -> Option<u64> {
-        self.region.as_ref()?;
-        let left_us = (self.resumed_us + RECLAIM_US).saturating_sub(boot_us());
-        (left_us > 0).then(|| left_us.div_ceil(1000))
+    pub fn note_gain(&mut self, slots: &SlotSet) {
+        let now_us = boot_us();
+        let recent = self.gained.take().filter(|(_, at_us)| now_us < at_us + RECLAIM_US);
+        self.gained = Some((recent.map_or_else(|| slots.clone(), |(recent, _)| recent.or(slots)), now_us));
     }
 }
 
 impl Owner {
-    /// Obey the lease in this cluster region from now on.
-    pub fn set_fence(&mut self, region: Pages) {
-        self.fence.region = Some(region);
-        self.lease_epoch();
-    }
-
     /// The epoch in which the shard may write now; 0 if it is fenced.
     #[inline]
     pub fn lease_epoch(&mut self) -> u64 {
-        self.fence.epoch_at(|_| boot_us())
+        self.fence.epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |_| boot_us())
     }
 
     /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
-        self.fence.epoch_at(|checked_us| checked_us)
+        self.fence.epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |checked_us| checked_us)
     }
 
-    /// See `Fence::reclaim_ms`.
-    pub fn reclaim_ms(&self) -> Option<u64> {
-        self.fence.reclaim_ms()
+    /// The time that is left for holders to reclaim permits of a key which this shard does not know. None outside of a cluster.
+    pub fn reclaim_ms(&self, key: &[u8]) -> Option<u64> {
+        self.cluster.as_ref()?;
+        let gained = self.fence.gained.as_ref().filter(|(slots, _)| slots.has(slot_of(key)));
+        let since_us = self.fence.resumed_us.max(gained.map_or(0, |(_, at_us)| *at_us));
+        let left_us = (since_us + RECLAIM_US).saturating_sub(boot_us());
+        (left_us > 0).then(|| left_us.div_ceil(1000))
     }
 
     /// The shard takes part in a batch that another shard has admitted.

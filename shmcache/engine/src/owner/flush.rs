@@ -3,19 +3,18 @@
 //!
 //! The fast way drops index and heap whole. It needs to know that nothing stays: that all entries are older, which the newest stamp tells, and
 //! that all of them lie in the scope, which takes a look at every key unless HELD_SLOTS in the header says so: it is the hash of a bitmap
-//! that contains the slot of each entry.
+//! that contains the slot of each entry. A cluster node knows it from its count by slots (`census.rs`).
 
 use super::marks::ranges;
 use super::Owner;
+use crate::commands::events::{is_move, DROPPED, DROPPING};
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;
 use crate::layout::*;
 use crate::log::{Effect, Record};
-use crate::slots::slot_of;
+use crate::slots::{slot_of, SlotSet};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
-
-pub const SCOPE_BYTES: usize = SLOT_COUNT / 8;
 
 /// True if the slot is one of the scope's.
 #[inline]
@@ -30,10 +29,10 @@ fn held_hash(slots: &[u8]) -> u64 {
 
 impl Owner {
     /// Own only these slots; None: all.
-    pub fn set_slots(&mut self, slots: Option<Box<[u8; SCOPE_BYTES]>>) {
+    pub fn set_slots(&mut self, slots: Option<SlotSet>) {
         let held = match &slots {
-            Some(bits) if self.is_empty() => held_hash(&bits[..]),
-            Some(bits) if held_hash(&bits[..]) == self.held_slots => self.held_slots,
+            Some(bits) if self.is_empty() => held_hash(bits.bytes()),
+            Some(bits) if held_hash(bits.bytes()) == self.held_slots => self.held_slots,
             _ => 0,
         };
         self.set_held_slots(held);
@@ -71,17 +70,20 @@ impl Owner {
         self.walk.is_none() && self.keys == 0 && self.tombstones == 0
     }
 
-    /// FLUSHALL: everything that the shard owns.
+    /// FLUSHALL: everything that the shard owns and the node serves.
     pub fn flush(&mut self) {
         let origin = self.next_origin();
-        let scope = self.slots.as_ref().map_or(Vec::new(), |slots| slots.to_vec());
+        let slots = self.slots.iter().chain(&self.served).cloned().reduce(|own, served| own.and(&served));
+        let scope = slots.as_ref().map_or(&[][..], SlotSet::bytes);
         // The stamp just made is larger than every entry's.
-        self.with_intents(Intents::ALL, |owner| owner.flush_as(origin, &scope, true));
+        self.with_intents(Intents::ALL, |owner| owner.flush_as(origin, scope, true, 0));
     }
 
-    /// Log a flush and do it. `all_older`: it is known to be newer than everything here.
-    fn flush_as(&mut self, origin: Origin, scope: &[u8], all_older: bool) {
-        self.count_flush();
+    /// Log a flush and do it. `all_older`: it is known to be newer than everything here. `event`: 0, or that of a slot move.
+    pub(super) fn flush_as(&mut self, origin: Origin, scope: &[u8], all_older: bool, event: u8) {
+        if !is_move(event) {
+            self.count_flush();
+        }
         self.parked.touch_all();
         self.leases.void_where(|key| in_scope(scope, slot_of(key)));
         self.log.stage(Record {
@@ -91,7 +93,7 @@ impl Owner {
             node: origin.node,
             effect: Effect::Flush,
             kind: Kind::String,
-            event: 0,
+            event,
             more: false,
             created: false,
             deadline: 0,
@@ -100,7 +102,15 @@ impl Owner {
         });
         self.log.commit();
         pass(FailPoint::LogPublished);
-        self.flush_scope(origin, scope, all_older);
+        if event == DROPPING {
+            self.begin_drop(SlotSet::of_scope(scope));
+        } else {
+            self.flush_scope(origin, scope, all_older);
+        }
+        if event == DROPPED {
+            self.keep_slots(&SlotSet::of_scope(scope));
+            self.collections.release_foreign();
+        }
         self.applied();
     }
 
@@ -112,10 +122,11 @@ impl Owner {
             self.flush_marks.add(&mut self.map, origin, &ranges);
             remembered = self.flush_marks.know(origin, &ranges);
         }
-        let all_inside = scope.is_empty() || held_hash(scope) == self.held_slots;
+        let slots = SlotSet::of_scope(scope);
+        let all_inside = scope.is_empty() || held_hash(scope) == self.held_slots || self.holds_only(&slots);
         if all_older && all_inside && remembered {
             self.drop_all();
-        } else {
+        } else if !self.is_vacant(&slots) {
             for bucket in 0..self.index.state.buckets() {
                 self.flush_bucket(bucket, origin, scope, !remembered);
             }
@@ -123,13 +134,13 @@ impl Owner {
         // The flush itself covers their subkeys.
         self.removed.roots.clear();
         if let (true, Some(slots)) = (self.is_empty(), &self.slots) {
-            let held = held_hash(&slots[..]);
+            let held = held_hash(slots.bytes());
             self.set_held_slots(held);
         }
     }
 
     /// `bury`: the marks have no room for the flush, so its keys are remembered one by one, as by any other deletion.
-    fn flush_bucket(&mut self, bucket: u64, origin: Origin, scope: &[u8], bury: bool) {
+    pub(super) fn flush_bucket(&mut self, bucket: u64, origin: Origin, scope: &[u8], bury: bool) {
         let mut words = SmallVec::<[IndexWord; 8]>::new();
         self.index.for_each(&self.map, bucket, |_, word| {
             if self.is_flushed(word, origin, scope) && !(bury && word.is_tombstone()) {
@@ -166,14 +177,15 @@ impl Owner {
             let done =
                 self.flush_marks.know(origin, &ranges) || self.flush_marks.are_full_for(origin) && !self.would_flush(record);
             if !done {
-                self.flush_as(origin, record.value, all_older);
+                self.flush_as(origin, record.value, all_older, 0);
             }
             return !done;
         }
-        if !all_older && !self.would_flush(record) {
+        // Followers of this log wait for the records of a slot move.
+        if !all_older && !record.is_move() && !self.would_flush(record) {
             return false;
         }
-        self.flush_as(record.origin(), record.value, all_older);
+        self.flush_as(record.origin(), record.value, all_older, record.event);
         true
     }
 

@@ -367,7 +367,7 @@ impl Owner {
         self.group.iter_mut().for_each(|group| group.added = Some(Box::new(added)));
         let stored = match self.has_databases() {
             false if database == 0 => self.keys(),
-            _ => self.walk.is_none().then_some(self.databases[database][0])?,
+            _ => self.walk.is_none().then(|| self.served_databases()[database][0])?,
         };
         Some(stored.saturating_add_signed(added[database]))
     }

@@ -103,15 +103,15 @@ impl Owner {
         self.map.store(old.place.at, IndexWord::EMPTY.0);
         pass(FailPoint::WordSwung);
         let stays = old.meta.key_bytes() == head.key.len() as u64 && self.key_at(old.offset) == head.key;
-        let database = self.database_at(old.offset);
+        let home = self.home_at(old.offset);
         self.heap.reshape(old.offset, old.meta.entry_bytes(), offset);
         self.write_head(offset, head);
-        self.entry_removed(old.place.bucket, old.meta, database);
+        self.entry_removed(old.place.bucket, old.meta, home);
         if stays {
             let word = IndexWord::entry(old.word.tag(), offset, head.meta);
             self.map.store(old.place.at, word.0);
             self.index.end_change(&mut self.map, old.place.bucket);
-            self.entry_added(old.place.bucket, head.meta, database);
+            self.entry_added(old.place.bucket, head.meta, home);
             if head.deadline != 0 {
                 self.deadlines.note(old.place.bucket, head.deadline);
             }

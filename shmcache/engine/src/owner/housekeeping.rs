@@ -11,6 +11,7 @@ impl Owner {
     pub fn tick(&mut self, budget: Duration) -> Result<bool, String> {
         let begun = Instant::now();
         self.set_time();
+        self.refresh_served();
         self.map.store(header::HEARTBEAT_MS, self.now_ms);
         self.review_pins();
         self.review_sampling(begun);
@@ -45,7 +46,7 @@ impl Owner {
                 break;
             }
         }
-        while self.review_collection() || self.free_dying() {
+        while self.review_collection() || self.free_dying() || self.drop_some() {
             if begun.elapsed() > budget {
                 more = true;
                 break;
@@ -81,7 +82,8 @@ impl Owner {
             if word.has_deadline() {
                 let deadline = self.map.load(word.offset().0 + 2 * WORD);
                 if deadline != 0 && deadline <= self.now_ms {
-                    expired.push(word);
+                    // All buckets are looked at again when a slot is gained.
+                    expired.extend((!self.is_foreign(word.offset())).then_some(word));
                 } else if deadline != 0 {
                     remaining = remaining.min(deadline);
                 }
@@ -136,7 +138,7 @@ impl Owner {
     pub fn verify(&mut self) -> Result<u64, String> {
         self.finish_walk()?;
         let (mut keys, mut tombstones, mut parts, mut expires) = (0, 0, 0, 0);
-        let mut bytes = self.heap.aside_bytes();
+        let (mut bytes, mut foreign) = (self.heap.aside_bytes(), 0);
         let (mut error, mut databases) = (None, crate::databases::Counts::default());
         let marks_parts = self.map.load(header::PARTS_MARKED) != 0;
         for bucket in 0..self.index.state.buckets() {
@@ -153,8 +155,9 @@ impl Owner {
                 } else {
                     keys += 1;
                     expires += meta.has_deadline() as u64;
-                    super::rebuild::count(self.database_at(offset), meta, 1, &mut databases);
+                    super::rebuild::count(self.home_at(offset).database, meta, 1, &mut databases);
                 }
+                foreign += u64::from(!self.serves_slot(self.home_at(offset).slot));
                 bytes += self.heap.taken(offset, meta.entry_bytes());
                 let hash = self.index.hash_of(&self.map, offset);
                 if self.index.state.bucket_of(hash) != bucket || tag_of(hash) != word.tag() {
@@ -201,6 +204,9 @@ impl Owner {
         }
         if databases != self.databases {
             return Err(format!("the databases have {databases:?}, {:?} by count", self.databases));
+        }
+        if self.census().is_some_and(|census| (census.total_entries(), census.foreign_entries) != (keys + tombstones + parts, foreign)) {
+            return Err(format!("the count by slots does not add up to the index, which has {foreign} foreign entries"));
         }
         self.verify_collections()?;
         let chains: u64 = self

@@ -413,6 +413,14 @@ impl LeaseTable {
         }
     }
 
+    /// End all leases and permits of these keys, and have all their waiters try again.
+    pub fn end_where(&mut self, is_meant: impl Fn(&[u8]) -> bool) {
+        let tokens: Vec<u64> = self.leases.iter().filter(|(_, lease)| is_meant(&lease.key)).map(|(&token, _)| token).collect();
+        tokens.into_iter().for_each(|token| self.end(token));
+        let tickets: Vec<u64> = self.waiters.iter().filter(|(_, waiter)| is_meant(&waiter.key)).map(|(&ticket, _)| ticket).collect();
+        tickets.into_iter().for_each(|ticket| self.set_due(ticket, 0));
+    }
+
     /// End all that a holder has or waits for at a key. False if there is nothing.
     pub fn withdraw(&mut self, key: &[u8], holder: &[u8]) -> bool {
         let mut is_known = false;

@@ -13,6 +13,7 @@
 pub mod admission;
 mod apply;
 mod aside;
+mod census;
 mod chunk;
 mod collection_tombstones;
 pub mod collections;
@@ -56,6 +57,7 @@ mod room;
 mod room_tests;
 pub mod scan_places;
 mod sampling;
+pub(crate) mod serving;
 mod stale;
 mod stats;
 #[cfg(test)]
@@ -68,6 +70,7 @@ pub mod testing;
 pub mod ticks;
 mod together;
 mod tombstone;
+mod transfer;
 mod views;
 mod write;
 #[cfg(test)]
@@ -91,6 +94,7 @@ use crate::layout::*;
 use crate::log::{Effect, LogWriter};
 use crate::memory::OwnerMap;
 use crate::parts::CollectionId;
+use crate::slots::SlotSet;
 use collections::Collections;
 use evict::Evictor;
 use group::Group;
@@ -251,10 +255,13 @@ pub struct Owner {
     primary: String,
     /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
     stale_to: u64,
-    /// Owned slots, a bit each; None = all.
-    slots: Option<Box<[u8; SLOT_COUNT / 8]>>,
-    /// None unless the cluster has several replica sets.
-    pub replica_set: Option<crate::set_slots::SetSlots>,
+    /// The slots of this shard; None = all.
+    slots: Option<SlotSet>,
+    cluster: Option<Box<serving::Cluster>>,
+    /// The slots that the node serves, as of the running unit; None unless it is sharded.
+    served: Option<SlotSet>,
+    view_number: u64,
+    is_importing: bool,
     /// As in the header.
     held_slots: u64,
     pub counters: Counters,
@@ -281,9 +288,7 @@ impl Owner {
 
     #[inline]
     pub fn owns_slot(&self, slot: u16) -> bool {
-        self.slots
-            .as_ref()
-            .is_none_or(|bits| bits[slot as usize / 8] >> (slot % 8) & 1 == 1)
+        self.slots.as_ref().is_none_or(|slots| slots.has(slot))
     }
 
     /// Position behind the last record of the log.
@@ -296,8 +301,9 @@ impl Owner {
         self.last_stamp
     }
 
+    /// Those that the node serves.
     pub fn keys(&self) -> u64 {
-        self.keys
+        self.served_keys()[0]
     }
 
     pub fn epoch(&self) -> u32 {
@@ -342,7 +348,7 @@ impl Owner {
         }
         if found.meta.has_deadline() && self.is_expired(&entry) {
             // A replica deletes when its primary says so.
-            if self.removes_keys() {
+            if self.removes_keys() && !self.is_foreign(found.offset) {
                 self.erase(&found, Effect::Expired);
             }
             return None;
@@ -428,10 +434,10 @@ impl Owner {
         self.index.state
     }
 
-    /// Keys' entries of one bucket, expired ones left out.
+    /// Keys' entries of one bucket, without expired and foreign ones.
     pub fn bucket_entries(&self, bucket: u64, mut visit: impl FnMut(Entry)) {
         self.live_entries(bucket, |entry| {
-            if !entry.meta.is_part() {
+            if !entry.meta.is_part() && !self.is_foreign(entry.offset) {
                 visit(entry);
             }
         });

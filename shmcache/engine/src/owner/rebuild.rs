@@ -1,8 +1,9 @@
 //! After an attach: walking the index, in slices between batches, to learn what the heap holds and how many keys there are
 //! (see `heap/rebuild.rs`). Reading and writing go on meanwhile.
 
+use super::census::Home;
 use super::Owner;
-use crate::databases::{self, Counts};
+use crate::databases::Counts;
 use crate::index::{Moved, MAX_CHAIN};
 use crate::layout::*;
 use smallvec::SmallVec;
@@ -34,15 +35,14 @@ pub(super) fn count(database: usize, meta: Meta, change: i64, counts: &mut Count
 }
 
 impl Owner {
+    /// Count an entry under its database and slot, unless the walk will.
     #[inline]
-    pub(super) fn database_at(&self, offset: Offset) -> usize {
-        databases::number_of(self.key_at(offset))
-    }
-
-    #[inline]
-    fn count_in_database(&mut self, bucket: u64, meta: Meta, database: usize, change: i64) {
-        if !meta.is_tombstone() && !meta.is_part() && self.walk.as_ref().is_none_or(|walk| bucket < walk.next_bucket) {
-            count(database, meta, change, &mut self.databases);
+    fn count_entry(&mut self, bucket: u64, meta: Meta, home: Home, change: i32) {
+        if self.walk.as_ref().is_none_or(|walk| bucket < walk.next_bucket) {
+            self.count_in_census(home, meta, change);
+            if !meta.is_tombstone() && !meta.is_part() {
+                count(home.database, meta, change.into(), &mut self.databases);
+            }
         }
     }
 
@@ -153,14 +153,15 @@ impl Owner {
                 self.heap.see(word.offset(), || BUCKET_BYTES);
                 continue;
             }
-            let meta = Meta(self.map.load(word.offset().0 + WORD));
+            let (meta, home) = (self.meta_of(word.offset()), self.home_at(word.offset()));
+            self.count_in_census(home, meta, 1);
             match () {
                 _ if word.is_tombstone() => tombstones += 1,
                 _ if meta.is_part() => parts += 1,
                 _ => {
                     keys += 1;
                     expires += meta.has_deadline() as u64;
-                    count(self.database_at(word.offset()), meta, 1, &mut self.databases);
+                    count(home.database, meta, 1, &mut self.databases);
                 }
             }
             self.heap.see(word.offset(), || meta.entry_bytes());
@@ -171,8 +172,8 @@ impl Owner {
 
     /// An entry was linked into this bucket.
     #[inline]
-    pub(super) fn entry_added(&mut self, bucket: u64, meta: Meta, database: usize) {
-        self.count_in_database(bucket, meta, database, 1);
+    pub(super) fn entry_added(&mut self, bucket: u64, meta: Meta, home: Home) {
+        self.count_entry(bucket, meta, home, 1);
         let walk = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket);
         if meta.is_tombstone() {
             self.tombstones += 1;
@@ -192,8 +193,8 @@ impl Owner {
     }
 
     #[inline]
-    pub(super) fn entry_removed(&mut self, bucket: u64, meta: Meta, database: usize) {
-        self.count_in_database(bucket, meta, database, -1);
+    pub(super) fn entry_removed(&mut self, bucket: u64, meta: Meta, home: Home) {
+        self.count_entry(bucket, meta, home, -1);
         let walk = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket);
         // Saturating: an estimate until the walk is through.
         if meta.is_tombstone() {
@@ -225,7 +226,7 @@ impl Owner {
             let last = self.index.state.buckets() - 1;
             self.index.for_each(&self.map, last, |_, word| offsets.push(word.offset()));
             for offset in offsets {
-                self.count_in_database(bucket, self.meta_of(offset), self.database_at(offset), -1);
+                self.count_entry(bucket, self.meta_of(offset), self.home_at(offset), -1);
             }
         }
     }
@@ -312,7 +313,7 @@ mod tests {
         let _turn = take_turn();
         let regions = Regions::new();
         let set = |owner: &mut Owner, number: u64| {
-            let key = [databases::prefix((number % 3) as u8), number.to_string().into_bytes()].concat();
+            let key = [crate::databases::prefix((number % 3) as u8), number.to_string().into_bytes()].concat();
             run(owner, &[b"SET", &key, b"v", b"EX", b"1000"]);
         };
         let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);

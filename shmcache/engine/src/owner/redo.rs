@@ -9,7 +9,7 @@ use crate::log::record::{Effect, Record};
 impl Owner {
     /// A record of our own log was found good when it was written, so it is done unless the entry says that it was.
     pub(super) fn redo(&mut self, record: &Record) -> Result<(), OwnError> {
-        if record.is_mark() {
+        if record.is_mark() || record.event == crate::commands::events::DROPPING {
             return Ok(());
         }
         let refused = |refused: super::Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));

@@ -9,6 +9,7 @@ use super::collections::rooted_at;
 use super::group::MANY;
 use super::large::{Large, PART_BYTES};
 use super::{Owner, Policy, Refused};
+use crate::commands::events::is_move;
 use crate::failpoint::{pass, FailPoint};
 use crate::heap::{Full, Heap};
 use crate::index::{Found, FIRST_LEVEL, LOAD_NUMERATOR};
@@ -237,7 +238,8 @@ impl Owner {
     /// Delete the value that a key has until it gets a new one, which is now certain to follow. `link` opens the bucket again.
     fn take_out(&mut self, old: &Found, origin: Origin) {
         let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(old.offset));
-        let event = std::mem::take(&mut self.event);
+        let event = self.event;
+        self.event = if is_move(event) { event } else { 0 };
         self.stage_delete(&key, Effect::Delete, origin, false);
         self.event = event;
         self.log.commit();
@@ -325,7 +327,7 @@ impl Owner {
 
     /// Whether this owner evicts living keys.
     pub(super) fn evicts(&self) -> bool {
-        !self.replica && self.evictor.policy != Policy::NoEviction
+        !self.replica && !self.is_importing && self.evictor.policy != Policy::NoEviction
     }
 
     /// Whether the entry of this word would go if everything went that may.
@@ -335,7 +337,7 @@ impl Owner {
         if meta.is_part() {
             let id = self.part_id(offset);
             let roots = self.collections.roots(id);
-            return !self.pinned.contains(&id) && roots.iter().all(|&root| self.may_evict(Offset(root)));
+            return self.serves_slot(id.slot) && !self.pinned.contains(&id) && roots.iter().all(|&root| self.may_evict(Offset(root)));
         }
         word.is_tombstone() || self.may_evict(offset)
     }
@@ -346,11 +348,12 @@ impl Owner {
         self.evicts() && (!self.evictor.policy.volatile_only() || meta.has_deadline()) && !self.is_needed(offset, meta)
     }
 
-    /// Whether the command or the group under way works with this key, or a view does.
+    /// Whether the command or the group under way works with this key, or a view or a slot move does.
     pub(super) fn is_needed(&self, offset: Offset, meta: Meta) -> bool {
         self.kept.iter().any(|kept| kept.as_slice() == self.key_at(offset))
             || self.is_waiting(self.key_at(offset))
             || meta.is_collection() && self.is_pinned(offset)
             || self.heap.is_viewed(offset, meta.entry_bytes())
+            || self.is_foreign(offset)
     }
 }

@@ -12,7 +12,7 @@ use crate::clock::now_ms;
 use crate::index::Found;
 use crate::layout::*;
 use crate::log::Effect;
-use crate::slots::slot_of;
+use crate::slots::{slot_of, SlotSet};
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,8 @@ impl Owner {
             // that was, and takes all that is there by now: on a replica nothing is written into the slots of the sync meanwhile.
             self.stale_to = self.last_stamp;
             self.collections.set_syncing(scope, true);
+            // The sync may skip the end of a drop.
+            self.keep_slots(&SlotSet::of_scope(scope));
         }
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {

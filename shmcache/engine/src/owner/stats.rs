@@ -209,10 +209,11 @@ impl Owner {
     }
 
     pub fn stats(&self) -> Stats {
+        let [keys, expires] = self.served_keys();
         Stats {
-            keys: self.keys,
-            expires: self.expires,
-            databases: self.databases,
+            keys,
+            expires,
+            databases: self.served_databases(),
             mean_ttl_ms: self.mean_ttl_ms(),
             tombstones: self.tombstones,
             parts: self.parts,

@@ -194,7 +194,7 @@ mod tests {
     }
 
     fn look<'a>(moment: &mut Moment<'a>, shard: &'a ShardReader, key: &[u8], again: Option<usize>) -> u64 {
-        let length = moment.read(shard, shard.hash(key), key, again, |_, glimpse| glimpse.meta.value_bytes());
+        let length = moment.read(shard.route(), shard.hash(key), key, again, |_, glimpse| glimpse.meta.value_bytes());
         length.unwrap().unwrap_or(0)
     }
 

@@ -246,8 +246,8 @@ impl Owner {
                 pass(FailPoint::EntryFreed);
                 let is_same = old.meta.is_tombstone() == meta.is_tombstone() && old.meta.is_part() == meta.is_part();
                 if !is_same || old.meta.has_deadline() != meta.has_deadline() {
-                    self.entry_removed(place.bucket, old.meta, self.database_at(offset));
-                    self.entry_added(place.bucket, meta, self.database_at(offset));
+                    self.entry_removed(place.bucket, old.meta, self.home_at(offset));
+                    self.entry_added(place.bucket, meta, self.home_at(offset));
                 }
                 if is_same {
                     self.evictor.touch(&self.hints, self.index.mark_at(place.at));
@@ -256,7 +256,7 @@ impl Owner {
                 }
             }
             None => {
-                self.entry_added(place.bucket, meta, self.database_at(offset));
+                self.entry_added(place.bucket, meta, self.home_at(offset));
                 self.evictor.mark_new(&self.hints, self.index.mark_at(place.at));
                 // Tombstones are linked in the middle of walks over a bucket, which must not be split then.
                 if !meta.is_tombstone() {
@@ -377,10 +377,10 @@ impl Owner {
     /// The accounts of an entry that is out of the index, and its memory.
     pub(super) fn forget_entry(&mut self, found: &Found) {
         self.collection_unlinked(found.place.bucket, found.offset, found.meta);
-        let database = self.database_at(found.offset);
+        let home = self.home_at(found.offset);
         self.heap.free(&mut self.map, found.offset, found.meta.entry_bytes());
         pass(FailPoint::EntryFreed);
-        self.entry_removed(found.place.bucket, found.meta, database);
+        self.entry_removed(found.place.bucket, found.meta, home);
     }
 
     /// Change a live entry's deadline (unix ms, 0 = none).
@@ -478,6 +478,7 @@ impl Owner {
         self.keys = 0;
         self.expires = 0;
         self.databases = Default::default();
+        self.cluster.iter_mut().for_each(|cluster| cluster.census = super::census::Census::new());
         self.tombstones = 0;
         self.parts = 0;
         self.map.publish(header::DATABASES, 0);

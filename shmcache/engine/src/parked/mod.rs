@@ -20,7 +20,8 @@ use crate::commands::{resolve, Args, Fail};
 use crate::cross::peers::batch;
 use crate::cross::Answer;
 use crate::lines::header;
-use crate::owner::Owner;
+use crate::owner::{serving, Owner};
+use crate::slots::SlotSet;
 use request::{Request, Want};
 use table::{Topic, Waiter};
 
@@ -81,6 +82,8 @@ impl Owner {
         if request.spec.command == Command::Xread {
             self.resolve_ids(&mut request)?;
         }
+        // Resolving the ids may have loaded other served slots.
+        self.check_served(request.keys())?;
         let topics = request.awaited.iter().map(|(at, want)| {
             let key = &request.args[*at][..];
             let shard = Some(self.shard_of(key)).filter(|&shard| shard != self.own_shard());
@@ -133,15 +136,18 @@ impl Owner {
 
     /// The shard has become a replica: end the commands that write.
     pub fn unblock_writers(&mut self) {
-        let error = encoded(&Fail::new("UNBLOCKED", DEMOTED));
-        self.parked.answer_where(|waiter| waiter.request.writes, &error);
+        self.parked.fail_where(|waiter| waiter.request.writes.then(|| Fail::new("UNBLOCKED", DEMOTED)));
+    }
+
+    /// The node has lost slots: end the commands that have a key in one.
+    pub(crate) fn end_unserved_waits(&mut self, served: &SlotSet) {
+        self.parked.fail_where(|waiter| serving::check(served, waiter.request.keys()).err());
     }
 
     /// The worker stops: end all waits, and begin no new one.
     pub fn drain_parked(&mut self) {
         self.parked.is_draining = true;
-        self.parked
-            .answer_where(|_| true, &encoded(&unavailable("the worker is stopping")));
+        self.parked.fail_where(|_| Some(unavailable("the worker is stopping")));
     }
 
     /// Serve the waiters of the keys that were written. To be called between units.
@@ -155,6 +161,7 @@ impl Owner {
     /// Also serve the waiters that need other shards, and end those whose time is over. To be called between frames.
     pub fn serve_parked(&mut self) {
         self.set_time();
+        self.refresh_served();
         self.serve_keys(true);
         self.parked.expire();
         self.publish_gauges();

@@ -84,6 +84,12 @@ pub struct Request {
 }
 
 impl Request {
+    /// The keys that must stay served while it waits. Another worker's watch has none: that worker cancels it.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let awaited = self.awaited.iter().map(|(at, _)| &self.args[*at][..]);
+        awaited.chain(self.target()).filter(|_| !self.is_watch)
+    }
+
     /// None: the command does not wait, or running it reports what is wrong with it.
     pub fn parse(args: &Args) -> Result<Option<Request>, Fail> {
         let Some(spec) = resolve(args).ok().filter(|spec| spec.flags & table::BLOCKING != 0) else {

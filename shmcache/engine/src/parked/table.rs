@@ -2,7 +2,7 @@
 
 use super::request::{Request, Want};
 use super::watches::Watches;
-use super::{reply_with, NIL};
+use super::{encoded, reply_with, NIL};
 use crate::clock::monotonic_us;
 use crate::commands::latencies::Latencies;
 use crate::commands::Fail;
@@ -118,6 +118,12 @@ impl Parked {
         if self.is_awaited(key) {
             self.mark_ready(key.into());
         }
+    }
+
+    /// Whether a waiter's command is running.
+    #[inline]
+    pub fn is_serving(&self) -> bool {
+        self.is_serving
     }
 
     pub fn touch_all(&mut self) {
@@ -292,10 +298,10 @@ impl Parked {
         self.finish(id, result, None, Vec::new());
     }
 
-    pub(super) fn answer_where(&mut self, is_meant: impl Fn(&Waiter) -> bool, result: &[u8]) {
-        let meant = self.waiters.iter().filter(|(_, waiter)| is_meant(waiter));
-        let ids: BTreeSet<u64> = meant.map(|(&id, _)| id).collect();
-        ids.into_iter().for_each(|id| self.answer(id, result));
+    /// End the waits for which there is an error, in the order of their arrival.
+    pub(super) fn fail_where(&mut self, error: impl Fn(&Waiter) -> Option<Fail>) {
+        let failed: BTreeMap<u64, Fail> = self.waiters.iter().filter_map(|(&id, waiter)| Some((id, error(waiter)?))).collect();
+        failed.into_iter().for_each(|(id, fail)| self.answer(id, &encoded(&fail)));
     }
 
     pub(super) fn expire(&mut self) {

@@ -8,7 +8,7 @@ use crate::commands::reply::Sink;
 use crate::commands::{Args, Fail};
 use crate::hub::feed::Event;
 use crate::resp::RespSink;
-use crate::set_slots::WRONG_SET;
+use crate::served::WRONG_SET;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 

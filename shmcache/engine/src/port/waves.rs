@@ -15,7 +15,7 @@ use crate::commands::reply_types::PLAIN;
 use crate::lines::header::ASKS_CONFINED;
 use crate::plan::{Reach, Wave};
 use crate::resp::RespSink;
-use crate::set_slots::WRONG_SET;
+use crate::served::WRONG_SET;
 use smallvec::SmallVec;
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 //! Each look is whole by itself. When all have been taken, and behind them no key has an intent, and after that no key's bucket has changed since it was looked
 //! at, then all were there together: in between (`intents.rs`). Where one has changed MGET looks at that alone again, other commands begin anew.
 
+use super::route::Route;
 use super::{Glimpse, ShardReader, Ticket, Unread};
 use crate::memory::ReaderMap;
 
@@ -30,17 +31,17 @@ impl<'a> Moment<'a> {
         }
     }
 
-    /// As `ShardReader::read_hashed`. `again`: in place of this one of the looks.
+    /// As `Route::read_hashed`. `again`: in place of this one of the looks.
     #[inline]
     pub fn read<T>(
         &mut self,
-        shard: &'a ShardReader,
+        Route { shard, slot }: Route<'a>,
         hash: u64,
         key: &[u8],
         again: Option<usize>,
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<Option<T>, Unread> {
-        let (value, ticket) = shard.read_ticketed(hash, key, copy)?;
+        let (value, ticket) = shard.read_ticketed(slot, hash, key, copy)?;
         match again {
             Some(number) => self.looks[number].ticket = ticket,
             None => self.looks.push(Look { shard, hash, ticket }),

@@ -137,7 +137,7 @@ impl ShardReader {
             if attempt > 0 {
                 self.wait(attempt);
             }
-            if self.map.load(header::STATE) != STATE_SERVING && !visitor.is_still() {
+            if self.is_retired() && !visitor.is_still() {
                 return Err(Unread::Retired);
             }
             visitor.rewind(mark);

@@ -14,7 +14,7 @@ use crate::commands::table::{self, Command, Spec, COMMANDS, WRITE};
 use crate::commands::{resolve, Args, Fail};
 use crate::cross::{failure_in, Answer};
 use crate::owner::Owner;
-use crate::set_slots::WRONG_SET;
+use crate::served::WRONG_SET;
 use std::time::Instant;
 
 /// Commands that scripts can call although no shard knows them, with their arities.

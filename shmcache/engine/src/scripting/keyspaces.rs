@@ -9,6 +9,8 @@ use crate::commands::table::{Command, Spec};
 use crate::commands::{Args, Fail};
 use crate::cross::Answer;
 use crate::databases::{self, bare, in_database, prefix};
+use crate::owner::Refused;
+use crate::slots::slot_of;
 use std::collections::HashSet;
 
 const DELETED_AT_ONCE: usize = 1_000;
@@ -65,6 +67,8 @@ pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), 
         return session.run(args, out);
     }
     session.check_may_write()?;
+    // This refusal undoes what the script or transaction has written so far.
+    session.owner.check_sweep().map_err(|_| Refused::Unavailable)?;
     match args[1..] {
         [first, second] if is(name, "SWAPDB") => {
             swap(
@@ -103,11 +107,15 @@ fn swap(session: &mut Session, first: u8, second: u8) -> Result<(), Fail> {
     }
     let prefixes = [prefix(first), prefix(second)];
     let stored = [keys(session, &prefixes[0])?, keys(session, &prefixes[1])?];
+    if stored.iter().all(Vec::is_empty) {
+        // The node may serve no slot for the spare name.
+        return Ok(());
+    }
     let names = stored
         .each_ref()
         .map(|keys| keys.iter().map(|key| bare(key)).collect::<HashSet<_>>());
     let is_free = |name: &Vec<u8>| names.iter().all(|names| !names.contains(&name[..]));
-    let is_own = |name: &Vec<u8>| session.owner.replica_set.as_ref().is_none_or(|set| set.has(name));
+    let is_own = |name: &Vec<u8>| session.owner.serves_slot(slot_of(name));
     let spare = (0..)
         .map(|number| format!("SWAPDB {number}").into_bytes())
         .find(|name| is_free(name) && is_own(name))

@@ -355,8 +355,8 @@ impl Owner {
             place,
             ..
         } = *request;
-        if let Some(set) = self.replica_set.as_ref().filter(|_| entry.runs_script()) {
-            if let Err(fail) = set.check(args[script_keys(args)].iter().copied()) {
+        if self.is_sharded() && entry.runs_script() {
+            if let Err(fail) = self.check_served(args[script_keys(args)].iter().copied()) {
                 out.error(fail.code, &fail.message);
                 return Instant::now();
             }

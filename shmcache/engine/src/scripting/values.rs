@@ -7,7 +7,7 @@ use super::{is_retried, lossy};
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::Reply;
 use crate::commands::Fail;
-use crate::set_slots::WRONG_SET;
+use crate::served::WRONG_SET;
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;

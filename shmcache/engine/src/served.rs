@@ -1,0 +1,78 @@
+//! The slots that a cluster node serves, read live from its cluster region (docs/internals/slot-moves.md).
+//!
+//! The agent changes the bitmap between two increments of a serial. Each bit is valid at any time, so an odd serial
+//! blocks nobody. The serial tells a reader that was paused whether its slot may have left and come back meanwhile.
+
+use crate::commands::Fail;
+use crate::memory::Pages;
+use crate::slots::{slot_of, SlotSet};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::atomic::{fence, Ordering};
+use std::sync::Arc;
+
+/// The error code for a slot that the node does not serve.
+pub const WRONG_SET: &str = "WRONGSET";
+
+/// Positions in the cluster region (`protocol/cluster.py`).
+pub const SERVED_SERIAL_AT: u64 = 80;
+pub const CUTOVER_AT: u64 = 88;
+pub const SERVED_SLOTS_AT: u64 = 576;
+
+#[derive(Clone)]
+pub struct ServedSlots(Arc<Pages>);
+
+impl ServedSlots {
+    pub fn map(region: BorrowedFd) -> io::Result<ServedSlots> {
+        let pages = Pages::new(region)?;
+        if pages.place().1 < SERVED_SLOTS_AT as usize + SlotSet::BYTES {
+            return Err(io::Error::other("the cluster region is not ready"));
+        }
+        Ok(ServedSlots(Arc::new(pages)))
+    }
+
+    pub fn region(&self) -> &Pages {
+        &self.0
+    }
+
+    /// 0 while the node is not sharded. The load is ordered after the loads before it, and before those after it.
+    #[inline]
+    pub fn serial(&self) -> u64 {
+        fence(Ordering::Acquire);
+        let serial = self.0.word(SERVED_SERIAL_AT);
+        fence(Ordering::Acquire);
+        serial
+    }
+
+    /// Only of a sharded node.
+    #[inline]
+    pub fn bit(&self, slot: u16) -> bool {
+        self.0.word(SERVED_SLOTS_AT + u64::from(slot / 64) * 8) >> (slot % 64) & 1 == 1
+    }
+
+    #[inline]
+    pub fn has_slot(&self, slot: u16) -> bool {
+        self.serial() == 0 || self.bit(slot)
+    }
+
+    pub fn has(&self, key: &[u8]) -> bool {
+        self.has_slot(slot_of(key))
+    }
+
+    /// None while the node is not sharded.
+    pub fn copy(&self) -> Option<SlotSet> {
+        (self.serial() != 0).then(|| SlotSet::of_words(|number| self.0.word(SERVED_SLOTS_AT + number as u64 * 8)))
+    }
+
+    /// Whether some slots are between two replica sets: a sweep of this node could miss their keys.
+    pub fn is_cutover(&self) -> bool {
+        self.0.word(CUTOVER_AT) != 0
+    }
+}
+
+#[cold]
+pub fn unserved(slot: u16) -> Fail {
+    let advice = "connect with a shmcache client of the server's release, or with a Redis Cluster client, \
+        and give keys that are used together one {hash tag}";
+    Fail::new(WRONG_SET, format!("slot {slot} belongs to another replica set: {advice}"))
+}
