@@ -1,0 +1,206 @@
+"""The relays' part of slot moves, between sets whose nodes all have different numbers of workers."""
+
+import contextlib
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import shmcache
+from shmcache._engine import key_slot
+from shmcache.errors import WrongSet
+from shmcache.protocol import control
+from shmcache.protocol.attach import open_reader
+from shmcache.protocol.slot_owners import mask_of, text_of
+from shmcache.server.common.paths import ipc_endpoint
+from tests.support.instance import wait_until
+from tests.support.replica_set import SETTLE_S, memory_of
+from tests.support.sharded import served_mask, sharded_cluster
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+LIBRARY = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
+
+
+@pytest.fixture(scope="module")
+def cluster(etcd):
+    with sharded_cluster(etcd, ((2, 1), (3, 2)), failover_after="20s", log_size="1mb") as found:
+        yield found
+
+
+@pytest.fixture
+def client(cluster):
+    with shmcache.connect(cluster.sets["s0"].primary().tcp, timeout=SETTLE_S) as found:
+        found.flushall()
+        yield found
+
+
+@pytest.fixture
+def slots(cluster):
+    """Half of the slots of s0, with the first of them. They are moved back afterwards."""
+    found = text_of(cluster.owners.mask("s0") & mask_of("0-8191"))
+    yield found
+    cluster.move(found, "s0")
+
+
+def keys_in(slots, count):
+    mask = mask_of(slots)
+    return [key for key in (f"key{number}" for number in range(8 * count)) if mask >> key_slot(key) & 1][
+        :count
+    ]
+
+
+def stored_keys(node):
+    """Served or not."""
+    snapshot = node.snapshot()
+    reader = open_reader(snapshot)
+    return sum(reader.shard_info(shard)["keys"] for shard in range(len(snapshot.shards)))
+
+
+def direct(node):
+    return shmcache.connect(f"{node.tcp}?direct=true", timeout=SETTLE_S)
+
+
+def relay_call(node, name):
+    return control.call(ipc_endpoint(node.folder, node.name, "relay"), name, {}, SETTLE_S)
+
+
+@contextlib.contextmanager
+def paused(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, client, slots):
+    large, members, volatile, doomed, *keys = keys_in(slots, 20_000)
+    model = dict.fromkeys(keys, b"v" * 100) | {large: os.urandom(3 << 20), doomed: b"1"}
+    client.mset(model)
+    client.sadd(members, *range(20_000))
+    client.set(volatile, 1, ex=1000)
+    stop = threading.Event()
+
+    def write():
+        for number, key in enumerate(keys):
+            if number % 3:
+                model[key] = b"%d" % number
+                client.set(key, model[key])
+            else:
+                model[key] = None
+                client.delete(key)
+            if stop.wait(0.001):
+                return
+
+    states = {name: memory_of(one.primary()).state for name, one in cluster.sets.items()}
+    for target, other in ("s1", "s0"), ("s0", "s1"):
+        stop.clear()
+        with ThreadPoolExecutor(1) as pool:
+            writing = pool.submit(write)
+            try:
+                cluster.move(slots, target)
+            finally:
+                stop.set()
+            writing.result()
+        for node in cluster.sets[target].running():
+            with direct(node) as reader:
+                wait_until(lambda reader=reader: reader.mget(list(model)) == list(model.values()), SETTLE_S)
+                assert len(reader.smembers(members)) == 20_000 and 0 < reader.ttl(volatile) <= 1000
+        for node in cluster.sets[other].running():
+            wait_until(lambda node=node: stored_keys(node) == 0, SETTLE_S, "the drop")
+        client.delete(doomed)
+        model[doomed] = None
+    assert states == {name: memory_of(one.primary()).state for name, one in cluster.sets.items()}
+    for one in cluster.sets.values():
+        assert relay_call(one.primary(), "replicas")["published"]["overtaken"] == 0
+
+
+def test_a_replica_whose_agent_misses_a_move_and_its_return_reports_no_miss(cluster, client, slots):
+    keys = keys_in(slots, 500)
+    client.with_options(ack=1).mset(dict.fromkeys(keys, 1))
+    primary, replica = cluster.sets["s0"].settle()
+    with direct(replica) as reader:
+        with paused(replica.child_pid("agent")):
+            cluster.start_move(slots, "s1")
+            wait_until(lambda: stored_keys(primary) == 0, SETTLE_S, "the primary's drop")
+            wait_until(lambda: relay_call(replica, "replicas")["links"][0]["in_flight_bytes"], SETTLE_S)
+            cluster.start_move(slots, "s0")
+            assert reader.mget(keys) == [b"1"] * len(keys)
+
+        def is_back():
+            with contextlib.suppress(WrongSet):
+                assert reader.mget(keys) == [b"1"] * len(keys)
+            return not cluster.registry().moves.queue and served_mask(replica) == served_mask(primary)
+
+        wait_until(is_back, SETTLE_S)
+    assert not cluster.await_moves()
+
+
+def test_a_copy_waits_for_the_targets_standby_and_survives_flushes_and_kills(cluster, client, slots):
+    keys, own = keys_in(slots, 10_000), cluster.key_in("s1")
+    client.mset(dict.fromkeys(keys, b"v" * 200) | {own: 1})
+    source, (target, standby) = cluster.sets["s0"].primary(), cluster.sets["s1"].settle()
+
+    def attempt_after(former):
+        orders = memory_of(target).move_orders
+        report = relay_call(target, "move")
+        is_copying = report["serial"] == orders.serial and report["copied_keys"]
+        return is_copying and orders.attempt != former and orders.attempt
+
+    with paused(standby.worker_pid(0)):
+        cluster.start_move(slots, "s1")
+        attempt = wait_until(lambda: attempt_after(""), SETTLE_S)
+        assert stored_keys(target) < len(keys) // 2 and relay_call(source, "move")["phase"] == "copying"
+        with direct(source) as at_source:
+            at_source.flushall()
+            at_source.set(keys[0], "kept")
+    assert not cluster.await_moves()
+    assert client.mget([own, *keys]) == [b"1", b"kept", *[None] * (len(keys) - 1)]
+    cluster.move(slots, "s0")
+    client.mset(dict.fromkeys(keys, b"w" * 200))
+    for victim in source, target:
+        with paused(standby.worker_pid(0)):
+            cluster.start_move(slots, "s1")
+            attempt = wait_until(lambda: attempt_after(attempt), SETTLE_S)  # noqa: B023
+            os.kill(victim.child_pid("relay"), signal.SIGKILL)
+            wait_until(lambda: memory_of(target).move_orders.attempt != attempt, SETTLE_S)  # noqa: B023
+        assert not cluster.await_moves()
+        assert client.mget(keys) == [b"w" * 200] * len(keys)
+        cluster.move(slots, "s0")
+
+
+def test_different_function_libraries_fail_a_move(cluster, client, slots):
+    with direct(cluster.sets["s0"].primary()) as source:
+        source.function_load(LIBRARY)
+        try:
+            cluster.start_move(slots, "s1")
+            (failed,) = cluster.await_moves()
+        finally:
+            source.function_flush()
+    assert "different function libraries" in failed.error
+
+
+def test_a_target_without_enough_memory_fails_the_move_and_evicts_nothing(etcd):
+    with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", memory="32mb") as cluster:
+        keys = {name: keys_in(text_of(cluster.owners.mask(name)), 2000) for name in cluster.sets}
+        with shmcache.connect(cluster.sets["s0"].primary().tcp, timeout=SETTLE_S) as client:
+            for key in (*keys["s0"], *keys["s1"]):
+                client.set(key, b"v" * 10_000)
+            cluster.start_move("0-16383", "s1")
+            (failed,) = cluster.await_moves()
+            assert "too little memory" in failed.error and client.dbsize() == 4000
+        assert stored_keys(cluster.sets["s1"].primary()) == 2000
+
+
+def test_a_string_of_500_mb_moves(etcd):
+    with sharded_cluster(etcd, ((1,), (1, 1)), memory="1200mb", log_size="1mb") as cluster:
+        key, size = cluster.key_in("s0"), 500 << 20
+        with shmcache.connect(cluster.sets["s0"].primary().url, timeout=SETTLE_S) as client:
+            client.setrange(key, size - 3, "end")
+            cluster.move(str(key_slot(key)), "s1")
+        for node in cluster.sets["s1"].running():
+            with direct(node) as reader:
+                assert (reader.strlen(key), reader.getrange(key, -3, -1)) == (size, b"end")
