@@ -250,6 +250,8 @@ class Import(Job):
 
         def note_end(answer: dict[str, int]) -> None:
             ends[answer["shard"]] = answer["position"]
+            # A client may wait at a replica for the stamp of a write that has left no record here.
+            self._relay.publisher.tell(answer["shard"], answer["position"], answer["stamp"])
 
         def applied() -> None:
             lap.ends = ends
