@@ -12,6 +12,8 @@ from .shipping import OwnLogs
 
 _TRANSACTION_MARK = PART_PREFIX + b"x"
 """The key of a record that only ties a transaction's parts together (engine/src/log/mark.rs)."""
+_MOVE_EVENTS = ("imported", "dropping", "dropped")
+"""A slot move repeats what a failover has lost of these."""
 
 
 class Loss(NamedTuple):
@@ -39,7 +41,7 @@ def save_lost(logs: OwnLogs, lost: dict[int, int], folder: str, instance: str) -
         try:
             while data := tailer.poll(1 << 20):
                 for record in decode_records(data):
-                    if record.key == _TRANSACTION_MARK:
+                    if record.key == _TRANSACTION_MARK or record.event in _MOVE_EVENTS:
                         continue
                     count += 1
                     if folder:
