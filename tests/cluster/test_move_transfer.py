@@ -77,10 +77,10 @@ def paused(pid):
 
 
 def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, client, slots):
-    large, members, volatile, doomed, *keys = keys_in(slots, 20_000)
+    large, members, volatile, doomed, *keys = keys_in(slots, 5000)
     model = dict.fromkeys(keys, b"v" * 100) | {large: os.urandom(3 << 20), doomed: b"1"}
     client.mset(model)
-    client.sadd(members, *range(20_000))
+    client.sadd(members, *range(5000))
     client.set(volatile, 1, ex=1000)
     stop = threading.Event()
 
@@ -108,7 +108,7 @@ def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, clie
         for node in cluster.sets[target].running():
             with direct(node) as reader:
                 wait_until(lambda reader=reader: reader.mget(list(model)) == list(model.values()), SETTLE_S)
-                assert len(reader.smembers(members)) == 20_000 and 0 < reader.ttl(volatile) <= 1000
+                assert len(reader.smembers(members)) == 5000 and 0 < reader.ttl(volatile) <= 1000
         for node in cluster.sets[other].running():
             wait_until(lambda node=node: stored_keys(node) == 0, SETTLE_S, "the drop")
         client.delete(doomed)

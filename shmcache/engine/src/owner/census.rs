@@ -39,7 +39,9 @@ impl Census {
         let entries = &mut self.entries[slot as usize];
         *entries = entries.saturating_add_signed(change);
         self.total_entries = self.total_entries.saturating_add_signed(change.into());
-        self.foreign_entries = self.foreign_entries.saturating_add_signed(i64::from(change) * i64::from(is_foreign));
+        self.foreign_entries = self
+            .foreign_entries
+            .saturating_add_signed(i64::from(change) * i64::from(is_foreign));
         if meta.is_part() || meta.is_tombstone() {
             return;
         }
@@ -55,7 +57,12 @@ impl Census {
 
     pub fn set_foreign(&mut self, foreign: &SlotSet) {
         self.foreign_entries = self.entries_in(foreign);
-        for (table, sums) in self.keys.iter().zip(&mut self.foreign_keys).filter(|(table, _)| !table.is_empty()) {
+        for (table, sums) in self
+            .keys
+            .iter()
+            .zip(&mut self.foreign_keys)
+            .filter(|(table, _)| !table.is_empty())
+        {
             *sums = [0, 1].map(|column| foreign.iter().map(|slot| u64::from(table[slot as usize][column])).sum());
         }
     }

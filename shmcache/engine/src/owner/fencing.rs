@@ -61,13 +61,17 @@ impl Owner {
     /// The epoch in which the shard may write now; 0 if it is fenced.
     #[inline]
     pub fn lease_epoch(&mut self) -> u64 {
-        self.fence.epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |_| boot_us())
+        self.fence
+            .epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |_| boot_us())
     }
 
     /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
-        self.fence.epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |checked_us| checked_us)
+        self.fence
+            .epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |checked_us| {
+                checked_us
+            })
     }
 
     /// The time that is left for holders to reclaim permits of a key which this shard does not know. None outside of a cluster.

@@ -35,13 +35,23 @@ impl Cluster {
 impl Owner {
     /// Obey the lease and the served slots of this cluster region from now on; None: the shard is in no cluster.
     pub fn set_cluster(&mut self, live: Option<ServedSlots>) {
-        self.cluster = live.map(|live| Box::new(Cluster { live, census: Census::new(), dropping: None, serial: 0, is_cutover: false }));
+        self.cluster = live.map(|live| {
+            Box::new(Cluster {
+                live,
+                census: Census::new(),
+                dropping: None,
+                serial: 0,
+                is_cutover: false,
+            })
+        });
         self.served = None;
         if self.cluster.is_some() {
             let mut offsets = Vec::new();
             for bucket in 0..self.walk.as_ref().map_or(self.index.state.buckets(), |walk| walk.next_bucket) {
                 self.index.for_each(&self.map, bucket, |_, word| offsets.push(word.offset()));
-                offsets.drain(..).for_each(|at| self.count_in_census(self.home_at(at), self.meta_of(at), 1));
+                offsets
+                    .drain(..)
+                    .for_each(|at| self.count_in_census(self.home_at(at), self.meta_of(at), 1));
             }
         }
         self.lease_epoch();
@@ -123,13 +133,20 @@ impl Owner {
 
     /// The same for the keys that a command names, also after STORE. SORT's patterns are checked as it follows them (`reach`).
     pub(crate) fn check_command(&self, spec: &Spec, args: &Args) -> Result<(), Fail> {
-        self.check_served(spec.key_positions(args).map(|at| args[at]).chain(spec.named.and_then(|named| named.stored(args))))
+        self.check_served(
+            spec.key_positions(args)
+                .map(|at| args[at])
+                .chain(spec.named.and_then(|named| named.stored(args))),
+        )
     }
 
     /// A sweep during a cutover would spare the keys that are between two replica sets.
     pub(crate) fn check_sweep(&self) -> Result<(), Fail> {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.is_cutover) {
-            return Err(Fail::new(WRONG_SET, "slots are moving to or from this replica set: not executed, try again"));
+            return Err(Fail::new(
+                WRONG_SET,
+                "slots are moving to or from this replica set: not executed, try again",
+            ));
         }
         Ok(())
     }
@@ -147,13 +164,19 @@ impl Owner {
     /// None outside of a cluster, and until the walk after an attach has ended.
     #[inline]
     pub(super) fn census(&self) -> Option<&Census> {
-        self.cluster.as_ref().filter(|_| self.walk.is_none()).map(|cluster| &cluster.census)
+        self.cluster
+            .as_ref()
+            .filter(|_| self.walk.is_none())
+            .map(|cluster| &cluster.census)
     }
 
     #[inline]
     pub(super) fn home_at(&self, offset: Offset) -> Home {
         let key = self.key_at(offset);
-        Home { database: databases::number_of(key), slot: if self.cluster.is_some() { slot_of(key) } else { 0 } }
+        Home {
+            database: databases::number_of(key),
+            slot: if self.cluster.is_some() { slot_of(key) } else { 0 },
+        }
     }
 
     #[inline]
@@ -166,7 +189,9 @@ impl Owner {
 
     /// Too low until the walk after an attach has ended.
     pub(super) fn foreign_keys(&self) -> Counts {
-        self.cluster.as_ref().map_or_else(Counts::default, |cluster| cluster.census.foreign_keys)
+        self.cluster
+            .as_ref()
+            .map_or_else(Counts::default, |cluster| cluster.census.foreign_keys)
     }
 
     /// The served keys of all databases, and how many of them have a deadline.
@@ -184,5 +209,8 @@ impl Owner {
 }
 
 pub(crate) fn check<'a>(served: &SlotSet, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), Fail> {
-    keys.into_iter().map(slot_of).find(|&slot| !served.has(slot)).map_or(Ok(()), |slot| Err(unserved(slot)))
+    keys.into_iter()
+        .map(slot_of)
+        .find(|&slot| !served.has(slot))
+        .map_or(Ok(()), |slot| Err(unserved(slot)))
 }

@@ -16,7 +16,10 @@ use std::time::{Duration, Instant};
 const SLICE_BUCKETS: u64 = 32;
 const BUCKETS_AHEAD: u64 = 4;
 /// Newer than every entry.
-const LATEST: Origin = Origin { stamp: u64::MAX, node: 0 };
+const LATEST: Origin = Origin {
+    stamp: u64::MAX,
+    node: 0,
+};
 
 pub(super) struct Dropping {
     slots: SlotSet,
@@ -34,7 +37,9 @@ impl Owner {
         self.refresh_served();
         let served = self.served.as_ref().map_or_else(|| slots.clone(), |served| served.and(slots));
         let first = served.iter().next();
-        first.map_or(Ok(()), |slot| Err(Fail::new(WRONG_SET, format!("this node still serves slot {slot}"))))
+        first.map_or(Ok(()), |slot| {
+            Err(Fail::new(WRONG_SET, format!("this node still serves slot {slot}")))
+        })
     }
 
     /// This shard's part of slots that are not served, if the shard may log records of its own.
@@ -61,7 +66,10 @@ impl Owner {
         effective.map_err(|error| match error {
             ApplyError::Refused(Refused::OutOfMemory | Refused::LargerThanMemory) => {
                 let (shard, used, limit) = (self.shard().0, self.used_bytes(), self.memory_bytes);
-                Fail::new("OOM", format!("the target has no room for the moving keys: its shard {shard} uses {used} of {limit} bytes"))
+                Fail::new(
+                    "OOM",
+                    format!("the target has no room for the moving keys: its shard {shard} uses {used} of {limit} bytes"),
+                )
             }
             ApplyError::Refused(refused) => refused.into(),
             other => Fail::err(other.to_string()),
@@ -73,7 +81,11 @@ impl Owner {
         self.replay_each(records(data), |owner, record, end| {
             let at = std::mem::replace(&mut start, end);
             super::apply::check(&record, at, true)?;
-            let mut record = Record { event: IMPORTED, more: false, ..record };
+            let mut record = Record {
+                event: IMPORTED,
+                more: false,
+                ..record
+            };
             let scope;
             match record.effect {
                 Effect::Flush => {
@@ -128,21 +140,29 @@ impl Owner {
     pub(super) fn begin_drop(&mut self, slots: SlotSet) {
         if let Some(cluster) = &mut self.cluster {
             let before = cluster.dropping.take();
-            cluster.dropping = Some(Dropping { slots: before.map_or_else(|| slots.clone(), |before| before.slots.or(&slots)), bucket: 0 });
+            cluster.dropping = Some(Dropping {
+                slots: before.map_or_else(|| slots.clone(), |before| before.slots.or(&slots)),
+                bucket: 0,
+            });
         }
     }
 
     /// Take these slots out of the drop that is under way.
     pub(super) fn keep_slots(&mut self, slots: &SlotSet) {
         if let Some(cluster) = &mut self.cluster {
-            let rest = cluster.dropping.take().map(|before| Dropping { slots: before.slots.without(slots), ..before });
+            let rest = cluster.dropping.take().map(|before| Dropping {
+                slots: before.slots.without(slots),
+                ..before
+            });
             cluster.dropping = rest.filter(|rest| !rest.slots.is_empty());
         }
     }
 
     /// Walk some buckets for the drop that is under way. False if there is nothing to do now.
     pub(super) fn drop_some(&mut self) -> bool {
-        let (Some(cluster), Some(served)) = (&mut self.cluster, &self.served) else { return false };
+        let (Some(cluster), Some(served)) = (&mut self.cluster, &self.served) else {
+            return false;
+        };
         let Some(dropping) = cluster.dropping.as_mut().filter(|_| cluster.census.foreign_entries != 0) else {
             return false;
         };
@@ -168,6 +188,7 @@ impl Owner {
 
     /// Whether all entries are known to lie in these slots.
     pub(super) fn holds_only(&self, slots: &SlotSet) -> bool {
-        self.census().is_some_and(|census| census.entries_in(slots) == census.total_entries())
+        self.census()
+            .is_some_and(|census| census.entries_in(slots) == census.total_entries())
     }
 }

@@ -136,12 +136,14 @@ impl Owner {
 
     /// The shard has become a replica: end the commands that write.
     pub fn unblock_writers(&mut self) {
-        self.parked.fail_where(|waiter| waiter.request.writes.then(|| Fail::new("UNBLOCKED", DEMOTED)));
+        self.parked
+            .fail_where(|waiter| waiter.request.writes.then(|| Fail::new("UNBLOCKED", DEMOTED)));
     }
 
     /// The node has lost slots: end the commands that have a key in one.
     pub(crate) fn end_unserved_waits(&mut self, served: &SlotSet) {
-        self.parked.fail_where(|waiter| serving::check(served, waiter.request.keys()).err());
+        self.parked
+            .fail_where(|waiter| serving::check(served, waiter.request.keys()).err());
     }
 
     /// The worker stops: end all waits, and begin no new one.

@@ -300,7 +300,11 @@ impl Parked {
 
     /// End the waits for which there is an error, in the order of their arrival.
     pub(super) fn fail_where(&mut self, error: impl Fn(&Waiter) -> Option<Fail>) {
-        let failed: BTreeMap<u64, Fail> = self.waiters.iter().filter_map(|(&id, waiter)| Some((id, error(waiter)?))).collect();
+        let failed: BTreeMap<u64, Fail> = self
+            .waiters
+            .iter()
+            .filter_map(|(&id, waiter)| Some((id, error(waiter)?)))
+            .collect();
         failed.into_iter().for_each(|(id, fail)| self.answer(id, &encoded(&fail)));
     }
 

@@ -132,7 +132,10 @@ impl Changes {
                     has_missed = true;
                     break;
                 }
-                for (record, _) in records(&buffer).flatten().filter(|(record, _)| !is_reserved(record.key) && !record.is_move()) {
+                for (record, _) in records(&buffer)
+                    .flatten()
+                    .filter(|(record, _)| !is_reserved(record.key) && !record.is_move())
+                {
                     is_flushed |= matches!(record.effect, Effect::Flush);
                     if matches!(record.effect, Effect::Set | Effect::SetRef | Effect::Changed | Effect::Patch) {
                         self.touched

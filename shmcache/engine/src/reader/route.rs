@@ -60,7 +60,11 @@ impl ShardReader {
     /// Whether the node serves a key. The answer counts only if `serial`, loaded before, is still the same afterwards.
     #[inline]
     pub fn serves(&self, serial: u64, slot: Option<u16>, key: &[u8]) -> bool {
-        serial == 0 || self.served.as_ref().is_some_and(|served| served.bit(slot.unwrap_or_else(|| slot_outlined(key))))
+        serial == 0
+            || self
+                .served
+                .as_ref()
+                .is_some_and(|served| served.bit(slot.unwrap_or_else(|| slot_outlined(key))))
     }
 }
 
