@@ -1,7 +1,7 @@
 """`shmcache get`, `set`, `del`, `scan`: the everyday commands for scripts."""
 
 import sys
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -84,11 +84,26 @@ def scan(
 ) -> None:
     """List keys, one per line."""
     from .connection import note_scope, open_client
+    from .outcome import fail
     from .reply import write
 
     end_with_reader()
     with open_client(url, timeout) as client:
         note_scope(client, url, ("SCAN", 0), timeout)
         pattern = None if match is None else _bytes(match)
-        for key in client.scan_iter(match=pattern, count=count, _type=kind):
-            write(key)
+        cursor, has_moved, first = None, False, dict[str, int]()
+        while cursor != 0:
+            cursor, keys = client.scan(cursor or 0, pattern, count, kind)
+            for key in keys:
+                write(key)
+            has_moved |= any(first.setdefault(name, mark) != mark for name, mark in _slot_marks(client).items())
+    if has_moved:
+        fail("slots have moved during the scan, so some keys may be listed twice")
+
+
+def _slot_marks(client: Any) -> dict[str, int]:
+    """What the client knows: each set's served slots, and under an empty name the version of the owners."""
+    if client._sets is None:
+        return {}
+    layout = client._sets.layout
+    return {"": layout.owners.version} | {name: served.mask for name, served in layout.served.items()}

@@ -6,15 +6,17 @@ Commands that read figures, digests or cursors need one particular node of each 
 import contextlib
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any, Final, Self
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self, TypeVar
 from urllib.parse import quote
 
 import typer
 
 from shmcache.errors import CacheTimeout, InstanceNotFound, ProtocolError, ShmcacheError, Unavailable
+from shmcache.protocol.directory import SLOTS
+from shmcache.protocol.slot_owners import Served
 
 from .connection import ControlChannel, Target, check_running, process_endpoint
 from .outcome import NO_CONNECTION, exit_code_of
@@ -29,6 +31,7 @@ ThisNode = Annotated[
 _FIRST_PROBE_S: Final = 0.5
 """The wait for each node doubles in every round, so that a dead node does not use up the timeout."""
 _ROUND_PAUSE_S: Final = 0.1
+_Read = TypeVar("_Read")
 
 
 class SetUnreachable(Unavailable):
@@ -72,7 +75,7 @@ class Node:
             channel.close()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Primary:
     """A node that had its set's primary lease when it answered."""
 
@@ -85,23 +88,35 @@ class Primary:
         """Changes with every failover."""
         return self.node.name, self.epoch
 
+    @cached_property
+    def served(self) -> Served:
+        return Served.from_json(self.topology["cluster"]["served"])
+
 
 class Sets:
     """A context manager. Its methods raise SetUnreachable and SetFailed."""
 
     def __init__(self, target: Target, endpoint: str, cluster: dict[str, Any], timeout: float) -> None:
         """`cluster`: that field of the `topology` reply from `endpoint`."""
-        self.names: list[str] = sorted(cluster["sets"])
-        self._cluster, self._timeout = cluster, timeout
-        self._nodes = {
-            name: Node(name, about["set"], about["router"], _url(target, endpoint, about), None, timeout)
-            for name, about in sorted(cluster["nodes"].items())
-        }
+        self._target, self._timeout = target, timeout
         # The given address may be a tunnel, while the advertised one cannot be reached from here.
         url = f"shm://{target.instance}" if target.instance else _url(target, endpoint, None)
         self.given = Node(cluster["node"], cluster["set"], endpoint, url, target.instance, timeout)
-        self._nodes[self.given.name] = self.given
+        self._nodes: dict[str, Node] = {}
+        self._adopt(cluster)
+
+    def _adopt(self, cluster: dict[str, Any]) -> None:
+        self.names: list[str] = sorted(cluster["slots"]["owners"])
+        self._cluster, given, former, self._nodes = cluster, self.given, self._nodes, {}
+        for name, about in sorted(cluster["nodes"].items()):
+            url = _url(self._target, given.endpoint, about)
+            node = Node(name, about["set"], about["router"], url, None, self._timeout)
+            self._nodes[name] = former.pop(name) if former.get(name) == node else node
+        self._nodes[given.name] = given
         self._likely = {name: state["primary"] for name, state in cluster["sets"].items()}
+        for node in former.values():
+            if node is not given:
+                node.close()
 
     def __enter__(self) -> Self:
         return self
@@ -122,12 +137,14 @@ class Sets:
         cluster = found.get("cluster", {})
         if (cluster.get("id"), cluster.get("node")) != (self._cluster["id"], node.name):
             raise ProtocolError(f"another server answers at {node.endpoint}")
+        if cluster["slots"]["version"] > self._cluster["slots"]["version"]:
+            self._adopt(cluster)
         return found
 
     def primary(self, name: str) -> Primary:
         """Asks the set's nodes, and waits for the end of a failover within the timeout."""
         until, wait_s = time.monotonic() + self._timeout, _FIRST_PROBE_S
-        nodes = sorted(self.members(name), key=lambda node: node.name != self._likely[name])
+        nodes = sorted(self.members(name), key=lambda node: node.name != self._likely.get(name))
         reasons: dict[str, str] = {}
         while nodes:
             for node in nodes:
@@ -149,8 +166,27 @@ class Sets:
         why = "; ".join(f"{node}: {reason}" for node, reason in reasons.items()) or "it has no nodes"
         raise SetUnreachable(f"set {name} has no reachable primary ({why})")
 
-    def primaries(self) -> list[Primary]:
-        return [self.primary(name) for name in self.names]
+    def read_each(self, read: Callable[[Primary], _Read]) -> dict[str, _Read]:
+        """By set. It reads again if slots have moved meanwhile, so that each slot counts exactly once."""
+        until = time.monotonic() + self._timeout
+        while True:
+            with naming_set(self.given.set, self.given.name):
+                self.topology(self.given)
+            primaries = {name: self.primary(name) for name in self.names}
+            masks = [primary.served.mask for primary in primaries.values()]
+            # Overlapping masks would carry, and lose bits.
+            if sum(masks).bit_count() == sum(mask.bit_count() for mask in masks) == SLOTS:
+                found = {}
+                for name, primary in primaries.items():
+                    with naming_set(name, primary.node.name):
+                        found[name] = read(primary)
+                if all(self.primary(name).served == one.served for name, one in primaries.items()):
+                    return found
+            if time.monotonic() > until:
+                raise SetFailed(
+                    "the sets do not agree on the slots during a move: see `shmcache cluster status`"
+                )
+            time.sleep(_ROUND_PAUSE_S)
 
 
 def _url(target: Target, given: str, about: dict[str, Any] | None) -> str:
@@ -173,11 +209,11 @@ def _sharded_memory(instance: str) -> "Memory | None":
             memory = region.memory()
     except InstanceNotFound:
         return None
-    return memory if memory.owners.is_sharded else None
+    return memory if memory.is_sharded else None
 
 
 def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Sets | None:
-    """None unless the target is a node of a cluster with several sets. Raises ShmcacheError.
+    """None unless the target is a node of a sharded cluster. Raises ShmcacheError.
 
     Also None, with a note on stderr, if `this_node` or `direct=true` asks for that node alone.
     """
@@ -192,10 +228,10 @@ def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Set
     endpoint = target.endpoint or process_endpoint(str(target.instance), "router")
     with ControlChannel(timeout, target.url) as channel:
         cluster = channel.call(endpoint, "topology").get("cluster")
-    if cluster is None or len(cluster["sets"]) < 2:
+    if cluster is None or (len(cluster["sets"]) < 2 and cluster["slots"]["version"] < 2):
         return None
     if this_node or (target.url and parse(target.url).is_direct):
-        note_one_set(f"node {cluster['node']}", cluster["set"], len(cluster["sets"]))
+        note_one_set(f"node {cluster['node']}", cluster["set"], len(cluster["slots"]["owners"]))
         return None
     return Sets(target, endpoint, cluster, timeout)
 
@@ -209,5 +245,6 @@ def note_one_node(instance: str) -> None:
 def note_one_set(node: str, name: str, sets: int) -> None:
     from shmcache.protocol.shown import shown
 
-    text = f"this covers only {node} of set {name}; the cluster's keys are divided among {sets} sets"
+    count = f"{sets} set{'s' * (sets != 1)}"
+    text = f"this covers only {node} of set {name}; the cluster's keys are divided among {count}"
     print(f"shmcache: {shown(text)}", file=sys.stderr)

@@ -104,16 +104,25 @@ def _compare_nodes(sets: Sets, replica: Node, primary: Node, most: int) -> "Comp
 
     def side(node: Node) -> "Side":
         with naming_set(node.set, node.name):
-            sets.topology(node)
             return local_side(node.instance) if node.instance else _remote_side(node.channel, node.endpoint)
 
+    def slots_of(node: Node) -> tuple[bool, Any]:
+        with naming_set(node.set, node.name):
+            cluster = sets.topology(node)["cluster"]
+        return cluster["is_moving"], cluster["served"]
+
+    before = [slots_of(replica), slots_of(primary)]
     ours, theirs = side(replica), side(primary)
     with (
         naming_set(replica.set),
         open_client(replica.url, replica.timeout).open() as here,
         open_client(primary.url, primary.timeout).open() as there,
     ):
-        return compare(ours, theirs, most, (partial(raw_replies, here), partial(raw_replies, there)))
+        found = compare(ours, theirs, most, (partial(raw_replies, here), partial(raw_replies, there)))
+    was_moving = any(is_moving for is_moving, _ in before)
+    if found.slots_differing and (was_moving or before != [slots_of(replica), slots_of(primary)]):
+        raise SetFailed(f"set {replica.set}: its nodes differ while slots move; verify again afterwards")
+    return found
 
 
 def _verify_sets(sets: Sets, most: int, as_json: bool) -> bool:
@@ -128,7 +137,7 @@ def _verify_sets(sets: Sets, most: int, as_json: bool) -> bool:
         except (SetUnreachable, SetFailed) as error:
             errors.append(error)
             continue
-        replicas = [node for node in sets.members(name) if node is not primary]
+        replicas = [node for node in sets.members(name) if node.name != primary.name]
         row: dict[str, Any] = {"set": name, "primary": primary.name, "replicas": []}
         rows.append(row)
         if not replicas and not as_json:

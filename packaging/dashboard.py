@@ -128,6 +128,11 @@ ROWS = {
         plot("Failovers seen", "short", {"{{kind}}": selector("cluster_failovers")}),
         totals("Fenced writes", "cluster_fenced_writes"),
         plot("Lost writes", "short", {"since the relay started": selector("lost_writes")}),
+        plot("Slots", "short", {"owned": series("cluster_slots")}),
+        plot("Slot moves", "short", {
+            "running or waiting": series("cluster_slot_moves"),
+            "copied part": series("cluster_slot_move_progress_ratio"),
+        }),
     ],
     "Disk": [
         plot("State of the append-only file", "short", {"{{state}}": f"{series('aof_state')} == 1"}),

@@ -61,10 +61,11 @@ def port_count(nodes: dict[str, str]) -> int:
 
 class LocalCluster:
     def __init__(
-        self, name: str, nodes: dict[str, str], port: int, options: list[str], directory: Path
+        self, name: str, nodes: dict[str, str], founders: int, port: int, options: list[str], directory: Path
     ) -> None:
         self.name, self.directory, self._options = name, directory, options
         self._nodes, self._sets = nodes, list(dict.fromkeys(nodes.values()))
+        self._founders, self._spares = self._sets[:founders], self._sets[founders:]
         self._is_sharded = len(self._sets) > 1
         self._ports = {node: port + number for number, node in enumerate(nodes)}
         self._redis_ports = {node: port + len(nodes) for node, port in self._ports.items()}
@@ -126,7 +127,9 @@ class LocalCluster:
         }
         words = [f"--{name}={value}" for name, value in options.items()]
         if self._is_sharded:
-            words += [f"--initial-sets={','.join(self._sets)}", "--resp-cluster"]
+            words.append("--resp-cluster")
+        if self._is_sharded and self._nodes[node] in self._founders:
+            words.append(f"--initial-sets={','.join(self._founders)}")
         command = [sys.executable, "-P", "-m", "shmcache.cli", "serve", *words, *self._options]
         # As variables, so that options override them.
         defaults = {"SHMCACHE_MEMORY": "32MB", "SHMCACHE_WORKERS": "1", "SHMCACHE_LOG_FORMAT": "console"}
@@ -134,8 +137,7 @@ class LocalCluster:
 
     def _roles(self, set_name: str) -> tuple[str, str] | None:
         """The set's running node that has a lease, and its standby."""
-        members = (node for node, name in self._nodes.items() if name == set_name)
-        for node in (node for node in members if self._processes[node].poll() is None):
+        for node in (node for node in self._nodes_of([set_name]) if self._processes[node].poll() is None):
             with (
                 contextlib.suppress(ShmcacheError),
                 contextlib.closing(ClusterRegion.open(self._instance(node))) as region,
@@ -144,11 +146,14 @@ class LocalCluster:
                     return node, name_of(region.memory().state.standby)
         return None
 
-    def _is_complete(self) -> bool:
-        if not all(roles and roles[1] for roles in map(self._roles, self._sets)):
+    def _nodes_of(self, sets: list[str]) -> list[str]:
+        return [node for node, name in self._nodes.items() if name in sets]
+
+    def _is_complete(self, sets: list[str]) -> bool:
+        if not all(roles and roles[1] for roles in map(self._roles, sets)):
             return False
         try:
-            for node in self._nodes:
+            for node in self._nodes_of(sets):
                 with contextlib.closing(ClusterRegion.open(self._instance(node))) as region:
                     if not all(state.version for state in region.memory().states().values()):
                         return False
@@ -179,13 +184,15 @@ class LocalCluster:
     def start(self) -> None:
         self._start_etcd()
         self._await(self._etcd_answers, "etcd")
-        for node in self._nodes:
-            self._start_node(node)
-        self._await(self._is_complete, "the nodes")
+        # A spare set that came first would create a cluster of its own.
+        for sets in (self._founders, self._spares):
+            for node in self._nodes_of(sets):
+                self._start_node(node)
+            self._await(partial(self._is_complete, sets), "the nodes")
 
     def instructions(self) -> str:
         command = os.path.relpath(Path(sys.executable).with_name("shmcache"))
-        native = ",".join(f"{HOST}:{port}" for port in self._ports.values())
+        native = ",".join(f"{HOST}:{self._ports[node]}" for node in self._nodes_of(self._founders))
         sentinels = ", ".join(f'("{HOST}", {port})' for port in self._redis_ports.values())
         local, *others = (f"shm://{self._instance(node)}" for node in self._nodes)
         reach = f"--cluster {self.name} --etcd {self._etcd_url}"
@@ -193,6 +200,11 @@ class LocalCluster:
         if self._is_sharded:
             redis = f'redis.RedisCluster("{HOST}", {min(self._redis_ports.values())})'
             others, failover = ["any other node"], "failover s0"
+        resizing = "".join(
+            f"  {label:<15}{command} cluster {verb} {name} {reach}\n"
+            for name in self._spares[:1]
+            for label, verb in (("grow", "add-set"), ("shrink", "drain"))
+        )
         return f"""\
 Cluster {self.name} is ready: nodes {", ".join(self._nodes)} and etcd. Logs are in {self.directory}.
 
@@ -201,7 +213,7 @@ Cluster {self.name} is ready: nodes {", ".join(self._nodes)} and etcd. Logs are 
   Redis clients  {redis}
   status         {command} cluster status {reach}
   planned change {command} cluster {failover} {reach}
-
+{resizing}
 Ctrl-C removes everything.
 """
 
@@ -284,13 +296,22 @@ def main() -> int:
     )
     counts = range(1, LOCAL_CLUSTER_SETS_MAX + 1)
     parser.add_argument("--sets", type=int, choices=counts, default=1, help="replica sets (default: 1)")
+    parser.add_argument(
+        "--spare-sets",
+        type=int,
+        choices=range(LOCAL_CLUSTER_SETS_MAX),
+        default=0,
+        help="further sets that run without slots, for `shmcache cluster add-set` (default: 0)",
+    )
     parser.add_argument("--name", type=check_name, default="demo", help="of the cluster (default: demo)")
     given, options = parser.parse_known_args()
-    nodes = nodes_of(given.sets)
+    if given.sets + given.spare_sets > LOCAL_CLUSTER_SETS_MAX:
+        parser.error(f"--sets and --spare-sets allow {LOCAL_CLUSTER_SETS_MAX} sets in all")
+    nodes = nodes_of(given.sets + given.spare_sets)
     try:
         check(given.name, nodes, given.port, options)
         with tempfile.TemporaryDirectory(prefix="shmcache-cluster-") as directory:
-            cluster = LocalCluster(given.name, nodes, given.port, options, Path(directory))
+            cluster = LocalCluster(given.name, nodes, given.sets, given.port, options, Path(directory))
             try:
                 cluster.start()
                 say(cluster.instructions())

@@ -57,7 +57,7 @@ def manifests(
         int,
         typer.Option(
             "--sets",
-            help="Replica sets that share the keys. It cannot be changed later.",
+            help="Replica sets that share the keys. To grow, raise it and run `cluster add-set`.",
             min=1,
             max=CLUSTER_SETS_MAX,
         ),

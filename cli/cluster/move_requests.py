@@ -15,11 +15,13 @@ from shmcache.limits import CLUSTER_SETS_MAX, MOVES_MAX, SLOT_RANGES_MAX
 from shmcache.option_values import format_size
 from shmcache.protocol.moves import Move
 from shmcache.protocol.slot_owners import SlotOwners, mask_of, text_of
+from shmcache.server.common.function_libraries import NONE, digest_of
 
 from . import move_plans
 from .move_plans import Counts, Transfer
 from .survey import Answer, Survey
 
+NO_LIBRARIES: Final = digest_of(NONE)
 _WEIGHT: Final = re.compile(r"(.+)=(\d{1,9}(?:\.\d{1,9})?)", re.ASCII)
 _WAIT: Final = "wait for the end, or run `shmcache cluster cancel-moves`"
 
@@ -150,13 +152,19 @@ def libraries_of(survey: Survey, name: str) -> str:
     return relay.libraries
 
 
-def check_libraries(digests: Mapping[str, str], transfers: Iterable[Transfer]) -> None:
-    for source, target, _ in transfers:
-        if digests[source] != digests[target]:
+def library_donors(request: Request, digests: Mapping[str, str]) -> dict[str, str]:
+    """By target without slots and libraries: the set to copy them from. Others need equal ones."""
+    donors: dict[str, str] = {}
+    for source, target, _ in request.transfers:
+        if digests[target] == NO_LIBRARIES != digests[source] and not request.owners.count(target):
+            donors.setdefault(target, source)
+    for source, target, _ in request.transfers:
+        if digests[source] != digests[donors.get(target, target)]:
             raise ConfigError(
                 f"the function libraries of sets {source} and {target} differ: make them equal with "
                 "FUNCTION DUMP at one primary and FUNCTION RESTORE ... FLUSH at the other"
             )
+    return donors
 
 
 def slot_bytes(owners: SlotOwners, usage: Mapping[str, Usage]) -> dict[str, float]:

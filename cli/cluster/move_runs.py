@@ -16,13 +16,12 @@ from shmcache.protocol.membership import NodeRecord, canonical, name_of
 from shmcache.protocol.moves import CANCELLED, Move, Moves
 from shmcache.protocol.shown import shown
 from shmcache.protocol.slot_owners import mask_of
-from shmcache.server.common.function_libraries import NONE, digest_of
 
 from ..progress import progress_lines
 from ..sets import naming_set
 from . import move_plans, move_requests
 from .access import Access, Change
-from .move_requests import Request, Usage, libraries_of, primary_of, transfer_of
+from .move_requests import NO_LIBRARIES, Request, Usage, libraries_of, primary_of, transfer_of
 from .survey import Survey, ask, take_survey
 
 
@@ -51,13 +50,9 @@ class MoveRun:
         """False if another survey is needed."""
         survey, request = self.survey, self._make_request(self.survey)
         registry, self.owners = survey.reached_registry(), request.owners
-        queue, new_set = registry.moves.queue, "".join(request.owners.ranges.keys() - registry.owners.ranges)
+        queue, targets = registry.moves.queue, {one.target for one in request.transfers}
         digests = {name: libraries_of(survey, name) for name in request.sets}
-        donor = self._library_donor(new_set) if new_set else ""
-        if donor:
-            digests[new_set] = libraries_of(survey, donor)
-        move_requests.check_libraries(digests, request.transfers)
-        targets = {one.target for one in request.transfers}
+        donors = move_requests.library_donors(request, digests)
         incoming = [*request.transfers, *(transfer_of(move) for move in queue if move.target in targets)]
         usage = {name: self._usage(name) for name in sorted(targets.union(one.source for one in incoming))}
         if checks_memory:
@@ -68,12 +63,12 @@ class MoveRun:
         self.moves = [*request.queued, *moves]
         if is_plan:
             return True
-        if new_set:
-            if donor:
-                self._copy_libraries(donor, new_set)
+        if request.owners != registry.owners:
             self._swap(registry, slots=canonical(request.owners.to_json()))
             return False
         self._await_nodes()
+        for name, donor in donors.items():
+            self._copy_libraries(donor, name)
         # New moves replace the list of earlier failures, so that `cluster status` shows only recent ones.
         value = Moves(version=registry.moves.version).successor((*queue, *moves))
         if moves and not self._swap(registry, moves=value.text):
@@ -92,11 +87,6 @@ class MoveRun:
         shards = [shard for _, shard in (*overview["shards"], *overview["silent"])]
         return Usage(*(sum(shard[figure] for shard in shards) for figure in Usage._fields))
 
-    def _library_donor(self, new_set: str) -> str:
-        """The set whose function libraries a new set gets; empty if it needs none."""
-        donor, none = self.survey.owners.by_slot[0], digest_of(NONE)
-        return donor if libraries_of(self.survey, new_set) == none != libraries_of(self.survey, donor) else ""
-
     def _copy_libraries(self, donor: str, new_set: str) -> None:
         source, target = (primary_of(self.survey, name).node for name in (donor, new_set))
         with naming_set(donor, source.name), self._access.client(source) as client:
@@ -104,7 +94,7 @@ class MoveRun:
         with naming_set(new_set, target.name), self._access.client(target) as client:
             client.function_restore(payload)
         until = time.monotonic() + MOVE_COMMAND_WAIT_S
-        while (relay := ask(self._access, target).relay) is None or relay.libraries == digest_of(NONE):
+        while (relay := ask(self._access, target).relay) is None or relay.libraries == NO_LIBRARIES:
             if time.monotonic() > until:
                 raise CacheTimeout(f"node {target.name} does not report the function libraries it was sent")
             time.sleep(CLUSTER_COMMAND_POLL_S)

@@ -5,13 +5,12 @@ Each function raises ConfigError or Unavailable instead of returning a change th
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.errors import ConfigError
 from shmcache.limits import ETCD_SWAP_KEYS_MAX, RECOVERY_EPOCHS, RECOVERY_VERSIONS
 from shmcache.protocol.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
-from shmcache.protocol.moves import Moves
 
 from .access import Change
 from .survey import Answer, Survey, check_eligible
@@ -123,10 +122,10 @@ def recoveries(survey: Survey, token: str) -> tuple[list[Takeover], list[str]]:
 
 
 def _newest_slots(survey: Survey) -> dict[str, str]:
-    """The moves in etcd were planned for other owners, so they are dropped."""
+    """The moves in etcd were planned for other owners, so they fail."""
     stored = survey.reached_registry().moves
     version = max(moves.version for moves in (stored, *(memory.moves for memory in survey.memories())))
-    moves = Moves(version=version).successor(()).text if version else ""
+    moves = replace(stored, version=version).restored().text
     return {"slots": canonical(survey.owners.to_json()), "moves": moves}
 
 

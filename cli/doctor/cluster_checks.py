@@ -21,6 +21,9 @@ _REMEDIES: Final[dict[str, tuple[Level, str, str]]] = {
     "no_standby": ("warn", "start another node of the set, or wait for its full sync", "cluster status"),
     "writes_lost": ("warn", 'repeat the writes that matter; ack="standby" prevents such losses', "history"),
     "frequent_failovers": ("warn", "check the hosts for pauses, or raise --failover-after", "history"),
+    "move_failed": ("warn", "remove the cause and repeat the command; nothing was lost", "cluster status"),
+    "not_added": ("warn", "run `shmcache cluster add-set`, or stop and forget its nodes", "cluster status"),
+    "no_slots": ("warn", "run `shmcache cluster rebalance`, or `drain` to remove the set", "cluster status"),
 }
 """Kind of trouble -> level, advice, command."""
 
@@ -58,6 +61,8 @@ def check_role(instance: str, status: Status, now_s: float) -> Iterator[Check]:
     if not found:
         finding = f"{cluster_text.node_text(status)}: {cluster_text.role_text(status)}"
         yield Check(f"cluster state of {instance}", "ok", finding)
+    if status["moves"]:
+        yield Check(f"slot moves of {instance}", "ok", cluster_text.moves_text(status))
 
 
 def check_etcd(instance: str, members: Sequence[EtcdMember]) -> Check:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shmcache._engine import read_dump, split_dump
-from shmcache.errors import Unavailable
+from shmcache.errors import Unavailable, WrongSet
 from shmcache.limits import (
     EXPORT_BATCH_BYTES,
     EXPORT_SCAN_KEYS,
@@ -15,8 +15,8 @@ from shmcache.limits import (
 from shmcache.protocol.databases import ANY_OTHER
 
 from ..connection import open_client, router_shards
-from ..sets import Node, Sets, naming_set
-from .reading import LiveSource
+from ..sets import Node, Primary, Sets, naming_set
+from .reading import LiveSource, SlotsMoved
 from .records import Record
 
 _STRING_DUMP = b"\0"
@@ -28,23 +28,34 @@ class ClusterSource:
 
     def __init__(self, sets: Sets) -> None:
         self._sets = sets
-        self.about = f"a cluster of {len(sets.names)} sets"
-        self.keys = 0
-        for primary in sets.primaries():
-            node = primary.node
-            with naming_set(node.set, node.name):
-                for shard in router_shards(node.endpoint, primary.topology):
-                    self.keys += node.channel.call(node.endpoint, "stats", slot=shard.slot)["keys"]
+        found = sets.read_each(lambda primary: (primary.served.mask, _key_count(primary)))
+        self._slots = {name: slots for name, (slots, _) in found.items() if slots}
+        self.about = f"a cluster of {len(found)} set{'s' * (len(found) != 1)}"
+        self.keys = sum(keys for _, keys in found.values())
 
     def __iter__(self) -> Iterator[Record]:
-        for name in self._sets.names:
+        """Each set must serve the same slots throughout its turn as when the export began."""
+        for name, slots in self._slots.items():
             primary = self._sets.primary(name)
             node = primary.node
             with naming_set(name, node.name):
-                yield from LiveSource(node.instance) if node.instance else _scanned(node)
+                if primary.served.mask != slots:
+                    raise SlotsMoved
+                try:
+                    yield from LiveSource(node.instance) if node.instance else _scanned(node)
+                except WrongSet:
+                    raise SlotsMoved from None
                 # A former primary may have been loading its successor's data meanwhile.
-                if self._sets.primary(name).term != primary.term:
+                if (after := self._sets.primary(name)).term != primary.term:
                     raise Unavailable("the primary changed during the export; export again")
+                if after.served != primary.served:
+                    raise SlotsMoved
+
+
+def _key_count(primary: Primary) -> int:
+    node = primary.node
+    shards = router_shards(node.endpoint, primary.topology)
+    return sum(node.channel.call(node.endpoint, "stats", slot=shard.slot)["keys"] for shard in shards)
 
 
 def _scanned(node: Node) -> Iterator[Record]:

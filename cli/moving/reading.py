@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from shmcache import Client, _engine
-from shmcache.errors import ConfigError, DamagedFile, ShmcacheError, Unavailable
+from shmcache.errors import ConfigError, DamagedFile, InstanceNotFound, ShmcacheError, Unavailable
 from shmcache.limits import EXPORT_TIMEOUT_S, SNAPSHOT_SLICE_BYTES
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.recovery import Restore, find_restore, load
@@ -16,7 +16,9 @@ from shmcache.persistence.segments import open_segment, segment_path
 from shmcache.persistence.snapshots import read_manifest
 from shmcache.protocol import kernel
 from shmcache.protocol.attach import open_reader
+from shmcache.protocol.cluster import ClusterRegion
 from shmcache.protocol.directory import Directory, even_slots
+from shmcache.protocol.slot_owners import ALL_SLOTS, Served
 
 from ..sets import note_one_node
 from .records import COLLECTIONS, Record, pages
@@ -29,8 +31,14 @@ Dump = Callable[[bytes], bytes | None]
 """Key -> its value as DUMP gives it: all of it at one moment, with what belongs to it."""
 
 
-def entries(reader: _engine.Reader, shard: int, dump: Dump) -> Iterator[Record]:
-    """The living keys of a shard. One that is moved while the index grows may come twice, the newer state last."""
+class SlotsMoved(ShmcacheError):
+    def __init__(self) -> None:
+        super().__init__("slots have moved during the export; export again when the moves have ended")
+
+
+def entries(reader: _engine.Reader, shard: int, dump: Dump, slots: int = ALL_SLOTS) -> Iterator[Record]:
+    """The living keys of a shard that are in the mask `slots`. One that is moved while the index grows may come twice, the newer state last."""
+    unserved = {slot for slot, bit in enumerate(reversed(f"{ALL_SLOTS ^ slots:b}")) if bit == "1"}
     cursor, patience = 0, time.monotonic() + _BUSY_S_MAX
     while True:
         try:
@@ -46,6 +54,8 @@ def entries(reader: _engine.Reader, shard: int, dump: Dump) -> Iterator[Record]:
         now_ms = time.time_ns() // 1_000_000
         for record in _engine.decode_records(records):
             if record.kind == "set" and not 0 < record.expiry_ms <= now_ms:
+                if unserved and _engine.key_slot(record.key) in unserved:
+                    continue
                 assert record.value is not None
                 if record.type in COLLECTIONS:
                     # It may be gone by now.
@@ -65,13 +75,26 @@ class LiveSource:
         snapshot = directory.snapshot()
         directory.close()
         self._reader, self._shards = open_reader(snapshot), len(snapshot.shards)
-        self._client = Client(f"shm://{name}")
+        self._name, self._client = name, Client(f"shm://{name}")
         self.about = f"instance {name}"
         self.keys = sum(self._reader.shard_info(shard)["keys"] for shard in range(self._shards))
 
     def __iter__(self) -> Iterator[Record]:
+        served = _served_slots(self._name)
         for shard in range(self._shards):
-            yield from entries(self._reader, shard, lambda key: self._client.dump(key, timeout=EXPORT_TIMEOUT_S))
+            yield from entries(self._reader, shard, lambda key: self._client.dump(key, timeout=EXPORT_TIMEOUT_S), served.mask)
+        if _served_slots(self._name) != served:
+            raise SlotsMoved
+
+
+def _served_slots(instance: str) -> Served:
+    """A sharded node's memory may hold keys of other slots, too. Raises SlotsMoved during a cutover."""
+    with contextlib.suppress(InstanceNotFound), contextlib.closing(ClusterRegion.open(instance)) as region:
+        served, memory = region.served(), region.memory()
+        if served.serial and served.mask != memory.owners.mask(memory.set):
+            raise SlotsMoved
+        return served
+    return Served(0, ALL_SLOTS)
 
 
 class FolderSource:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from ..connection import router_shards
-from ..sets import Sets, naming_set
+from ..sets import Primary, Sets
 from .figures import rate, total
 
 
@@ -17,10 +17,10 @@ class _Reading(NamedTuple):
 
 def with_sets(readings: Iterable[dict[str, Any]], sets: Sets) -> Iterator[dict[str, Any]]:
     """Add `sets` and `cluster_total` to the readings of the given node. Raises ShmcacheError."""
-    before = {name: _read(sets, name) for name in sets.names}
+    before = sets.read_each(_read)
     for found in readings:
-        after = {name: _read(sets, name) for name in sets.names}
-        rows = [_row(name, before[name], after[name]) for name in sets.names]
+        after = sets.read_each(_read)
+        rows = [_row(name, before.get(name, reading), reading) for name, reading in after.items()]
         whole = total([shard for reading in after.values() for shard in reading.shards]) | {
             "ops_per_s": round(sum(row["ops_per_s"] for row in rows), 1),
             "clients": sum(row["clients"] for row in rows),
@@ -29,18 +29,17 @@ def with_sets(readings: Iterable[dict[str, Any]], sets: Sets) -> Iterator[dict[s
         before = after
 
 
-def _read(sets: Sets, name: str) -> _Reading:
-    primary = sets.primary(name)
+def _read(primary: Primary) -> _Reading:
     node = primary.node
-    with naming_set(name, node.name):
-        addresses = router_shards(node.endpoint, primary.topology)
-        shards = [node.channel.call(one.endpoint, "stats", slot=one.slot) for one in addresses]
+    addresses = router_shards(node.endpoint, primary.topology)
+    shards = [node.channel.call(one.endpoint, "stats", slot=one.slot) for one in addresses]
     return _Reading(node.name, time.monotonic(), shards)
 
 
 def _row(name: str, before: _Reading, after: _Reading) -> dict[str, Any]:
     # The counters of two nodes give no rate.
-    pairs = zip(before.shards, after.shards, strict=False) if before.primary == after.primary else ()
+    has_rate = before is not after and before.primary == after.primary
+    pairs = zip(before.shards, after.shards, strict=False) if has_rate else ()
     ops_per_s = round(sum(rate(old, new, after.clock - before.clock) for old, new in pairs), 1)
     about = {"set": name, "primary": after.primary, "shard_count": len(after.shards), "ops_per_s": ops_per_s}
     return about | total(after.shards)

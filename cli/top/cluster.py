@@ -6,7 +6,7 @@ from typing import Final
 from shmcache.protocol.shown import shown
 from shmcache.server.metrics.view import Reading, Row, view
 
-from ..sets import Sets, naming_set
+from ..sets import Primary, Sets
 from .remote import read_overview
 
 _SUMMED: Final = (
@@ -16,25 +16,20 @@ _SUMMED: Final = (
 
 def with_sets(views: Iterable[Row], sets: Sets) -> Iterator[Row]:
     """Add `sets`, `cluster_total` and the other primaries' warnings. Raises ShmcacheError."""
-    before = _read(sets)
+    before = sets.read_each(_read)
     for found in views:
-        after = _read(sets)
-        rows = [_row(name, before[name], after[name]) for name in sets.names]
+        after = sets.read_each(_read)
+        rows = [_row(name, before.get(name, reading), reading) for name, reading in after.items()]
         others = (row for row in rows if row["primary"] != shown(sets.given.name))
         warnings = [f"set {row['set']}: {text}" for row in others for text in row["warnings"]]
         yield found | {"sets": rows, "cluster_total": _total(rows), "warnings": found["warnings"] + warnings}
         before = after
 
 
-def _read(sets: Sets) -> dict[str, tuple[str, Reading]]:
-    """By set: the primary's name and its reading."""
-    found = {}
-    for name in sets.names:
-        primary = sets.primary(name)
-        node = primary.node
-        with naming_set(name, node.name):
-            found[name] = node.name, read_overview(node.channel, node.endpoint, primary.topology["instance"])
-    return found
+def _read(primary: Primary) -> tuple[str, Reading]:
+    """The primary's name and its reading."""
+    node = primary.node
+    return node.name, read_overview(node.channel, node.endpoint, primary.topology["instance"])
 
 
 def _row(name: str, before: tuple[str, Reading], after: tuple[str, Reading]) -> Row:

@@ -12,7 +12,9 @@ from ..errors import InstanceNotFound
 from ..limits import AGENT_STALL_S, CLUSTER_TROUBLE_SHOWN_S, ETCD_SILENCE_S
 from ..protocol.cluster import FOREVER_US, ClusterRegion, Memory, Word, boot_us
 from ..protocol.membership import name_of, replica_id_of
+from ..protocol.moves import Move
 from ..protocol.shown import shown
+from ..protocol.slot_owners import mask_of
 
 Status = dict[str, Any]
 
@@ -48,6 +50,7 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
     lease_left_s = None if until_us >= FOREVER_US else round(max(0, until_us - now_us) / 1e6, 3)
     events = [_printable(event) for event in memory.events]
     unplanned = [event for event in events if event["kind"] == "failover" and not event["planned"]]
+    move = memory.moves.running_at(memory.set)
     return _printable(
         {
             "cluster": memory.cluster,
@@ -60,6 +63,11 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
             "nodes": {shown(node.name): shown(replica_id_of(node.id)) for node in memory.members()},
             "read_replicas": [shown(node.name) for node in memory.members() if node.is_read_replica],
             "slots": memory.owners.count(memory.set),
+            "is_added": not memory.owners.ranges or memory.set in memory.owners.ranges,
+            "is_sharded": memory.is_sharded,
+            "move": move and _printable(_described(move)),
+            "moves": sum(memory.set in (one.source, one.target) for one in memory.moves.queue),
+            "last_move_failure": _printable(memory.latest.get("move_failed", {})) or None,
             "sets": {
                 shown(name): shown(name_of(one.primary)) or None for name, one in memory.states().items()
             },
@@ -83,6 +91,16 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
             "events": events,
         }
     )
+
+
+def _described(move: Move) -> dict[str, Any]:
+    return {"source": move.source, "target": move.target, "slots": mask_of(move.slots).bit_count()}
+
+
+def move_progress(status: Status, relay: Mapping[str, Any] | None) -> float | None:
+    """The copied part of the running move. Only a primary's relay knows it."""
+    report = relay and relay.get("move")
+    return report["permille"] / 1000 if report and status["move"] and status["role"] == "primary" else None
 
 
 def eligible_count(status: Status) -> int:

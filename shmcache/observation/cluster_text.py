@@ -23,6 +23,9 @@ _EVENTS: Final = {
     "etcd_lost": "{reason}",
     "etcd_back": "etcd answers again",
     "superseded": "another server has registered as node {node}; this one has left the set",
+    "slots_gained": "{slots} slots have moved to this set, which now has {owned}",
+    "slots_lost": "{slots} slots have moved to other sets; this one now has {owned}",
+    "move_failed": "the move of {slots} slots from {source} to {target} failed: {reason}",
 }
 
 
@@ -64,6 +67,12 @@ def troubles(status: Status, now_s: float) -> Iterator[Trouble]:
     last = status["last_failover"]
     if last and not last["planned"] and now_s - last["at"] < CLUSTER_FAILOVER_SHOWN_S:
         yield Trouble("failover", _dated(last, now_s))
+    if (failure := status["last_move_failure"]) and now_s - failure["at"] < CLUSTER_TROUBLE_SHOWN_S:
+        yield Trouble("move_failed", _dated(failure, now_s))
+    if not status["is_added"]:
+        yield Trouble("not_added", f"set {status['set']} is not part of the cluster, so it serves no keys")
+    elif status["is_sharded"] and not status["slots"] and not status["moves"]:
+        yield Trouble("no_slots", f"set {status['set']} has no slots, so it serves no keys")
 
 
 def unstarted_sets(status: Status) -> list[str]:
@@ -114,7 +123,7 @@ def node_text(status: Status) -> str:
 
 
 def fact_lines(status: Status) -> list[str]:
-    """Roles, contacts and counts. `fenced_writes` is optional: only the workers know it."""
+    """Roles, contacts and counts. `fenced_writes` and `move_progress` are optional: the region lacks them."""
     left_s, heard_s, etcd_s = status["lease_left_s"], status["primary_silent_s"], status["etcd_silent_s"]
     contacts = ["etcd has never answered" if etcd_s is None else f"etcd answered {_span(etcd_s)} ago"]
     if status["role"] == "primary":
@@ -131,7 +140,19 @@ def fact_lines(status: Status) -> list[str]:
         f"{node_text(status)}   {roles}",
         "   ".join(contacts),
         f"{failovers}   writes {fenced}{status['lost_writes']:,} lost",
+        *([f"slot moves: {moves_text(status)}"] if status["moves"] else []),
     ]
+
+
+def moves_text(status: Status) -> str:
+    """The set's moves that run or wait; empty if there are none."""
+    move, progress, parts = status["move"], status.get("move_progress"), []
+    if move:
+        copied = "" if progress is None else f" ({100 * progress:.0f} %)"
+        parts.append(f"{move['slots']:,} slots from {move['source']} to {move['target']}{copied}")
+    if waiting := status["moves"] - bool(move):
+        parts.append(f"{waiting} waiting")
+    return ", ".join(parts)
 
 
 def past_lines(status: Status, now_s: float) -> list[str]:

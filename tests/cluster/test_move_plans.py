@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from shmcache.cli.cluster import move_plans, move_requests, repairs, status
 from shmcache.cli.cluster.move_plans import Transfer, after, counts_of, transfers_to
-from shmcache.cli.cluster.move_requests import Usage
+from shmcache.cli.cluster.move_requests import NO_LIBRARIES, Usage
 from shmcache.cli.cluster.survey import Answer, Survey
 from shmcache.cluster.registry import Registry
 from shmcache.errors import ConfigError, Unavailable
@@ -131,7 +131,10 @@ def add(found, name="s2"):
         (lambda: add(survey(has_plain_resp=True)), "s0, s1, s2 with --resp-cluster"),
         (lambda: add(survey(SlotOwners.initial(["s0"]), silent="s0")), "s0 did not answer"),
         (lambda: add(replace(survey(), registry=None, etcd_error="etcd is off")), "etcd is off"),
-        (lambda: move_requests.check_libraries({"a": "1", "b": "2"}, [Transfer("a", "b", 1)]), "differ"),
+        (
+            lambda: move_requests.library_donors(add(survey()), {"s0": "1", "s1": "2", "s2": NO_LIBRARIES}),
+            "s1 and s2 differ",
+        ),
         (
             lambda: move_requests.new_moves(add(survey()), [MOVE] * MOVES_MAX, {"s0": 0, "s1": 0}, "t"),
             "at most",

@@ -8,14 +8,17 @@ import pytest
 from shmcache.cli.doctor import cluster_checks
 from shmcache.cli.doctor.cluster_checks import EtcdMember, Peer
 from shmcache.cli.top.screen import Screen
+from shmcache.cluster.move_events import move_events
 from shmcache.cluster.roles import decide
 from shmcache.cluster.view import View
-from shmcache.observation.cluster_status import status_of
+from shmcache.observation.cluster_status import move_progress, status_of
 from shmcache.observation.cluster_text import event_text, report, troubles
 from shmcache.observation.events import decide_events
 from shmcache.observation.vitals import Vitals
 from shmcache.protocol.cluster import FOREVER_US, Memory, Word
 from shmcache.protocol.membership import ALONE, NO_STANDBY, NodeRecord, Orders, RelayReport, SetState
+from shmcache.protocol.moves import Move, Moves
+from shmcache.protocol.slot_owners import SlotOwners
 from shmcache.server.metrics.view import view
 from tests.metrics.test_view import reading, shard
 
@@ -177,3 +180,29 @@ def sized(*sizes):
 def test_levels_of_doctor(check, level):
     assert check.level == level
     assert level == "ok" or (check.advice and (check.command or check.serve_option))
+
+
+def test_slot_moves_and_sets_without_slots_are_shown():
+    owners, move = SlotOwners.initial(["s0", "s1"]), Move(id="m", source="s0", target="s1", slots="0-9")
+    sharded = {"owners": owners, "other_sets": {"s1": STATE}}
+    moving = status(**sharded, moves=Moves().successor((move, replace(move, id="n"))))
+    progress = move_progress(moving, {"move": {"permille": 250}})
+    assert "slot moves: 10 slots from s0 to s1 (25 %), 1 waiting" in report(
+        moving | {"move_progress": progress}, NOW_S
+    )
+    old = Memory("shop", "id", "s0", owners=owners)
+    new = replace(old, owners=owners.moved(7, "s1"), moves=Moves().ended(move, "no memory"))
+    lost, failed = ({"kind": kind, "at": NOW_S} | details for kind, details in move_events(old, new))
+    assert event_text(lost) == "3 slots have moved to other sets; this one now has 8189"
+    empty = owners.moved(owners.mask("s0"), "s1")
+    for changes, kind in (
+        ({"latest": {"move_failed": failed}}, "move_failed"),
+        ({"owners": empty}, "no_slots"),
+        ({"owners": empty.without("s0")}, "not_added"),
+    ):
+        found = status(**sharded | changes)
+        ((shown_kind, text),) = troubles(found, NOW_S)
+        assert shown_kind == kind
+        assert [(one.level, one.finding) for one in cluster_checks.check_role("a", found, NOW_S)] == [
+            ("warn", text)
+        ]

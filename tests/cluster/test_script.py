@@ -144,6 +144,23 @@ def test_the_instructions_for_several_sets_work(clone):
     assert not clone.leftovers()
 
 
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_the_instructions_for_a_spare_set_work(clone):
+    keys = {f"key:{number}": b"x" for number in range(20)}
+    with clone.run("--spare-sets", "1", "--failover-after", "20s") as script:
+        names = {"shmcache": SimpleNamespace(connect=partial(shmcache.connect, timeout=30))}
+        with eval(clone.printed(r"any host +(.*)"), names) as native:
+            native.mset(keys)
+            for label, text in (("grow", "slots: s0 8192, s1 8192"), ("shrink", "set s1 is removed")):
+                command = [*shlex.split(clone.printed(rf"{label} +(.*)")), "--timeout=20"]
+                assert text in subprocess.check_output(command, cwd=clone.root, text=True)
+                assert native.mget(list(keys)) == list(keys.values())
+        script.send_signal(signal.SIGINT)
+        assert script.wait(SETTLE_S) == 0
+    assert not clone.leftovers()
+
+
 def test_an_existing_instance_is_left_alone(clone):
     kept = Path(f"/dev/shm/shmcache.{clone.name}-b.cluster")
     kept.touch(0o600)

@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from typing import Any
 
+from ...cluster.move_events import move_events
 from ...cluster.moves import Mover, Swap
 from ...cluster.other_sets import OtherSets
 from ...cluster.registry import Registry, own_keys
@@ -118,6 +119,8 @@ class Node:
             self._note("etcd_lost" if memory.etcd_error else "etcd_back", reason=memory.etcd_error)
         if memory.is_superseded and not self._stored.is_superseded:
             self._note("superseded", node=memory.node.name)
+        for kind, details in move_events(self._stored, memory):
+            self._note(kind, **details)
 
     def _note_loss(self) -> None:
         """The relay's own count ends with its process."""
@@ -133,7 +136,7 @@ class Node:
         event = {"number": events[-1]["number"] + 1 if events else 1, "at": time.time(), "kind": kind}
         self.view.memory.events = [*events, event | details][-CLUSTER_EVENTS_MAX:]
         self.view.memory.latest = self.view.memory.latest | {kind: event | details}
-        is_trouble = kind in ("failover", "no_standby", "etcd_lost", "superseded")
+        is_trouble = kind in ("failover", "no_standby", "etcd_lost", "superseded", "move_failed")
         (self._log.warning if is_trouble else self._log.info)(f"cluster: {kind.replace('_', ' ')}", **details)
 
     def _registration(self) -> Swap | None:

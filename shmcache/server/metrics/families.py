@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, get_args
 
-from ...observation.cluster_status import ROLES, eligible_count
+from ...observation.cluster_status import ROLES, eligible_count, move_progress
 from ...observation.cluster_text import unstarted_sets
 from ...protocol.persistence import State
 from ...replication.link import State as LinkState
@@ -191,6 +191,10 @@ FAMILIES: Final = tuple(
         Family("node", "cluster_has_standby", "gauge", "", "1 if the set has a standby"),
         Family("node", "cluster_nodes", "gauge", "", "Nodes that are registered in the set, running or not, except read replicas"),
         Family("node", "cluster_slots", "gauge", "slots", "Hash slots that the set owns, of 16384"),
+        Family("node", "cluster_set_added", "gauge", "is_added", "1 if the set is part of the cluster: 0 before `add-set` and after `drain`"),
+        Family("node", "cluster_slot_moves", "gauge", "moves", "Slot moves from or to the set that run or wait"),
+        Family("node", "cluster_slot_move_progress_ratio", "gauge", "", "On the primary, the copied part of the set's running move; otherwise 0"),
+        Family("node", "cluster_last_move_failure_time_seconds", "gauge", "", "When this node last saw a move of its set fail, in Unix seconds; 0 if never"),
         Family("node", "cluster_unstarted_sets", "gauge", "", "Other sets that have never had a primary"),
         Family("node", "cluster_failovers", "counter", "", "Failovers that this node has seen, by `kind`: planned or unplanned"),
         Family("node", "cluster_last_failover_time_seconds", "gauge", "", "When this node saw its latest failover, in Unix seconds; 0 if never"),
@@ -296,7 +300,7 @@ def collect(figures: Figures, version: str) -> list[tuple[Series, float]]:
         for state in _LINK_STATES:
             add("link_state", state == link["state"], upstream=link["upstream"], state=state)
     if figures.cluster:
-        _add_node(figures.cluster, add)
+        _add_node(figures.cluster, figures.relay, add)
     for state in _AOF_STATES if figures.aof else ():
         add("aof_state", state == figures.aof, state=state)
     return [sample for own in samples.values() for sample in own]
@@ -364,13 +368,15 @@ def _add_instance(figures: Figures, version: str, add: Add) -> None:
         add("replica_age_seconds", max(0.0, time.time() - words["current_as_of_ms"] * _MS))
 
 
-def _add_node(status: dict[str, Any], add: Add) -> None:
+def _add_node(status: dict[str, Any], relay: dict[str, Any] | None, add: Add) -> None:
     labels = _set_of(status)
     add("cluster_info", 1, **labels, node_name=status["node"], primary=status["primary"] or "", standby=status["standby"] or "")
     for role in ROLES:
         add("cluster_role", role == status["role"], **labels, role=role)
     add("cluster_has_standby", bool(status["standby"]), **labels)
     add("cluster_nodes", eligible_count(status), **labels)
+    add("cluster_slot_move_progress_ratio", move_progress(status, relay) or 0, **labels)
+    add("cluster_last_move_failure_time_seconds", (status["last_move_failure"] or {}).get("at", 0), **labels)
     add("cluster_unstarted_sets", len(unstarted_sets(status)), **labels)
     for kind in ("planned", "unplanned"):
         add("cluster_failovers", status[f"{kind}_failovers"], **labels, kind=kind)

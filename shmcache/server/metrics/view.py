@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
 from ...observation import cluster_text
+from ...observation.cluster_status import move_progress
 from ...protocol.shown import shown
 from ..common.gather import Figures, Process
 
@@ -126,9 +127,11 @@ def _slow_commands(logs: dict[int, Any]) -> list[Row]:
 
 
 def _cluster(status: Row, figures: Figures) -> Row:
-    """The node's status, with the workers' count and a `text` in each event."""
+    """The node's status, with the workers' count, the relay's progress and a `text` in each event."""
     found = {name: value for name, value in status.items() if name != "events"}
     latest = {name: event | {"text": cluster_text.event_text(event)} for name in ("last_failover", "last_loss") if (event := status[name])}
+    found["move_progress"] = move_progress(status, figures.relay)
+    found["moves_text"] = cluster_text.moves_text(found)
     return found | latest | {"fenced_writes": _sum([shard.get("fenced_writes") for shard in figures.shards.values()])}
 
 

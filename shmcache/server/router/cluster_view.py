@@ -33,6 +33,7 @@ def describe(memory: Memory) -> dict[str, Any]:
         "slots": memory.owners.to_json(),
         "node": memory.node.name,
         "role": memory.role,
+        "is_moving": bool(memory.move_orders.step or memory.moves.running_at(memory.set)),
         "nodes": {
             name: {"set": node.set, "router": node.router, "resp": node.resp, "key": node.key}
             for name, node in memory.nodes.items()

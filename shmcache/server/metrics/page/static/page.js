@@ -251,6 +251,7 @@ function drawCluster({ cluster }) {
   const facts = [
     ["Cluster / set", `${cluster.cluster} / ${cluster.set}`],
     ...(Object.keys(cluster.sets).length > 1 ? [["Slots", `${cluster.slots} of 16384, ${Object.keys(cluster.sets).length} sets`]] : []),
+    ...(cluster.moves ? [["Slot moves", cluster.moves_text]] : []),
     ["This node", flagged(cluster.role in ROLES, `${cluster.node}, ${ROLES[cluster.role] ?? cluster.role}`)],
     ["Primary", flagged(!cluster.primary, cluster.primary ?? "none")],
     ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length - (cluster.read_replicas?.length ?? 0) > 1, cluster.standby ?? "none")],
