@@ -57,6 +57,7 @@ def printed(done):
     return json.loads(done.stdout)
 
 
+@pytest.mark.timeout(180)
 def test_the_page_grows_rebalances_and_shrinks(cluster, node, run, capsys):
     assert b"add-set s1" in run("rebalance").stderr
     assert printed(run("add-set", "s1", "--plan", "--json"))["slots"] == {"s0": 8192, "s1": 8192}
@@ -76,6 +77,8 @@ def test_the_page_grows_rebalances_and_shrinks(cluster, node, run, capsys):
     assert {"slots_gained", "slots_lost"} <= {event["kind"] for event in read_status(node.name)["events"]}
 
 
+@pytest.mark.long
+@pytest.mark.timeout(180)
 def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, run, monkeypatch):
     def interrupt(_):
         raise KeyboardInterrupt
@@ -91,11 +94,14 @@ def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, run, monkeypatch
     assert printed(run("move-slots", ranges, "--to", "s0", "--json"))["slots"]["s0"] > 8192
 
 
+@pytest.mark.timeout(180)
 def test_an_export_or_a_scan_fails_if_slots_move(grown, node, capsys, monkeypatch, tmp_path):
     def after_a_move(function, target):
+        targets = [target]
+
         def wrapped(*arguments):
-            grown.move("0-999", target)
-            monkeypatch.undo()
+            if targets:
+                grown.move("0-999", targets.pop())
             return function(*arguments)
 
         return wrapped
@@ -123,6 +129,8 @@ def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run
     assert run("forget", "s1a").returncode == 0
     status = json.loads(run("status", "--json").stdout)
     assert ([one["name"] for one in status["sets"]], status["warnings"]) == (["s0"], [])
+    # As in regenerated Kubernetes manifests.
+    grown.sets["s1"].nodes["s1a"].options["initial_sets"] = "s0,s1"
     grown.sets["s1"].start()
     grown.sets["s1"].primary()
     assert printed(run("add-set", "s1", "--json"))["slots"]["s1"] == 8192
