@@ -425,6 +425,8 @@ FORWARD_PROBES_PER_TIMEOUT: Final = 6
 """How often a cluster node's router probes its primary within `failover_after`."""
 FORWARD_LOST_TIMEOUTS: Final = 2
 """A write that a cluster node forwards must reach the primary within this many times `failover_after`."""
+DROP_SLICE_US: Final = 500
+"""Time that one slice of dropping moved slots may hold a shard."""
 MARK_SLICE_US: Final = 2_000
 """Time that one slice of marking or sweeping may hold a shard."""
 VERIFY_BATCH_KEYS: Final = 128

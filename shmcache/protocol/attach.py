@@ -46,17 +46,6 @@ def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client:
         raise Unavailable(f"instance {snapshot.instance!r}: {error}") from error
 
 
-def set_slots_of(snapshot: DirectorySnapshot) -> bytes | None:
-    """The slots that a sharded node serves, as a bitmap; None for any other instance."""
-    if not snapshot.is_sharded:
-        return None
-    # Most clients never need this module.
-    from .cluster import ClusterRegion
-
-    with contextlib.closing(ClusterRegion.open(snapshot.instance)) as region:
-        return region.served_slots()
-
-
 def has_served_slots(instance: str) -> bool:
     """Whether a cluster node is sharded, which its directory says a moment later. Raises OSError."""
     with opened(cluster_name(instance)) as fd:

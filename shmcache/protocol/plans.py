@@ -36,6 +36,11 @@ def with_epoch(tag: int, epoch: int) -> int:
     return _MARK | tag | (1 + epoch % _EPOCHS) << _EPOCH_AT
 
 
+def is_tag(epoch: int) -> bool:
+    """Whether a header has a tag in place of its epoch."""
+    return epoch & _MARK == _MARK
+
+
 def is_of_epoch(tag: int, epoch: int) -> bool:
     """True also for a tag without an epoch."""
     return tag & _EPOCH in (0, with_epoch(0, epoch) & _EPOCH)

@@ -11,7 +11,6 @@ from shmcache import _engine
 from shmcache.errors import CrossSlot, WrongSet
 from shmcache.protocol import codec, frames
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.directory import SLOTS
 from tests.support.instance import wait_until
 from tests.support.releases import BUILD_S_MAX, RELEASES, release_python
 from tests.support.replica_set import SETTLE_S
@@ -24,30 +23,35 @@ def cluster(etcd):
         yield found
 
 
-def send(node, *commands, flags=frames.SCRIPTS):
+def send(node, *commands, flags=frames.SCRIPTS, epoch=0):
     """The results of one frame for the first shard. A client would take a foreign key to its own set."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.linger, socket.rcvtimeo = 0, SETTLE_S * 1000
         socket.connect(node.tcp)
-        socket.send_multipart([frames.pack_header(flags, request_id=1), codec.encode_commands(commands)])
+        socket.send_multipart([frames.pack_header(flags, 0, epoch, 1), codec.encode_commands(commands)])
         header, payload = socket.recv_multipart()
-    assert not frames.unpack_header(header).flags & frames.ERROR, codec.decode_error(payload)
+    if frames.unpack_header(header).flags & frames.ERROR:
+        raise codec.decode_error(payload)
     return codec.decode_results(payload)
 
 
 def keys_of(cluster, name):
     """`own` and `foreign` are in the first shard; `own2` and `foreign2` in the second, if there are two."""
+    snapshot, found = cluster.sets[name].primary().snapshot(), {}
 
-    def find(is_own, half):
+    def find(is_own, shard):
         slots = ((key, _engine.key_slot(key)) for key in map("key{}".format, itertools.count()))
-        by_slot = cluster.owners.by_slot
+        by_slot, shard = cluster.owners.by_slot, min(shard, len(snapshot.shards) - 1)
+        place = is_own, shard
         return next(
-            key for key, slot in slots if (by_slot[slot] == name, 2 * slot // SLOTS) == (is_own, half)
+            key
+            for key, slot in slots
+            if (by_slot[slot] == name, snapshot.table.shard_of(slot)) == place and key not in found
         )
 
-    return SimpleNamespace(
-        own=find(True, 0), own2=find(True, 1), foreign=find(False, 0), foreign2=find(False, 1)
-    )
+    for role in ("own", "own2", "foreign", "foreign2"):
+        found[find(role.startswith("own"), role.count("2"))] = role
+    return SimpleNamespace(**{role: key for key, role in found.items()})
 
 
 @pytest.fixture(params=["s0", "s1"], ids=["two workers", "one worker"])
@@ -174,6 +178,16 @@ def test_lock_free_readers_leave_foreign_keys_to_the_worker(node, keys):
     assert kinds(results) == [b"1", WrongSet]
 
 
+def test_the_router_refuses_commands_on_all_keys_of_an_earlier_release(node, keys):
+    """Its requests have the directory's epoch, and no plan tag."""
+    epoch = node.snapshot().epoch
+    assert send(node, ("SET", keys.own, 1), epoch=epoch) == ["OK"]
+    for command in (("SCAN", 0), ("KEYS", "*"), ("DBSIZE",), ("RANDOMKEY",), ("FLUSHALL", "SWEEP")):
+        with pytest.raises(WrongSet, match="concerns all keys"):
+            send(node, command, epoch=epoch)
+    assert stored(node) == [keys.own]
+
+
 _OLD_CLIENT = """
 import sys
 import shmcache
@@ -201,6 +215,9 @@ show(client.mget, [own, own2, foreign])
 show(client.mset, {own: 1, foreign: 1})
 show(transaction, client)
 show(client.blpop, [foreign], 1)
+show(client.dbsize)
+show(client.scan)
+show(client.flushall)
 if hasattr(shmcache, "Cache"):
     show(lambda: shmcache.Cache(remote).get(foreign))
 """

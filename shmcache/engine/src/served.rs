@@ -5,7 +5,7 @@
 
 use crate::commands::Fail;
 use crate::memory::Pages;
-use crate::slots::{slot_of, SlotSet};
+use crate::slots::SlotSet;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{fence, Ordering};
@@ -48,15 +48,6 @@ impl ServedSlots {
     #[inline]
     pub fn bit(&self, slot: u16) -> bool {
         self.0.word(SERVED_SLOTS_AT + u64::from(slot / 64) * 8) >> (slot % 64) & 1 == 1
-    }
-
-    #[inline]
-    pub fn has_slot(&self, slot: u16) -> bool {
-        self.serial() == 0 || self.bit(slot)
-    }
-
-    pub fn has(&self, key: &[u8]) -> bool {
-        self.has_slot(slot_of(key))
     }
 
     /// None while the node is not sharded.

@@ -92,4 +92,5 @@ class Topology:
         ):
             gateway.loop.remove_reader(opening.fileno())
             if (descriptors := opening.descriptors()) is not None:
-                gateway.port.add_line(*place, *descriptors, gateway.route.epoch, MESSAGE_BYTES_MAX)
+                # Epoch 0: a router takes any other epoch without a plan tag for an earlier release's.
+                gateway.port.add_line(*place, *descriptors, 0, MESSAGE_BYTES_MAX)

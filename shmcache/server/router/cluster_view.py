@@ -3,9 +3,10 @@
 from typing import Any, Final
 
 from ...errors import ProtocolError
-from ...protocol import codec, envelopes, frames
+from ...protocol import codec, envelopes, frames, plans
 from ...protocol.clocks import now_us
 from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
+from ...protocol.commands import TABLE
 from ...protocol.membership import name_of
 from .forwarder import Primary
 
@@ -15,6 +16,12 @@ Refusal = tuple[str, str]
 _NO_PRIMARY: Final = Primary("", term=b"none")
 _WITHOUT_DATA: Final = frozenset({"ECHO", "INFO", "PING", "TIME"})
 _NO_LEASE: Final = "UNAVAILABLE", "this node has no primary lease, so its data may be outdated; not executed"
+_OF_ALL_KEYS: Final = frozenset(name for name, spec in TABLE.items() if "all_shards" in spec.flags) - {"INFO"}
+_PARTIAL: Final = (
+    "WRONGSET",
+    "the command concerns all keys, and a part of them belongs to another replica set: "
+    "connect with a shmcache client of the server's release",
+)
 
 
 def describe(memory: Memory) -> dict[str, Any]:
@@ -44,6 +51,12 @@ def describe(memory: Memory) -> dict[str, Any]:
 
 def _name(word: object) -> str:
     return (word.decode("latin-1") if isinstance(word, bytes) else str(word)).upper()
+
+
+def _parse(flags: int, payload: bytes) -> tuple[dict[str, Any], set[str]]:
+    """A request's options and the names of its commands. Raises ProtocolError."""
+    options, start = codec.decode_options(payload) if flags & frames.OPTIONS else ({}, 0)
+    return options, {_name(command[0]) for command in codec.decode_commands(payload[start:]) if command}
 
 
 class ClusterView:
@@ -88,14 +101,24 @@ class ClusterView:
             return "UNAVAILABLE", "the forwarded write reached the primary too late; not executed"
         return None
 
+    def refuse_partial(self, header: frames.Header, payload: bytes) -> Refusal | None:
+        """An earlier release would take one set's keys for all. It sends an epoch, but no plan tag."""
+        if not header.epoch or plans.is_tag(header.epoch) or header.flags & frames.CONTROL:
+            return None
+        if not self._region.word(Word.SERVED_SERIAL):
+            return None
+        try:
+            return None if _OF_ALL_KEYS.isdisjoint(_parse(header.flags, payload)[1]) else _PARTIAL
+        except ProtocolError:
+            return None
+
     def refuse_read(self, flags: int, payload: bytes) -> Refusal | None:
         """Of a node that is no replica. Without a lease, another node may have taken newer writes."""
         until_us = self._region.word(Word.LEASE_UNTIL_US)
         if (age_us := boot_us() - until_us) < 0:
             return None
         try:
-            options, start = codec.decode_options(payload) if flags & frames.OPTIONS else ({}, 0)
-            names = {_name(command[0]) for command in codec.decode_commands(payload[start:]) if command}
+            options, names = _parse(flags, payload)
         except ProtocolError:
             return _NO_LEASE
         if names <= _WITHOUT_DATA:

@@ -255,7 +255,7 @@ class Routing:
         return key in self._unsent or self._forwarder.has(key)
 
     def _is_fenced(self, message: Message) -> bool:
-        """Refuse what only a cluster's current primary may answer. A forwarded write keeps a bare envelope."""
+        """Refuse what only a cluster's current primary, or no single node, may answer. A forwarded write keeps a bare envelope."""
         if len(message) < 3:
             return False
         envelope = envelopes.MARK
@@ -271,6 +271,8 @@ class Routing:
             refusal = _NOT_PRIMARY if self._cluster is None or self._forwards else self._cluster.refuse_forwarded(envelope)
         elif self._cluster is not None and header.flags & (frames.READ_ONLY | frames.CONTROL) == frames.READ_ONLY:
             refusal = None if self._replication.is_replica else self._cluster.refuse_read(header.flags, message[-1])
+        if refusal is None and self._cluster is not None:
+            refusal = self._cluster.refuse_partial(header, message[-1])
         if refusal is not None:
             self._refuse(message[:-2], header, *refusal)
         return refusal is not None

@@ -6,7 +6,6 @@ from typing import Any
 from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
-from ...protocol.attach import set_slots_of
 from ...protocol.directory import Directory
 from ...protocol.names import cluster_name
 from ...protocol.regions import opened
@@ -32,7 +31,6 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
     snapshot = directory.snapshot()
     slots = snapshot.slots
     try:
-        set_slots = set_slots_of(snapshot)
         begin_restoring(settings)
         fds = open_regions(settings)
         owner = own(settings, fds, log)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
-from ...limits import DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
+from ...limits import DROP_SLICE_US, DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol import codec, frames
 from ...protocol.cluster import ClusterRegion
 from ...protocol.doorbell import Doorbell, Ringer
@@ -223,7 +223,7 @@ class Replicating:
                 self.ring_tailers()
                 return {"effective": effective}
             case "drop":
-                is_done = self._owner.drop_slots(arguments["slots"], MARK_SLICE_US)
+                is_done = self._owner.drop_slots(arguments["slots"], DROP_SLICE_US)
                 self.ring_tailers()
                 return {"done": is_done}
             case "barrier":

@@ -104,7 +104,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("POLICIES", PyTuple::new(py, Policy::ALL.map(|(name, _)| name))?)?;
     module.add("FAIL_POINTS", PyTuple::new(py, FAIL_POINTS.iter().map(|(name, _)| *name))?)?;
     let events = PyDict::new(py);
-    for (letter, name) in &EVENTS[1..] {
+    for (letter, name) in EVENTS.iter().filter(|(letter, _)| *letter != ' ') {
         events.set_item(name, letter)?;
     }
     module.add("EVENTS", events)?;

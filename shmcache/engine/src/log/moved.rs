@@ -22,12 +22,12 @@ pub fn count_keys(entries: &[u8]) -> usize {
         .count()
 }
 
-/// The slots that a move empties with these records, if any. Only a move's flushes have an event.
+/// The slots that a move empties with these records, if any.
 pub fn dropped_slots(data: &[u8]) -> Option<[u8; SLOT_COUNT / 8]> {
     let mut dropped = None;
     let flushes = skim(data).filter(|&(effect, _)| effect == Effect::Flush as u8);
     for (flush, _) in flushes.filter_map(|(_, record)| Record::decode(record).ok()) {
-        if flush.event != 0 {
+        if flush.is_move() {
             for (at, byte) in dropped.get_or_insert([0; SLOT_COUNT / 8]).iter_mut().enumerate() {
                 // An empty scope means all slots.
                 *byte |= flush.value.get(at).unwrap_or(&u8::MAX);

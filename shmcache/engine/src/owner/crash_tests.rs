@@ -16,7 +16,7 @@ type Model = BTreeMap<Vec<u8>, (Vec<u8>, bool)>;
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Wait for the fail points; simulated crashes are not worth a backtrace.
-pub(super) fn take_turn() -> MutexGuard<'static, ()> {
+pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
     let turn = TURN.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     std::panic::set_hook(Box::new(|info| {
         if info.payload().downcast_ref::<&str>() != Some(&SIMULATED_CRASH) {

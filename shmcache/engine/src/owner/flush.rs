@@ -104,12 +104,10 @@ impl Owner {
         pass(FailPoint::LogPublished);
         if event == DROPPING {
             self.begin_drop(SlotSet::of_scope(scope));
+        } else if event == DROPPED {
+            self.finish_drop(origin, scope, all_older);
         } else {
             self.flush_scope(origin, scope, all_older);
-        }
-        if event == DROPPED {
-            self.keep_slots(&SlotSet::of_scope(scope));
-            self.collections.release_foreign();
         }
         self.applied();
     }

@@ -18,7 +18,7 @@ mod chunk;
 mod collection_tombstones;
 pub mod collections;
 #[cfg(test)]
-mod crash_tests;
+pub(crate) mod crash_tests;
 #[cfg(test)]
 mod crash_tests_nodes;
 mod create;

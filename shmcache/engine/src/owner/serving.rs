@@ -116,12 +116,12 @@ impl Owner {
     }
 
     #[inline]
-    pub fn is_sharded(&self) -> bool {
+    pub(crate) fn is_sharded(&self) -> bool {
         self.served.is_some()
     }
 
     #[inline]
-    pub fn serves_slot(&self, slot: u16) -> bool {
+    pub(crate) fn serves_slot(&self, slot: u16) -> bool {
         self.served.as_ref().is_none_or(|served| served.has(slot))
     }
 

@@ -28,6 +28,7 @@ impl Ticks {
             (false, false) => IDLE_PAUSE,
             (false, true) => BUSY_PAUSE,
             (true, false) if !self.was_busy => Duration::ZERO,
+            (true, _) if owner.follows_drop() => Duration::ZERO,
             (true, _) => UNFINISHED_PAUSE,
         };
         self.last

@@ -132,6 +132,11 @@ impl Owner {
         self.flush_as(origin, slots.bytes(), true, event);
     }
 
+    /// Whether a replica has to keep up with its primary's drop: the rest would be deleted at once.
+    pub(super) fn follows_drop(&self) -> bool {
+        self.replica && self.dropping().is_some()
+    }
+
     fn dropping(&self) -> Option<&SlotSet> {
         Some(&self.cluster.as_ref()?.dropping.as_ref()?.slots)
     }
@@ -145,6 +150,16 @@ impl Owner {
                 bucket: 0,
             });
         }
+    }
+
+    /// The effect of a DROPPED record.
+    pub(super) fn finish_drop(&mut self, origin: Origin, scope: &[u8], all_older: bool) {
+        let slots = SlotSet::of_scope(scope);
+        // The flush would walk all buckets again.
+        while self.census().is_some() && self.drop_some() {}
+        self.flush_scope(origin, scope, all_older);
+        self.keep_slots(&slots);
+        self.collections.release_foreign();
     }
 
     /// Take these slots out of the drop that is under way.

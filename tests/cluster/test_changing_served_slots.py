@@ -1,0 +1,130 @@
+"""A running node follows its served slots. The tests stop its agent, and write the cluster region."""
+
+import contextlib
+import itertools
+import os
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+
+from shmcache import _engine
+from shmcache.errors import Unavailable, WrongSet
+from shmcache.protocol import control, frames
+from shmcache.protocol.attach import open_reader
+from shmcache.protocol.cluster import FOREVER_US, ClusterRegion, Word
+from shmcache.protocol.slot_owners import ALL_SLOTS, bitmap_of
+from tests.cluster.test_foreign_keys import send
+from tests.support.instance import wait_until
+from tests.support.releases import BUILD_S_MAX, RELEASES, release_python
+from tests.support.replica_set import SETTLE_S
+from tests.support.sharded import sharded_cluster
+
+pytestmark = pytest.mark.long
+LOW, HIGH = "{b}key", "{a}key"
+"""In the first and in the second of two shards."""
+MOVING = 1 << _engine.key_slot(HIGH)
+
+
+@pytest.fixture
+def one(etcd):
+    """The node of a cluster with one replica set."""
+    with sharded_cluster(etcd, ((2,),), failover_after="20s") as cluster:
+        node = cluster.sets["s0"].primary()
+        with contextlib.closing(ClusterRegion.take(node.name)) as region:
+            agent = node.child_pid("agent")
+            os.kill(agent, signal.SIGSTOP)
+            try:
+                region.store_lease(region.word(Word.LEASE_EPOCH), FOREVER_US)
+                yield SimpleNamespace(
+                    node=node, serve=lambda mask: region.store_served_slots(bitmap_of(mask))
+                )
+            finally:
+                os.kill(agent, signal.SIGCONT)
+
+
+def ask_workers(node, call, **arguments):
+    return [control.call(record.endpoints[0], call, arguments, SETTLE_S) for record in node.snapshot().shards]
+
+
+def test_no_write_passes_the_barrier_and_none_is_half(one):
+    node, is_over = one.node, False
+    reader = open_reader(node.snapshot())
+
+    def write():
+        acknowledged = 0
+        while not is_over:
+            commands = [
+                ("MSET", LOW, number, HIGH, number) for number in range(acknowledged + 1, acknowledged + 50)
+            ]
+            results = send(node, *commands)
+            done = len(list(itertools.takewhile("OK".__eq__, results)))
+            assert {type(result) for result in results[done:]} <= {WrongSet, Unavailable}
+            acknowledged += done
+        return acknowledged
+
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        try:
+            for _ in range(40):
+                before = ask_workers(node, "nothing")
+                wait_until(
+                    lambda: writing.done() or ask_workers(node, "nothing") != before, SETTLE_S, "a write"
+                )  # noqa: B023
+                one.serve(ALL_SLOTS & ~MOVING)
+                ends = ask_workers(node, "barrier", slots=bitmap_of(MOVING))
+                assert [end["position"] for end in ask_workers(node, "nothing")] == [
+                    end["position"] for end in ends
+                ]
+                one.serve(ALL_SLOTS)
+                with contextlib.suppress(_engine.Busy):
+                    assert len(set(reader.mget([LOW, HIGH]))) == 1
+        finally:
+            is_over = True
+        assert [b"%d" % writing.result()] * 2 == reader.mget([LOW, HIGH])
+    wait_until(lambda: node.snapshot().is_sharded, SETTLE_S, "the directory's switch")
+
+
+def test_blocked_commands_end_with_their_slot(one):
+    waits = [("BLPOP", LOW, HIGH, 0), ("BLMOVE", LOW, HIGH, "LEFT", "LEFT", 0), ("BLPOP", LOW, 0)]
+    with ThreadPoolExecutor(len(waits)) as pool:
+        *refused, kept = [pool.submit(send, one.node, ("PARK",), wait, flags=0) for wait in waits]
+        wait_until(
+            lambda: ask_workers(one.node, "stats")[0]["blocked_commands"] == 3, SETTLE_S, "three waiters"
+        )
+        one.serve(ALL_SLOTS & ~MOVING)
+        assert [type(waiter.result()[1]) for waiter in refused] == [WrongSet] * 2
+        send(one.node, ("RPUSH", LOW, "element"), flags=frames.SCRIPTS)
+        assert kept.result()[1] == [LOW.encode(), b"element"]
+
+
+_OLD_CLIENT = """
+import sys
+import shmcache
+
+client = shmcache.connect(sys.argv[1], timeout=1)
+print(client.get(sys.argv[2]), flush=True)
+input()
+for call in (lambda: client.get(sys.argv[2]), client.dbsize, client.scan, client.flushall):
+    try:
+        print("returned", call())
+    except shmcache.errors.ShmcacheError:
+        print("failed")
+"""
+
+
+@pytest.mark.timeout(2 * BUILD_S_MAX)
+@pytest.mark.parametrize("release", RELEASES)
+def test_an_attached_client_of_an_earlier_release_gets_errors(release, request, tmp_path):
+    python = release_python(release)
+    one = request.getfixturevalue("one")
+    command = [python, "-c", _OLD_CLIENT, one.node.url, HIGH]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as client:
+        assert client.stdout.readline() == "None\n"
+        one.serve(ALL_SLOTS & ~MOVING)
+        ask_workers(one.node, "barrier", slots=bitmap_of(MOVING))
+        wait_until(lambda: one.node.snapshot().is_sharded, SETTLE_S, "the directory's switch")
+        assert client.communicate("\n")[0].split() == ["failed"] * 4
