@@ -127,9 +127,7 @@ class LocalCluster:
         }
         words = [f"--{name}={value}" for name, value in options.items()]
         if self._is_sharded:
-            words.append("--resp-cluster")
-        if self._is_sharded and self._nodes[node] in self._founders:
-            words.append(f"--initial-sets={','.join(self._founders)}")
+            words += [f"--initial-sets={','.join(self._founders)}", "--resp-cluster"]
         command = [sys.executable, "-P", "-m", "shmcache.cli", "serve", *words, *self._options]
         # As variables, so that options override them.
         defaults = {"SHMCACHE_MEMORY": "32MB", "SHMCACHE_WORKERS": "1", "SHMCACHE_LOG_FORMAT": "console"}
@@ -184,7 +182,7 @@ class LocalCluster:
     def start(self) -> None:
         self._start_etcd()
         self._await(self._etcd_answers, "etcd")
-        # A spare set that came first would create a cluster of its own.
+        # A spare set cannot create the cluster.
         for sets in (self._founders, self._spares):
             for node in self._nodes_of(sets):
                 self._start_node(node)

@@ -131,7 +131,7 @@ def _newest_slots(survey: Survey) -> dict[str, str]:
 
 def _slots_recovery(survey: Survey) -> Takeover:
     silent = _silent(survey, survey.records.keys() - survey.answers.keys())
-    consequence = "etcd gets the newest slot owners that a node knows. Queued slot moves are dropped."
+    consequence = "etcd gets the newest slot owners that a node knows. Queued slot moves fail."
     change = _change(survey.reached_registry(), _newest_slots(survey))
     return Takeover(change, None, SetState(), silent, consequence)
 

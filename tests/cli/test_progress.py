@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from shmcache.cli import progress
 from tests.support.instance import running_instance
 from tests.support.words import environment
 
@@ -48,3 +49,12 @@ def test_bars(tmp_path: Path):
         assert b"MB/s" in shown or b"KB/s" in shown
         # Time left, in the manner of 0:00:01.
         assert b"0:00:" in shown
+
+
+def test_lines_without_a_terminal(capsys, monkeypatch):
+    with progress.progress_lines("moving", 200, "slots") as update:
+        monkeypatch.setattr(progress, "PROGRESS_LINE_S", 3600)
+        update(10)
+        monkeypatch.setattr(progress, "PROGRESS_LINE_S", 0)
+        update(50)
+    assert capsys.readouterr() == ("", "moving: 25 % of 200 slots\n")

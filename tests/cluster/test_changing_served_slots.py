@@ -72,7 +72,7 @@ def test_no_write_passes_the_barrier_and_none_is_half(one):
                 before = ask_workers(node, "nothing")
                 wait_until(
                     lambda: writing.done() or ask_workers(node, "nothing") != before, SETTLE_S, "a write"
-                )  # noqa: B023
+                )
                 one.serve(ALL_SLOTS & ~MOVING)
                 ends = ask_workers(node, "barrier", slots=bitmap_of(MOVING))
                 assert [end["position"] for end in ask_workers(node, "nothing")] == [

@@ -154,3 +154,21 @@ def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
             assert client.exists(*values) == len(values)
         assert b"from s1 to s0: failed" in in_process(capsys, "cluster", "status", *words[3:]).stdout
         wait_until(lambda: read_status(node.name)["last_move_failure"], SETTLE_S, "the event")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_set_is_added_with_curve_keys(etcd, capsys, tmp_path):
+    assert in_process(capsys, "keys", "generate", "node", "--folder", tmp_path).returncode == 0
+    private, public = str(tmp_path / "node.key"), str(tmp_path / "node.pub")
+    keys = {"curve": "on", "server_key": private, "peer_keys": public, "authorized": str(tmp_path)}
+    with sharded_cluster(etcd, ((1,), (1,)), initial=1, failover_after="20s", **keys) as cluster:
+        old, new = (one.primary() for one in cluster.sets.values())
+        with shmcache.connect(old.url, timeout=30) as client:
+            client.function_load(LIBRARY)
+        reach = "--cluster", cluster.name, "--etcd", etcd.option, "--client-key", private, "--timeout", 30
+        assert (
+            printed(in_process(capsys, "cluster", "add-set", "s1", "--json", *reach))["moved_slots"] == 8192
+        )
+        with shmcache.connect(f"{new.url}?direct=true", timeout=30) as client:
+            assert client.fcall("answer", 0) == 42
