@@ -967,6 +967,8 @@ ETCD_POLL_MS: Final = 1_000
 ETCD_FULL_READ_S: Final = 60.0
 """With several sets, it reads all keys only so often, and otherwise its own and the changed ones."""
 ETCD_RETRY_MS: Final = 100
+ETCD_RETRY_NODES: Final = 16
+"""In a larger cluster, nodes that need nothing of etcd retry less often, or they would keep it overloaded."""
 ETCD_PUT_RETRY_MS: Final = 300
 ETCD_TIMEOUT_S: Final = 0.3
 """For each address of etcd; ETCD_TIMEOUT_S_MAX after ETCD_QUICK_FAILURES requests have failed."""
@@ -976,7 +978,7 @@ ETCD_LOGIN_S: Final = 2.0
 """etcd checks a password with bcrypt."""
 ETCD_SILENCE_S: Final = 5.0
 """After so long without an answer, an agent reports etcd as lost."""
-ETCD_REPLY_BYTES_MAX: Final = 1 << 20
+ETCD_REPLY_BYTES_MAX: Final = 4 << 20
 ETCD_SWAP_KEYS_MAX: Final = 128
 """etcd's default `--max-txn-ops`."""
 AGENT_TICK_MS: Final = 50

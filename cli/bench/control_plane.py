@@ -18,9 +18,8 @@ if TYPE_CHECKING:
 
     from .simulated_agents import Simulation
 
-_SETS_MAX: Final = 256
-"""With many more, a full read exceeds ETCD_REPLY_BYTES_MAX."""
-_READS: Final = 100
+_SETS_MAX: Final = 512
+_READS: Final = 30
 
 
 def control_plane(
@@ -30,6 +29,15 @@ def control_plane(
     seconds: Annotated[
         float, typer.Option("--seconds", help="Length of the steady state.", min=1, max=3_600)
     ] = 60,
+    slowdown: Annotated[
+        int,
+        typer.Option(
+            "--slowdown",
+            help="Idle agents poll less often by this factor, for more agents than this machine can run.",
+            min=1,
+            max=16,
+        ),
+    ] = 1,
     as_json: Json = False,
 ) -> None:
     """Measure etcd's load with simulated agents, and the recovery when a third of the primaries die."""
@@ -39,15 +47,18 @@ def control_plane(
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     try:
-        rows = _measure(sets, seconds)
+        rows = _measure(sets, seconds, slowdown)
     except PeerMissing as error:
         rows = [missing("control plane", "etcd", str(error))]
     emit(
-        {"benchmark": "control-plane", "sets": sets}, f"control plane, {sets} sets of 3 nodes", rows, as_json
+        {"benchmark": "control-plane", "sets": sets, "slowdown": slowdown},
+        f"control plane, {sets} sets of 3 nodes",
+        rows,
+        as_json,
     )
 
 
-def _measure(sets: int, seconds: float) -> list[Row]:
+def _measure(sets: int, seconds: float, slowdown: int) -> list[Row]:
     from .failover_servers import HOST, EtcdMember
     from .peers import free_port
     from .simulated_agents import Simulation
@@ -56,7 +67,7 @@ def _measure(sets: int, seconds: float) -> list[Row]:
         member = EtcdMember(Path(folder), 0, [f"http://{HOST}:{free_port(HOST)}"])
         member.start()
         stack.callback(member.end)
-        etcd, simulation = member.processes()[0], Simulation(member.url, sets)
+        etcd, simulation = member.processes()[0], Simulation(member.url, sets, slowdown)
         sizes = _full_read(simulation, etcd)
         simulation.start()
         return [*_steady_state(simulation, etcd, seconds), *_recovery(simulation), *sizes]

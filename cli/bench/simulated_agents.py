@@ -1,6 +1,7 @@
 """Many agents in one process, with the real `Node`, decisions and requests to etcd.
 
-The region is a dict, the relay obeys at once, and a renewal is a function call.
+The region is a dict, the relay obeys at once, and a renewal is a function call. The agents share their first
+full read, and leave out idle ticks.
 """
 
 import contextlib
@@ -8,18 +9,19 @@ import heapq
 import json
 import selectors
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, cast
 
-from shmcache.cluster.etcd import Etcd
-from shmcache.cluster.registry import FORMAT, prefix_of
+from shmcache.cluster.etcd import Etcd, Listing
+from shmcache.cluster.mirror import Mirror
+from shmcache.cluster.registry import FORMAT, Registry, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import Unavailable
-from shmcache.limits import AGENT_HEALTHY_TICK_MS, ETCD_POLL_MS, ETCD_TIMEOUT_S_MAX, FAILOVER_AFTER_MS
+from shmcache.limits import AGENT_TICK_MS, ETCD_POLL_MS, ETCD_TIMEOUT_S_MAX, FAILOVER_AFTER_MS
 from shmcache.protocol.cluster import ClusterRegion, Memory, Word, boot_us
 from shmcache.protocol.membership import NodeRecord, RelayReport, SetState, canonical
-from shmcache.protocol.slot_owners import SlotOwners
+from shmcache.protocol.slot_owners import Served, SlotOwners
 from shmcache.server.agent.etcd_thread import EtcdThread
 from shmcache.server.agent.node import Node
 
@@ -35,6 +37,11 @@ class CountingEtcd(Etcd):
         super().__init__(EtcdSettings(urls=(url,)), prefix_of(_CLUSTER))
         self.requests = self.reply_bytes = 0
         """The bytes are those of the JSON, without HTTP headers."""
+        self.next_listing: Listing | None = None
+
+    def swap(self, *arguments: Any, **options: Any) -> Listing:
+        listing, self.next_listing = self.next_listing, None
+        return listing or super().swap(*arguments, **options)
 
     def _request(self, url: str, request: Any, timeout_s: float) -> dict[str, Any]:
         self.requests += 1
@@ -48,6 +55,7 @@ class _Host:
 
     def __init__(self, memory: Memory) -> None:
         self._memory, self._words = memory, {Word.PROMISE_UNTIL_US: boot_us() + FAILOVER_AFTER_MS * 1000}
+        self._served = Served(0, 0)
 
     def memory(self) -> Memory:
         return replace(self._memory)
@@ -58,17 +66,53 @@ class _Host:
     def store(self, word: Word, value: int) -> None:
         self._words[word] = value
 
+    def served(self) -> Served:
+        return self._served
+
+    def store_served_slots(self, bitmap: bytes, is_cutover: bool) -> None:
+        self._served = Served(2, int.from_bytes(bitmap, "little"))
+        self._words |= {Word.SERVED_SERIAL: 2, Word.CUTOVER: is_cutover}
+
     def _discard(self, *arguments: Any, **details: Any) -> None:
         """Nothing reads leases, stored memory or messages here."""
 
     store_lease = store_memory = info = warning = _discard
 
 
+class _SlowMirror(Mirror):
+    def __init__(self, etcd: Etcd, slowdown: int) -> None:
+        super().__init__(etcd)
+        self._slowdown = slowdown
+
+    def request(
+        self,
+        old: Mapping[str, str],
+        new: Mapping[str, str],
+        own: Sequence[str],
+        timeout_s: float,
+        now_us: int,
+    ) -> dict[str, str]:
+        return super().request(old, new, own, timeout_s, now_us // self._slowdown)
+
+
+class _SlowNode(Node):
+    """While it needs nothing of etcd, it polls less often by a factor."""
+
+    slowdown = 1
+
+    @property
+    def read_at_us(self) -> int:
+        is_idle = self._answered_us and not self.needs_etcd()
+        return super().read_at_us + ((self.slowdown - 1) * ETCD_POLL_MS * 1000 if is_idle else 0)
+
+
 class Agent:
-    def __init__(self, url: str, memory: Memory) -> None:
+    def __init__(self, url: str, memory: Memory, listing: Listing, registry: Registry, slowdown: int) -> None:
         host, self.client = _Host(memory), CountingEtcd(url)
-        self.thread = EtcdThread(self.client)
-        self.node = Node(cast(ClusterRegion, host), self.thread, FAILOVER_AFTER_MS, host)
+        self.client.next_listing = listing
+        self.thread = EtcdThread(_SlowMirror(self.client, slowdown), registry)
+        self.node = _SlowNode(cast(ClusterRegion, host), self.thread, FAILOVER_AFTER_MS, host)
+        self.node.slowdown = slowdown
         self.view, self.memory = self.node.view, self.node.view.memory
         self.peers: list[Agent] = []
         self.is_alive = True
@@ -76,15 +120,21 @@ class Agent:
     def step(self) -> int:
         """Returns when the next step is due."""
         view, orders = self.view, self.memory.orders
+        # The idle ticks that were left out are no pause of the agent.
+        view.ran_us = boot_us()
         if view.relay is None or view.relay.serial != orders.serial:
             relay = RelayReport(serial=orders.serial, is_replica=orders.role == "replica", epoch=orders.epoch)
-            view.relay = replace(relay, stamp=0, close=orders.members, reached=orders.standbys)
-        if (renewal := self.node.step().renewal) is not None:
+            slots = self.memory.owners.ranges[self.memory.set]
+            view.relay = replace(
+                relay, stamp=0, close=orders.members, reached=orders.standbys, whole_slots=slots
+            )
+        if (renewal := self.node.step(is_report_latest=True).renewal) is not None:
             for peer in self.peers:
                 if peer.is_alive:
                     view.note_answer(peer.view.answer(renewal, boot_us()), boot_us())
-        due = (at_us for at_us in (view.promise_us, view.renew_at_us) if at_us > view.ran_us)
-        return min([view.ran_us + AGENT_HEALTHY_TICK_MS * 1000, *due])
+        due = (view.promise_us, view.renew_at_us if view.is_primary else 0, self.node.read_at_us)
+        pause_ms = AGENT_TICK_MS if self.node.needs_etcd() else ETCD_POLL_MS
+        return min([view.ran_us + pause_ms * 1000, *(at_us for at_us in due if at_us > view.ran_us)])
 
 
 def _record(name: str, letter: str) -> NodeRecord:
@@ -100,8 +150,8 @@ def _record(name: str, letter: str) -> NodeRecord:
 class Simulation:
     """A cluster whose nodes have registered. Its methods raise Unavailable."""
 
-    def __init__(self, url: str, sets: int) -> None:
-        self._url, self.client = url, CountingEtcd(url)
+    def __init__(self, url: str, sets: int, slowdown: int) -> None:
+        self._url, self.client, self._slowdown = url, CountingEtcd(url), slowdown
         self.agents: list[Agent] = []
         """The living ones."""
         self._selector = selectors.DefaultSelector()
@@ -118,7 +168,9 @@ class Simulation:
         for node in nodes.values():
             others = dict(states)
             state = others.pop(node.set)
-            self.memories.append(Memory(_CLUSTER, _CLUSTER_ID, node.set, node, nodes, state, owners, others))
+            self.memories.append(
+                Memory(_CLUSTER, _CLUSTER_ID, node.set, node, nodes, state, owners, other_sets=others)
+            )
         values = {"cluster": canonical({"id": _CLUSTER_ID, "format": FORMAT})}
         values |= {"slots": canonical(owners.to_json())}
         values |= {f"node/{name}": canonical(node.to_json()) for name, node in nodes.items()}
@@ -135,16 +187,25 @@ class Simulation:
 
     def start(self) -> None:
         """Set by set, so that the polls are spread over their interval."""
+        listing = self.client.swap({}, {}, _WAIT_S_MAX)
+        registry, poll_s = Registry.parse(listing.values), ETCD_POLL_MS / 1000 * self._slowdown
         for at in range(0, len(self.memories), 3):
-            three = [Agent(self._url, memory) for memory in self.memories[at : at + 3]]
+            self.memories[at : at + 3] = [
+                replace(one, nodes=registry.nodes, owners=registry.owners)
+                for one in self.memories[at : at + 3]
+            ]
+            three = [
+                Agent(self._url, memory, listing, registry, self._slowdown)
+                for memory in self.memories[at : at + 3]
+            ]
             for agent in three:
                 agent.peers = [other for other in three if other is not agent]
                 self._selector.register(agent.thread, selectors.EVENT_READ, agent)
                 heapq.heappush(self._due, (boot_us(), id(agent), agent))
             self.agents += three
             self.run_until("a first read", lambda: all(one.view.reaches_etcd for one in self.agents[-3:]))
-            self.run_for(ETCD_POLL_MS / 1000 * 3 / len(self.memories))
-        self.run_for(FAILOVER_AFTER_MS / 1000)
+            self.run_for(poll_s * 3 / len(self.memories))
+        self.run_for(max(2 * poll_s, FAILOVER_AFTER_MS / 1000))
 
     def kill(self, agents: list[Agent]) -> None:
         for agent in agents:

@@ -33,6 +33,8 @@ class Listing:
     """By the rest of the key after the prefix."""
     count: int
     """Of all keys under the prefix, also those that were not read."""
+    revision: int = 0
+    """Of all of etcd."""
 
     @property
     def values(self) -> dict[str, str]:
@@ -73,6 +75,12 @@ class Etcd:
         """`timeout_s` is for each address."""
         return self.swap({}, {}, timeout_s).values
 
+    def peek(self, names: Sequence[str], timeout_s: float) -> Listing:
+        """Read only these keys, which takes the same time however many there are. The count is not valid."""
+        reads = [{"request_range": {"key": self._key(name)}} for name in names]
+        reply = self._call("/v3/kv/txn", {"success": reads}, timeout_s)
+        return self._listing(True, reply, [one["response_range"] for one in reply["responses"]])
+
     def swap(
         self,
         old: Mapping[str, str],
@@ -88,7 +96,8 @@ class Etcd:
         The same transaction then reads the keys written at revision `since` or later, and those of `also`.
         """
         if not (old or new or since):
-            return self._listing(True, [self._call("/v3/kv/range", self._range(), timeout_s)])
+            reply = self._call("/v3/kv/range", self._range(), timeout_s)
+            return self._listing(True, reply, [reply])
         compare, success = [], []
         for name, value in old.items():
             test = {"target": "VALUE", "value": _encoded(value)}
@@ -107,7 +116,7 @@ class Etcd:
         reply = self._call("/v3/kv/txn", request, timeout_s)
         replies = [one["response_range"] for one in reply["responses"][-len(reads) :]]
         # The JSON omits what is false or empty.
-        return self._listing(bool(reply.get("succeeded")), replies)
+        return self._listing(bool(reply.get("succeeded")), reply, replies)
 
     def check_version(self, timeout_s: float) -> str:
         """Returns the version."""
@@ -125,12 +134,12 @@ class Etcd:
         end = self._prefix[:-1] + chr(ord(self._prefix[-1]) + 1)
         return {"key": self._key(""), "range_end": _encoded(end)}
 
-    def _listing(self, succeeded: bool, replies: list[dict[str, Any]]) -> Listing:
+    def _listing(self, succeeded: bool, whole: dict[str, Any], replies: list[dict[str, Any]]) -> Listing:
         entries = {}
         for one in (one for reply in replies for one in reply.get("kvs", ())):
             name = _decoded(one["key"]).removeprefix(self._prefix)
             entries[name] = Entry(_decoded(one.get("value", "")), int(one["mod_revision"]))
-        return Listing(succeeded, entries, int(replies[0].get("count", 0)))
+        return Listing(succeeded, entries, int(replies[0].get("count", 0)), int(whole["header"]["revision"]))
 
     def _call(self, path: str, request: Any, timeout_s: float) -> dict[str, Any]:
         """Try each address once. The one that answers is tried first the next time."""

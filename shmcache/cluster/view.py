@@ -68,6 +68,7 @@ class View:
     is_leaving: bool = False
     renew_at_us: int = 0
     put_at_us: int = 0
+    _others: tuple[object, list[NodeRecord]] = field(init=False, default_factory=lambda: (None, []))
 
     def __post_init__(self) -> None:
         self.timing = Timing.of(self.failover_ms)
@@ -82,8 +83,11 @@ class View:
         return self.memory.state.primary == self.id and not self.memory.is_superseded
 
     def others(self) -> list[NodeRecord]:
-        own = self.memory.node.name
-        return [node for node in self.memory.members() if node.name != own]
+        """The other members. Every decision asks, so they are kept until `memory.nodes` is replaced."""
+        memory = self.memory
+        if self._others[0] is not memory.nodes:
+            self._others = memory.nodes, [node for node in memory.members() if node.name != memory.node.name]
+        return self._others[1]
 
     def eligible_others(self) -> list[NodeRecord]:
         """Without read replicas, which no decision depends on."""

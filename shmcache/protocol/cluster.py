@@ -22,7 +22,7 @@ from typing import Any, Final, Self, cast
 
 from .._engine import CUTOVER_AT, LEASE_EPOCH_AT, LEASE_UNTIL_AT, SERVED_SERIAL_AT, SERVED_SLOTS_AT, Pages
 from .bodies import Bodies
-from .membership import NodeRecord, Orders, SetState
+from .membership import NodeRecord, Orders, SetState, name_of
 from .moves import MoveOrders, MoveProgress, Moves
 from .names import cluster_name
 from .regions import mapped, opened, taken
@@ -151,7 +151,8 @@ class Memory:
 
     def record_of(self, node_id: str) -> NodeRecord | None:
         """None if no node has this id now."""
-        return next((node for node in self.nodes.values() if node.id == node_id), None)
+        found = self.nodes.get(name_of(node_id))
+        return found if found is not None and found.id == node_id else None
 
     def to_json(self) -> dict[str, Any]:
         return {one.name: getattr(self, one.name) for one in fields(self)} | {

@@ -67,6 +67,17 @@ def test_a_request_reads_only_the_own_and_the_latest_keys(client, monkeypatch):
     assert [sorted(one.entries) for one in listings] == [["newest", "own"]] * 2
 
 
+def test_polls_of_a_quiet_etcd_examine_only_the_own_keys(client, monkeypatch):
+    client.swap({}, {"own": "1", "other": "1"}, 20)
+    mirror, scans, swap = Mirror(client), [], client.swap
+    for _ in range(2):
+        mirror.request({}, {}, OWN, 20, 0)
+    monkeypatch.setattr(client, "swap", lambda *a, **k: scans.append(a) or swap(*a, **k))
+    assert (mirror.request({}, {}, OWN, 20, 0), scans) == ({"own": "1", "other": "1"}, [])
+    swap({}, {"other": ""}, 20)
+    assert mirror.request({}, {}, OWN, 20, 0) == {"own": "1"}
+
+
 @pytest.mark.parametrize(
     "entries",
     [

@@ -5,7 +5,6 @@ import queue
 import threading
 from dataclasses import dataclass
 
-from ...cluster.etcd import Etcd
 from ...cluster.mirror import Mirror
 from ...cluster.registry import Registry
 from ...errors import ProtocolError, ShmcacheError
@@ -24,13 +23,14 @@ class Result:
 class EtcdThread:
     """One request at a time. `fileno` becomes readable when it has ended."""
 
-    def __init__(self, etcd: Etcd) -> None:
-        self._mirror = Mirror(etcd)
+    def __init__(self, mirror: Mirror, registry: Registry | None = None) -> None:
+        """`registry`: an earlier read, whose values need not be parsed again."""
+        self._mirror = mirror
         self._requests: queue.SimpleQueue[tuple[Values, Values, list[str]]] = queue.SimpleQueue()
         self._results: queue.SimpleQueue[Result] = queue.SimpleQueue()
         self._done = os.eventfd(0, os.EFD_NONBLOCK)
         self.busy_since_us = 0
-        threading.Thread(target=self._run, name="etcd", daemon=True).start()
+        threading.Thread(target=self._run, args=(registry,), name="etcd", daemon=True).start()
 
     def fileno(self) -> int:
         return self._done
@@ -45,8 +45,8 @@ class EtcdThread:
         self.busy_since_us = 0
         return self._results.get_nowait()
 
-    def _run(self) -> None:
-        failures, registry = 0, None
+    def _run(self, registry: Registry | None) -> None:
+        failures = 0
         while True:
             old, new, own = self._requests.get()
             asked_us = boot_us()

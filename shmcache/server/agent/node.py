@@ -13,7 +13,7 @@ from ...cluster.registry import Registry, own_keys
 from ...cluster.roles import Decision, Put, decide
 from ...cluster.view import View
 from ...errors import ConfigError, ShmcacheError
-from ...limits import CLUSTER_EVENTS_MAX, ETCD_POLL_MS, ETCD_RETRY_MS, ETCD_SILENCE_S
+from ...limits import CLUSTER_EVENTS_MAX, ETCD_POLL_MS, ETCD_RETRY_MS, ETCD_RETRY_NODES, ETCD_SILENCE_S
 from ...protocol.cluster import ClusterRegion, Word, boot_us
 from ...protocol.membership import NodeRecord, SetState, name_of
 from ...protocol.slot_owners import bitmap_of
@@ -31,7 +31,7 @@ class Node:
         self._put: Put | None = None
         self._registry: Registry | None = None
         """The latest read, until the node has checked its registration against it."""
-        self._read_at_us = self._answered_us = 0
+        self._read_at_us = self._answered_us = self._backoff_us = 0
         self._other_sets = OtherSets()
         self.refusal: ConfigError | None = None
         """Why the cluster in etcd does not admit this node, which has never registered."""
@@ -45,8 +45,16 @@ class Node:
     def read_at_us(self) -> int:
         """When etcd is read next."""
         if not self.view.reaches_etcd:
-            return self._read_at_us
+            return self._read_at_us if self.needs_etcd() else self._read_at_us + self._backoff_us
         return min(self._read_at_us, self._answered_us + self.mover.poll_us(self.view.ran_us))
+
+    def needs_etcd(self) -> bool:
+        view = self.view
+        has_lease = self._region.word(Word.LEASE_UNTIL_US) > view.ran_us and view.memory.state.has_standby
+        is_settled = (
+            has_lease if view.is_primary else view.ran_us - view.primary_heard_us < view.timing.silence
+        )
+        return not is_settled or bool(view.candidate or view.memory.pending or self.mover.is_involved)
 
     def change_record(self, **changes: Any) -> None:
         self.view.memory.node = replace(self.view.memory.node, **changes)
@@ -169,6 +177,8 @@ class Node:
             if isinstance(error, ConfigError) and error is not outcome and not memory.node.incarnation:
                 self.refusal = error
             self._read_at_us = now_us + (ETCD_POLL_MS if is_lasting else ETCD_RETRY_MS) * 1000
+            backoff_ms = min(ETCD_POLL_MS, len(memory.nodes) // ETCD_RETRY_NODES * ETCD_RETRY_MS)
+            self._backoff_us = 0 if is_lasting else backoff_ms * 1000
             if is_lasting or now_us - self._region.word(Word.ETCD_CONTACT_US) > ETCD_SILENCE_S * 1e6:
                 memory.etcd_error = memory.etcd_error or str(error)[:500]
             return

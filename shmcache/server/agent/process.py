@@ -11,6 +11,7 @@ import zmq
 
 from ... import _engine
 from ...cluster.etcd import Etcd
+from ...cluster.mirror import Mirror
 from ...cluster.registry import prefix_of
 from ...cluster.roles import has_left
 from ...cluster.settings import EtcdSettings
@@ -59,7 +60,7 @@ class Agent:
         self._directory = Directory.open(settings.instance)
         self._region = ClusterRegion.take(settings.instance, gid=settings.gid)
         prefix = prefix_of(self._region.memory().cluster)
-        etcd = EtcdThread(Etcd(EtcdSettings.from_json(settings.etcd), prefix))
+        etcd = EtcdThread(Mirror(Etcd(EtcdSettings.from_json(settings.etcd), prefix)))
         self._node = Node(self._region, etcd, settings.failover_ms, log)
         self._view = self._node.view
         self._context = zmq.Context(io_threads=1)
