@@ -895,6 +895,8 @@ MOVE_RETRY_MS: Final = 50
 MOVE_RETRY_MS_MAX: Final = 3_000
 MOVE_BLOCK_MS: Final = 350
 """A source serves its blocked slots again if it cannot send the cutover within this time."""
+MOVE_BLOCK_MS_MAX: Final = 2_800
+"""From a move's second such failure on the time doubles, up to this. Slow or busy hosts need it."""
 MOVE_POLL_MS: Final = 10
 """The shortest pause between an agent's reads of etcd during a move."""
 MOVE_SETTLE_S: Final = 5.0

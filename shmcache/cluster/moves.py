@@ -16,6 +16,7 @@ from ..limits import (
     ETCD_SILENCE_S,
     MOVE_ATTEMPTS_MAX,
     MOVE_BLOCK_MS,
+    MOVE_BLOCK_MS_MAX,
     MOVE_POLL_MS,
     MOVE_RETRY_MS,
     MOVE_RETRY_MS_MAX,
@@ -50,6 +51,8 @@ class Mover:
         """When the moves, the orders or the relay's phase last changed."""
         self._phase = ""
         self._block_until_us = self._retry_at_us = self._repeat_at_us = 0
+        self._slow_cutovers = 0
+        """How many cutovers of the present move have taken too long."""
         self._sent: Swap | None = None
         self._ended = MoveReport()
         """Why this node has ended its latest attempt."""
@@ -127,6 +130,10 @@ class Mover:
         return self._view.is_primary and self._view.memory.ready_epoch == self._view.memory.state.epoch
 
     @property
+    def _block_ms(self) -> int:
+        return min(MOVE_BLOCK_MS << max(0, self._slow_cutovers - 1), MOVE_BLOCK_MS_MAX)
+
+    @property
     def _empty(self) -> int:
         return int(self._view.memory.move_progress.empty, 16)
 
@@ -169,13 +176,14 @@ class Mover:
             self._note_empty(self._empty | mask_of(orders.slots))
             self._order()
         elif orders.step == "send" and report.phase == "close" and self._view.reaches_etcd:
-            self._block_until_us = now_us + MOVE_BLOCK_MS * 1000
+            self._block_until_us = now_us + self._block_ms * 1000
             self._order(step="block", attempt=orders.attempt, slots=orders.slots, peer=orders.peer)
         elif orders.step == "block" and now_us >= self._block_until_us:
             # A cutover that was sent is repeated: that ends the doubt as soon as a revocation would.
             is_repeated = memory.move_progress.doubt and report.phase == "complete"
             if not is_repeated:
-                self._interrupt(f"the cutover took more than {MOVE_BLOCK_MS} ms")
+                self._interrupt(f"the cutover took more than {self._block_ms} ms")
+                self._slow_cutovers += 1
 
     def _follow_etcd(self, registry: Registry, now_us: int, *, may_begin: bool) -> Swap | None:
         memory = self._view.memory
@@ -224,6 +232,8 @@ class Mover:
         elif move.attempt != memory.move_progress.attempt:
             if may_begin and peer:
                 self._ended = MoveReport()
+                if move.attempts == 1:
+                    self._slow_cutovers = 0
                 self._note(attempt=move.attempt)
                 self._note_empty(self._empty & ~mask_of(move.slots))
                 step = "send" if is_source else "receive"
