@@ -9,13 +9,13 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from math import inf
 from typing import Any
 
 from shmcache._engine import EngineError
 from shmcache.errors import ConfigError, ResponseError
 from shmcache.limits import (
     COPY_SILENCE_MS_MAX,
-    MOVE_CLOSE_BYTES,
     MOVE_CLOSE_MS,
     MOVE_REPORT_MS,
     MOVE_TAIL_MS,
@@ -43,6 +43,8 @@ class _Shard:
     window: Window = field(default_factory=Window)
     ready: deque[dict[str, Any]] = field(default_factory=deque)
     """Slices that wait for the throttle."""
+    requested: int = 0
+    """The first slice that was never requested."""
     taken: int = 0
     """The number of slices that the workers were given."""
     current: int = -1
@@ -58,7 +60,6 @@ class _Shard:
 @dataclass(slots=True)
 class _Lap:
     began_at: float
-    received_bytes: int
     firsts: dict[int, int]
     """By shard: the first slice that is certainly read after the lap's start."""
     is_final: bool = False
@@ -84,6 +85,8 @@ class Import(Job):
         """The phase and state in the latest `move_report`."""
         self._shards: dict[int, _Shard] = {}
         self._lap: _Lap | None = None
+        self._close_s, self._lap_s = MOVE_CLOSE_MS / 1000, inf
+        """The longest lap that is short enough, and the time of the latest one."""
         self._stamp = self._keys = self._received_bytes = 0
 
     def tick(self, now: float) -> None:
@@ -135,7 +138,9 @@ class Import(Job):
                 window.again(shard.refused.pop())
             if shard.ready or now < shard.idle_until:
                 continue
-            for wanted in window.wants(now, self._questions.patience_s):
+            ahead = 1 if 0 <= shard.current == shard.taken - 1 else SLICES_IN_FLIGHT
+            for wanted in window.wants(now, self._questions.patience_s, ahead):
+                shard.requested = max(shard.requested, wanted + 1)
                 arguments = {"attempt": self.orders.attempt, "shard": number, "number": wanted}
                 arguments |= {"from": window.start(wanted), "next": window.next}
                 self._questions.asked(
@@ -188,10 +193,7 @@ class Import(Job):
         self._drop(lambda: self._begin_lap(time.monotonic()))
 
     def _begin_lap(self, now: float) -> None:
-        # If nothing has been requested yet, every slice counts.
-        ahead = SLICES_IN_FLIGHT if self._lap else 0
-        firsts = {number: shard.window.next + ahead for number, shard in self._shards.items()}
-        self._lap = _Lap(now, self._received_bytes, firsts)
+        self._lap = _Lap(now, {number: shard.requested for number, shard in self._shards.items()})
 
     def _import(self, now: float) -> None:
         """Gives slices to the workers. The shards take turns, so that no log is starved."""
@@ -219,26 +221,25 @@ class Import(Job):
     def _review(self, lap: _Lap, now: float) -> None:
         shards, memory = self._shards, self._memory()
         if not lap.is_final and all(shard.is_done for shard in shards.values()):
-            lap = self._lap = _Lap(now, self._received_bytes, {}, is_final=True)
+            lap = self._lap = _Lap(now, {}, is_final=True)
         if not lap.is_submitted and all(
             shards[number].is_done or shards[number].current >= first for number, first in lap.firsts.items()
         ):
             self._submit(lap)
         is_over = lap.ends is not None and self._throttle.is_safe(memory, lap.ends)
-        is_short = (
-            self._received_bytes - lap.received_bytes <= MOVE_CLOSE_BYTES
-            or now - lap.began_at <= MOVE_CLOSE_MS / 1000
-        )
         if lap.is_final:
             is_complete = is_over and memory.state.primary == memory.node.id
             state = memory.state.text if is_complete else ""
             self.report = replace(
                 self.report, phase="complete" if is_complete else "close", target_state=state
             )
-        elif is_over or (not is_short and self.report.phase == "close"):
-            self.report = replace(self.report, phase="close" if is_short else "copying")
-            if is_over:
-                self._begin_lap(now)
+        elif is_over:
+            before_s, self._lap_s = self._lap_s, now - lap.began_at
+            if self._lap_s > max(self._close_s, before_s / 2):
+                # The laps have stopped shrinking: a move between slow hosts must end too.
+                self._close_s *= 2
+            self.report = replace(self.report, phase="close" if self._lap_s <= self._close_s else "copying")
+            self._begin_lap(now)
 
     def _submit(self, lap: _Lap) -> None:
         """Learns where the logs end when the workers have imported what they were given."""

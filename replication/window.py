@@ -28,9 +28,9 @@ class Window:
         self._come: dict[int, dict[str, Any]] = {}
         self._pieces: dict[int, Pieces] = {}
 
-    def wants(self, now: float, patience_s: float) -> list[int]:
-        """Numbers to ask for, in order; what was asked for less than `patience_s` ago is waited for."""
-        end = self.next + SLICES_IN_FLIGHT if self._last is None else self._last + 1
+    def wants(self, now: float, patience_s: float, ahead: int = SLICES_IN_FLIGHT) -> list[int]:
+        """Numbers to ask for, in order, of the next `ahead`; what was asked for less than `patience_s` ago is waited for."""
+        end = self.next + ahead if self._last is None else self._last + 1
         due = [
             number
             for number in range(self.next, end)

@@ -905,9 +905,8 @@ MOVE_LAG_BYTES_MAX: Final = 2 << 20
 """A move's target imports nothing while its standby lacks this much, or a quarter of a log's ring."""
 MOVE_QUEUE_BYTES_MAX: Final = 64 << 20
 """Log records that a move's source keeps for a target that pauses. Then the ring may overtake the copy."""
-MOVE_CLOSE_BYTES: Final = 256 << 10
 MOVE_CLOSE_MS: Final = 50
-"""A target is close if it has caught up with its source within either of these."""
+"""A target is close if it has caught up with its source within this time, or gets no faster."""
 MOVE_TAIL_MS: Final = 3
 """How often a target that has caught up asks for more."""
 MOVE_REPORT_MS: Final = 100
