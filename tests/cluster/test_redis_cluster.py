@@ -40,6 +40,11 @@ def program(name):
     return shutil.which(name) or pytest.skip(f"no {name}")
 
 
+def run(name, *words):
+    words = [program(name), *map(str, words)]
+    return subprocess.run(words, capture_output=True, text=True, check=True, timeout=SETTLE_S).stdout
+
+
 def wait_listed(cluster):
     """Until every node lists all running nodes, and no others, in CLUSTER SLOTS."""
 
@@ -132,7 +137,7 @@ def test_nodes_describe_the_cluster(cluster, nodes):
     by_set, shard_ids = {"s0": entries[:2], "s1": entries[2:]}, []
     for node in nodes:
         with Raw(node.resp_port) as raw:
-            assert raw.ask("CLUSTER SLOTS") == [[*run[:2], *by_set[run[2]]] for run in cluster.owners.runs]
+            assert raw.ask("CLUSTER SLOTS") == [[*one[:2], *by_set[one[2]]] for one in cluster.owners.runs]
             assert raw.ask("CLUSTER MYID") == id_of(node)
             shard_ids.append(raw.ask("CLUSTER MYSHARDID"))
             shards = raw.ask("CLUSTER SHARDS")
@@ -184,10 +189,6 @@ def test_redis_py(nodes, protocol):
 
 
 def test_redis_tools(cluster, nodes):
-    def run(name, *words):
-        words = [program(name), *map(str, words)]
-        return subprocess.run(words, capture_output=True, text=True, check=True, timeout=SETTLE_S).stdout
-
     port = nodes[1].resp_port
     for name in cluster.sets:
         assert run("redis-cli", "-c", "-p", port, "INCR", cluster.key_in(name)) == "1\n"
@@ -249,6 +250,19 @@ def has_countable_keys(words):
     return not at or (len(words) > at and words[at].isdigit() and 0 < int(words[at]) < len(words) - at)
 
 
+def move_real_slot(slot, source, target):
+    """As `redis-cli --cluster reshard` does."""
+    source_id, target_id = (raw.ask("CLUSTER MYID").decode() for raw in (source, target))
+    assert target.ask(f"CLUSTER SETSLOT {slot} IMPORTING {source_id}") == "+OK"
+    assert source.ask(f"CLUSTER SETSLOT {slot} MIGRATING {target_id}") == "+OK"
+    for key in source.ask(f"CLUSTER GETKEYSINSLOT {slot} 1000"):
+        assert (
+            source.ask(f"MIGRATE 127.0.0.1 {target.socket.getpeername()[1]} {key.decode()} 0 60000") == "+OK"
+        )
+    for raw in (target, source):
+        assert raw.ask(f"CLUSTER SETSLOT {slot} NODE {target_id}") == "+OK"
+
+
 @pytest.mark.long
 def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers):
     pick, ours = random.Random(29), [nodes[0].resp_port, nodes[2].resp_port]
@@ -265,7 +279,18 @@ def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers)
         pairs = [
             [stack.enter_context(Packets(port)) for port in pair] for pair in zip(ours, peers, strict=True)
         ]
-        for _ in range(2000):
+        slots = {key_slot(tags[1]), *map(key_slot, command_forms.ALL_KEYS)}
+        slots = sorted(slot for slot in slots if cluster.owners.by_slot[slot] == "s0")
+        # The slots go to s1 with their keys, and come back.
+        moves = {1000: ("s1", [*peers.values()]), 2000: ("s0", [*peers.values()][::-1])}
+        for turn in range(3000):
+            if turn in moves:
+                cluster.move(",".join(map(str, slots)), moves[turn][0])
+                for slot in slots:
+                    move_real_slot(slot, *moves[turn][1])
+                for pair in pairs:
+                    counts = [[b"CLUSTER", b"COUNTKEYSINSLOT", b"%d" % slot] for slot in slots]
+                    assert ask(pair[0], counts) == ask(pair[1], counts)
             tag, (own, real) = pick.choice(tags), pick.choice(pairs)
             commands = [random_command(pick, tag) for _ in range(pick.randint(1, 5))]
             commands = list(filter(has_countable_keys, commands))
