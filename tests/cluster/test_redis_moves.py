@@ -42,7 +42,7 @@ def cutover(node, key):
     """The key's slot is blocked, as by a cutover that is then given up."""
     served = served_mask(node)
     with stopped(node.child_pid("agent")), contextlib.closing(ClusterRegion.take(node.name)) as region:
-        region.store_served_slots(bitmap_of(served & ~(1 << key_slot(key))))
+        region.store_served_slots(bitmap_of(served & ~(1 << key_slot(key))), is_cutover=True)
         try:
             yield
         finally:

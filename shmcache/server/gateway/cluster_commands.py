@@ -105,7 +105,7 @@ async def _keys_in_slot(client: Connection, args: list[bytes], only_count: bool)
 async def _scan_slot(gateway: Any, slot: int, most: int) -> list[bytes]:
     """Raises WrongSet if the served slots change meanwhile, because SCAN skips the others."""
     node = gateway.node
-    before = node and node.look().served_serial
+    before = node and node.look().served
     slots: SlotMap = gateway.slots
     shard = slots.shard_of[slot]
     found: list[bytes] = []
@@ -117,7 +117,7 @@ async def _scan_slot(gateway: Any, slot: int, most: int) -> list[bytes]:
         cursor = int(result[0])
         if cursor == 0 or cursor % slots.shards != shard or len(found) >= most:
             break
-    if node is not None and node.look().served_serial != before:
+    if node is not None and node.look().served != before:
         raise WrongSet("WRONGSET", "slots were moved during the scan")
     return list(dict.fromkeys(found))
 

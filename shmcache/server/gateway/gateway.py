@@ -288,7 +288,7 @@ class Gateway:
             except ShmcacheError as error:
                 return error
 
-        cutovers = self.node and self.node.cutovers
+        cutovers = self.node.cutovers if self.node else None
         return await (outcome() if cutovers is None else cutovers.serve(client, slot, outcome))
 
     # --- the port's events --------------------------------------------------------------------------

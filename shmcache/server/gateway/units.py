@@ -56,7 +56,7 @@ class Unit:
 
     @property
     def is_publish(self) -> bool:
-        return self.commands[0][0] == "SPUBLISH"
+        return bool(self.commands[0][0] == "SPUBLISH")
 
 
 def _may_have_happened(error: Any) -> bool:
@@ -78,7 +78,7 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
             later = error or later
         unit.result, unit.is_done = error, error is not None
     # A pipeline may take several frames, and a cutover that ends between two would change the order on a key.
-    cutovers = gateway.node and gateway.node.cutovers
+    cutovers = gateway.node.cutovers if gateway.node else None
     is_moving = cutovers is not None and (
         cutovers.is_expected or any(isinstance(unit.refusal, WrongSet) for unit in units)
     )

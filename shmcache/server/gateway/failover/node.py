@@ -11,6 +11,7 @@ from ....limits import RESP_DRAIN_MS, RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, 
 from ....protocol.cluster import ClusterRegion, Word, boot_us
 from ....protocol.membership import name_of
 from ....protocol.scripts import RUN_SCRIPTS
+from ....protocol.slot_owners import Served
 from .. import pausing
 from ..replies import NotPrimary
 from ..rows import Row
@@ -18,7 +19,7 @@ from .cutovers import Cutovers
 from .redirecting import Redirector
 from .route import NodeRoute
 from .sentinel import Sentinel
-from .standing import ALL_SLOTS, Phase, Standing
+from .standing import UNSHARDED, Phase, Standing
 
 if TYPE_CHECKING:
     from ..connection import Connection
@@ -59,7 +60,7 @@ class Node:
         """Raises InstanceNotFound, LayoutMismatch."""
         self._gateway, self._forwards = gateway, gateway.settings.forward_writes
         self._region = ClusterRegion.open(gateway.instance)
-        self._body, self._served_serial, self._served = -1, 0, ALL_SLOTS
+        self._body, self._served = -1, UNSHARDED
         self.route = NodeRoute(gateway.instance, self._write_error, forwards=self._forwards)
         self.sentinel = Sentinel(gateway)
         self.standing = self._read()
@@ -122,7 +123,7 @@ class Node:
     def terms(self) -> tuple[list[tuple[Pages, int, int]], Pages | None, bool]:
         """For the port: guards, the region if its lease counts, and `is_read_only`."""
         region = self._region
-        guards = [region.guard(Word.BODY, self._body), region.guard(Word.SERVED_SERIAL, self._served_serial)]
+        guards = [region.guard(Word.BODY, self._body), region.guard(Word.SERVED_SERIAL, self._served.serial)]
         return guards, guards[0][0] if self.standing.is_primary else None, self.is_read_only
 
     # --- the region ---
@@ -202,12 +203,13 @@ class Node:
         if (body := region.word(Word.BODY)) != self._body:
             self._body, self._memory = body, region.memory()
             self._timing = Timing.of(self._memory.state.failover_ms)
-        if (serial := region.word(Word.SERVED_SERIAL)) != self._served_serial:
-            self._served_serial, self._served = serial, int.from_bytes(region.served_slots(), "little")
+        if (serial := region.word(Word.SERVED_SERIAL)) != self._served.serial:
+            # `region.served` has no slots during a change, which would invalidate all tracked keys.
+            self._served = Served(serial, int.from_bytes(region.served_slots(), "little"))
         lease, contact, promise = map(
             region.word, (Word.LEASE_UNTIL_US, Word.PRIMARY_CONTACT_US, Word.PROMISE_UNTIL_US)
         )
-        return Standing(self._memory, self._timing, now_us, lease, contact, promise, self._served, serial)
+        return Standing(self._memory, self._timing, now_us, lease, contact, promise, self._served)
 
     def _poll(self) -> None:
         is_urgent = self._held or (self._is_undecided and self._gateway.clients)

@@ -42,7 +42,7 @@ class Redirector:
         is_same = standing.memory is known.memory
         if not is_same and standing.memory.owners != known.memory.owners:
             sets = redis_cluster.set_numbers(standing)
-        if (not is_same or standing.served_serial != known.served_serial) and (
+        if (not is_same or standing.served != known.served) and (
             slots := NodeSlots.of(standing)
         ) != self.slots:
             self.slots = slots

@@ -51,7 +51,7 @@ class NodeSlots(NamedTuple):
         memory, orders = standing.memory, standing.memory.move_orders
         own = _owners(memory).mask(memory.set)
         arriving = mask_of(orders.slots) & ~own if orders.step == "receive" else 0
-        return cls(own, own & ~standing.served, arriving, orders.serial)
+        return cls(own, own & ~standing.served.mask, arriving, orders.serial)
 
     def is_own(self, slot: int) -> bool:
         return bool(self.own >> slot & 1)

@@ -8,10 +8,10 @@ from typing import Final
 from ....cluster.timing import Timing
 from ....limits import RESP_FAILOVER_HOLD_MS
 from ....protocol.cluster import Memory
-from ....protocol.directory import SLOTS
 from ....protocol.membership import NodeRecord, name_of
+from ....protocol.slot_owners import ALL_SLOTS, Served
 
-ALL_SLOTS: Final = (1 << SLOTS) - 1
+UNSHARDED: Final = Served(0, ALL_SLOTS)
 
 
 class Phase(Enum):
@@ -44,9 +44,7 @@ class Standing:
     contact_us: int
     """When the primary last renewed its lease with this node."""
     promise_until_us: int
-    served: int = ALL_SLOTS
-    """The slots that the node serves, as the bits of a number."""
-    served_serial: int = 0
+    served: Served = UNSHARDED
 
     @property
     def hold_us(self) -> int:
