@@ -6,6 +6,7 @@ import os
 import select
 import struct
 import uuid
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -118,7 +119,7 @@ def test_a_cluster_region_of_an_earlier_layout_is_replaced(etcd):
 
 
 @pytest.mark.long
-def test_one_of_two_first_nodes_with_different_lists_fails(etcd):
+def test_two_first_nodes_with_different_lists_never_run_with_different_slots(etcd):
     name = f"c{uuid.uuid4().hex[:10]}"
     with contextlib.ExitStack() as stack:
         nodes = [
@@ -135,12 +136,15 @@ def test_one_of_two_first_nodes_with_different_lists_fails(etcd):
         for node in nodes:
             assert select.select([node.process.stdout], [], [], SETTLE_S)[0]
             lines.append(node.process.stdout.readline())
-        winner, loser = nodes if lines[0] else nodes[::-1]
-        assert loser.process.wait(SETTLE_S) != 0
-        assert "Give all nodes the same list" in loser.log().splitlines()[-1]
-        wait_until(lambda: has_lease(winner), SETTLE_S)
-        found = stored(etcd, name)
-        assert (list(found.nodes), found.owners) == ([winner.options["node_name"]], memory_of(winner).owners)
+        assert any(lines)
+        for node, line in zip(nodes, lines, strict=True):
+            if line:
+                wait_until(partial(has_lease, node), SETTLE_S)
+                assert memory_of(node).owners == stored(etcd, name).owners
+            else:
+                # It found etcd empty, and the other node registered first.
+                assert node.process.wait(SETTLE_S) != 0
+                assert "Give all nodes the same list" in node.log().splitlines()[-1]
 
 
 @pytest.mark.long

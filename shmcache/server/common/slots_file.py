@@ -32,7 +32,7 @@ class Provenance:
     def load(cls, data_dir: str) -> Self | None:
         """None without a directory or the file. Raises ConfigError, OSError."""
         path = Path(data_dir, SLOTS_FILE)
-        if not data_dir or not path.exists():
+        if not data_dir or not path.is_file():
             return None
         try:
             found = json.loads(path.read_bytes())

@@ -1,5 +1,6 @@
 """Which data a node of a cluster may start with (docs/internals/starts.md)."""
 
+import contextlib
 from dataclasses import replace
 
 from ...config import Config
@@ -38,6 +39,13 @@ def with_forbidden_slots(config: Config, joined: Joined, worker: WorkerSettings)
         return worker
     forbidden = _forbidden_slots(config, joined, Provenance.load(config.persistence.data_dir))
     return replace(worker, restore=replace(worker.restore, forbidden_slots=text_of(forbidden)))
+
+
+def disown_data(data_dir: str) -> None:
+    """A plain instance may write any key, so its data no longer count as a replica set's. Raises OSError."""
+    with contextlib.suppress(ConfigError):
+        if (stored := Provenance.load(data_dir)) and stored.cluster_id:
+            replace(stored, cluster_id="").store(data_dir)
 
 
 def check_partial_data(config: Config, found: Found, joined: Joined) -> None:

@@ -43,7 +43,7 @@ from .early_stop import interrupt_at_signals, uninterrupted
 from .joining import check_cluster, ready_text, take_cluster_region
 from .launch import Launch
 from .lifetime import Lifetime
-from .partial_data import check_partial_data, forbidden_in_memory, with_forbidden_slots
+from .partial_data import check_partial_data, disown_data, forbidden_in_memory, with_forbidden_slots
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .privacy import Privacy
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
@@ -127,6 +127,8 @@ def _run(config: Config, launch: Launch | None) -> int:
         if joined is not None:
             check_partial_data(config, found, joined)
             settings[WORKER] = [with_forbidden_slots(config, joined, worker) for worker in settings[WORKER]]
+        else:
+            disown_data(config.persistence.data_dir)
         privacy.begin(found)
         restore_libraries(config, plan, found, log)
         take_region(config, plan, found, log)
