@@ -1,5 +1,6 @@
 """The events of slot moves that a node records for its history. No I/O."""
 
+import contextlib
 from collections.abc import Iterator
 from typing import Any
 
@@ -20,5 +21,8 @@ def move_events(old: Memory, new: Memory) -> Iterator[tuple[str, dict[str, Any]]
     known = {move.id for move in old.moves.failed}
     for move in new.moves.failed:
         if move.id not in known and move.error != CANCELLED and new.set in (move.source, move.target):
-            about = {"source": move.source, "target": move.target, "slots": mask_of(move.slots).bit_count()}
+            about = {"source": move.source, "target": move.target, "slots": 0}
+            # An invalid range may be why it has failed.
+            with contextlib.suppress(ValueError):
+                about["slots"] = mask_of(move.slots).bit_count()
             yield "move_failed", about | {"reason": move.error}

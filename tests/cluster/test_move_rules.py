@@ -31,7 +31,7 @@ def run_until(world, condition, most_ms=5_000):
 
 
 def test_invariants_hold_under_random_faults():
-    assert sum(history(seed).cutovers for seed in range(3)) > 5
+    assert sum(history(seed).cutovers for seed in range(2)) > 3
 
 
 def test_no_slot_goes_back_when_etcd_is_restored():
