@@ -238,7 +238,8 @@ class Import(Job):
             if self._lap_s > max(self._close_s, before_s / 2):
                 # The laps have stopped shrinking: a move between slow hosts must end too.
                 self._close_s *= 2
-            self.report = replace(self.report, phase="close" if self._lap_s <= self._close_s else "copying")
+            is_close, lap_ms = self._lap_s <= self._close_s, round(self._close_s * 1000)
+            self.report = replace(self.report, phase="close" if is_close else "copying", lap_ms=lap_ms)
             self._begin_lap(now)
 
     def _submit(self, lap: _Lap) -> None:

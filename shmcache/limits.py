@@ -897,6 +897,8 @@ MOVE_BLOCK_MS: Final = 350
 """A source serves its blocked slots again if it cannot send the cutover within this time."""
 MOVE_BLOCK_MS_MAX: Final = 2_800
 """From a move's second such failure on the time doubles, up to this. Slow or busy hosts need it."""
+MOVE_BLOCK_LAPS: Final = 3
+"""The time is also at least so many times what the target has needed to catch up."""
 MOVE_POLL_MS: Final = 10
 """The shortest pause between an agent's reads of etcd during a move."""
 MOVE_SETTLE_S: Final = 5.0

@@ -15,6 +15,7 @@ from ..limits import (
     ETCD_RETRY_MS,
     ETCD_SILENCE_S,
     MOVE_ATTEMPTS_MAX,
+    MOVE_BLOCK_LAPS,
     MOVE_BLOCK_MS,
     MOVE_BLOCK_MS_MAX,
     MOVE_POLL_MS,
@@ -131,7 +132,9 @@ class Mover:
 
     @property
     def _block_ms(self) -> int:
-        return min(MOVE_BLOCK_MS << max(0, self._slow_cutovers - 1), MOVE_BLOCK_MS_MAX)
+        """A block that is shorter than the target's laps would only discard the copy."""
+        doubled_ms = MOVE_BLOCK_MS << max(0, self._slow_cutovers - 1)
+        return min(max(doubled_ms, MOVE_BLOCK_LAPS * self._report.lap_ms), MOVE_BLOCK_MS_MAX)
 
     @property
     def _empty(self) -> int:

@@ -122,6 +122,8 @@ class MoveReport(Record):
     error: str = ""
     target_state: str = ""
     """When a copy is complete: the text of the target's `SetState`, whose standby has it."""
+    lap_ms: int = 0
+    """When a copy is close: the target has caught up with the source within this time."""
     permille: int = 0
     """Of the source's index that has been copied."""
     copied_keys: int = 0
