@@ -197,7 +197,7 @@ def test_a_refused_command_is_not_repeated_behind_a_later_one():
 
 
 @pytest.mark.long
-def test_replicas_take_turns_at_reads(etcd):
+def test_replicas_take_turns_at_reads_and_their_clients_follow_moves(etcd):
     def gets(node):
         with shmcache.connect(f"{node.tcp}?direct=true", timeout=TIMEOUT_S) as direct:
             return direct.info()["keyspace_hits"]
@@ -214,5 +214,11 @@ def test_replicas_take_turns_at_reads(etcd):
                 for node in (primary, replica):
                     least = gets(node) + 3
                     wait_until(lambda: client.get(key) == b"1" and gets(node) > least, TIMEOUT_S, "reads")  # noqa: B023
+            with shmcache.connect(replica.url, timeout=TIMEOUT_S) as beside:
+                for number, name in enumerate(("s0", "s1"), 1):
+                    cluster.move(str(key_slot(key)), name)
+                    assert (beside.incr(f"{{{key}}}:moves"), beside.get(key)) == (number, b"1")
+                    assert beside.dbsize() == len(set(beside.scan_iter())) == 2
+                    assert [client.get(key) for client in (local, remote) * 2] == [b"1"] * 4
             replica.stop()
             assert [client.get(key) for client in (local, remote) * 4] == [b"1"] * 8
