@@ -1,7 +1,6 @@
 """A running node follows its served slots. The tests stop its agent, and write the cluster region."""
 
 import contextlib
-import itertools
 import os
 import signal
 import subprocess
@@ -11,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from shmcache import _engine
-from shmcache.errors import Unavailable, WrongSet
+from shmcache.errors import NotReached, WrongSet
 from shmcache.protocol import control, frames
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.cluster import FOREVER_US, ClusterRegion, Word
@@ -60,8 +59,8 @@ def test_no_write_passes_the_barrier_and_none_is_half(one):
                 ("MSET", LOW, number, HIGH, number) for number in range(acknowledged + 1, acknowledged + 50)
             ]
             results = send(node, *commands)
-            done = len(list(itertools.takewhile("OK".__eq__, results)))
-            assert {type(result) for result in results[done:]} <= {WrongSet, Unavailable}
+            done = results.count("OK")
+            assert all(isinstance(result, WrongSet | NotReached) for result in results[done:]), results
             acknowledged += done
         return acknowledged
 

@@ -334,6 +334,7 @@ def test_leases_and_their_waits_end_with_their_slot(nodes: Nodes):
 @pytest.mark.long
 def test_permits_of_a_gained_slot_go_to_their_holders_first(nodes: Nodes):
     node = nodes(KEPT)
+    node.owner.barrier(SLOTS)
     # The same grace follows the start of the primary lease.
     time.sleep(2.1)
     node.serve(ALL_SLOTS)
