@@ -70,7 +70,9 @@ def test_no_write_passes_the_barrier_and_none_is_half(one):
             for _ in range(40):
                 before = ask_workers(node, "nothing")
                 wait_until(
-                    lambda: writing.done() or ask_workers(node, "nothing") != before, SETTLE_S, "a write"
+                    lambda before=before: writing.done() or ask_workers(node, "nothing") != before,
+                    SETTLE_S,
+                    "a write",
                 )
                 one.serve(ALL_SLOTS & ~MOVING)
                 ends = ask_workers(node, "barrier", slots=bitmap_of(MOVING))
