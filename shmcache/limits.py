@@ -496,6 +496,8 @@ again.
 CHANNEL_LINK_LOST_S: Final = 4.0
 CHANNEL_MOVE_RETRY_S: Final = 0.005
 """The first pause before a subscriber follows a slot move. It doubles up to CHANNEL_CHECK_S."""
+CHANNEL_REFRESH_S: Final = 0.25
+"""The longest that a subscriber waits for the slot owners, which it looks at every CHANNEL_CHECK_S."""
 CHANNEL_BACKLOG_S: Final = 10.0
 CHANNEL_BACKLOG_BYTES_MAX: Final = 128 * 1024 * 1024
 """Messages that wait for another replica set's hub. Beyond either limit the oldest are lost."""

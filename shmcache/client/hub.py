@@ -254,8 +254,21 @@ def asking_steps(client: "ClientCore", request: Request | ShardRequest, deadline
     if isinstance(request, ShardRequest):
         return _shard_steps(client, request, deadline)
     if client._route.layout is not None and request.commands and (sets := client._sets) is not None:
-        client = client_in(client, sets, sets.keyless)
+        return _keyless_steps(sets, request, deadline)
     return hub_steps(client._hub, request, deadline)
+
+
+def _keyless_steps(sets: "Sets", request: Request, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+    """Publish to ordinary channels. Only a set that has left the cluster refuses that."""
+    while True:
+        sets.layout.look()
+        name = sets.keyless
+        try:
+            return (yield from hub_steps(sets.client(name)._hub, request, deadline))
+        except WrongSet:
+            if name == sets.keyless:
+                raise
+            request = Request(0, 0, 0, request.payload, request.commands)
 
 
 def _shard_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
@@ -279,7 +292,7 @@ def _shares_steps(client: "ClientCore", request: ShardRequest, deadline: Deadlin
         shares.setdefault(sets.of_key(channel), []).append(channel)
     results = []
     for name, channels in shares.items():
-        results += yield from hub_steps(client_in(client, sets, name)._hub, request.make(channels), deadline)
+        results += yield from hub_steps(sets.client(name)._hub, request.make(channels), deadline)
     return results
 
 
@@ -293,7 +306,7 @@ def refused_steps(
     if client._is_pinned:
         raise error
     sets = client._sets
-    clients = [client] if sets is None else [client_in(client, sets, name) for name in set(map(sets.of_key, channels))]
+    clients = [client] if sets is None else [sets.client(name) for name in set(map(sets.of_key, channels))]
     yield from follow_steps(client, error, deadline, attempt, [one._route for one in clients])
 
 
@@ -304,11 +317,6 @@ def sets_steps(client: "ClientCore", deadline: Deadline) -> Generator[Step, Any,
     if not client._route.ready:
         yield from client._hub.prepare(deadline)
     return client._sets
-
-
-def client_in(client: "ClientCore", sets: "Sets", name: str) -> "ClientCore":
-    """The client whose hub serves a set's shard channels. Raises ConfigError."""
-    return client if name == sets.home else sets.client(name)
 
 
 def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[Step, Any, None]:
@@ -329,6 +337,8 @@ def publishing_steps(client: "ClientCore", commands: Sequence[Args], deadline: D
         has_shards = any(command[0] == "SPUBLISH" for command in commands)
         sets = (yield from sets_steps(client, deadline)) if has_shards else client._sets
         while True:
+            if sets is not None:
+                sets.layout.look()
             shares: dict[str, list[int]] = {}
             for place in places:
                 shares.setdefault("" if sets is None else _set_of(sets, commands[place]), []).append(place)
@@ -358,7 +368,7 @@ def _batch_steps(
     results: list[Any] = []
     for request in batches(commands):
         try:
-            hub = (client if sets is None else client_in(client, sets, name))._hub
+            hub = (client if sets is None else sets.client(name))._hub
             yield from _answer_steps(hub, request, deadline)
             outcome = request.outcome
         except ShmcacheError as error:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 import zmq
 
 from ..errors import ConfigError, LimitExceeded, ShmcacheError, WrongSet
-from ..limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_SUBSCRIPTIONS_MAX
+from ..limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, CHANNEL_SUBSCRIPTIONS_MAX
 from ..protocol.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from .arguments import Key
 from .exchange import Deadline
@@ -48,9 +48,9 @@ class PubSubCore:
         self._links: dict[str | None, HubLink] = {}
         """By replica set. None stands for the client's own hub."""
         self._move_at, self._move_pause_s = math.inf, CHANNEL_MOVE_RETRY_S
-        """When subscriptions are moved to the hubs that they belong to, and the pause before the next try."""
+        """In a cluster: when `_move_steps` is due, and how soon that is after a refusal."""
         self._version = 0
-        """Of the slot owners at the latest move."""
+        """Of the slot owners by which the subscriptions are placed."""
 
     @property
     def subscribed(self) -> bool:
@@ -104,7 +104,7 @@ class PubSubCore:
         """Raises ConfigError if the CURVE keys for that set are missing."""
         if (link := self._links.get(name)) is None:
             client, sets = self._client, self._client._sets
-            route = client._route if name is None or sets is None else sets.client(name)._route
+            route = client._route if sets is None else sets.client(name or sets.home)._route
             state = Subscriber(client.decode_responses, self._events)
             link = self._links[name] = HubLink(client, HubRoute(route), state)
         return link
@@ -152,6 +152,8 @@ class PubSubCore:
         except BaseException:
             self._forget(fresh)
             raise
+        if self._client._route.set_epoch is not None or self._client._sets is not None:
+            self._plan_move(CHANNEL_CHECK_S)
         for number, topic in enumerate(wanted, before + 1):
             self._tell(_VERBS[kind][0], topic, min(number, before + len(fresh)))
 
@@ -206,7 +208,7 @@ class PubSubCore:
                     yield from link.report_steps()
                 if link.state.has_refusals:
                     link.state.has_refusals = False
-                    self._plan_move()
+                    self._plan_move(self._move_pause_s)
                 if link.state.entries and link.check_at < check_at:
                     check_at = link.check_at
             if came:
@@ -214,48 +216,44 @@ class PubSubCore:
             now = time.monotonic()
             if now >= until or (timeout is None and check_at == math.inf):
                 return None
-            if now >= check_at:
-                yield from self._check_steps(now)
-            else:
+            if now < check_at:
                 yield Readable(links, min(check_at, until, self._move_at, now + CHANNEL_CHECK_S))
+                continue
+            for link in list(links):
+                if link.state.entries and now >= link.check_at:
+                    yield from link.check_steps(now)
         return events.popleft()
 
-    def _check_steps(self, now: float) -> PubSubSteps:
-        """Check the silent hubs. One may be silent because its set has left the cluster."""
-        for link in self._links.values():
-            if link.state.entries and now >= link.check_at:
-                yield from link.check_steps(now)
-        if (sets := self._client._sets) is not None:
-            self._move_pause_s = CHANNEL_MOVE_RETRY_S
-            with contextlib.suppress(ShmcacheError):
-                yield Call(self._client._refresh(Deadline.after(CHANNEL_CHECK_S)))
-            if sets.layout.owners.version != self._version:
-                self._plan_move()
-
     # --- slot moves ------------------------------------------------------------------------------
-    def _plan_move(self) -> None:
-        """The pause grows while hubs keep refusing, or cannot be reached."""
-        if self._move_at == math.inf:
-            self._move_at = time.monotonic() + self._move_pause_s
-            self._move_pause_s = min(2 * self._move_pause_s, CHANNEL_CHECK_S)
+    def _plan_move(self, delay_s: float) -> None:
+        self._move_at = min(self._move_at, time.monotonic() + delay_s)
 
     def _move_steps(self) -> PubSubSteps:
-        """Subscribe again where the topics belong now. Raises WrongSet or ConfigError if that is impossible."""
-        client = self._client
-        if refused := [entry.topic for entry in self._entries() if entry.refused & FOREIGN]:
-            refusal, deadline = _wrong_set(refused[0]), Deadline.after(CHANNEL_CHECK_S)
-            with contextlib.suppress(ShmcacheError):
-                yield Call(refused_steps(client, map(name_of, refused), refusal, deadline, 1))
+        """Follow the slot owners. It also runs without a refusal: no hub reports that its set was removed."""
+        client, deadline = self._client, Deadline.after(CHANNEL_REFRESH_S)
+        refused = [entry.topic for entry in self._entries() if entry.refused]
+        with contextlib.suppress(ShmcacheError):
+            if refused:
+                yield Call(refused_steps(client, map(name_of, refused), _wrong_set(refused[0]), deadline, 1))
+            elif self._count() and not client._is_pinned:
+                yield Call(client._refresh(deadline))
         version = 0 if (sets := client._sets) is None else sets.layout.owners.version
-        if version != self._version:
-            self._version, self._move_pause_s = version, CHANNEL_MOVE_RETRY_S
+        is_settled = not refused and version == self._version
+        # The pause grows while hubs keep refusing.
+        self._move_pause_s = min(2 * self._move_pause_s, CHANNEL_CHECK_S) if refused else CHANNEL_MOVE_RETRY_S
+        if not is_settled and (yield from self._resubscribe_steps()):
+            self._version = version
+        self._move_at = time.monotonic() + CHANNEL_CHECK_S if self._count() else math.inf
+
+    def _resubscribe_steps(self) -> PubSubSteps:
+        """False if a hub was not reached. Raises WrongSet or ConfigError for subscriptions that have to end."""
+        client, is_done = self._client, True
         moves: dict[str | None, list[tuple[HubLink, Entry]]] = {}
         for present, link in self._links.items():
             for topic, entry in link.state.entries.items():
                 name = self._set_for(topic, present)
                 if name != present or entry.refused & FOREIGN or (entry.refused and entry.has_moved):
                     moves.setdefault(name, []).append((link, entry))
-        is_done = True
         for name, own in moves.items():
             try:
                 if client._is_pinned:
@@ -271,9 +269,7 @@ class PubSubCore:
                 former.forget([entry.topic])
                 self._link(name).add(Entry(entry.topic, entry.handler, has_moved=True))
         self._close_unused()
-        self._move_at = math.inf
-        if not is_done:
-            self._plan_move()
+        return is_done
 
     def _reset(self) -> None:
         while self._links:
