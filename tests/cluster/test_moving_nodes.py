@@ -10,6 +10,7 @@ from shmcache._engine import key_slot
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.slot_owners import text_of
 from shmcache.server.common.slots_file import Provenance
+from shmcache.server.supervisor.partial_data import disown_data
 from tests.cluster.test_joining import refusal
 from tests.cluster.test_repairs import replace_data
 from tests.support.etcd import etcd_cluster
@@ -97,6 +98,12 @@ def test_an_old_snapshot_loses_the_keys_that_have_moved(etcd, tmp_path):
         target.stop()
         await_keys(target.start(initial_sets="s0,s1,s2"), LOW_KEYS)
         check_values(source.start())
+
+        # A plain instance could have written any key.
+        source.stop()
+        remove_objects(source.name)
+        disown_data(str(tmp_path))
+        assert "have keys of other replica sets" in refusal(source)
 
 
 @pytest.mark.long

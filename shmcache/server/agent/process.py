@@ -144,7 +144,7 @@ class Agent:
         view, node = self._view, self._node
         self._relay.excuse(view.woke_us if boot_us() - view.ran_us <= view.timing.renew else boot_us())
         view.relay = self._relay.report(boot_us())
-        node.mover.report = view.relay and self._relay.move
+        node.mover.report = self._relay.move if view.relay else None
         decision = node.step(is_report_latest=self._relay.is_report_latest)
         now_us, memory = view.ran_us, view.memory
         replies, self._replies = self._replies, []
@@ -273,7 +273,7 @@ class Agent:
             "memory": view.memory.to_json(),
             "lease_left_ms": max(0, self._region.lease_left_us() // 1000),
             "relay": view.relay and view.relay.to_json(),
-            "move": view.relay and self._relay.move and self._relay.move.to_json(),
+            "move": self._node.mover.report and self._node.mover.report.to_json(),
             "served": text_of(self._region.served().mask),
             "reaches_etcd": view.reaches_etcd,
             "hears_primary": 0 < view.primary_heard_us > boot_us() - view.timing.promise,

@@ -25,7 +25,7 @@ def forbidden_in_memory(config: Config, joined: Joined | None) -> bytes | None:
     if joined is None or not joined.is_sharded:
         return None
     former = former_memory(config)
-    forbidden = _forbidden_slots(config, joined, former and Provenance.of(former))
+    forbidden = _forbidden_slots(config, joined, Provenance.of(former) if former else None)
     if former is not None and former.is_sharded:
         has_same_slots = former.owners.mask(former.set) == ALL_SLOTS & ~forbidden
         if not forbidden or has_same_slots:
