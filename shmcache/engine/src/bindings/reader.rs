@@ -42,7 +42,7 @@ impl PyReader {
     }
 
     pub(super) fn has_databases(&self) -> bool {
-        self.shards.iter().any(|shard| shard.header(header::DATABASES) != 0)
+        self.shards.iter().any(|shard| shard.header(header::DATABASES) & 1 != 0)
     }
 
     #[inline]

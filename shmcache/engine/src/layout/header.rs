@@ -70,7 +70,8 @@ pub const TOMBSTONES: u64 = 392;
 /// Parts of large collections; KEYS does not count them.
 pub const PARTS: u64 = 400;
 
-/// 1: keys of other databases than 0 have been written since everything was dropped last (`databases.rs`).
+/// Bit 0: keys of other databases than 0 have been written since everything was dropped last (`databases.rs`).
+/// Bit 1: the node is sharded. With either bit, readers leave DBSIZE to the owner, also those of earlier releases.
 pub const DATABASES: u64 = 408;
 
 /// 1: each index word says whether its entry is a part of a collection.

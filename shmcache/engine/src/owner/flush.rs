@@ -63,7 +63,11 @@ impl Owner {
     /// Whether other databases than 0 may have keys: then they cannot be dropped with everything.
     #[inline]
     pub fn has_databases(&self) -> bool {
-        self.map.load(header::DATABASES) != 0
+        self.map.load(header::DATABASES) & 1 != 0
+    }
+
+    pub(super) fn publish_databases(&mut self, has_databases: bool) {
+        self.map.publish(header::DATABASES, u64::from(has_databases) | u64::from(self.is_sharded()) << 1);
     }
 
     fn is_empty(&self) -> bool {

@@ -57,6 +57,7 @@ impl Owner {
         self.lease_epoch();
         self.refresh_served();
         if self.served.is_none() {
+            self.publish_databases(self.has_databases());
             self.map.publish(header::STATE, STATE_SERVING);
         }
     }
@@ -85,6 +86,7 @@ impl Owner {
         let had_foreign = cluster.census.foreign_entries != 0 || self.walk.is_some();
         cluster.census.set_foreign(&SlotSet::all().without(&served));
         self.view_number += 1;
+        self.publish_databases(self.has_databases());
         if self.map.load(header::STATE) == STATE_SERVING {
             // Readers of earlier releases take this state for a retired region, and the epoch restarts their lookups.
             self.map.publish(header::STATE, STATE_SHARDED);

@@ -148,7 +148,7 @@ impl Owner {
     #[inline]
     pub(super) fn note_database(&mut self, key: &[u8]) {
         if has_prefix(key) && !self.has_databases() {
-            self.map.publish(header::DATABASES, 1);
+            self.publish_databases(true);
         }
     }
 
@@ -481,7 +481,7 @@ impl Owner {
         self.cluster.iter_mut().for_each(|cluster| cluster.census = super::census::Census::new());
         self.tombstones = 0;
         self.parts = 0;
-        self.map.publish(header::DATABASES, 0);
+        self.publish_databases(false);
         self.map.publish(header::PARTS_MARKED, 1);
         self.collections.clear();
         self.walk = None;
