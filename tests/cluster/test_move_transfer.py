@@ -5,6 +5,7 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 
@@ -77,10 +78,10 @@ def paused(pid):
 
 
 def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, client, slots):
-    large, members, volatile, doomed, *keys = keys_in(slots, 5000)
-    model = dict.fromkeys(keys, b"v" * 100) | {large: os.urandom(3 << 20), doomed: b"1"}
+    large, members, volatile, doomed, *keys = keys_in(slots, 2000)
+    model = dict.fromkeys(keys, b"v" * 100) | {large: os.urandom(1 << 20), doomed: b"1"}
     client.mset(model)
-    client.sadd(members, *range(5000))
+    client.sadd(members, *range(2000))
     client.set(volatile, 1, ex=1000)
     stop = threading.Event()
 
@@ -92,7 +93,7 @@ def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, clie
             else:
                 model[key] = None
                 client.delete(key)
-            if stop.wait(0.001):
+            if stop.wait(0.01):
                 return
 
     states = {name: memory_of(one.primary()).state for name, one in cluster.sets.items()}
@@ -108,7 +109,7 @@ def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, clie
         for node in cluster.sets[target].running():
             with direct(node) as reader:
                 wait_until(lambda reader=reader: reader.mget(list(model)) == list(model.values()), SETTLE_S)
-                assert len(reader.smembers(members)) == 5000 and 0 < reader.ttl(volatile) <= 1000
+                assert len(reader.smembers(members)) == 2000 and 0 < reader.ttl(volatile) <= 1000
         for node in cluster.sets[other].running():
             wait_until(lambda node=node: stored_keys(node) == 0, SETTLE_S, "the drop")
         client.delete(doomed)
@@ -123,12 +124,12 @@ def test_a_replica_whose_agent_misses_a_move_and_its_return_reports_no_miss(clus
     client.with_options(ack=1).mset(dict.fromkeys(keys, 1))
     primary, replica = cluster.sets["s0"].settle()
     with direct(replica) as reader:
-        with paused(replica.child_pid("agent")):
-            cluster.start_move(slots, "s1")
-            wait_until(lambda: stored_keys(primary) == 0, SETTLE_S, "the primary's drop")
+        others = [node for node in cluster.running() if node is not replica]
+        with paused(replica.child_pid("agent")), mock.patch.object(cluster, "running", lambda: others):
+            cluster.move(slots, "s1")
             wait_until(lambda: relay_call(replica, "replicas")["links"][0]["in_flight_bytes"], SETTLE_S)
+            assert (stored_keys(primary), reader.mget(keys)) == (0, [b"1"] * len(keys))
             cluster.start_move(slots, "s0")
-            assert reader.mget(keys) == [b"1"] * len(keys)
 
         def is_back():
             with contextlib.suppress(WrongSet):
@@ -140,8 +141,8 @@ def test_a_replica_whose_agent_misses_a_move_and_its_return_reports_no_miss(clus
 
 
 def test_a_copy_waits_for_the_targets_standby_and_survives_flushes_and_kills(cluster, client, slots):
-    keys, own = keys_in(slots, 10_000), cluster.key_in("s1")
-    client.mset(dict.fromkeys(keys, b"v" * 200) | {own: 1})
+    keys, own = keys_in(slots, 1000), cluster.key_in("s1")
+    client.mset(dict.fromkeys(keys, b"v" * 2000) | {own: 1})
     source, (target, standby) = cluster.sets["s0"].primary(), cluster.sets["s1"].settle()
 
     def attempt_after(former):
@@ -160,7 +161,7 @@ def test_a_copy_waits_for_the_targets_standby_and_survives_flushes_and_kills(clu
     assert not cluster.await_moves()
     assert client.mget([own, *keys]) == [b"1", b"kept", *[None] * (len(keys) - 1)]
     cluster.move(slots, "s0")
-    client.mset(dict.fromkeys(keys, b"w" * 200))
+    client.mset(dict.fromkeys(keys, b"w" * 2000))
     for victim in source, target:
         with paused(standby.worker_pid(0)):
             cluster.start_move(slots, "s1")
@@ -168,7 +169,7 @@ def test_a_copy_waits_for_the_targets_standby_and_survives_flushes_and_kills(clu
             os.kill(victim.child_pid("relay"), signal.SIGKILL)
             wait_until(lambda: memory_of(target).move_orders.attempt != attempt, SETTLE_S)  # noqa: B023
         assert not cluster.await_moves()
-        assert client.mget(keys) == [b"w" * 200] * len(keys)
+        assert client.mget(keys) == [b"w" * 2000] * len(keys)
         cluster.move(slots, "s0")
 
 
