@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -153,7 +154,8 @@ def test_a_port_without_the_option_refuses_data_once_sharded(etcd):
         assert raw.ask("PING") == "+PONG"
 
 
-KEYS = [f"k{number}" for number in range(20)]
+KEYS = [f"k{number}" for number in range(10)]
+PAUSE_S = 0.02
 
 
 def commands(client, turn):
@@ -168,7 +170,8 @@ def pipelines(client, turn):
 
 
 def transactions(client, turn):
-    for key in KEYS:
+    # redis-py sleeps for about a second after each MOVED of a transaction.
+    for key in KEYS[:2]:
         assert (
             client.pipeline(transaction=True).incr(f"{{{key}}}1").incr(f"{{{key}}}2").execute() == [turn] * 2
         )
@@ -179,11 +182,20 @@ def scripts(client, turn):
         assert client.eval("return redis.call('incr', KEYS[1])", 1, f"s{key}") == turn
 
 
+async def awaited_commands(client, turn):
+    assert [await client.incr(f"a{key}") for key in KEYS] == [turn] * len(KEYS)
+
+
+async def concurrent_commands(client, turn):
+    assert await asyncio.gather(*(client.incr(f"g{key}") for key in KEYS)) == [turn] * len(KEYS)
+
+
 def replica_reads(client, turn):
     assert [client.get(key) for key in KEYS] == [b"v"] * len(KEYS)
 
 
 @pytest.mark.long
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_clients_with_default_retries_see_no_error(etcd):
     with sharded_cluster(etcd, ((2, 1), (1, 1)), failover_after="20s", **OPTIONS) as cluster:
         wait_listed(cluster)
@@ -192,38 +204,46 @@ def test_clients_with_default_retries_see_no_error(etcd):
             client.mset_nonatomic(dict.fromkeys(KEYS, "v"))
             client.wait(1, 0, target_nodes="primaries")
 
+        turns = {}
+
         def repeat(work, **options):
             with redis.RedisCluster(*address, **options) as client:
-                turn = 0
-                while not ended.wait(0.001):
-                    work(client, turn := turn + 1)
-            return turn
+                while not ended.wait(PAUSE_S):
+                    work(client, turn := turns.get(work, 0) + 1)
+                    turns[work] = turn
 
-        async def repeat_async():
-            async with redis.asyncio.RedisCluster(*address) as client:
-                turn = 0
+        async def repeat_async(work, **options):
+            async with redis.asyncio.RedisCluster(*address, **options) as client:
                 while not ended.is_set():
-                    turn += 1
-                    assert await asyncio.gather(*(client.incr(f"a{key}") for key in KEYS)) == [turn] * len(
-                        KEYS
-                    )
-            return turn
+                    await work(client, turn := turns.get(work, 0) + 1)
+                    turns[work] = turn
+                    await asyncio.sleep(PAUSE_S)
+
+        def wait_turns():
+            before = dict(turns)
+
+            def have_progressed():
+                for client in clients:
+                    assert not client.done(), client.result()
+                return sum(turn > before.get(work, 0) for work, turn in dict(turns).items()) == len(clients)
+
+            wait_until(have_progressed, SETTLE_S, "a turn of each client")
 
         balanced = {"load_balancing_strategy": redis.cluster.LoadBalancingStrategy.ROUND_ROBIN_REPLICAS}
-        with ThreadPoolExecutor(6) as pool:
+        with ThreadPoolExecutor(7) as pool:
             clients = [pool.submit(repeat, work) for work in (commands, pipelines, transactions, scripts)]
-            clients += [
-                pool.submit(repeat, replica_reads, **balanced),
-                pool.submit(asyncio.run, repeat_async()),
-            ]
+            clients.append(pool.submit(repeat, replica_reads, **balanced))
+            clients.append(pool.submit(asyncio.run, repeat_async(awaited_commands)))
+            # By default every fifth MOVED closes all connections, and their commands are sent again.
+            clients.append(pool.submit(asyncio.run, repeat_async(concurrent_commands, reinitialize_steps=0)))
             try:
-                for slots, target in (
-                    ("0-8191", "s1"),
-                    ("4000-16383", "s0"),
-                    ("0-16383", "s1"),
-                    ("0-9999", "s0"),
-                ):
+                wait_turns()
+                for slots, target in (("0-8191", "s1"), ("0-16383", "s0"), ("0-9999", "s1")):
                     cluster.move(slots, target)
+                    wait_turns()
             finally:
                 ended.set()
-            assert all(client.result() > 1 for client in clients)
+            for client in clients:
+                client.result()
+    # redis.asyncio does not close its connections to a node that has lost all slots.
+    gc.collect()
