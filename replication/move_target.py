@@ -16,6 +16,7 @@ from shmcache._engine import EngineError
 from shmcache.errors import ConfigError, ResponseError
 from shmcache.limits import (
     COPY_SILENCE_MS_MAX,
+    MESSAGE_BYTES_MAX,
     MOVE_CLOSE_MS,
     MOVE_REPORT_MS,
     MOVE_TAIL_MS,
@@ -84,6 +85,9 @@ class Import(Job):
         self._told = ("", "")
         """The phase and state in the latest `move_report`."""
         self._shards: dict[int, _Shard] = {}
+        message_bytes = min(shard.message_bytes or MESSAGE_BYTES_MAX for shard in relay.snapshot.shards)
+        self._slice_bytes_max = message_bytes - 2 * len(self._slots)
+        """A worker closes the channel of a larger call, which the applier would repeat for ever."""
         self._lap: _Lap | None = None
         self._close_s, self._lap_s = MOVE_CLOSE_MS / 1000, inf
         """The longest lap that is short enough, and the time of the latest one."""
@@ -202,6 +206,9 @@ class Import(Job):
             if records := shard.ready[0]["records"]:
                 if not self._throttle.has_room(self._memory()):
                     return
+                if len(records) > self._slice_bytes_max:
+                    reason = f"{len(records)} bytes of a large value exceed the target's --message-size"
+                    return self.interrupt(reason, is_final=True)
                 done = partial(self._throttle.note_imported, len(records))
                 try:
                     self._relay.applier.import_records(records, self._slots, done, self._refused)

@@ -16,7 +16,7 @@ from shmcache.protocol import control
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.slot_owners import mask_of, text_of
 from shmcache.server.common.paths import ipc_endpoint
-from tests.support.instance import wait_until
+from tests.support.instance import remove_objects, wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import served_mask, sharded_cluster
 
@@ -125,7 +125,7 @@ def test_a_replica_whose_agent_misses_a_move_and_its_return_reports_no_miss(clus
     primary, replica = cluster.sets["s0"].settle()
     with direct(replica) as reader:
         others = [node for node in cluster.running() if node is not replica]
-        with paused(replica.child_pid("agent")), mock.patch.object(cluster, "running", lambda: others):
+        with paused(replica.child_pid("agent")), mock.patch.object(cluster, "running", return_value=others):
             cluster.move(slots, "s1")
             wait_until(lambda: relay_call(replica, "replicas")["links"][0]["in_flight_bytes"], SETTLE_S)
             assert (stored_keys(primary), reader.mget(keys)) == (0, [b"1"] * len(keys))
@@ -196,6 +196,16 @@ def test_a_target_without_enough_memory_fails_the_move_and_evicts_nothing(etcd):
         assert stored_keys(cluster.sets["s1"].primary()) == 2000
 
 
+def test_a_value_above_the_targets_message_size_fails_the_move(etcd):
+    with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", message_size="2mb") as cluster:
+        key = cluster.key_in("s0")
+        with direct(cluster.sets["s0"].primary()) as client:
+            client.setrange(key, 3 << 20, "end")
+            cluster.start_move(str(key_slot(key)), "s1")
+            (failed,) = cluster.await_moves()
+            assert "--message-size" in failed.error and client.getrange(key, -3, -1) == b"end"
+
+
 def test_a_string_of_500_mb_moves(etcd):
     with sharded_cluster(etcd, ((1,), (1, 1)), memory="1200mb", log_size="1mb") as cluster:
         key, size = cluster.key_in("s0"), 500 << 20
@@ -205,3 +215,24 @@ def test_a_string_of_500_mb_moves(etcd):
         for node in cluster.sets["s1"].running():
             with direct(node) as reader:
                 assert (reader.strlen(key), reader.getrange(key, -3, -1)) == (size, b"end")
+
+
+def test_slots_that_went_away_and_back_are_restored_from_the_aof(etcd, tmp_path):
+    with sharded_cluster(etcd, ((2,), (1,)), starts=False, failover_after="20s", aof="always") as cluster:
+        for name, one in cluster.sets.items():
+            one.nodes[f"{name}a"].options["data_dir"] = tmp_path / name
+        cluster.start()
+        cluster.settle()
+        node, slots = cluster.sets["s0"].primary(), text_of(cluster.owners.mask("s0") & mask_of("0-8191"))
+        own, keys = keys_in(text_of(cluster.owners.mask("s0") & ~mask_of(slots)), 10), keys_in(slots, 100)
+        with shmcache.connect(node.tcp, timeout=SETTLE_S) as client:
+            client.mset(dict.fromkeys([*own, *keys], 1))
+            cluster.move(slots, "s1")
+            client.delete(*keys[50:])
+            cluster.move(slots, "s0")
+        node.stop()
+        remove_objects(node.name)
+        node.start(workers=3)
+        assert not cluster.await_moves()
+        with direct(cluster.sets["s0"].primary()) as client:
+            assert client.mget([*own, *keys]) == [b"1"] * 60 + [None] * 50
