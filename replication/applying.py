@@ -139,8 +139,10 @@ class Applier:
         parts = {shard: part for shard, part in enumerate(self._splitter.split(records)) if part}
         batch = Batch(lambda _: done())
         batch.parts_left = len(parts)
+        # Msgpack would copy a large value twice.
+        head = codec.encode_control("import", {"slots": slots, "records": b""})[:-2]
         for shard, part in parts.items():
-            self._submit_call(shard, "import", {"records": part, "slots": slots}, batch, None, on_error, len(part))
+            self._submit_call(shard, b"".join((head, _BYTES.pack(0xC6, len(part)), part)), batch, None, on_error, len(part))
 
     def release(self) -> None:
         self.is_held = False
@@ -159,18 +161,16 @@ class Applier:
         batch = Batch(lambda _: done())
         batch.parts_left = len(self._lanes)
         for shard in range(len(self._lanes)):
-            self._submit_call(shard, call, arguments, batch, on_result, on_error)
+            self._submit_call(shard, codec.encode_control(call, arguments), batch, on_result, on_error)
 
     def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None], on_error: OnError | None = None) -> None:
         """As `everywhere`, for one worker."""
         batch = Batch(lambda _: None)
         batch.parts_left = 1
-        self._submit_call(shard, call, arguments, batch, on_result, on_error)
+        self._submit_call(shard, codec.encode_control(call, arguments), batch, on_result, on_error)
 
-    def _submit_call(
-        self, shard: int, call: str, arguments: dict[str, Any], batch: Batch, on_result: Any, on_error: OnError | None, size: int = _CALL_BYTES
-    ) -> None:
-        part = _Part(next(self._numbers), size, batch, [], codec.encode_control(call, arguments), on_result)
+    def _submit_call(self, shard: int, payload: bytes, batch: Batch, on_result: Any, on_error: OnError | None, size: int = _CALL_BYTES) -> None:
+        part = _Part(next(self._numbers), size, batch, [], payload, on_result)
         part.on_error = on_error
         self._lanes[shard].waiting.append(part)
         self.bytes_in_flight += size

@@ -4,7 +4,7 @@ import struct
 import time
 from collections import deque
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from shmcache._engine import RecordSplitter, count_keys
 from shmcache.errors import ResponseError
@@ -22,6 +22,8 @@ from shmcache.protocol.slots import slot_bitmap, slot_ranges
 from .move_job import Job
 from .relay import Relay
 from .shipping import Copy, OwnLogs
+
+_TAKEN_BYTES_MAX: Final = SLICE_BYTES_MAX + SLICE_PART_BYTES_MAX
 
 
 class SlotFilter:
@@ -76,7 +78,8 @@ class SlotCopy(Copy):
             for records in (entries, *(self._filter.keep(frame.records) for frame in log)):
                 self._enqueue(records)
         taken, size = [], 0
-        while self._queue and size < SLICE_BYTES_MAX:
+        # A large value goes alone, so that it is not copied again.
+        while self._queue and (not taken or size + len(self._queue[0]) <= _TAKEN_BYTES_MAX):
             taken.append(self._queue.popleft())
             size += len(taken[-1])
         self.queued_bytes -= size
