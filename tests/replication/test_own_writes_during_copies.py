@@ -43,6 +43,7 @@ class Workers:
     """Apply everything at once."""
 
     is_full, idle = False, True
+    is_held = False
     shards = 1
 
     def records(self, records: bytes, batch: Batch, *, own_too: bool = False) -> None:
