@@ -164,3 +164,16 @@ def test_each_rule_is_needed(rule, monkeypatch):
 
     with pytest.raises(Violation):
         run()
+
+
+def test_a_move_succeeds_if_every_cutover_takes_a_second():
+    with settled(0) as world:
+        source, target = world.primary("s0"), world.primary("s1")
+        queue(world, MOVE)
+        while world.registry.moves.queue:
+            run_until(world, lambda: source.move.phase == "close")
+            target.copy_at = world.t + 1_000
+            run_until(world, lambda: not source.mask & 1)
+            run_until(world, lambda: source.mask & 1 or not world.registry.moves.queue)
+    assert world.registry.owners.by_slot[0] == "s1"
+    assert source.stored.move_progress.attempt.startswith("m/4/")
