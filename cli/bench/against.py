@@ -72,6 +72,14 @@ def interval(ratios: list[float]) -> tuple[float, float, float]:
     return math.exp(mean - margin), math.exp(mean), math.exp(mean + margin)
 
 
+def interval_row(work: str, target: str, peer: str, pairs: list[tuple[float, float]]) -> Row:
+    """Of independent pairs of microseconds: ours, and the peer's."""
+    low, mean, high = interval([one / other for one, other in pairs])
+    ours, theirs = map(statistics.median, zip(*pairs, strict=True))
+    note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
+    return Row(work, ours, "us", target, peer, theirs, round(1 / mean, 3), note=note)
+
+
 def verdict(low: float, high: float) -> str:
     """Of an interval of this release's time over the other one's."""
     if high <= TOLERANCE:

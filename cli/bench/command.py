@@ -9,6 +9,7 @@ def register(app: typer.Typer) -> None:
     from .commands import commands
     from .control_plane import control_plane
     from .failover import failover
+    from .moves import moves
     from .observing import observing
     from .replay_command import replay
     from .report import report
@@ -22,6 +23,7 @@ def register(app: typer.Typer) -> None:
     group.command("commands")(commands)
     group.command("control-plane")(control_plane)
     group.command("failover")(failover)
+    group.command("moves")(moves)
     group.command("observing")(observing)
     group.command("replay")(replay)
     group.command("report")(report)

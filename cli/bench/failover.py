@@ -47,7 +47,7 @@ def failover(
     emit({"benchmark": "failover", "rounds": rounds}, f"failover, {rounds} rounds", found, as_json)
 
 
-class _Writer:
+class Writer:
     """Writes in a thread, and keeps when each successful call began and ended."""
 
     def __init__(self, write: Callable[[], object], errors: type[Exception]) -> None:
@@ -103,11 +103,11 @@ def _pipeline_of(client: Any, *, increments: bool = False) -> Callable[[], objec
 
 
 @contextlib.contextmanager
-def _writing(nodes: "list[Node]", *, increments: bool) -> Iterator[_Writer]:
+def _writing(nodes: "list[Node]", *, increments: bool) -> Iterator[Writer]:
     import shmcache
 
     with shmcache.connect("tcp://" + ",".join(node.address for node in nodes)) as client:
-        writer = _Writer(_pipeline_of(client, increments=increments), shmcache.ShmcacheError)
+        writer = Writer(_pipeline_of(client, increments=increments), shmcache.ShmcacheError)
         with writer.running():
             yield writer
 
@@ -175,7 +175,7 @@ def _sentinel_death(name: str) -> float:
     with sentinel_set(name) as (primary, addresses):
         sentinel: Any = Sentinel
         with sentinel(addresses, **options).master_for("s0") as client:
-            writer = _Writer(_pipeline_of(client), RedisError)
+            writer = Writer(_pipeline_of(client), RedisError)
             with writer.running():
                 time.sleep(random.uniform(0.5, 1.5))
                 primary.freeze()
@@ -234,16 +234,13 @@ def _rolling(rounds: int) -> list[Row]:
 
 def _cost(rounds: int) -> list[Row]:
     """Each round has new servers, whose speeds differ."""
-    from .against import interval
+    from .against import interval_row
 
     found = [_cost_once() for _ in range(max(2, rounds))]
-    rows = []
-    for call in ("GET", "SET"):
-        ours, theirs = ([one[call][side] for one in found] for side in (0, 1))
-        low, mean, high = interval([one / other for one, other in zip(ours, theirs, strict=True)])
-        note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
-        value, peer = statistics.median(ours), statistics.median(theirs)
-        rows.append(Row(f"local {call}", value, "us", "", "no cluster", peer, round(1 / mean, 3), note=note))
+    rows = [
+        interval_row(f"local {call}", "", "no cluster", [one[call] for one in found])
+        for call in ("GET", "SET")
+    ]
     return [*rows, _agent_cost(rounds)]
 
 

@@ -93,6 +93,9 @@ class Node(Server):
             return region.memory()
         return Memory()
 
+    def resp_port(self) -> int:
+        return int(self.memory().node.resp.rpartition(":")[2])
+
     def remove(self) -> None:
         """End it, and discard its data."""
         self.end()

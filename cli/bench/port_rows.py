@@ -249,12 +249,13 @@ def contended(among: list[Server], name: str, seconds: float, rounds: int) -> li
         with connect(server.url) as client, subprocess.Popen(command, stdout=subprocess.DEVNULL) as msets:
             try:
                 call = client.get if name == "get" else functools.partial(client.set, value=_VALUE)
-                client.mset(dict.fromkeys(map(str, range(FILL_BATCH)), _VALUE))
-                times = []
-                for key in random.choices(range(KEYS_MAX), k=math.ceil(2 * seconds * SPARSE_PER_S)):
+                numbers = random.choices(range(KEYS_MAX), k=math.ceil(2 * seconds * SPARSE_PER_S))
+                keys, times = [f"key:{number:012}" for number in numbers], []
+                client.mset(dict.fromkeys(keys, _VALUE))
+                for key in keys:
                     time.sleep(1 / SPARSE_PER_S)
                     began = time.perf_counter_ns()
-                    call(f"key:{key:012}")
+                    call(key)
                     times.append(time.perf_counter_ns() - began)
                 if msets.poll() is not None:
                     raise RunFailed(f"redis-benchmark at {server.name} ended early")

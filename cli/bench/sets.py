@@ -2,13 +2,13 @@
 
 import contextlib
 import itertools
-import statistics
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from ..options import Json
+from .against import interval_row
 from .suite import Row, emit, missing
 
 if TYPE_CHECKING:
@@ -64,28 +64,16 @@ def _own_keys(node: "Node") -> list[str]:
     return list(itertools.islice(own, _KEYS))
 
 
-def _row(work: str, target: str, peer: str, pairs: list[tuple[float, float]]) -> Row:
-    from .against import interval
-
-    low, mean, high = interval([one / other for one, other in pairs])
-    ours, theirs = map(statistics.median, zip(*pairs, strict=True))
-    note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
-    return Row(work, ours, "us", target, peer, theirs, round(1 / mean, 3), note=note)
-
-
 def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
     """Per request, of all processes of the node that gets it. Each node in turn gets all requests."""
     from . import load
     from .contest import Server
     from .resp import CLIENTS
 
-    servers = [
-        Server("", int(one.memory().node.resp.rpartition(":")[2]), "", one.processes()[0]) for one in nodes
-    ]
     count, used = max(1, requests // _PIPELINE), 0.0
     words, lines = ([_VALUE], _PIPELINE) if command == "SET" else ([], 2 * _PIPELINE)
-    for node, server in zip(nodes, servers, strict=True):
-        keys = _own_keys(node)
+    for node in nodes:
+        keys, server = _own_keys(node), Server("", node.resp_port(), "", node.processes()[0])
         packets = [
             load.encode([[command, key, *words] for key in keys[at : at + _PIPELINE]]) for at in range(32)
         ]
@@ -103,7 +91,9 @@ def _server_cpu(count: int, rounds: int, requests: int) -> list[Row]:
             pairs = [
                 (_cpu_us(several, command, requests), _cpu_us(one, command, requests)) for _ in range(rounds)
             ]
-            rows.append(_row(f"server CPU per {command}, {count} sets", "time +10% at most", "1 set", pairs))
+            rows.append(
+                interval_row(f"server CPU per {command}, {count} sets", "time +10% at most", "1 set", pairs)
+            )
     return rows
 
 
@@ -126,4 +116,4 @@ def _local_get(rounds: int) -> Row:
             for client in (ours, theirs):
                 client.mset(dict.fromkeys(keys, _VALUE))
             pairs.append(in_turns([(client.get, keys) for client in (ours, theirs)]))
-    return _row("local GET of an own slot", "time +2% at most", "no cluster", pairs)
+    return interval_row("local GET of an own slot", "time +2% at most", "no cluster", pairs)

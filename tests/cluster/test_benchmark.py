@@ -42,3 +42,16 @@ def test_the_control_plane_recovers_and_polls_are_smaller_than_full_reads():
     assert 0 < rows["recovery: all new primaries are in etcd"] <= rows["recovery: all agents know them"]
     assert 0 < rows["one poll: reply"] < rows["one full read: reply"] / 2
     assert rows["steady state: requests"] > 0
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_move_is_measured_and_a_missing_peer_is_named():
+    words = "-m shmcache.cli bench moves --keys 2000 --replicas 0 --rounds 1 --json"
+    with subprocess.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
+        move, slowest, *absent = json.load(process.stdout)["rows"]
+    assert process.returncode == 0
+    assert move["value"] > 0
+    assert slowest["note"].startswith("0 failed calls")
+    assert move["ratio"] or absent[0]["note"].startswith("peer missing: valkey-server")
+    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
