@@ -28,6 +28,8 @@ class Results:
     transfers: list = field(default_factory=list)
     locks: list = field(default_factory=list)
     """When each acquisition began and ended, and its fencing token."""
+    slowest: tuple = (0.0, "")
+    """The seconds and the name of the slowest step."""
 
 
 class Application:
@@ -47,6 +49,7 @@ class Application:
             for number, step in enumerate(itertools.cycle(steps), 1):
                 if wait(PAUSE_S):
                     return self.results
+                began = time.monotonic()
                 try:
                     step(number)
                     self.results.counts["calls"] += 1
@@ -55,6 +58,7 @@ class Application:
                     self.results.errors.append(f"{step.__name__} at {time.time():.3f}: {error!r}")
                 except Exception:
                     self.results.faults.append(traceback.format_exc())
+                self.results.slowest = max(self.results.slowest, (time.monotonic() - began, step.__name__))
 
     @contextlib.contextmanager
     def _steps(self):

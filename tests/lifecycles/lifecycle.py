@@ -54,23 +54,30 @@ def cli(*words) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-class Lifecycle:
-    def __init__(self, seed: int, primary: RunningInstance, replica: RunningInstance, redis: Client) -> None:
-        self.pick = random.Random(seed)
-        self.primary, self.replica, self.redis = primary, replica, redis
+class BaseLifecycle:
+    """Subclasses have `_write`, `_check` and a method for each event."""
+
+    def __init__(self, seed: int, redis: Client) -> None:
+        self.pick, self.redis = random.Random(seed), redis
         self.story: list[str] = []
         self.counts = Counter()
-        self._start(primary)
-        self._start(replica)
-        self._both([["FLUSHALL"], ["FUNCTION", "LOAD", "REPLACE", LIBRARY]])
 
     def step(self, name: str) -> None:
-        """Random writes, the event, and the comparison of every key on both nodes."""
+        """Random writes, the event, and the comparison of every key on all nodes."""
         self._write()
         self.story.append(name)
         getattr(self, name)()
         self.counts[name] += 1
         self._check()
+
+
+class Lifecycle(BaseLifecycle):
+    def __init__(self, seed: int, primary: RunningInstance, replica: RunningInstance, redis: Client) -> None:
+        super().__init__(seed, redis)
+        self.primary, self.replica = primary, replica
+        self._start(primary)
+        self._start(replica)
+        self._both([["FLUSHALL"], ["FUNCTION", "LOAD", "REPLACE", LIBRARY]])
 
     def _check(self) -> None:
         expected = workload.state(self.redis)

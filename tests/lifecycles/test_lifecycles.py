@@ -7,12 +7,18 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from tests.cluster.move_faults import MovePoints
+from tests.lifecycles.cluster_lifecycle import CLUSTER_EVENTS, ClusterLifecycle
 from tests.lifecycles.lifecycle import EVENTS, OPTIONS, Lifecycle
+from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder
+from tests.support.ports import free_port
 from tests.support.real_redis import real_redis
+from tests.support.sharded import sharded_cluster
 from tests.support.stories import Client
 
 LONG_EVENTS = 15
+CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "2s", "resp_cluster": True, "policy": "noeviction"}
 
 
 def live(seed: int, events: list[str], redis_server_program: str) -> Counter:
@@ -52,3 +58,33 @@ def test_random_events(number, redis_server_program):
 def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_program):
     """The replica refuses a primary whose epoch has gone back."""
     live(2, ["promotion", "paused_keeper"], redis_server_program)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 10))))
+def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
+    """Each event occurs twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
+    seed = int(os.environ.get("LIFECYCLE_SEED", random.randrange(1 << 32))) + number
+    with (
+        real_redis(redis_server_program) as reference,
+        closing(Client(reference.port)) as redis,
+        etcd_cluster() as etcd,
+        closing(MovePoints(tmp_path, etcd)) as points,
+        sharded_cluster(
+            etcd, ((2, 1), (1, 3)), starts=False, initial=1, environment=points.environment, **CLUSTER_OPTIONS
+        ) as cluster,
+    ):
+        for node in cluster.nodes.values():
+            node.options["resp"] = f"127.0.0.1:{free_port()}"
+        etcd.wait_ready()
+        cluster.start()
+        cluster.settle()
+        lifecycle = ClusterLifecycle(seed, cluster, points, redis)
+        try:
+            for name in random.Random(seed).sample(2 * CLUSTER_EVENTS, 2 * len(CLUSTER_EVENTS)):
+                lifecycle.step(name)
+        except Exception as error:
+            error.add_note(f"seed {seed}: {' '.join(lifecycle.story)}")
+            raise
+        print(seed, dict(lifecycle.counts))

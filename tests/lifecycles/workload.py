@@ -1,18 +1,22 @@
 """Seeded random writes on small and large values of every type, and the state that they leave."""
 
+import contextlib
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-from tests.support.command_forms import KEYS, command
+from tests.support.command_forms import ALL_KEYS, KEYS, command, valid_command
 from tests.support.stories import DATABASES, Client, script
 
 BULK_KEYS = 3000
 """Enough for several slices of a full sync, and for the index to grow."""
 TTL_TOLERANCE_S = 300
 """A relative TTL reaches the two servers at different moments. The TTLs in use are 1,000 s apart or more."""
+SIZE = 0, "(DBSIZE)"
+"""In a `state`: the number of keys in database 0."""
 
 _KINDS = "slhuzx"
 """Of `command_forms.KEYS`: strings, lists, hashes, sets, sorted sets, streams."""
+_BEYOND_A_SLOT = {"FLUSHALL", "FLUSHDB", "SWAPDB", "MOVE", "DB", "KEYS", "DBSIZE", "SORT", "SORT_RO"}
 _READS = {
     "+string": lambda key: [["STRLEN", key], ["GET", key]],
     "+list": lambda key: [["LLEN", key], ["LRANGE", key, "0", "-1"]],
@@ -24,15 +28,15 @@ _READS = {
 }
 
 
-def _small(pick: random.Random) -> list[str]:
+def _small(pick: random.Random, draw: Callable) -> list[str]:
     """Any command but SORT ... BY, whose ties have no defined order, and LCS, which takes quadratic time."""
     while True:
-        words = command(pick)
+        words = draw(pick)
         if words[0] != "LCS" and (words[0] != "SORT" or "BY" not in words):
             return words
 
 
-def _large(pick: random.Random, kind: str, key: str) -> list[list[str]]:
+def large(pick: random.Random, kind: str, key: str) -> list[list[str]]:
     """Commands that take a value beyond its compact form, by many elements or by long ones."""
     mark, start = f"{pick.randrange(1000)}", pick.randrange(300)
     count, padding = pick.choice([(3, 100), (200, 0), (600, 0)])
@@ -64,16 +68,16 @@ def _shrink(pick: random.Random, kind: str, key: str) -> list[str]:
     }[kind]
 
 
-def _commands(pick: random.Random) -> list[list[str]]:
+def _commands(pick: random.Random, draw: Callable = command) -> list[list[str]]:
     kind = pick.choice(_KINDS)
     keys = pick.sample(KEYS[kind], pick.randint(1, 4))
     match pick.choices(["small", "create", "grow", "shrink", "bulk"], [10, 4, 2, 2, 1])[0]:
         case "small":
-            return [_small(pick) for _ in range(pick.randint(1, 8))]
+            return [_small(pick, draw) for _ in range(pick.randint(1, 8))]
         case "create":
-            return [["DEL", *keys], *(words for key in keys for words in _large(pick, kind, key))]
+            return [["DEL", *keys], *(words for key in keys for words in large(pick, kind, key))]
         case "grow":
-            return _large(pick, kind, keys[0])
+            return large(pick, kind, keys[0])
         case "shrink":
             return [_shrink(pick, kind, key) for key in keys]
     return [bulk(pick, pick.choice(["MSET", "DEL"]), BULK_KEYS // 10)]
@@ -98,6 +102,26 @@ def packets(pick: random.Random, count: int) -> Iterator[list[list[str]]]:
         yield [["SELECT", str(pick.choice([0, 0, pick.randrange(DATABASES)]))], *commands]
 
 
+def slot_packet(pick: random.Random, tag: str) -> list[list[str]]:
+    """A pipeline, transaction or script for Redis Cluster: each command has keys, all with this hash tag."""
+
+    def draw(pick: random.Random) -> list[str]:
+        words = valid_command(pick)
+        return words if _BEYOND_A_SLOT.isdisjoint(words) else draw(pick)
+
+    commands = [
+        [f"{{{tag}}}{word}" if word in ALL_KEYS or word.startswith("bulk:") else word for word in words]
+        for words in _commands(pick, draw)
+    ]
+    match pick.choice(["pipeline", "transaction", "script"]):
+        case "transaction":
+            return [["MULTI"], *commands, ["EXEC"]]
+        case "script":
+            name, text, *_, body = script(pick, commands)
+            return [[name, text, "1", tag, body]]
+    return commands
+
+
 def _comparable(kind: str, replies: list) -> tuple:
     """A key's size and contents, without what Redis leaves open: the order in sets, the digits of scores."""
     size, value, *groups = replies
@@ -117,11 +141,11 @@ def _comparable(kind: str, replies: list) -> tuple:
     return size, items
 
 
-def state(client: Client) -> dict[tuple[int, str], tuple]:
+def state(client: Client, databases: int = DATABASES, pattern: str = "*") -> dict[tuple[int, str], tuple]:
     """(database, key) -> (expiry time, type, size, contents), all read through commands."""
     found = {}
-    for database in range(DATABASES):
-        _, (_, *keys), size = client.ask(["SELECT", str(database)], ["KEYS", "*"], ["DBSIZE"])
+    for database in range(databases):
+        _, (_, *keys), size = client.ask(["SELECT", str(database)], ["KEYS", pattern], ["DBSIZE"])
         names = [key.decode() for key in keys]
         found[database, "(DBSIZE)"] = -1, size
         for start in range(0, len(names), 500):
@@ -131,6 +155,19 @@ def state(client: Client) -> dict[tuple[int, str], tuple]:
             replies = iter(client.ask(*(words for each in reads for words in each)))
             for name, kind, expiry, each in zip(some, about[::2], about[1::2], reads, strict=True):
                 found[database, name] = expiry, kind, *_comparable(kind, [next(replies) for _ in each])
+    return found
+
+
+def cluster_state(ports: list[int], pattern: str = "*") -> dict[tuple[int, str], tuple]:
+    """The `state` of a Redis Cluster, from one node of each replica set. No key may be in two sets."""
+    found = {}
+    for port in ports:
+        with contextlib.closing(Client(port)) as client:
+            client.ask(["READONLY"])
+            part = state(client, 1, pattern)
+        size = part.pop(SIZE)[1] + found.pop(SIZE, (-1, 0))[1]
+        assert found.keys().isdisjoint(part), f"in two sets: {sorted(found.keys() & part.keys())[:5]}"
+        found |= part | {SIZE: (-1, size)}
     return found
 
 

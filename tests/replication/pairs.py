@@ -34,7 +34,12 @@ def wait_equal(*instances: RunningInstance, seconds: float = 20.0) -> None:
             return len({digests(instance) for instance in instances}) == 1
         return False
 
-    wait_until(are_equal, seconds, "digests are equal")
+    try:
+        wait_until(are_equal, seconds, "digests are equal")
+    except AssertionError as error:
+        found = np.array([np.frombuffer(digests(instance), np.uint64) for instance in instances])
+        error.add_note(f"differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}")
+        raise
 
 
 def status(instance: RunningInstance) -> dict[str, Any]:

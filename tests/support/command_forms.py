@@ -163,10 +163,15 @@ def _parsed(text: str) -> list[list[str]]:
 FORMS: Final = [(_parsed(ONE_KEY), 55), (_parsed(SEVERAL_KEYS), 44), (_parsed(WHOLE), 1)]
 
 
+def valid_command(pick: random.Random) -> list[str]:
+    """All its keys are in ALL_KEYS."""
+    forms = pick.choices([forms for forms, _ in FORMS], [weight for _, weight in FORMS])[0]
+    return _filled(pick, pick.choice(forms))
+
+
 def command(pick: random.Random) -> list[str]:
     """One in twenty has something wrong with it (of GEORADIUS Redis checks less if there is no key, of XREAD in another order)."""
-    forms = pick.choices([forms for forms, _ in FORMS], [weight for _, weight in FORMS])[0]
-    words = _filled(pick, pick.choice(forms))
+    words = valid_command(pick)
     if pick.random() < 0.05 and not words[0].startswith(("GEORADIUS", "XREAD")):
         at = pick.randrange(1, len(words) + 1)
         match pick.randrange(3):

@@ -39,6 +39,10 @@ class Sharded:
         self._started: set[str] = set()
         """The ids of the moves that `await_moves` has not seen end."""
 
+    @property
+    def nodes(self) -> dict[str, RunningInstance]:
+        return {name: node for one in self.sets.values() for name, node in one.nodes.items()}
+
     def running(self) -> list[RunningInstance]:
         return [node for one in self.sets.values() for node in one.running()]
 

@@ -1,0 +1,128 @@
+"""Two replica sets that go through slot moves and failovers, beside a Redis that only gets the writes."""
+
+import contextlib
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from shmcache._engine import key_slot
+from shmcache.protocol.slot_owners import text_of
+from tests.cluster.move_faults import KILLS, STEPS, MovePoints, random_slots
+from tests.cluster.redis_port import fail_over
+from tests.lifecycles import workload
+from tests.lifecycles.lifecycle import SETTLE_S, WORKERS, BaseLifecycle
+from tests.replication.pairs import wait_equal
+from tests.support.sharded import Sharded
+from tests.support.stories import LIBRARY, Client
+
+CLUSTER_EVENTS = (
+    *("slot_move", "interrupted_move", "drained_set"),
+    *("planned_failover", "lost_primary", "warm_restart"),
+)
+TAGS = [f"tag{number}" for number in range(12)]
+
+
+def is_moved(reply) -> bool:
+    return isinstance(reply, str) and reply.startswith("-MOVED")
+
+
+class ClusterLifecycle(BaseLifecycle):
+    """The cluster begins with one set, so its first move makes it sharded."""
+
+    def __init__(self, seed: int, cluster: Sharded, points: MovePoints, redis: Client) -> None:
+        super().__init__(seed, redis)
+        self.cluster, self._points = cluster, points
+        load = ["FUNCTION", "LOAD", LIBRARY]
+        redis.ask(load)
+        for port in self._ports():
+            with contextlib.closing(Client(port)) as client:
+                assert client.ask(load) == [b"stories"]
+
+    def _ports(self) -> list[int]:
+        return [one.primary().resp_port for one in self.cluster.sets.values()]
+
+    def _write(self, count: int = 20) -> None:
+        for _ in range(count):
+            packet = workload.slot_packet(self.pick, self.pick.choice(TAGS))
+            self._send(packet, self.pick.choice(self._ports()))
+            self.redis.ask(*packet)
+            self.counts["commands"] += len(packet)
+
+    def _send(self, packet: list[list[str]], port: int) -> None:
+        """Follows redirects. A move may end in the middle of a pipeline."""
+        until = time.monotonic() + SETTLE_S
+        while True:
+            with contextlib.closing(Client(port)) as client:
+                replies = client.ask(*packet)
+            if not (moved := [at for at, reply in enumerate(replies) if is_moved(reply)]):
+                return
+            assert time.monotonic() < until, replies[moved[0]]
+            port = int(replies[moved[0]].rpartition(":")[2])
+            if packet[0] != ["MULTI"]:
+                packet = [packet[at] for at in moved]
+
+    def _check(self) -> None:
+        self.cluster.settle()
+        expected = workload.state(self.redis, 1)
+        self.counts["keys compared"] += 2 * len(expected)
+        sets = [one.settle() for one in self.cluster.sets.values()]
+        for nodes in sets:
+            wait_equal(*nodes, seconds=SETTLE_S)
+        for what, nodes in zip(("primaries", "standbys"), zip(*sets, strict=True), strict=True):
+            found = workload.cluster_state([node.resp_port for node in nodes])
+            wrong = workload.differences(expected, found)
+            assert not wrong, f"the {what} differ in {len(wrong)} keys:\n" + "\n".join(wrong[:5])
+
+    def _plan(self) -> tuple[str, str, int]:
+        """The source, the target and slots of the source, among them some that have keys."""
+        owners = self.cluster.owners
+        slots = [key_slot(tag) for tag in self.pick.sample(TAGS, len(TAGS) // 2)]
+        source = owners.by_slot[slots[0]]
+        (target,) = set(self.cluster.sets) - {source}
+        if target not in owners.sets:
+            self.cluster.add_set(target)
+        mask = owners.mask(source) & (random_slots(self.pick) | sum(1 << slot for slot in set(slots)))
+        self.story.append(f"({mask.bit_count()} slots to {target})")
+        return source, target, mask
+
+    def _move_under_writes(self, mask: int, target: str) -> None:
+        with ThreadPoolExecutor(1) as pool:
+            move = pool.submit(self.cluster.move, text_of(mask), target)
+            while not move.done():
+                self._write(1)
+                time.sleep(0.01)
+            move.result()
+
+    def _some_set(self):
+        return self.pick.choice(list(self.cluster.sets.values()))
+
+    def slot_move(self) -> None:
+        _, target, mask = self._plan()
+        self._move_under_writes(mask, target)
+
+    def drained_set(self) -> None:
+        source, target, _ = self._plan()
+        self._move_under_writes(self.cluster.owners.mask(source), target)
+
+    def interrupted_move(self) -> None:
+        """Without writes: one that a kill leaves unanswered has no known outcome."""
+        self._check()
+        source, target, mask = self._plan()
+        step, fault = self.pick.choice(STEPS), self.pick.choice(KILLS)
+        self.story.append(f"({fault} at {step})")
+        self._points.move(self.cluster, source, target, mask, step, fault, self.pick)
+
+    def planned_failover(self) -> None:
+        fail_over(self._some_set())
+
+    def lost_primary(self) -> None:
+        self._check()
+        nodes = self._some_set()
+        nodes.kill_host(node := nodes.primary())
+        nodes.primary()
+        node.start(workers=self.pick.choice(WORKERS))
+
+    def warm_restart(self) -> None:
+        nodes = self._some_set()
+        node = self.pick.choice(nodes.running())
+        assert node.stop() == 0
+        node.start(workers=self.pick.choice(WORKERS))
