@@ -252,19 +252,38 @@ def test_an_import_evicts_nothing(nodes: Nodes):
     assert target.owner.stats()["used_bytes"] <= 2 << 20
 
 
-def test_imported_subkeys_wait_for_their_root(nodes: Nodes):
-    """Also across a restart. Those whose root never comes are freed when their slot is served."""
-    source, target = nodes(), nodes(KEPT)
-    for key in (MOVER, MOVER2):
-        source.command("HSET", key, *FIELDS)
-    records, roots = source.writer.news(), {}
+def subkeys_and_roots(records: bytes) -> tuple[bytes, dict[bytes, bytes]]:
+    subkeys, roots = b"", {}
     while records:
         length = int.from_bytes(records[:4], "little")
         record, records = records[:length], records[length:]
         if (key := _engine.decode_records(record)[0].key) in (MOVER, MOVER2):
             roots[key] = roots.get(key, b"") + record
         else:
-            target.owner.import_records(record, SLOTS)
+            subkeys += record
+    return subkeys, roots
+
+
+def test_a_replica_frees_imported_subkeys_without_a_root_like_its_primary(nodes: Nodes):
+    source, target, replica = nodes(), nodes(KEPT), nodes(KEPT, replica=True)
+    for key in (MOVER, MOVER2):
+        source.command("HSET", key, *FIELDS)
+    subkeys, roots = subkeys_and_roots(source.writer.news())
+    target.owner.import_records(subkeys + roots[MOVER], SLOTS)
+    replica.owner.apply(target.writer.news())
+    for node in (target, replica):
+        node.serve(ALL_SLOTS)
+        settle(node.owner)
+    assert target.stored == replica.stored == 601
+
+
+def test_imported_subkeys_wait_for_their_root(nodes: Nodes):
+    """Also across a restart. Those whose root never comes are freed when their slot is served."""
+    source, target = nodes(), nodes(KEPT)
+    for key in (MOVER, MOVER2):
+        source.command("HSET", key, *FIELDS)
+    subkeys, roots = subkeys_and_roots(source.writer.news())
+    target.owner.import_records(subkeys, SLOTS)
     target.restart()
     settle(target.owner)
     target.owner.import_records(roots[MOVER], SLOTS)

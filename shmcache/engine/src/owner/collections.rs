@@ -45,6 +45,8 @@ pub struct Collection {
     free_to: u64,
     /// Elements at the end of the order that `free_dying` has passed over.
     skipped: usize,
+    /// A slot move has brought a part.
+    is_imported: bool,
 }
 
 const ALL_PARTS: u64 = u64::MAX;
@@ -400,6 +402,10 @@ impl Owner {
             let new = meta.is_part().then_some(to.0);
             self.collections.reorder(&self.map, old, new, self.now_ms);
         }
+        if meta.is_part() && self.event == crate::commands::events::IMPORTED {
+            let id = self.part_id(to);
+            self.collections.by_id.entry(id).and_modify(|known| known.is_imported = true);
+        }
         if let Some((offset, _)) = from.filter(|(_, old)| old.is_collection()) {
             self.collections.root_unlinked(&self.map, offset.0, !is_peer);
         }
@@ -520,6 +526,11 @@ impl Owner {
     /// Parts without a root are garbage: nothing is on its way that would bring one.
     pub(super) fn condemn_rootless(&mut self) {
         self.collections.condemn_where(|_| true);
+    }
+
+    /// The same for imported parts alone. A replica may be between the parts and the root of a later write.
+    pub(super) fn condemn_imported_rootless(&mut self) {
+        self.collections.condemn_where(|collection| collection.is_imported);
     }
 
     /// Now and then: collections that have been without a root for too long.

@@ -101,9 +101,11 @@ impl Owner {
             self.fence.note_gain(&gained);
             self.keep_slots(&gained);
             self.collections.release_foreign();
-            if !self.replica && self.walk.is_none() {
-                // The copy is complete, so no root is on its way.
-                self.condemn_rootless();
+            // The copy is complete, so none of its roots is on its way.
+            match (self.walk.is_none(), self.replica) {
+                (true, false) => self.condemn_rootless(),
+                (true, true) => self.condemn_imported_rootless(),
+                (false, _) => {}
             }
             if had_foreign {
                 self.deadlines = Deadlines::new(self.map.load(header::CREATED_MS), self.index.state.buckets(), false);
