@@ -35,7 +35,8 @@ def ask(port: int, *words: object) -> Any:
     """The reply as it came; None for an error."""
     from redis import Connection, RedisError
 
-    connection: Any = Connection(HOST, port, decode_responses=True)
+    connect: Any = Connection
+    connection = connect(HOST, port, decode_responses=True)
     try:
         connection.send_command(*words)
         return connection.read_response()
