@@ -7,7 +7,8 @@ import time
 import pytest
 
 from shmcache import _engine
-from tests.engine.regions import execute
+from shmcache.protocol import frames
+from tests.engine.regions import execute, settle
 from tests.engine.writers import Writer, Writers
 
 
@@ -120,3 +121,16 @@ def test_kill_leaves_all_or_nothing_of_a_group(writers: Writers, point: str, aft
     assert copy.owner.digest() in (old, origin.owner.digest())
     copy.owner.apply(news)
     assert copy.owner.digest() == origin.owner.digest()
+
+
+@pytest.mark.parametrize("end", [("DEL", "s"), ("SET", "s", "v"), ("RENAME", "other", "s")])
+def test_a_collection_that_one_transaction_creates_and_ends_leaves_no_subkeys(writers, end):
+    primary, replica = writers(), writers(replica=True)
+    primary.command("SET", "other", "v")
+    execute(primary.owner, [("XADD", "s", "*", "f", "v"), ("XADD", "s", "*", "f", "w"), end], frames.TRANSACTION)
+    replica.owner.apply(primary.news())
+    for owner in (primary.owner, replica.owner):
+        settle(owner)
+        owner.verify()
+        assert owner.stats()["parts"] == 0
+    assert primary.owner.digest() == replica.owner.digest()

@@ -66,7 +66,7 @@ class ClusterLifecycle(BaseLifecycle):
         self.counts["keys compared"] += 2 * len(expected)
         sets = [one.settle() for one in self.cluster.sets.values()]
         for nodes in sets:
-            wait_equal(*nodes, seconds=SETTLE_S, keys_only=True)
+            wait_equal(*nodes, seconds=SETTLE_S)
         for what, nodes in zip(("primaries", "standbys"), zip(*sets, strict=True), strict=True):
             found = workload.cluster_state([node.resp_port for node in nodes])
             wrong = workload.differences(expected, found)

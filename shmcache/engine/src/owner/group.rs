@@ -5,6 +5,7 @@
 //! after it is redone from the log.
 
 use super::admission::GroupAdmission;
+use super::collections::rooted_at;
 use super::overlay::{Overlay, Pending};
 use super::prepared::Written;
 use super::{Owner, Refused};
@@ -29,6 +30,13 @@ const KEPT_VALUE_BYTES_MAX: u64 = 16 << 10;
 
 fn is_large(map: &OwnerMap, pending: &Pending, most: u64) -> bool {
     pending.offset.is_some_and(|offset| Meta(map.load(offset.0 + WORD)).value_bytes() > most)
+}
+
+/// Whether a write ends the large collection whose root is pending. That root is logged too, because every host
+/// frees the subkeys when it sees the root go.
+fn removes_root(map: &OwnerMap, before: &Pending, next: Option<Offset>) -> bool {
+    let id_at = |offset: Option<Offset>| rooted_at(map, offset?.0);
+    id_at(before.offset).is_some_and(|id| id_at(next) != Some(id))
 }
 
 /// The position of each write, and what it replaced.
@@ -299,7 +307,9 @@ impl Owner {
         let mut pending = Pending { offset, origin, effect, event: self.event, existed: None };
         let latest = overlay.find(hash, key);
         let (at, before) = match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
-            Some((at, before)) if at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX) => {
+            Some((at, before))
+                if (at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX)) && !removes_root(&self.map, before, offset) =>
+            {
                 pending.existed = before.existed;
                 (at, Some(std::mem::replace(before, pending)))
             }
