@@ -5,6 +5,7 @@ import json
 import resource
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -15,6 +16,8 @@ from .suite import Row, emit, missing
 
 if TYPE_CHECKING:
     import psutil
+
+    from shmcache.protocol.cluster import Memory
 
     from .simulated_agents import Simulation
 
@@ -27,17 +30,14 @@ def control_plane(
         int, typer.Option("--sets", help="Replica sets of three nodes.", min=2, max=_SETS_MAX)
     ] = 8,
     seconds: Annotated[
-        float, typer.Option("--seconds", help="Length of the steady state.", min=1, max=3_600)
-    ] = 60,
-    slowdown: Annotated[
-        int,
+        float,
         typer.Option(
-            "--slowdown",
-            help="Idle agents poll less often by this factor, for more agents than this machine can run.",
-            min=1,
-            max=16,
+            "--seconds",
+            help="Length of the steady state. 0: only single requests, without agents.",
+            min=0,
+            max=3_600,
         ),
-    ] = 1,
+    ] = 60,
     as_json: Json = False,
 ) -> None:
     """Measure etcd's load with simulated agents, and the recovery when a third of the primaries die."""
@@ -47,18 +47,18 @@ def control_plane(
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     try:
-        rows = _measure(sets, seconds, slowdown)
+        rows = _measure(sets, seconds)
     except PeerMissing as error:
         rows = [missing("control plane", "etcd", str(error))]
     emit(
-        {"benchmark": "control-plane", "sets": sets, "slowdown": slowdown},
+        {"benchmark": "control-plane", "sets": sets},
         f"control plane, {sets} sets of 3 nodes",
         rows,
         as_json,
     )
 
 
-def _measure(sets: int, seconds: float, slowdown: int) -> list[Row]:
+def _measure(sets: int, seconds: float) -> list[Row]:
     from .failover_servers import HOST, EtcdMember
     from .peers import free_port
     from .simulated_agents import Simulation
@@ -67,8 +67,10 @@ def _measure(sets: int, seconds: float, slowdown: int) -> list[Row]:
         member = EtcdMember(Path(folder), 0, [f"http://{HOST}:{free_port(HOST)}"])
         member.start()
         stack.callback(member.end)
-        etcd, simulation = member.processes()[0], Simulation(member.url, sets, slowdown)
-        sizes = _full_read(simulation, etcd)
+        etcd, simulation = member.processes()[0], Simulation(member.url, sets)
+        sizes = [*_full_read(simulation, etcd), _takeover_puts(simulation, member.url)]
+        if not seconds:
+            return sizes
         simulation.start()
         return [*_steady_state(simulation, etcd, seconds), *_recovery(simulation), *sizes]
 
@@ -97,6 +99,31 @@ def _full_read(simulation: "Simulation", etcd: "psutil.Process") -> list[Row]:
         ]
     size = len(json.dumps(memory.to_json(), separators=(",", ":")))
     return [*rows, Row("a node's state in its cluster region", size / 1e3, "KB")]
+
+
+def _takeover_puts(simulation: "Simulation", url: str) -> Row:
+    """A third of the sets send the transaction of a takeover at once, before any agent runs."""
+    from shmcache.cluster.registry import own_keys
+
+    from .simulated_agents import WAIT_S_MAX, CountingEtcd
+
+    newest = simulation.client.swap({}, {}, WAIT_S_MAX).revision
+
+    def put(memory: "Memory") -> None:
+        state = {f"set/{memory.set}": memory.state.text}
+        with contextlib.closing(CountingEtcd(url)) as client:
+            client.swap(state, state, WAIT_S_MAX, since=newest, also=own_keys(memory))
+
+    standbys = simulation.memories[1::9]
+    with ThreadPoolExecutor(len(standbys)) as pool:
+        began = time.monotonic()
+        list(pool.map(put, standbys))
+    return Row(
+        "takeover transactions at once: until the last answer",
+        time.monotonic() - began,
+        "s",
+        note=f"{len(standbys)} sets",
+    )
 
 
 def _steady_state(simulation: "Simulation", etcd: "psutil.Process", seconds: float) -> list[Row]:

@@ -31,7 +31,8 @@ def sets(
     from .peers import PeerMissing
 
     try:
-        rows = [row for count in SETS for row in _server_cpu(count, rounds, requests)] + [_local_get(rounds)]
+        rows = [row for count in SETS for row in _server_cpu(count, rounds, requests)]
+        rows += [_local_get(rounds, workers) for workers in (2, 1)]
     except PeerMissing as error:
         rows = [missing("all", "etcd", str(error))]
     emit({"benchmark": "sets", "rounds": rounds}, f"replica sets, {rounds} rounds", rows, as_json)
@@ -97,8 +98,8 @@ def _server_cpu(count: int, rounds: int, requests: int) -> list[Row]:
     return rows
 
 
-def _local_get(rounds: int) -> Row:
-    """Each round has new servers, whose speeds differ."""
+def _local_get(rounds: int, workers: int) -> Row:
+    """Each round has new servers, whose speeds differ. With one worker, only a set needs a key's slot."""
     import shmcache
 
     from . import temporary
@@ -107,8 +108,8 @@ def _local_get(rounds: int) -> Row:
     pairs = []
     for _ in range(rounds):
         with (
-            _cluster(2, "--workers=1") as (node, _),
-            temporary.instance(workers=1) as plain,
+            _cluster(2, f"--workers={workers}") as (node, _),
+            temporary.instance(workers=workers) as plain,
             shmcache.connect(f"shm://{node.name}") as ours,
             shmcache.connect(f"shm://{plain}") as theirs,
         ):
@@ -116,4 +117,6 @@ def _local_get(rounds: int) -> Row:
             for client in (ours, theirs):
                 client.mset(dict.fromkeys(keys, _VALUE))
             pairs.append(in_turns([(client.get, keys) for client in (ours, theirs)]))
-    return interval_row("local GET of an own slot", "time +2% at most", "no cluster", pairs)
+    return interval_row(
+        f"local GET of an own slot, workers: {workers}", "time +2% at most", "no cluster", pairs
+    )

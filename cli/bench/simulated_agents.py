@@ -9,7 +9,7 @@ import heapq
 import json
 import selectors
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final, cast
 
@@ -29,7 +29,7 @@ from .failover_servers import wait_for
 
 _CLUSTER: Final = "bench"
 _CLUSTER_ID: Final = "0" * 16
-_WAIT_S_MAX: Final = 30.0
+WAIT_S_MAX: Final = 30.0
 
 
 class CountingEtcd(Etcd):
@@ -79,40 +79,12 @@ class _Host:
     store_lease = store_memory = info = warning = _discard
 
 
-class _SlowMirror(Mirror):
-    def __init__(self, etcd: Etcd, slowdown: int) -> None:
-        super().__init__(etcd)
-        self._slowdown = slowdown
-
-    def request(
-        self,
-        old: Mapping[str, str],
-        new: Mapping[str, str],
-        own: Sequence[str],
-        timeout_s: float,
-        now_us: int,
-    ) -> dict[str, str]:
-        return super().request(old, new, own, timeout_s, now_us // self._slowdown)
-
-
-class _SlowNode(Node):
-    """While it needs nothing of etcd, it polls less often by a factor."""
-
-    slowdown = 1
-
-    @property
-    def read_at_us(self) -> int:
-        is_idle = self._answered_us and not self.needs_etcd()
-        return super().read_at_us + ((self.slowdown - 1) * ETCD_POLL_MS * 1000 if is_idle else 0)
-
-
 class Agent:
-    def __init__(self, url: str, memory: Memory, listing: Listing, registry: Registry, slowdown: int) -> None:
+    def __init__(self, url: str, memory: Memory, listing: Listing, registry: Registry) -> None:
         host, self.client = _Host(memory), CountingEtcd(url)
         self.client.next_listing = listing
-        self.thread = EtcdThread(_SlowMirror(self.client, slowdown), registry)
-        self.node = _SlowNode(cast(ClusterRegion, host), self.thread, FAILOVER_AFTER_MS, host)
-        self.node.slowdown = slowdown
+        self.thread = EtcdThread(Mirror(self.client), registry)
+        self.node = Node(cast(ClusterRegion, host), self.thread, FAILOVER_AFTER_MS, host)
         self.view, self.memory = self.node.view, self.node.view.memory
         self.peers: list[Agent] = []
         self.is_alive = True
@@ -150,8 +122,8 @@ def _record(name: str, letter: str) -> NodeRecord:
 class Simulation:
     """A cluster whose nodes have registered. Its methods raise Unavailable."""
 
-    def __init__(self, url: str, sets: int, slowdown: int) -> None:
-        self._url, self.client, self._slowdown = url, CountingEtcd(url), slowdown
+    def __init__(self, url: str, sets: int) -> None:
+        self._url, self.client = url, CountingEtcd(url)
         self.agents: list[Agent] = []
         """The living ones."""
         self._selector = selectors.DefaultSelector()
@@ -178,7 +150,7 @@ class Simulation:
         wait_for("etcd", self._answers)
         for key, value in values.items():
             # No key has such a revision, so the reply is short.
-            self.client.swap({}, {key: value}, _WAIT_S_MAX, since=1 << 62)
+            self.client.swap({}, {key: value}, WAIT_S_MAX, since=1 << 62)
 
     def _answers(self) -> bool:
         with contextlib.suppress(Unavailable):
@@ -187,17 +159,14 @@ class Simulation:
 
     def start(self) -> None:
         """Set by set, so that the polls are spread over their interval."""
-        listing = self.client.swap({}, {}, _WAIT_S_MAX)
-        registry, poll_s = Registry.parse(listing.values), ETCD_POLL_MS / 1000 * self._slowdown
+        listing = self.client.swap({}, {}, WAIT_S_MAX)
+        registry, poll_s = Registry.parse(listing.values), ETCD_POLL_MS / 1000
         for at in range(0, len(self.memories), 3):
             self.memories[at : at + 3] = [
                 replace(one, nodes=registry.nodes, owners=registry.owners)
                 for one in self.memories[at : at + 3]
             ]
-            three = [
-                Agent(self._url, memory, listing, registry, self._slowdown)
-                for memory in self.memories[at : at + 3]
-            ]
+            three = [Agent(self._url, memory, listing, registry) for memory in self.memories[at : at + 3]]
             for agent in three:
                 agent.peers = [other for other in three if other is not agent]
                 self._selector.register(agent.thread, selectors.EVENT_READ, agent)
@@ -219,10 +188,10 @@ class Simulation:
             self._turn()
 
     def run_until(self, what: str, is_done: Callable[[], bool]) -> None:
-        until = time.monotonic() + _WAIT_S_MAX
+        until = time.monotonic() + WAIT_S_MAX
         while not is_done():
             if time.monotonic() > until:
-                raise Unavailable(f"the benchmark has waited {_WAIT_S_MAX:g} s for {what}: try fewer sets")
+                raise Unavailable(f"the benchmark has waited {WAIT_S_MAX:g} s for {what}: try fewer sets")
             self._turn()
 
     def _turn(self) -> None:
