@@ -8,6 +8,7 @@ def register(app: typer.Typer) -> None:
     from .cache import cache
     from .commands import commands
     from .control_plane import control_plane
+    from .eviction_command import eviction
     from .failover import failover
     from .moves import moves
     from .observing import observing
@@ -22,6 +23,7 @@ def register(app: typer.Typer) -> None:
     group.command("cache")(cache)
     group.command("commands")(commands)
     group.command("control-plane")(control_plane)
+    group.command("eviction")(eviction)
     group.command("failover")(failover)
     group.command("moves")(moves)
     group.command("observing")(observing)

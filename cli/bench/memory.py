@@ -1,28 +1,181 @@
-"""Bytes per key above key and value, of all regions together, against Redis."""
+"""Bytes per key, memory taken against the limit, and what eviction costs. All run on one shard's engine."""
 
-from .peers import PeerMissing, redis_server
-from .region import VALUE, allocated_bytes, engine, fill, key_of, memory_for
-from .suite import Row, missing
+import itertools
+import mmap
+import random
+import statistics
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
 
-DATA_BYTES = len(key_of(0)) + len(VALUE)
+from shmcache._engine import MIN_MEMORY_BYTES, Owner
+from shmcache.protocol.codec import encode_commands
+
+from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
+from .region import BATCH, DENSITY, VALUE, allocated_bytes, engine, fill, key_of, memory_for
+from .suite import MEMORY_ROWS, Row, missing
+from .timing import per_call_us
+
+_KEY_BYTES: Final = len(key_of(0))
+_DATA_BYTES: Final = _KEY_BYTES + len(VALUE)
+_POLICIES: Final = (DENSITY, "allkeys-lru", "allkeys-lfu")
+_PHASES: Final = (
+    ("100-byte values", range(100, 101), ">= 0.76"),
+    ("then 300-byte values", range(300, 301), ">= 0.85"),
+    ("then 20 to 1,200 bytes", range(20, 1201), ">= 0.82"),
+    ("then 100 bytes again", range(100, 101), ">= 0.75"),
+)
+_SET_BATCH: Final = 100
+_GET_ROUNDS: Final = 15
+SETTLE_S = 15.0
+"""How long the engine has to return the memory of expired keys."""
 
 
-def run(keys: int) -> list[Row]:
-    """The write log's ring has a fixed size and is not counted."""
+def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
+    """The write log's ring has a fixed size and is never counted. Only `keys` uses any number of keys."""
+    parts = {
+        "keys": (_overhead, keys),
+        "sizes": (_changing_sizes, 1 << 21),
+        "expiry": (_after_expiry, 2_000_000),
+        "set": (_full_sets, 500_000),
+        "get": (_gets, 100_000),
+    }
+    return [row for measure, keys_max in map(parts.__getitem__, rows) for row in measure(min(keys, keys_max))]
+
+
+def _overhead(keys: int) -> Iterator[Row]:
+    def row(work: str, target: str, own_bytes: int, peer: str = "", peer_bytes: int = 0) -> Row:
+        ours, theirs = own_bytes / keys - _DATA_BYTES, peer_bytes / keys - _DATA_BYTES
+        # A few keys may fit into pages that the process had before.
+        ratio = theirs / ours if min(ours, theirs) > 0 else None
+        return Row(f"overhead by {work}", ours, "bytes/key", target, peer, theirs if peer else None, ratio)
+
     with engine(memory_for(keys)) as (owner, _, (data, hints, _log)):
         empty = allocated_bytes((data, hints))
         fill(owner, keys)
-        stats = owner.stats()
-        ours = stats["used_bytes"] / keys - DATA_BYTES
-        committed = (allocated_bytes((data, hints)) - empty) / keys - DATA_BYTES
-    rows = [Row("overhead by committed pages", committed, "bytes/key", "<= 32")]
+        used, committed = owner.stats()["used_bytes"], allocated_bytes((data, hints)) - empty
+    batches = [range(start, min(keys, start + BATCH)) for start in range(0, keys, BATCH)]
     try:
         with redis_server() as (redis, _):
-            before = redis.info("memory")["used_memory"]
-            for start in range(0, keys, 10_000):
-                redis.mset({key_of(n): VALUE for n in range(start, min(keys, start + 10_000))})
-            theirs = (redis.info("memory")["used_memory"] - before) / keys - DATA_BYTES
-        rows.append(Row("overhead by used_memory", ours, "bytes/key", "<= 32", "Redis", theirs, theirs / ours))
+            before = redis.info()
+            resident = _resident_bytes(before["process_id"])
+            for batch in batches:
+                redis.mset({key_of(n): VALUE for n in batch})
+            resident = _resident_bytes(before["process_id"]) - resident
+            peer_used = redis.info("memory")["used_memory"] - before["used_memory"]
+        yield row("used_memory", "<= 32", used, "Redis", peer_used)
+        yield row("committed pages", "<= 24, >= 3.7x", committed, "Redis", resident)
     except PeerMissing as reason:
-        rows += [Row("overhead by used_memory", ours, "bytes/key", "<= 32"), missing("memory", "Redis", str(reason))]
-    return rows
+        yield row("used_memory", "<= 32", used)
+        yield row("committed pages", "<= 24", committed)
+        yield missing("memory", "Redis", str(reason))
+    try:
+        with memcached_socket("-m", str(memory_for(keys) >> 20)) as connection:
+            pid = int(memcached_stats(connection)["pid"])
+            resident = _resident_bytes(pid)
+            for batch in batches:
+                sets = (b"set %b 0 0 %d noreply\r\n%b\r\n" % (key_of(n), len(VALUE), VALUE) for n in batch)
+                exchange(connection, b"".join(sets) + b"version\r\n", b"\r\n")
+            resident = _resident_bytes(pid) - resident
+        yield row("committed pages", "", committed, "Memcached", resident)
+    except PeerMissing as reason:
+        yield missing("memory", "Memcached", str(reason))
+
+
+def _resident_bytes(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * mmap.PAGESIZE
+
+
+def _housekeep(owner: Owner) -> None:
+    while owner.tick():
+        pass
+
+
+def _changing_sizes(keys: int) -> Iterator[Row]:
+    """Each phase writes new keys of 1.5 times the limit. LRU evicts the previous phase, whatever its size."""
+    limit = max(MIN_MEMORY_BYTES, keys * 128)
+    numbers, chance, peak = itertools.count(), random.Random(0), 0
+    with engine(limit, policy="allkeys-lru") as (owner, reader, (data, hints, _log)):
+        for phase, sizes, target in _PHASES:
+            values = [bytes(size) for size in sizes]
+            for _ in range(1 + int(1.5 * limit / (statistics.mean(sizes) + 48)) // BATCH):
+                chosen = chance.choices(values, k=BATCH)
+                owner.execute(encode_commands([(b"SET", key_of(next(numbers)), value) for value in chosen]))
+                _housekeep(owner)
+                taken = allocated_bytes((data, hints))
+                peak = max(peak, taken)
+            # SCAN follows the keys' hashes, so its first keys are a random sample.
+            _, sample = reader.scan(0, 0, None, 10_000, None)
+            mean_bytes = _KEY_BYTES + statistics.mean(reader.command(b"STRLEN", key) for key in sample)
+            share = owner.stats()["keys"] * mean_bytes / taken
+            yield Row(f"keys and values / memory taken, {phase}", share, "ratio", target)
+    note = f"limit {limit / 2**20:.0f} MB"
+    yield Row("most memory taken / limit", peak / limit, "ratio", "<= 1.05 from 256 MB on", note=note)
+
+
+def _after_expiry(keys: int) -> Iterator[Row]:
+    with engine(memory_for(keys)) as (owner, _, (data, hints, _log)):
+        # Without housekeeping, no key is removed before all are written.
+        for start in range(0, keys, BATCH):
+            batch = range(start, min(keys, start + BATCH))
+            owner.execute(encode_commands([(b"SET", key_of(n), VALUE, b"PX", 100) for n in batch]))
+        before = allocated_bytes((data, hints))
+        while owner.stats()["keys"]:
+            time.sleep(0.01)
+            _housekeep(owner)
+        until = time.monotonic() + SETTLE_S
+        while time.monotonic() < until:
+            time.sleep(0.05)
+            _housekeep(owner)
+        share = allocated_bytes((data, hints)) / before
+    work = f"memory taken {SETTLE_S:g} s after all keys expired / before"
+    yield Row(work, share, "ratio", "<= 0.1", note=f"{keys:,} keys")
+
+
+def _full_sets(keys: int) -> Iterator[Row]:
+    """The two shards alternate. Housekeeping runs between the batches, and is timed separately."""
+    limit = max(MIN_MEMORY_BYTES, keys * 112)
+    filled = limit // 112 * 5 // 4
+    clock = time.perf_counter_ns
+    for policy in _POLICIES:
+        with engine(limit, policy=policy) as (full, _, _), engine(4 * limit, policy=policy) as (roomy, _, _):
+            set_ns, all_ns = {full: 0, roomy: 0}, {full: 0, roomy: 0}
+            for owner in set_ns:
+                fill(owner, filled)
+            starts = range(filled, filled + keys // 5, _SET_BATCH)
+            for start in starts:
+                batch = encode_commands([(b"SET", key_of(start + n), VALUE) for n in range(_SET_BATCH)])
+                for owner in set_ns:
+                    began = clock()
+                    owner.execute(batch)
+                    set_ns[owner] += clock() - began
+                    _housekeep(owner)
+                    all_ns[owner] += clock() - began
+        full_us, roomy_us = (ns / 1000 / len(starts) / _SET_BATCH for ns in set_ns.values())
+        note = (
+            f"{full_us:.2f} against {roomy_us:.2f} us; {all_ns[full] / all_ns[roomy]:.2f} with housekeeping"
+        )
+        yield Row(
+            f"SET of a new key, full / with room, {policy}", full_us / roomy_us, "ratio", "<= 1.5", note=note
+        )
+
+
+def _gets(keys: int) -> Iterator[Row]:
+    """One shard changes its policy for each round, so that all policies read the same memory."""
+    wanted = [key_of(n) for n in random.Random(0).choices(range(keys), k=keys)]
+    rounds: dict[str, list[float]] = {policy: [] for policy in ("noeviction", *_POLICIES)}
+    with engine(memory_for(keys)) as (owner, reader, _):
+        fill(owner, keys)
+        for _ in range(_GET_ROUNDS):
+            for policy, times in rounds.items():
+                owner.configure(policy=policy)
+                _housekeep(owner)
+                times.append(per_call_us(reader.get, wanted, keys // 20))
+    plain = rounds.pop("noeviction")
+    for policy, times in rounds.items():
+        ratio = statistics.median(one / other for one, other in zip(times, plain, strict=True))
+        note = f"{statistics.median(times):.3f} against {statistics.median(plain):.3f} us"
+        yield Row(
+            f"local GET, {policy} / noeviction", ratio, "ratio", "<= 1.05" * (policy == DENSITY), note=note
+        )

@@ -81,15 +81,31 @@ def redis_server(host: str = "", prefix: tuple[str, ...] = (), name: str = "redi
 
 
 @contextlib.contextmanager
-def memcached_socket() -> Iterator[sockets.socket]:
+def memcached_socket(*options: str) -> Iterator[sockets.socket]:
     """A connection to a fresh memcached over a unix socket."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "memcached.sock"
         # As root it insists on being told whose rights it takes; -t 1: one thread, as one worker.
-        with _running([program("memcached"), "-u", "root", "-s", str(path), "-t", "1"], path):
+        with _running([program("memcached"), "-u", "root", "-s", str(path), "-t", "1", *options], path):
             connection = sockets.socket(sockets.AF_UNIX)
             connection.connect(str(path))
             try:
                 yield connection
             finally:
                 connection.close()
+
+
+def exchange(connection: sockets.socket, requests: bytes, end: bytes) -> bytes:
+    """Send a pipeline and return its replies, the last of which ends with `end`."""
+    connection.sendall(requests)
+    replies = b""
+    while not replies.endswith(end):
+        if not (received := connection.recv(1 << 16)):
+            raise PeerMissing("it closed the connection")
+        replies += received
+    return replies
+
+
+def memcached_stats(connection: sockets.socket) -> dict[str, str]:
+    lines = exchange(connection, b"stats\r\n", b"END\r\n").decode().splitlines()[:-1]
+    return {name: value for _, name, value in (line.split(" ", 2) for line in lines)}

@@ -1,20 +1,23 @@
-"""Benchmark rows as a bar chart of their ratios to the peers."""
+"""Benchmark rows as a bar chart of their ratios to the peers, and miss-ratio curves."""
 
 import importlib.util
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
     from .suite import Row
 
 # The background is transparent, so each colour needs enough contrast on both white and near-black pages.
 _TEXT: Final = "#787f87"
 _AHEAD: Final = "#2f81d6"
 _BEHIND: Final = "#d9730d"
+_CURVES: Final = (_AHEAD, _BEHIND, "#2da44e", "#a371f7", "#d1498b", "#1b9aaa", "#b08800", _TEXT)
 _STYLE: Final[dict[Any, Any]] = {
     "font.size": 9,
     "font.sans-serif": ["DejaVu Sans", "Verdana", "Arial"],
@@ -40,16 +43,13 @@ def _checked(path: Path | None) -> Path | None:
     return path
 
 
-Plot = Annotated[
-    Path | None,
-    typer.Option(
-        "--plot",
-        help="Also draw the ratios to the peers into this SVG file.",
-        metavar="FILE.svg",
-        dir_okay=False,
-        callback=_checked,
-    ),
-]
+def _option(what: str) -> Any:
+    text = f"Also draw {what} into this SVG file."
+    return typer.Option("--plot", help=text, metavar="FILE.svg", dir_okay=False, callback=_checked)
+
+
+Plot = Annotated[Path | None, _option("the ratios to the peers")]
+Curves = Annotated[Path | None, _option("the miss-ratio curves")]
 
 
 def times(ratio: float) -> str:
@@ -90,6 +90,34 @@ def draw(path: Path, title: str, rows: Sequence["Row"]) -> bool:
         axes.set_title(title, fontweight="bold", fontsize=10)
         axes.tick_params(length=0)
         axes.spines[:].set_visible(False)
-        anonymous = dict.fromkeys(("Date", "Creator", "Format", "Type"))
-        figure.savefig(path, format="svg", transparent=True, bbox_inches="tight", metadata=anonymous)
+        _save(figure, path)
     return True
+
+
+def draw_curves(path: Path, panels: Mapping[tuple[str, str], Mapping[str, Mapping[float, float]]]) -> None:
+    """`panels`: (comparison, trace) -> cache -> size in percent -> miss ratio. A comparison is a row."""
+    import matplotlib
+    from matplotlib.figure import Figure
+
+    rows, columns = (list(dict.fromkeys(names)) for names in zip(*panels, strict=True))
+    caches = list(dict.fromkeys(cache for curves in panels.values() for cache in curves))
+    lines = {}
+    with matplotlib.rc_context(_STYLE):
+        figure = Figure(figsize=(3.2 * len(columns), 2.6 * len(rows)), layout="constrained")
+        for (row, column), curves in panels.items():
+            place = rows.index(row) * len(columns) + columns.index(column)
+            axes = figure.add_subplot(len(rows), len(columns), place + 1)
+            for cache, curve in curves.items():
+                colour = _CURVES[caches.index(cache) % len(_CURVES)]
+                style = ".--" if cache.endswith("model") else ".-"
+                (lines[cache],) = axes.plot(list(curve), list(curve.values()), style, color=colour)
+            axes.set_title(f"{column}\n{row}", fontsize=9, parse_math=False)
+            axes.set(xlabel="cache size, % of the trace", ylabel="miss ratio")
+            axes.spines[["top", "right"]].set_visible(False)
+        figure.legend(lines.values(), lines, loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
+        _save(figure, path)
+
+
+def _save(figure: "Figure", path: Path) -> None:
+    anonymous = dict.fromkeys(("Date", "Creator", "Format", "Type"))
+    figure.savefig(path, format="svg", transparent=True, bbox_inches="tight", metadata=anonymous)

@@ -3,12 +3,14 @@
 import contextlib
 import os
 from collections.abc import Iterator
+from typing import Any
 
 from shmcache import _engine
 from shmcache.protocol import kernel
 
 VALUE = b"v" * 64
 BATCH = 1000
+DENSITY = "allkeys-density"
 
 
 def key_of(number: int) -> bytes:
@@ -17,11 +19,11 @@ def key_of(number: int) -> bytes:
 
 
 @contextlib.contextmanager
-def engine(memory_bytes: int) -> Iterator[tuple[_engine.Owner, _engine.Reader, tuple[int, int, int]]]:
-    """Owner and reader of one shard, and the descriptors of data, hints and log."""
+def engine(memory_bytes: int, **options: Any) -> Iterator[tuple[_engine.Owner, _engine.Reader, tuple[int, int, int]]]:
+    """Owner and reader of one shard, and the descriptors of data, hints and log. `options`: of `Owner.create`."""
     data, hints, log = (kernel.memfd_create(f"shmcache-bench-{kind}") for kind in ("data", "hints", "log"))
     try:
-        owner = _engine.Owner.create(data, hints, log, memory_bytes=memory_bytes)
+        owner = _engine.Owner.create(data, hints, log, memory_bytes=memory_bytes, **options)
         yield owner, _engine.Reader([(data, hints)], bytes(_engine.SLOT_COUNT * 2)), (data, hints, log)
         with contextlib.suppress(_engine.EngineError):  # closed by the measurement itself
             owner.close()

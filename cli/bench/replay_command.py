@@ -32,11 +32,9 @@ def replay(
 
     from ..connection import client_url
     from . import temporary
-    from .trace import Trace, read
+    from .trace import read
 
-    trace = read(file)
-    if limit is not None:
-        trace = Trace(trace.ids[:limit], None if trace.sizes is None else trace.sizes[:limit])
+    trace = read(file).head(limit)
     if url is not None:
         found = _measured(client_url(url), trace, clients, value_bytes, quiet=as_json) | {"server": url}
     else:

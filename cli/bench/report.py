@@ -58,7 +58,10 @@ SECTIONS: Final = {
         "The server has `--channel-queue 1000000`, so that it drops no message.",
     ),
     "memory": Section(
-        "Memory per key", "Overhead in addition to key and value, in one shard.", trial="--keys 50000"
+        "Memory per key",
+        "Overhead in addition to key and value, in one shard.",
+        "--keys 10000000 --rows keys",
+        "--keys 50000 --rows keys",
     ),
     "collections": Section("Collections", "Local reads of small collections, and memory use."),
     "replication": Section(

@@ -24,7 +24,7 @@ BENCHMARKS: dict[str, tuple[int, str]] = {
     "replication": (1_000_000, "Compare replication with Redis: throughput, lag, acknowledged writes and full sync."),
     "persistence": (2_000_000, "Compare snapshots, restarts and the append-only file (AOF) with Redis on the same disk."),
     "restart": (90_000_000, "Measure the warm restart of a large instance, up to its first reply."),
-    "memory": (10_000_000, "Compare the memory overhead per key with Redis."),
+    "memory": (10_000_000, "Compare bytes per key with Redis and Memcached, and measure fragmentation and the cost of eviction."),
     "collections": (1_000_000, "Compare reads of small collections with redis-py, and their memory use with Redis."),
     "large": (10_000_000, "Measure the slowest command on a very large hash, set, sorted set and list, and their deletion."),
     "growth": (10_000_000, "Measure the slowest SET while an empty cache grows."),
@@ -33,6 +33,7 @@ BENCHMARKS: dict[str, tuple[int, str]] = {
 }
 """Name -> default number of keys, what it measures."""
 _WITHOUT_PEER = ("restart", "large", "growth", "contention", "attach")
+MEMORY_ROWS = ("keys", "sizes", "expiry", "set", "get")
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +93,7 @@ def chosen_rows(rows: str, known: tuple[str, ...]) -> list[str]:
 
 def add_suite(group: typer.Typer) -> None:
     for name, (keys, text) in BENCHMARKS.items():
-        group.command(name, help=text)(_command(name, keys))
+        group.command(name, help=text)(_memory if name == "memory" else _command(name, keys))
 
 
 _Keys = Annotated[int, typer.Option("--keys", "-n", help="Number of keys, requests or messages. Fewer run faster.", min=100)]
@@ -107,6 +108,25 @@ def _command(name: str, default_keys: int):  # type: ignore[no-untyped-def]
         compared(keys, as_json)
 
     return alone if name in _WITHOUT_PEER else compared
+
+
+def _memory(
+    keys: _Keys = BENCHMARKS["memory"][0],
+    rows: Annotated[
+        str,
+        typer.Option(
+            "--rows",
+            help="Measurements: keys (bytes per key), sizes (memory taken as value sizes change), expiry (memory taken after it), "
+            "set (into a full cache), get (with each policy).",
+        ),
+    ] = ",".join(MEMORY_ROWS),
+    as_json: Json = False,
+    plot: Plot = None,
+) -> None:
+    from . import memory
+
+    found = memory.run(keys, chosen_rows(rows, MEMORY_ROWS))
+    emit({"benchmark": "memory", "keys": keys}, f"memory, {keys:,} keys", found, as_json, plot)
 
 
 def emit(about: dict[str, object], title: str, rows: list[Row], as_json: bool, plot: Path | None = None) -> None:

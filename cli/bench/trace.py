@@ -46,6 +46,10 @@ class Trace:
     def unique(self) -> int:
         return int(np.unique(self.ids).size)
 
+    def head(self, requests: int | None) -> "Trace":
+        """The first requests; all for None."""
+        return Trace(self.ids[:requests], None if self.sizes is None else self.sizes[:requests])
+
     def footprint_bytes(self, value_bytes: int) -> int:
         """Bytes of values if every key were kept once, each with its first size."""
         if self.sizes is None:

@@ -12,7 +12,7 @@ from shmcache.cli.bench.timing import percentiles
 from shmcache.cli.bench.turns import void
 
 
-@pytest.mark.parametrize("name", ["memory", "collections", "growth", "contention", "attach", "local", "network", "persistence"])
+@pytest.mark.parametrize("name", ["growth", "collections", "contention", "attach", "local", "network", "persistence"])
 def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_program: str, request: pytest.FixtureRequest):
     """Each benchmark measures something, with every peer present."""
     rows = importlib.import_module(f"shmcache.cli.bench.{name}").run(500)
@@ -22,7 +22,7 @@ def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_pr
         if "peer missing: lmdb" in row.note:
             continue
         assert row.value is not None, row
-        assert row.value > 0 or "memory" in name + row.work, row
+        assert row.value > 0 or "memory" in row.work, row
 
 
 def test_commands_are_compared_with_every_peer(redis_server_program: str):

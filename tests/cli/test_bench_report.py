@@ -44,15 +44,15 @@ def test_a_plot_has_the_rows_with_a_peer_and_is_deterministic(tmp_path: Path) ->
 
 
 def test_a_benchmark_prints_its_hardware_and_draws(tmp_path: Path, redis_server_program: str) -> None:
-    code, output = bench("memory", "--keys", 1000, "--plot", tmp_path / "memory.svg")
+    code, output = bench("memory", "--keys", 1000, "--rows", "keys", "--plot", tmp_path / "memory.svg")
     assert code == 0 and "GB RAM" in output
-    assert "against Redis" in (tmp_path / "memory.svg").read_text()
+    assert "Redis" in (tmp_path / "memory.svg").read_text()
 
 
 def test_a_plot_that_cannot_be_drawn_is_refused_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shmcache.cli.bench.memory.run", lambda _: pytest.fail("it ran"))
+    monkeypatch.setattr("shmcache.cli.bench.memory.run", lambda *_: pytest.fail("it ran"))
     assert bench("memory", "--plot", tmp_path / "plot.png")[0] == 2
     assert bench("memory", "--plot", tmp_path / "missing/plot.svg")[0] == 2
     monkeypatch.setitem(sys.modules, "matplotlib", None)
