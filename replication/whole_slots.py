@@ -2,18 +2,15 @@
 
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from shmcache.errors import ResponseError
 from shmcache.limits import FETCH_RETRY_MS, REVIEW_MS
 from shmcache.protocol.cluster import ClusterRegion, Memory, Word
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.slot_owners import SlotOwners, bitmap_of
+from shmcache.protocol.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of
 
 from .greeting import Welcome
 from .relay import Relay
-
-_ALL: Final = (1 << SLOTS) - 1
 
 
 @dataclass(slots=True)
@@ -23,7 +20,7 @@ class _Question:
     welcome: Welcome | None
     """Of the handshake for which the positions hold."""
     repeat_at: float
-    slots: int = _ALL
+    slots: int = ALL_SLOTS
     """Without those that were dropped since the call was sent."""
     ends: dict[int, int] | None = None
 
@@ -33,7 +30,7 @@ class WholeSlots:
         self._relay, self._region = relay, region
         self._whole: int | None = None
         """None until it is needed on a replica. Served slots are always whole, so it begins with those."""
-        self._reported = _ALL
+        self._reported = ALL_SLOTS
         """The agent may serve these at any moment."""
         self._awaited = 0
         """Slots whose drop the applier holds."""
@@ -41,11 +38,11 @@ class WholeSlots:
         self._owners, self._owned = SlotOwners(), 0
         self._look_at = 0.0
         relay.applier.on_drop = self._lose
-        relay.logs.unserved = lambda: _ALL & ~self._served()
+        relay.logs.unserved = lambda: ALL_SLOTS & ~self._served()
 
     def _served(self) -> int:
         is_sharded = self._region.word(Word.SERVED_SERIAL)
-        return int.from_bytes(self._region.served_slots(), "little") if is_sharded else _ALL
+        return int.from_bytes(self._region.served_slots(), "little") if is_sharded else ALL_SLOTS
 
     def _slots(self) -> int:
         if self._relay.identity.role != "replica":
