@@ -95,7 +95,8 @@ class Replays:
         self._keys: list[bytes] = np.array([key_of(n) for n in range(self._unique)], object)[numbers].tolist()
         sizes = trace.sizes
         if sizes is None:
-            exponents = np.random.default_rng(0).uniform(*np.log(_MIXED_BYTES), self._unique)
+            low, high = np.log(_MIXED_BYTES)
+            exponents = np.random.default_rng(0).uniform(low, high, self._unique)
             sizes = np.exp(exponents).astype(np.int64)[numbers]
         self._sizes = sizes
         self._total_bytes = int(sizes[first].sum()) + self._unique * _OVERHEAD_BYTES
