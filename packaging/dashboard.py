@@ -106,7 +106,7 @@ ROWS = {
     "Memory": [
         totals("Memory", "memory_used_bytes", "memory_limit_bytes"),
         totals("Keys", "keys", "keys_with_deadline"),
-        totals("Evictions and expirations", "evicted_keys", "expired_keys"),
+        totals("Evictions and expirations", "evicted_keys", "expired_keys", "refaults"),
         each("Idle time of evicted keys, by shard", "eviction_age_seconds"),
         totals("Heap and index", "heap_used_bytes", "heap_committed_bytes", "index_bytes"),
         totals("/dev/shm", "shm_free_bytes", "shm_bytes"),

@@ -683,7 +683,7 @@ class Owner:
     def last_stamp(self) -> int:
         """The largest stamp given or seen here."""
     def ticks_ms(self) -> list[int]:
-        """For each mark, when its tick of the eviction clock began (0: not known). Empty if the policy has no clock."""
+        """For each mark, the earliest time of such an entry's last use (0: not known). Empty if the policy's marks tell no time."""
     def collection_keys(self, ids: list[int], slots: list[int] | None, max_bytes: int) -> list[bytes | None] | None:
         """The keys of these large collections, as many as fit. None during the walk after a start."""
     def collection_size(self, id: int, slot: int | None, samples: int) -> tuple[int, int] | None:

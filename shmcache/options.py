@@ -21,6 +21,7 @@ from .protocol.needs import parse_ack
 
 Policy = Literal[
     "noeviction",
+    "allkeys-density",
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-random",

@@ -98,8 +98,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "OBJECT IDLETIME",
         "Writes, including TTL changes, are timed exactly. A read counts as of the start of its tick of the "
-        "eviction clock, which advances whenever 1/64 of the keys have been written. Reads are unknown "
-        "without an LRU policy, and from before the worker started.",
+        "eviction clock, which advances whenever 1/64 of the keys have been written. The ticks of "
+        "`allkeys-density` are 1/16 of the keys, count mostly new keys, and date a read less exactly. "
+        "Reads are unknown under policies other than density and LRU, and from before the worker started.",
     ),
     # Hashes and sets
     (

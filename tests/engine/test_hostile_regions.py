@@ -230,7 +230,7 @@ def test_tailers_survive_garbage(crashed, words):
     assert in_child(probe) <= {"read", "EngineError", "LayoutMismatch", "Overtaken"}
 
 
-@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "volatile-lru"])
+@pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "allkeys-lfu", "volatile-lru"])
 def test_garbage_in_the_hints_costs_only_statistics(policy):
     """Noise all over the hints, header included: values, accounts, eviction and the next owner stay right."""
 

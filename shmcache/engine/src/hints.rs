@@ -5,6 +5,9 @@
 //! * clock: the tick of the last access. The owner turns the clock by one each time 1/64 of the keys has been written, and a
 //!   sweep keeps old marks from looking young when the byte wraps.
 //! * counter: a logarithmic access counter as in Redis' LFU (Morris 1978), lowered by a sweep.
+//! * density: an age and a number of uses (`density_mark.rs`).
+
+pub mod density_mark;
 
 use crate::clock::now_ms;
 use crate::layout::{hints, LAYOUT_VERSION, MAGIC_HINTS, PAGE_BYTES, WORD};
@@ -19,6 +22,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 pub const MARK_NONE: u64 = 0;
 pub const MARK_CLOCK: u64 = 1;
 pub const MARK_COUNTER: u64 = 2;
+pub const MARK_DENSITY: u64 = 3;
 
 /// A new key's counter, so that it is not the first to go (Redis: LFU_INIT_VAL).
 pub const COUNTER_INIT: u8 = 5;
@@ -148,12 +152,13 @@ impl Hints {
         self.map.prefetch(at);
     }
 
-    /// Note an access. `random` is any evenly spread number.
+    /// Note an access by the client at `place`. `random` is any evenly spread number.
     #[inline(always)]
-    pub fn touch(&self, at: u64, mode: u64, clock: u64, lfu_log_factor: u64, random: impl FnOnce() -> u64) {
+    pub fn touch(&self, at: u64, place: u64, mode: u64, clock: u64, lfu_log_factor: u64, random: impl FnOnce() -> u64) {
         match mode {
             // Storing only what changes keeps the cache line shared among readers.
             MARK_CLOCK if self.mark(at) != clock as u8 => self.set_mark(at, clock as u8),
+            MARK_DENSITY => self.touch_density(at, place),
             MARK_COUNTER => {
                 let count = self.mark(at);
                 if count < u8::MAX {

@@ -412,6 +412,8 @@ pub mod hints {
     pub const SAMPLES_WANTED: u64 = 128;
     /// A place outside the client table, which all observers share and nobody adds up.
     pub const OBSERVERS_PLACE: u64 = 192;
+    /// Hits by the mark that they found, under `allkeys-density` (`hints/density_mark.rs`).
+    pub const USED_AT: u64 = 256;
     pub const CLIENTS_AT: u64 = 4096;
     pub const CLIENT_BYTES: u64 = 64;
     pub const CLIENTS: u64 = 1024;

@@ -403,7 +403,7 @@ impl ShardReader {
         if mode != crate::hints::MARK_NONE {
             let (clock, factor) = (self.map.load(header::MARK_CLOCK), self.map.load(header::LFU_LOG_FACTOR));
             self.hints
-                .touch(mark_at(self.index_base, word_at), mode, clock, factor, || self.random());
+                .touch(mark_at(self.index_base, word_at), self.client, mode, clock, factor, || self.random());
         }
     }
 

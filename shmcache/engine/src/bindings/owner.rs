@@ -550,6 +550,7 @@ impl PyOwner {
             ("clients", stats.clients.living),
             ("expired", counters.expired),
             ("evicted", counters.evicted),
+            ("refaults", counters.refaults),
             ("commands", counters.commands),
             ("batches", counters.batches),
             ("errors", counters.errors),

@@ -60,7 +60,7 @@ impl PyReader {
     pub(super) fn is_full(&self) -> bool {
         self.shards.iter().all(|shard| {
             let limit = shard.header(header::MEMORY_BYTES);
-            let evicts = Policy::from_code(shard.header(header::POLICY)) != Policy::NoEviction;
+            let evicts = Policy::stored(|field| shard.header(field)) != Policy::NoEviction;
             shard.header(header::USED_BYTES) > limit
                 && (!evicts || shard.header(header::KEYS) == 0 || shard.index_bytes() > limit)
         })

@@ -13,7 +13,7 @@ pub fn digest(value: &[u8]) -> String {
 /// IFEQ, IFNE, IFDEQ or IFDNE.
 #[derive(Clone, Copy, PartialEq)]
 pub struct Comparison {
-    if_equal: bool,
+    pub if_equal: bool,
     by_digest: bool,
 }
 

@@ -4,7 +4,6 @@ use super::number::parse_int;
 use super::reply::Sink;
 use super::subcommand::{subcommand, Form};
 use super::{Args, Fail};
-use crate::hints::COUNTER_INIT;
 use crate::layout::Kind;
 use crate::owner::collections::root_id;
 use crate::owner::large::Opened;
@@ -91,13 +90,8 @@ fn idle_seconds(owner: &Owner, entry: &Entry) -> Result<i64, Fail> {
 }
 
 fn frequency(owner: &Owner, entry: &Entry) -> Result<i64, Fail> {
-    if !counts_accesses(owner) {
-        return Err(Fail::err(
-            "An LFU maxmemory policy is not selected, access frequency not tracked.",
-        ));
-    }
-    // One that only a transaction sees has no mark yet.
-    Ok(owner.frequency(entry).unwrap_or(COUNTER_INIT) as i64)
+    let untracked = || Fail::err("An LFU maxmemory policy is not selected, access frequency not tracked.");
+    owner.frequency(entry).map(i64::from).ok_or_else(untracked)
 }
 
 #[cfg(test)]

@@ -494,7 +494,7 @@ others! {
     "MONITOR" 1 () "admin loading nomonitor noscript stale" "server" "" "" "Stream the commands that Redis clients send.";
     "MULTI" 1 () "allow_busy at_once fast loading noscript stale" "transactions" "" "" "Start a transaction: queue the following commands until EXEC.";
     "OBJECT ENCODING" 3 (2 2 1) "readonly" "" "RO" "<key>" "Return Redis' name for the way a value is stored.";
-    "OBJECT FREQ" 3 (2 2 1) "readonly" "" "RO" "<key>" "Return a key's logarithmic access counter. It needs an LFU eviction policy.";
+    "OBJECT FREQ" 3 (2 2 1) "readonly" "" "RO" "<key>" "Return a key's access counter. It needs an LFU eviction policy or allkeys-density.";
     "OBJECT IDLETIME" 3 (2 2 1) "readonly" "" "RO" "<key>" "Estimate the seconds since a key was last used. It fails with an LFU eviction policy.";
     "OBJECT REFCOUNT" 3 (2 2 1) "readonly" "" "RO" "<key>" "Return 1 for any key that exists.";
     "PING" -1 () "always fast" "connection" "" "[<message>]" "Return PONG, or the message.";

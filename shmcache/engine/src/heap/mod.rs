@@ -263,6 +263,24 @@ impl Heap {
         self.used_bytes = (self.used_bytes + new_pages * PAGE_BYTES).saturating_sub(old_pages * PAGE_BYTES);
     }
 
+    /// The size of the slab place at `offset`, without touching it; None for a large entry.
+    #[inline]
+    pub fn place_bytes(&self, offset: Offset) -> Option<u64> {
+        let number = self.slab_of_page[((offset.0 - self.base) / PAGE_BYTES) as usize].checked_sub(1)?;
+        Some(class_bytes(self.slabs[number as usize].class))
+    }
+
+    /// All slabs have numbers below this.
+    pub fn slab_numbers(&self) -> u64 {
+        self.slabs.len() as u64
+    }
+
+    /// Where the slab of this number begins, if it holds overflow buckets.
+    pub fn bucket_slab(&self, number: u64) -> Option<Offset> {
+        let slab = &self.slabs[number as usize];
+        (slab.class == BUCKET_CLASS && self.is_alive(number as u32)).then(|| Offset(self.base + slab.first_page * PAGE_BYTES))
+    }
+
     pub fn free_bucket(&mut self, map: &mut OwnerMap, offset: Offset) {
         self.free_place(map, offset);
     }

@@ -131,7 +131,8 @@ impl Owner {
             (header::INDEX_STATE, state.0),
             (header::HEAP_COMMITTED, heap_base),
             (header::MEMORY_BYTES, options.memory_bytes),
-            (header::POLICY, options.policy as u64),
+            (header::POLICY, options.policy.code()),
+            (header::MARK_MODE, options.policy.mark_mode()),
             (header::SAMPLES, DEFAULT_SAMPLES),
             (header::LFU_LOG_FACTOR, DEFAULT_LFU_LOG_FACTOR),
             (header::LFU_DECAY_MS, DEFAULT_LFU_DECAY_MS),
@@ -172,7 +173,7 @@ impl Owner {
         last_stamp: u64,
         begun: Instant,
     ) -> Owner {
-        let evictor = Evictor::new(&map);
+        let evictor = Evictor::new(&map, &hints);
         let mut owner = Owner {
             heap,
             index,
@@ -295,12 +296,6 @@ impl Owner {
         self.limit_pages();
         self.map.store(header::MEMORY_BYTES, memory_bytes);
         Ok(())
-    }
-
-    pub fn set_policy(&mut self, policy: Policy) {
-        self.evictor.policy = policy;
-        self.evict_excess_gradually();
-        self.evictor.publish(&mut self.map);
     }
 
     pub fn set_sampling(

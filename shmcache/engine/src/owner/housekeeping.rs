@@ -59,6 +59,7 @@ impl Owner {
             }
         }
         self.find_rootless();
+        self.review_ghosts();
         self.log.tidy();
         Ok(more | self.decay_counters(4096))
     }

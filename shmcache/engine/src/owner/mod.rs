@@ -322,10 +322,10 @@ impl Owner {
         (self.map.load(header::SHARD), self.map.load(header::SHARDS))
     }
 
-    /// What counts against the memory limit: entries, overflow buckets, buckets, marks.
+    /// What counts against the memory limit: entries, overflow buckets, buckets, marks, ghosts.
     #[inline]
     pub fn used_bytes(&self) -> u64 {
-        self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD)
+        self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD) + self.evictor.charged_bytes()
     }
 
     pub fn memory_bytes(&self) -> u64 {

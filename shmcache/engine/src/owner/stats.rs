@@ -45,6 +45,8 @@ pub struct Counters {
     pub flushes: u64,
     /// Grows when a write is refused for lack of memory.
     pub out_of_memory: u64,
+    /// New keys that had been evicted recently; only `allkeys-density` counts them.
+    pub refaults: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -74,7 +76,7 @@ impl Counters {
     }
 
     /// In the order of the header's words, which is for ever: new ones come last.
-    fn words(&mut self) -> [(&'static str, &mut u64); 19] {
+    fn words(&mut self) -> [(&'static str, &mut u64); 20] {
         [
             ("hits", &mut self.hits),
             ("misses", &mut self.misses),
@@ -95,6 +97,7 @@ impl Counters {
             ("peak_bytes", &mut self.peak_bytes),
             ("flushes", &mut self.flushes),
             ("out_of_memory", &mut self.out_of_memory),
+            ("refaults", &mut self.refaults),
         ]
     }
 }

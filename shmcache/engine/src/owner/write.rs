@@ -234,7 +234,8 @@ impl Owner {
     #[inline]
     pub(super) fn link(&mut self, (place, old): (Place, Option<Found>), key: &[u8], offset: Offset) {
         let meta = Meta(self.map.load(offset.0 + WORD));
-        let word = IndexWord::entry(tag_of(self.index.hash(key)), offset, meta);
+        let hash = self.index.hash(key);
+        let word = IndexWord::entry(tag_of(hash), offset, meta);
         self.index.swing(&mut self.map, place, word);
         if meta.has_deadline() {
             self.deadlines.note(place.bucket, self.map.load(offset.0 + 2 * WORD));
@@ -252,12 +253,12 @@ impl Owner {
                 if is_same {
                     self.evictor.touch(&self.hints, self.index.mark_at(place.at));
                 } else {
-                    self.evictor.mark_new(&self.hints, self.index.mark_at(place.at));
+                    self.mark_new(place.at, hash, meta);
                 }
             }
             None => {
                 self.entry_added(place.bucket, meta, self.home_at(offset));
-                self.evictor.mark_new(&self.hints, self.index.mark_at(place.at));
+                self.mark_new(place.at, hash, meta);
                 // Tombstones are linked in the middle of walks over a bucket, which must not be split then.
                 if !meta.is_tombstone() {
                     self.grow_index();
@@ -377,6 +378,7 @@ impl Owner {
     /// The accounts of an entry that is out of the index, and its memory.
     pub(super) fn forget_entry(&mut self, found: &Found) {
         self.collection_unlinked(found.place.bucket, found.offset, found.meta);
+        self.forget_lock(found);
         let home = self.home_at(found.offset);
         self.heap.free(&mut self.map, found.offset, found.meta.entry_bytes());
         pass(FailPoint::EntryFreed);
@@ -388,6 +390,7 @@ impl Owner {
         if deadline == 0 && !entry.meta.has_deadline() {
             return Ok(());
         }
+        self.renew_lock(key, deadline);
         // Among several writers a deadline travels with its value: another node may have the deadline's record but an older or newer value.
         // (A stale entry is replaced as well, for it is no longer what the full sync will find or miss.)
         let in_place =

@@ -1,0 +1,156 @@
+//! Eviction by sampling, fed by the marks that readers leave.
+//!
+//! `victims` chooses what goes, `aging` and `density` keep the marks, and `locks` knows which keys go last.
+
+mod aging;
+mod density;
+mod ghosts;
+mod locks;
+mod policy;
+mod ranks;
+mod victims;
+
+pub use policy::Policy;
+
+use super::tombstone::DROP_PROBES;
+use super::{Entry, Owner};
+use crate::hints::{Hints, COUNTER_INIT, MARK_CLOCK, MARK_COUNTER, MARK_DENSITY};
+use crate::index::Found;
+use crate::layout::*;
+use crate::log::Effect;
+use crate::memory::OwnerMap;
+use density::Density;
+use locks::Locks;
+use victims::Pool;
+
+pub struct Evictor {
+    pub policy: Policy,
+    pub samples: u64,
+    pub lfu_log_factor: u64,
+    pub lfu_decay_ms: u64,
+    mode: u64,
+    clock: u64,
+    /// When each turn of the clock began, unix ms; 0 = not known.
+    turned_ms: Box<[u64; 256]>,
+    writes: u64,
+    sweep_bucket: u64,
+    decayed_ms: u64,
+    /// The limit was lowered: entries go until they fit, or no more may.
+    pub shrinks: bool,
+    pool: Pool,
+    density: Box<Density>,
+    locks: Locks,
+    seed: u64,
+}
+
+impl Evictor {
+    pub fn new(map: &OwnerMap, hints: &Hints) -> Evictor {
+        let policy = Policy::stored(|field| map.load(field));
+        Evictor {
+            policy,
+            samples: map.load(header::SAMPLES).clamp(1, 64),
+            lfu_log_factor: map.load(header::LFU_LOG_FACTOR),
+            lfu_decay_ms: map.load(header::LFU_DECAY_MS),
+            mode: policy.mark_mode(),
+            clock: map.load(header::MARK_CLOCK) & 0xff,
+            turned_ms: Box::new([0; 256]),
+            writes: 0,
+            sweep_bucket: 0,
+            decayed_ms: 0,
+            shrinks: false,
+            pool: Pool::default(),
+            density: Box::new(Density::new(hints)),
+            locks: Locks::default(),
+            seed: crate::entropy::random_u64() | 1,
+        }
+    }
+
+    /// Put the settings where readers and later owners find them.
+    pub fn publish(&mut self, map: &mut OwnerMap) {
+        self.mode = self.policy.mark_mode();
+        self.pool.clear();
+        map.store(header::POLICY, self.policy.code());
+        map.store(header::SAMPLES, self.samples);
+        map.store(header::LFU_LOG_FACTOR, self.lfu_log_factor);
+        map.store(header::LFU_DECAY_MS, self.lfu_decay_ms);
+        map.store(header::MARK_CLOCK, self.clock);
+        map.publish(header::MARK_MODE, self.mode);
+    }
+
+    /// xorshift64 (Marsaglia 2003): sampling needs speed, not secrecy.
+    #[inline]
+    pub fn random(&mut self) -> u64 {
+        self.seed ^= self.seed << 13;
+        self.seed ^= self.seed >> 7;
+        self.seed ^= self.seed << 17;
+        self.seed
+    }
+
+    #[inline]
+    pub fn touch(&mut self, hints: &Hints, at: u64) {
+        let (mode, clock, factor) = (self.mode, self.clock, self.lfu_log_factor);
+        hints.touch(at, hints::OBSERVERS_PLACE, mode, clock, factor, || self.random());
+    }
+
+    /// All entries are gone.
+    pub fn forget(&mut self) {
+        self.pool.clear();
+        self.locks = Locks::default();
+        self.density.ghosts.clear();
+    }
+
+    /// The owner's own memory that counts against the limit.
+    #[inline]
+    pub fn charged_bytes(&self) -> u64 {
+        self.density.ghosts.charged_bytes()
+    }
+}
+
+impl Owner {
+    pub fn set_policy(&mut self, policy: Policy) {
+        if policy != self.evictor.policy {
+            *self.evictor.density = Density::new(&self.hints);
+            if policy == Policy::AllKeysDensity {
+                self.clear_marks();
+            }
+        }
+        self.evictor.policy = policy;
+        self.evict_excess_gradually();
+        self.evictor.publish(&mut self.map);
+    }
+
+    /// Give a new entry its first mark.
+    #[inline]
+    pub(super) fn mark_new(&mut self, word_at: u64, hash: u64, meta: Meta) {
+        let mark = match self.evictor.mode {
+            MARK_CLOCK => self.evictor.clock as u8,
+            MARK_COUNTER => COUNTER_INIT,
+            MARK_DENSITY if meta.is_part() || meta.is_tombstone() => 0,
+            MARK_DENSITY => self.admit_key(hash),
+            _ => return,
+        };
+        self.hints.set_mark(self.index.mark_at(word_at), mark);
+    }
+
+    /// Free some memory: garbage or a tombstone if there is one, else a key. False if nothing may go.
+    pub(super) fn evict_one(&mut self) -> bool {
+        if self.free_dying() || self.drop_tombstone(DROP_PROBES) {
+            return true;
+        }
+        if self.evicts() && self.keys > 0 {
+            if let Some(victim) = self.next_victim().or_else(|| self.last_victim()) {
+                self.evict(&victim);
+                return true;
+            }
+        }
+        self.drop_tombstone(u64::MAX) || self.evictor.density.ghosts.clear()
+    }
+
+    fn evict(&mut self, found: &Found) {
+        self.note_age(&Entry::from(*found));
+        if self.evictor.mode == MARK_DENSITY {
+            self.leave_ghost(found);
+        }
+        self.erase(found, Effect::Evicted);
+    }
+}
