@@ -1,4 +1,4 @@
-//! What the owner does between batches, in bounded slices: heartbeat, expiry, decay of counters.
+//! What the owner does between batches, in bounded slices: heartbeat, expiry, eviction, decay of counters.
 
 use super::{Entry, Owner};
 use crate::layout::*;
@@ -52,7 +52,7 @@ impl Owner {
                 break;
             }
         }
-        while self.shrink_index(64) {
+        while self.shrink_index(64) || self.evict_ahead() {
             if begun.elapsed() > budget {
                 more = true;
                 break;

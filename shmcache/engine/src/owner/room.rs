@@ -261,7 +261,7 @@ impl Owner {
     }
 
     /// What goes when this entry goes: it, and the parts of the collection whose root it is. (Without those that the walk after an attach has yet to find.)
-    fn bytes_of(&self, found: &Found) -> u64 {
+    pub(super) fn bytes_of(&self, found: &Found) -> u64 {
         if self.heap.is_viewed(found.offset, found.meta.entry_bytes()) {
             return 0;
         }

@@ -1,8 +1,10 @@
 //! Eviction by sampling, fed by the marks that readers leave.
 //!
 //! `victims` chooses what goes, `aging` and `density` keep the marks, and `locks` knows which keys go last.
+//! `ahead` evicts before writes need the memory.
 
 mod aging;
+mod ahead;
 mod density;
 mod ghosts;
 mod locks;
@@ -19,6 +21,7 @@ use crate::index::Found;
 use crate::layout::*;
 use crate::log::Effect;
 use crate::memory::OwnerMap;
+use ahead::Pressure;
 use density::Density;
 use locks::Locks;
 use victims::Pool;
@@ -37,6 +40,7 @@ pub struct Evictor {
     decayed_ms: u64,
     /// The limit was lowered: entries go until they fit, or no more may.
     pub shrinks: bool,
+    pressure: Pressure,
     pool: Pool,
     density: Box<Density>,
     locks: Locks,
@@ -58,6 +62,7 @@ impl Evictor {
             sweep_bucket: 0,
             decayed_ms: 0,
             shrinks: false,
+            pressure: Pressure::None,
             pool: Pool::default(),
             density: Box::new(Density::new(hints)),
             locks: Locks::default(),
@@ -140,6 +145,7 @@ impl Owner {
         if self.evicts() && self.keys > 0 {
             if let Some(victim) = self.next_victim().or_else(|| self.last_victim()) {
                 self.evict(&victim);
+                self.evictor.pressure = Pressure::Evicting;
                 return true;
             }
         }

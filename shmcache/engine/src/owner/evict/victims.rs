@@ -90,6 +90,17 @@ impl Owner {
         victim
     }
 
+    /// Make this victim the next one again.
+    pub(super) fn put_back(&mut self, victim: &Found) {
+        let score = self.score(victim.place, victim.word).unwrap_or(u64::MAX);
+        self.evictor.pool.candidates.push(Candidate {
+            score,
+            bucket: victim.place.bucket,
+            word: victim.word,
+        });
+        self.evictor.pool.due += 1;
+    }
+
     /// The best candidate that may go. None leaves the pool empty.
     fn take_victim(&mut self, fallback: Fallback) -> Option<Found> {
         let (mut newest, mut passed) = (None, 0);
