@@ -38,7 +38,7 @@ def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
         "keys": (_overhead, keys),
         "sizes": (_changing_sizes, 1 << 21),
         "expiry": (_after_expiry, 2_000_000),
-        "set": (_full_sets, 500_000),
+        "set": (_full_sets, 700_000),  # large enough for the shard to evict ahead
         "get": (_gets, 100_000),
     }
     return [row for measure, keys_max in map(parts.__getitem__, rows) for row in measure(min(keys, keys_max))]
@@ -137,7 +137,7 @@ def _full_sets(keys: int) -> Iterator[Row]:
     """The two shards alternate. Housekeeping runs between the batches, and is timed separately."""
     limit = max(MIN_MEMORY_BYTES, keys * 112)
     filled = limit // 112 * 5 // 4
-    clock = time.perf_counter_ns
+    clock = time.thread_time_ns
     for policy in _POLICIES:
         with engine(limit, policy=policy) as (full, _, _), engine(4 * limit, policy=policy) as (roomy, _, _):
             set_ns, all_ns = {full: 0, roomy: 0}, {full: 0, roomy: 0}

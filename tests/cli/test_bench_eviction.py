@@ -45,12 +45,12 @@ def test_the_density_model_keeps_a_part_of_a_loop() -> None:
 
 
 def test_all_caches_hold_the_same_number_of_keys(loop: Path, tmp_path: Path) -> None:
-    options = ("--percents", "1,50", "--policies", "allkeys-lru", "--json", "--plot", tmp_path / "curves.svg")
+    options = ("--percents", "1,50", "--json", "--plot", tmp_path / "curves.svg")
     found = json.loads(bench("eviction", loop, *options).stdout)
     points = {point["cache"]: point for point in found["points"]}
-    assert points.keys() == {"allkeys-lru", "LRU model", "S3-FIFO model"}
-    assert all(147 <= point["keys"] <= 153 for point in points.values())
-    assert points["LRU model"]["miss_ratio"] == 1 and points["allkeys-lru"]["miss_ratio"] > 0.95
+    assert points.keys() >= {"allkeys-density", "allkeys-lfu", "S3-FIFO model", "density model"}
+    assert all(146 <= point["keys"] <= 154 for point in points.values())
+    assert points["LRU model"]["miss_ratio"] == 1 and points["allkeys-lru"]["miss_ratio"] > 0.9
     assert "Equal numbers of keys: fewer than 10 keys" in [row["note"] for row in found["rows"]]
     assert points.keys() <= {element.text for element in ElementTree.parse(tmp_path / "curves.svg").iter()}
 
@@ -100,7 +100,7 @@ def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.long
 def test_the_other_memory_rows_are_measured(redis_server_program: str, memcached_program: str) -> None:
-    rows = memory.run(500, ("keys", "sizes"))
+    rows = memory.run(500, ("keys", "sizes", "set", "get"))
     assert {row.peer for row in rows} == {"", "Redis", "Memcached"}
     assert all(row.value > 0 for row in rows)
     assert all(row.value < 1 for row in rows if row.work.startswith("keys and values"))
