@@ -248,7 +248,7 @@ impl PyDispatcher {
         for flight in flights {
             let is_reusable = |line: &Py<PyLine>| self.instance.in_loop || flight.asked.is_none() || line.borrow(py).line.is_pushed();
             if let Some(line) = flight.line.take().filter(is_reusable) {
-                self.way(flight).0.get().give(line);
+                self.way(flight).0.get().give(py, line);
             }
         }
     }

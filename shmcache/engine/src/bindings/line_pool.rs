@@ -26,7 +26,10 @@ impl PyLinePool {
         self.free().as_mut()?.pop()
     }
 
-    pub fn give(&self, line: Py<PyLine>) {
+    pub fn give(&self, py: Python, line: Py<PyLine>) {
+        if let Ok(mut idle) = line.try_borrow_mut(py) {
+            idle.line.release_frames();
+        }
         // Dropped behind the lock, if it is.
         let _closed = match &mut *self.free() {
             Some(lines) => {

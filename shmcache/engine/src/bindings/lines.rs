@@ -68,9 +68,11 @@ impl PyLine {
         PyLine { line, is_awaited: false }
     }
 
-    fn found<'py>(&self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {
+    fn found<'py>(&mut self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {
         let (header, payload) = self.line.frame(place?);
-        Some((PyBytes::new(py, header), PyBytes::new(py, payload)))
+        let frame = (PyBytes::new(py, header), PyBytes::new(py, payload));
+        self.line.release_frames();
+        Some(frame)
     }
 }
 

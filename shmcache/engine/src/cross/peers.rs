@@ -401,7 +401,9 @@ impl Peers {
             // Others belong to what was given up.
             if message.token == self.token {
                 self.last_stamp = self.last_stamp.max(message.moment);
-                return Ok(Some((message.kind, message.moment, payload.to_vec())));
+                let payload = payload.to_vec();
+                line.release_frames();
+                return Ok(Some((message.kind, message.moment, payload)));
             }
         }
         Ok(None)

@@ -45,6 +45,11 @@ impl Link {
         both!(self, one => one.frame(payload))
     }
 
+    #[inline]
+    pub fn release_frames(&mut self) {
+        both!(self, one => one.release_frames())
+    }
+
     pub fn bell(&self) -> &Bell {
         both!(self, one => one.bell())
     }

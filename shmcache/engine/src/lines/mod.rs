@@ -5,6 +5,7 @@
 //! its reply cost no system call. The owner serves all its lines in one loop (`serving.rs`).
 
 mod bell;
+mod buffers;
 pub mod header;
 mod held;
 mod link;
@@ -19,6 +20,7 @@ use crate::layout::line::{self, FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT}
 use crate::layout::{padded, LAYOUT_VERSION, MAGIC_LINE, WORD};
 use crate::memory::{object_bytes, SharedMap};
 use bell::Heard;
+use buffers::{empty, reserve};
 use ring::{Broken, Place, Reader, Writer};
 use std::io;
 use std::ops::Range;
@@ -47,8 +49,6 @@ const PREFIX_BYTES: usize = WORD as usize + FRAME_HEADER_BYTES;
 const _: () = assert!(PREFIX_BYTES.is_multiple_of(WORD as usize));
 /// Rings that are not taken from a bell's descriptor: to take them costs a system call each time, and it holds some hundred.
 const UNHEARD_MAX: u32 = 64;
-/// Memory that a side keeps for the next frame when the last one was larger.
-const KEPT_BYTES: usize = 1 << 20;
 
 pub type Header = [u8; FRAME_HEADER_BYTES];
 
@@ -146,8 +146,10 @@ impl Line {
             if rest.is_empty() {
                 return Ok(());
             }
+            reserve(&mut self.outbox, rest.len().next_multiple_of(WORD as usize));
             self.outbox.extend_from_slice(rest);
         } else {
+            reserve(&mut self.outbox, PREFIX_BYTES + payload.len().next_multiple_of(WORD as usize));
             self.outbox.extend_from_slice(&prefix);
             self.outbox.extend_from_slice(payload);
         }
@@ -228,19 +230,26 @@ impl Line {
         if ready == 0 {
             return Ok(None);
         }
+        reserve(&mut self.inbox, ready as usize);
         if self.reader.take(&self.map, ready, &mut self.inbox) {
             self.bell.ring();
         }
         self.parse()
     }
 
+    /// The frames that were found are no longer needed. A side that may now stay idle calls this to free their memory.
+    #[inline]
+    pub fn release_frames(&mut self) {
+        if self.parsed == self.inbox.len() {
+            empty(&mut self.inbox);
+            self.parsed = 0;
+        }
+    }
+
     fn parse(&mut self) -> Result<Option<Range<usize>>, Gone> {
         let rest = &self.inbox[self.parsed..];
         if rest.is_empty() {
-            if !self.inbox.is_empty() {
-                empty(&mut self.inbox);
-                self.parsed = 0;
-            }
+            self.release_frames();
             return Ok(None);
         }
         let Some(bytes) = rest.first_chunk::<8>().map(|word| u64::from_le_bytes(*word)) else {
@@ -400,11 +409,6 @@ impl Line {
     pub fn bell(&self) -> &Bell {
         &self.bell
     }
-}
-
-fn empty(buffer: &mut Vec<u8>) {
-    buffer.clear();
-    buffer.shrink_to(KEPT_BYTES);
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@
 //! ```
 
 use super::bell::{Bell, Heard};
-use super::{empty, Gone, Header};
+use super::buffers::{empty, reserve};
+use super::{Gone, Header};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -57,6 +58,7 @@ impl Wire {
         // It may have ended since it was used last.
         self.read(false)?;
         put(&mut self.outbox, MORE, header);
+        reserve(&mut self.outbox, payload.len());
         put(&mut self.outbox, 0, payload);
         self.push()
     }
@@ -118,18 +120,26 @@ impl Wire {
         &self.bell
     }
 
-    /// Whether something came.
-    fn read(&mut self, waits: bool) -> Result<bool, Gone> {
+    /// See `Line::release_frames`.
+    pub fn release_frames(&mut self) {
         if self.parsed == self.inbox.len() {
             empty(&mut self.inbox);
-        } else {
-            self.inbox.drain(..self.parsed);
+            self.parsed = 0;
         }
+    }
+
+    /// Whether something came.
+    fn read(&mut self, waits: bool) -> Result<bool, Gone> {
+        self.release_frames();
+        self.inbox.drain(..self.parsed);
         self.parsed = 0;
-        self.inbox.reserve(READ_BYTES);
+        reserve(&mut self.inbox, READ_BYTES);
         match self.bell.receive(&mut self.inbox, waits) {
             Heard::Ring => Ok(true),
-            Heard::Nothing => Ok(false),
+            Heard::Nothing => {
+                self.release_frames();
+                Ok(false)
+            }
             Heard::Gone => Err(Gone),
         }
     }
