@@ -3,6 +3,7 @@
 import math
 import os
 import shlex
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -22,6 +23,8 @@ CLOCK_EARLIEST_S = 1_700_000_000
 CLOCK_ERROR_US_MAX = 16_000_000
 """The kernel's `maxerror` without synchronisation. timedatectl goes by it, too: some daemons leave STA_UNSYNC set."""
 HUGE_PAGES_FROM_BYTES = 4096 * MIB
+PAGE_TABLES_BYTES_MAX = 1024 * MIB
+PAGE_TABLE_ENTRY_BYTES = 8
 CLOCK_SOURCES = "/sys/devices/system/clocksource/clocksource0"
 SYNCHRONISE = "timedatectl set-ntp true"
 
@@ -133,6 +136,22 @@ def check_remove_ipc(setting: str | None, uid: int, lingering: bool, user: str =
     )  # fmt: skip
 
 
+def check_page_tables(readers: Sequence[tuple[int, int]], page_bytes: int, huge_pages: Check) -> Check:
+    """`readers`: each instance's client processes and memory limit. `huge_pages`: that check, as if they were needed.
+
+    Each process has its own page table entry for each page that it has read.
+    """
+    name, clients = "page tables", sum(count for count, _ in readers)
+    if huge_pages.level == "ok":
+        return Check(name, "ok", "small, because /dev/shm has huge pages")
+    cost = sum(count * memory_bytes for count, memory_bytes in readers) // page_bytes * PAGE_TABLE_ENTRY_BYTES
+    finding = f"up to {math.ceil(cost / MIB)} MiB for {clients} client process(es), if each reads all of a full instance"
+    if cost <= PAGE_TABLES_BYTES_MAX:
+        return Check(name, "ok", finding)
+    advice = "enable huge pages for /dev/shm, then load the data again, or use fewer client processes"
+    return Check(name, "warn", finding, advice, huge_pages.command)
+
+
 def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_needed: bool = True) -> Check:
     """`shmem_enabled` is the kernel file's text (the choice in brackets); `mount_huge` the huge= option of /dev/shm."""
     name = "huge pages for shared memory"
@@ -150,8 +169,8 @@ def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_neede
     if choice == "deny":
         command = "echo never > /sys/kernel/mm/transparent_hugepage/shmem_enabled"
         return Check(name, "warn", finding, "`deny` overrides the mount option of /dev/shm: set `never` instead", command)
-    # `advise` gives none: memory is taken by fallocate, which heeds no madvise.
-    if choice == "force" or mount in ("always", "within_size"):
+    # The kernel's other choices do not apply to mounts (Documentation/admin-guide/mm/transhuge.rst).
+    if choice == "force" or mount in ("always", "within_size", "advise"):
         return Check(name, "ok", finding)
     advice = "huge pages speed up lookups in large instances; in a container, mount a host tmpfs directory as /dev/shm"
     return Check(name, "warn", finding, advice, "mount -o remount,huge=within_size /dev/shm")

@@ -84,16 +84,16 @@ def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
     total, free = space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize
     full = sum(each.demand.memory_bytes + each.demand.log_bytes for each in running)
     unlimited = 1 << 30
+    shmem_enabled = read_text("/sys/kernel/mm/transparent_hugepage/shmem_enabled")
+    mount_huge = mount_option(read_text("/proc/mounts") or "", "/dev/shm", "huge")
+    readers = [(each.client_processes, each.demand.memory_bytes) for each in running]
     return [
         checks.check_space(total, free),
         checks.check_room(total, free, full, sum(each.allocated_bytes for each in running)),
         checks.check_allowance(allowed.cores, len(os.sched_getaffinity(0)), allowed.memory_bytes, total),
         *dict.fromkeys(map(_remove_ipc_check, sorted(owners or {os.getuid()}))),
-        checks.check_huge_pages(
-            read_text("/sys/kernel/mm/transparent_hugepage/shmem_enabled"),
-            mount_option(read_text("/proc/mounts") or "", "/dev/shm", "huge"),
-            any(each.demand.memory_bytes > checks.HUGE_PAGES_FROM_BYTES for each in running),
-        ),
+        checks.check_huge_pages(shmem_enabled, mount_huge, any(size > checks.HUGE_PAGES_FROM_BYTES for _, size in readers)),
+        checks.check_page_tables(readers, resource.getpagesize(), checks.check_huge_pages(shmem_enabled, mount_huge)),
         checks.check_defrag(read_text("/sys/kernel/mm/transparent_hugepage/defrag")),
         checks.check_open_files(soft, unlimited if hard == resource.RLIM_INFINITY else hard),
         checks.check_memlock(-1 if memlock == resource.RLIM_INFINITY else memlock),

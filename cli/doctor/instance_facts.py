@@ -106,6 +106,7 @@ class Running:
         logs = sum(item.size_bytes for item in objects if item.name.endswith(".log"))
         self.demand = Demand(self._vitals.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers))
         self.allocated_bytes = sum(item.allocated_bytes for item in objects)
+        self.client_processes: int = status.get("client_processes", 0)
         self._unanswered: list[Check] = []
         kinds = {item.name.rpartition(".")[2] for item in objects}
         self._keeper = self._ask("keeper", "status") if "persistence" in kinds else None

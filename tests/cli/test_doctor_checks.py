@@ -33,11 +33,21 @@ def test_remove_ipc_concerns_ordinary_users_that_log_out(setting: str | None, ui
 
 @pytest.mark.parametrize(
     ("kernel", "mount", "level"),
-    [("always [advise] never", None, "warn"), ("always [never]", "always", "ok"), ("[force] never", None, "ok"), ("[deny] never", "always", "warn"), ("[never]", "within_size", "ok"), ("[never]", "advise", "warn"), (None, None, "warn")],
+    [("always [advise] never", None, "warn"), ("always [never]", "always", "ok"), ("[force] never", None, "ok"), ("[deny] never", "always", "warn"), ("[never]", "within_size", "ok"), ("[never]", "advise", "ok"), (None, None, "warn")],
 )  # fmt: skip
 def test_huge_pages_follow_the_mount_unless_the_kernel_overrules(kernel: str | None, mount: str | None, level: str):
     """/dev/shm's huge= decides; force and deny of the kernel overrule it."""
     assert checks.check_huge_pages(kernel, mount).level == level
+
+
+def test_page_tables_grow_with_clients_and_data():
+    """2 MiB for each client and GiB, unless /dev/shm has huge pages."""
+    without, with_huge = (checks.check_huge_pages("[never]", mount) for mount in (None, "within_size"))
+    large = checks.check_page_tables([(200, 128 * GIB), (1, GIB)], 4096, without)
+    assert (large.level, large.command) == ("warn", "mount -o remount,huge=within_size /dev/shm")
+    assert "51202 MiB for 201 client" in large.finding
+    assert checks.check_page_tables([(4, 128 * GIB)], 4096, without).level == "ok"
+    assert checks.check_page_tables([(200, 128 * GIB)], 4096, with_huge).level == "ok"
 
 
 def test_logind_is_read_as_it_reads_itself(tmp_path: Path):

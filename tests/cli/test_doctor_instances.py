@@ -96,6 +96,13 @@ def test_only_an_own_unit_is_named():
     assert instance_facts.unit_of("0::/system.slice/cron.service\n") == ""
 
 
+def test_page_tables_are_estimated_from_the_attached_clients(monkeypatch):
+    monkeypatch.setattr(facts, "read_text", lambda _: None)
+    with running_instance(memory="1GB") as instance, shmcache.connect(instance.url) as client:
+        client.get("key")
+        assert f"up to {-(-8192 // resource.getpagesize())} MiB for 1 client" in found(instance)["page tables"].finding
+
+
 def test_few_descriptors_a_full_disk_and_their_remedies():
     with (
         small_disk(8 << 20) as disk,

@@ -28,6 +28,7 @@ FINDINGS = [
     host.check_allowance(1, 2, MIB, 2 * MIB),
     host.check_remove_ipc("yes", 1000, False, "DOMAIN\\o'neil"),
     *(host.check_huge_pages(kernel, None) for kernel in (None, "[deny]", "[never]")),
+    host.check_page_tables([(1000, 1000 * MIB)], 4096, host.check_huge_pages("[never]", None)),
     host.check_open_files(1024, 1024),
     *(host.check_clock("hpet", now, now + step, 0) for now, step in ((0, 0), (2e9, 1), (2e9, 0))),
     host.check_kernel("4.19"),

@@ -12,7 +12,7 @@
 #![allow(unsafe_code)]
 
 use crate::clock::now_ms;
-use crate::layout::{padded, PAGE_BYTES, WORD};
+use crate::layout::{padded, EXTENT_BYTES, PAGE_BYTES, WORD};
 use crate::sync::Ordering;
 use std::fs::File;
 use std::io;
@@ -266,6 +266,16 @@ impl Growing {
         })
     }
 
+    /// Of the object's file system; 0 if it does not tell.
+    fn free_bytes(&self) -> u64 {
+        // SAFETY: zeros are a valid `statvfs`, and the call writes only into it.
+        unsafe {
+            let mut found: libc::statvfs = std::mem::zeroed();
+            libc::fstatvfs(self.fd.as_raw_fd(), &mut found);
+            found.f_bavail.saturating_mul(found.f_frsize)
+        }
+    }
+
     /// Take memory for [at, at + bytes): without it, touching a page of a full tmpfs is a SIGBUS.
     fn commit(&self, at: u64, bytes: u64) -> io::Result<()> {
         let refused_bytes = self.refused_bytes.load(Ordering::Relaxed);
@@ -326,7 +336,21 @@ impl OwnerMap {
     }
 
     pub fn commit(&self, at: u64, bytes: u64) -> io::Result<()> {
+        // A failed `fallocate` frees only the pages that it has taken itself.
+        if self.growing.free_bytes() >= bytes + EXTENT_BYTES {
+            self.request_huge_pages(at, bytes);
+        }
         self.growing.commit(at, bytes)
+    }
+
+    /// A tmpfs with `huge=advise` gives huge pages only at page faults, not to `fallocate`. So this faults in the first page
+    /// of each extent. Failure is no error: kernels before 5.14 lack the call.
+    fn request_huge_pages(&self, at: u64, bytes: u64) {
+        let end = (at + bytes).min(self.mapping.bytes);
+        for extent in (at.next_multiple_of(EXTENT_BYTES)..end).step_by(EXTENT_BYTES as usize) {
+            // SAFETY: the page is within the mapping. The call changes no byte, and reports an error instead of SIGBUS.
+            unsafe { libc::madvise(self.mapping.base.add(extent as usize).cast(), 1, libc::MADV_POPULATE_WRITE) };
+        }
     }
 
     #[inline(always)]
