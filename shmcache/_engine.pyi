@@ -485,7 +485,7 @@ class Dispatcher:
 class Lines:
     """The worker's side of all its lines."""
 
-    def __init__(self, frame_bytes_max: int) -> None: ...
+    def __init__(self, frame_bytes_max: int, dormant_pause_ms: int = 0) -> None: ...
     def __len__(self) -> int: ...
     def add(self, memory_fd: int, bell_fd: int, frame_bytes_max: int = 0, is_shared: bool = False) -> int:
         """Take up a line, whose `bell_fd` must not wait. Both descriptors are copied; returns the one of the bell, which is closed when the line ends.
@@ -501,7 +501,10 @@ class Lines:
     """Replies that wait for `release`."""
 
     stays_until: str | None
-    """A path. While there is no such file, answered requests do not make `serve` return early. Each tick looks, and sets None once it exists."""
+    """A path. While there is no such file, answered requests do not make `serve` return early, and an idle owner may become dormant.
+
+    Each tick looks, and sets None once it exists.
+    """
 
     def hold_behind(self, options: bytes) -> int:
         """From now on, execute batches that stand behind these options too. Replies to writes among them wait in a queue of their own, whose number is

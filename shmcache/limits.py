@@ -152,8 +152,10 @@ TICK_MS_MAX: Final = 100
 """Longest pause between two looks of an idle worker at the state of its disk and its replicas."""
 TICK_MS_BUSY: Final = 20
 """The same of a worker that is kept busy, or holds replies."""
-TICK_MS_QUIET: Final = 1000
+TICK_MS_QUIET: Final = 5000
 """The same of a worker that has nothing to look at. The engine ticks by itself."""
+TICK_MS_DORMANT: Final = 1000
+"""Longest pause between the engine's ticks in a worker that has had no requests for a while."""
 DRAIN_MESSAGES_MAX: Final = 64
 """Messages taken from a socket before the loop looks at anything else."""
 IDLE_SLEEP_MS_MAX: Final = 5_000
@@ -192,6 +194,8 @@ WATCHDOG_CHECKS: Final = 10
 """Checks of each worker within that time."""
 WORKER_TIMEOUT_MS_MIN: Final = 1_000
 """A healthy worker may sleep for a fraction of this."""
+WORKER_WAKEUPS_MIN: Final = 4
+"""An idle worker wakes at least this often within its timeout."""
 DEFAULT_SHARD_BYTES_MIN: Final = 128 << 20
 """Without `--workers`, a new instance has at most one worker for so much memory."""
 DEFAULT_LOG_SHARE_MAX: Final = 0.25

@@ -1,6 +1,7 @@
 """What a worker hears at its doors, without the worker."""
 
 import os
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -46,6 +47,26 @@ def test_a_bell_that_is_heard_in_passing_ends_the_wait(doors: Doors) -> None:
     finally:
         os.close(bell)
         os.close(ringer)
+
+
+@pytest.mark.long
+def test_a_dormant_engine_looks_for_the_path_before_it_serves(doors: Doors, tmp_path: Path) -> None:
+    """The path is the persistence region's: a write may have to wait for the disk by then."""
+    opening = Opening(line_endpoint(f"ipc://{tmp_path}/default.w0.sock"), waits=False)
+    while (line := opening.line()) is None:
+        doors.next(1, _engine.LINES_ANSWER)
+
+    def write() -> None:
+        (tmp_path / "awaited").touch()
+        line.send(frames.pack_header(frames.CONTROL), codec.encode_control("apply", {"records": b""}))
+
+    doors.stay_until(str(tmp_path / "awaited"))
+    timer = threading.Timer(8.5, write)
+    timer.start()
+    while doors.is_staying:
+        doors.next(LONG_MS, _engine.LINES_ANSWER)
+    timer.join()
+    assert doors.served == 0
 
 
 def test_the_engine_knows_the_call_that_comes_with_every_replicated_write(doors: Doors, tmp_path: Path) -> None:

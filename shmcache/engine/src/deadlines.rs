@@ -71,6 +71,12 @@ impl Deadlines {
         self.note_tick(to, tick);
     }
 
+    /// The time (unix ms) before which no group is due.
+    pub fn earliest_ms(&self) -> u64 {
+        let tick = self.coarse.iter().copied().min().unwrap_or(NEVER);
+        self.epoch_ms + u64::from(tick) * TICK_MS
+    }
+
     /// The buckets of a group that may hold an entry whose deadline is `now` or earlier. Its bound is forgotten: the caller
     /// looks at all its entries and notes those that remain.
     pub fn take_due(&mut self, now_ms: u64) -> Option<std::ops::Range<u64>> {

@@ -7,6 +7,7 @@ what it is not given. A new field without a default, and one that goes, need a n
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Self
 
+from ...limits import WORKER_TIMEOUT_MS_MIN
 from ...replication.settings import RelayOptions
 
 
@@ -92,6 +93,8 @@ class WorkerSettings(Settings):
     ack_timeout_ms: int
     min_replicas: int
     script_time_ms: int
+    timeout_ms: int = WORKER_TIMEOUT_MS_MIN
+    """Of the supervisor's watchdog; 0 if it is off."""
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:

@@ -127,6 +127,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         ack_timeout_ms=config.replication.ack_timeout,
         min_replicas=config.replication.min_replicas_to_write,
         script_time_ms=config.limits.script_time,
+        timeout_ms=config.instance.worker_timeout,
         log_level=config.log.log_level,
         log_format=config.log.log_format,
     )

@@ -18,7 +18,7 @@ from typing import Any, Final
 import zmq
 
 from ... import _engine
-from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS
+from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS, TICK_MS_DORMANT, WORKER_WAKEUPS_MIN
 from ...protocol.lines import SCHEME, accept_line, line_endpoint
 from ..common.paths import remove_socket
 from ..common.role import raise_descriptor_limit
@@ -45,7 +45,8 @@ class Doors:
         limit_router(self._router, settings.message_bytes)
         self._connections = ConnectionCounter(self._router)
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        self._lines = _engine.Lines(settings.message_bytes)
+        pause_ms = min(TICK_MS_DORMANT, settings.timeout_ms // WORKER_WAKEUPS_MIN or TICK_MS_DORMANT)
+        self._lines = _engine.Lines(settings.message_bytes, pause_ms)
         self._lines_max = min(LINES_MAX, raise_descriptor_limit() - _DESCRIPTORS_KEPT)
         self._passed: deque[Message] = deque()
         self._epoll = select.epoll()
@@ -86,6 +87,11 @@ class Doors:
         """See `_engine.Lines.stays_until`. False if the engine does not stay."""
         self._lines.stays_until = path if self._is_accepting else None
         return self._is_accepting and path is not None
+
+    @property
+    def is_staying(self) -> bool:
+        """False once the engine has found the path of `stay_until`."""
+        return self._lines.stays_until is not None
 
     def watch(self, fd: int, heard: Callable[[], None]) -> None:
         """Have `next` return, after `heard`, also when this descriptor becomes readable."""

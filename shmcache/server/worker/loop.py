@@ -104,6 +104,8 @@ class Service:
             is_quiet = not (was_holding or self._waiters.parked) and replicating.is_quiet
             is_quiet = doors.stay_until(replicating.disk.awaited_path if is_quiet else None)
             message = self._next(TICK_MS_QUIET if is_quiet else TICK_MS_BUSY if was_holding else TICK_MS_MAX)
+            if is_quiet and not doors.is_staying:
+                replicating.look()
             if message is not None:
                 answer(message)
                 self._owner.received(1, 0)

@@ -3,11 +3,13 @@
 use super::convert::{borrow_fd, owned_fd};
 use super::errors::{EngineError, LineGone};
 use super::owner::{damaged, PyOwner};
+use crate::commands::latencies::Latencies;
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use crate::lines::{self, Bell, Gone, Header, Line, Lines, Link, Mode, Rule, Wire};
 use crate::owner::fencing;
 use crate::owner::lease_table::SHARED_LINE;
 use crate::owner::ticks::Ticks;
+use crate::owner::Owner;
 use crate::sockets::{watch, Events, ENDED};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -189,6 +191,12 @@ type Passed<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 type Overdue<'py> = (u64, u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
 impl PyLines {
+    /// Returns whether the path `stays_until` has appeared.
+    fn tick(&mut self, owner: &mut Owner, latencies: &Latencies) -> PyResult<bool> {
+        self.ticks.tick(owner, latencies, self.stays_until.is_some()).map_err(damaged)?;
+        Ok(self.stays_until.take_if(|path| Path::new(path).exists()).is_some())
+    }
+
     /// `others`: descriptors that are none of a line.
     fn hear(&mut self, fd: i32, events: u32, others: &mut Vec<i32>) {
         match self.by_fd.get(&fd) {
@@ -201,14 +209,15 @@ impl PyLines {
 #[pymethods]
 impl PyLines {
     #[new]
-    fn new(frame_bytes_max: usize) -> PyLines {
+    #[pyo3(signature = (frame_bytes_max, dormant_pause_ms = 0))]
+    fn new(frame_bytes_max: usize, dormant_pause_ms: u64) -> PyLines {
         PyLines {
             lines: Lines::default(),
             last: 0,
             by_fd: HashMap::new(),
             frame_bytes_max,
             listened: Instant::now(),
-            ticks: Ticks::default(),
+            ticks: Ticks::new(Duration::from_millis(dormant_pause_ms)),
             stays_until: None,
         }
     }
@@ -295,9 +304,11 @@ impl PyLines {
             let until = until.get_or_insert(began + Duration::from_millis(wait_ms.into()));
             let may_tick = mode != Mode::Held && owner.prepared() == 0;
             if may_tick && self.ticks.due_in(owner, began).is_zero() {
-                self.ticks.tick(owner, latencies).map_err(damaged)?;
+                let must_return = self.tick(owner, latencies)?;
                 began = Instant::now();
-                self.stays_until.take_if(|path| Path::new(path).exists()).inspect(|_| *until = began);
+                if must_return {
+                    *until = began;
+                }
             }
             if turn.served > 0 && self.stays_until.is_none() {
                 *until = (*until).min(began + BUSY);
@@ -327,6 +338,10 @@ impl PyLines {
                     if !owner.parked.hear(fd as i32) {
                         self.hear(fd as i32, heard, &mut others);
                     }
+                }
+                if may_tick && self.ticks.is_dormant() && !wait.is_zero() {
+                    // Before any request is served: writes may have to wait for the disk by now.
+                    is_over |= self.tick(owner, latencies)?;
                 }
                 self.lines.end_leases(owner);
                 is_over |= !others.is_empty() || events.is_empty() && self.listened >= *until;

@@ -36,6 +36,10 @@ pub struct Sampling {
 }
 
 impl Sampling {
+    pub fn is_on(&self) -> bool {
+        self.rates.0 != 0
+    }
+
     /// The widest that is wanted.
     fn trace_level(&self, now: Instant) -> Option<usize> {
         let requests = &self.requests[..LEVELS];

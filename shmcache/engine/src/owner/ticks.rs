@@ -9,6 +9,8 @@ const IDLE_PAUSE: Duration = Duration::from_millis(100);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// The pause with requests while the last tick left work undone: clients share the processors with the owner.
 const UNFINISHED_PAUSE: Duration = Duration::from_millis(2);
+/// After this long without requests the owner is dormant: it ticks when it wakes for any reason, and when a key expires.
+const DORMANT_AFTER: Duration = Duration::from_secs(5);
 /// The longest work of a tick, roughly; half of it with requests.
 const WORK: Duration = Duration::from_millis(1);
 
@@ -19,13 +21,29 @@ pub struct Ticks {
     messages: u64,
     was_busy: bool,
     is_unfinished: bool,
+    /// The last tick that followed requests, or the first tick.
+    busy_at: Option<Instant>,
+    /// The pause after the last tick, if the owner is dormant.
+    dormant_pause: Option<Duration>,
+    dormant_pause_max: Duration,
 }
 
 impl Ticks {
+    pub fn new(dormant_pause_max: Duration) -> Ticks {
+        Ticks {
+            dormant_pause_max,
+            ..Ticks::default()
+        }
+    }
+
+    pub fn is_dormant(&self) -> bool {
+        self.dormant_pause.is_some()
+    }
+
     /// The time until the next tick, unless requests come.
     pub fn due_in(&self, owner: &Owner, now: Instant) -> Duration {
         let pause = match (self.is_unfinished, owner.counters.messages != self.messages) {
-            (false, false) => IDLE_PAUSE,
+            (false, false) => self.dormant_pause.unwrap_or(IDLE_PAUSE),
             (false, true) => BUSY_PAUSE,
             (true, false) if !self.was_busy => Duration::ZERO,
             (true, _) if owner.follows_drop() => Duration::ZERO,
@@ -35,13 +53,29 @@ impl Ticks {
             .map_or(Duration::ZERO, |last| (last + pause).saturating_duration_since(now))
     }
 
-    /// An error says how the region contradicts itself.
-    pub fn tick(&mut self, owner: &mut Owner, latencies: &Latencies) -> Result<(), String> {
+    /// `may_rest`: the caller needs no regular ticks. An error says how the region contradicts itself.
+    pub fn tick(&mut self, owner: &mut Owner, latencies: &Latencies, may_rest: bool) -> Result<(), String> {
         self.was_busy = std::mem::replace(&mut self.messages, owner.counters.messages) != owner.counters.messages;
         owner.leases.expire();
         owner.counters.families = latencies.counts();
         self.is_unfinished = owner.tick(if self.was_busy { WORK / 2 } else { WORK })?;
-        self.last = Some(Instant::now());
+        let now = Instant::now();
+        self.last = Some(now);
+        let busy_at = self.busy_at.filter(|_| !self.was_busy).unwrap_or(now);
+        self.busy_at = Some(busy_at);
+        let is_dormant = may_rest && now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory();
+        self.dormant_pause = is_dormant.then(|| owner.next_expiry_in().min(self.dormant_pause_max).max(IDLE_PAUSE));
         Ok(())
+    }
+}
+
+impl Owner {
+    /// Whether ticks follow what other processes change without a request: the cluster region, pins and sampling rates.
+    fn polls_shared_memory(&self) -> bool {
+        self.cluster.is_some() || self.heap.has_had_viewers() || self.sampling.is_on()
+    }
+
+    fn next_expiry_in(&self) -> Duration {
+        Duration::from_millis(self.deadlines.earliest_ms().saturating_sub(self.now_ms))
     }
 }

@@ -1,0 +1,43 @@
+"""Workers without requests tick rarely, and still do their timed work."""
+
+import time
+
+import psutil
+import pytest
+
+import shmcache
+from shmcache.observation.vitals import read_vitals
+from tests.support.instance import running_instance, wait_until
+
+pytestmark = pytest.mark.long
+DORMANT_AFTER_S = 5
+"""As in `owner/ticks.rs`."""
+
+
+def test_an_idle_worker_wakes_about_once_a_second():
+    """A busy host only lowers the count. A key with a distant TTL does not raise it."""
+    with running_instance(workers=4) as instance, shmcache.connect(instance.url) as client:
+        client.set("distant", 1, ex=3600)
+        workers = [psutil.Process(instance.worker_pid(shard)) for shard in range(4)]
+
+        def is_dormant():
+            began, before = time.monotonic(), [worker.num_ctx_switches().voluntary for worker in workers]
+            time.sleep(3)
+            wakeups = [
+                worker.num_ctx_switches().voluntary - then
+                for worker, then in zip(workers, before, strict=True)
+            ]
+            return max(wakeups) < 2 * (time.monotonic() - began)
+
+        wait_until(is_dormant, 30)
+        assert all(
+            time.time() - shard["heartbeat_ms"] / 1000 < 5 for shard in read_vitals(instance.name, 4).shards
+        )
+
+
+def test_a_dormant_worker_expires_keys_and_satisfies_the_shortest_watchdog():
+    with running_instance(worker_timeout="1s") as instance, shmcache.connect(instance.url) as client:
+        pid = instance.worker_pid()
+        client.set("key", 1, ex=DORMANT_AFTER_S + 4)
+        wait_until(lambda: read_vitals(instance.name, 1).total("expired") == 1, 30)
+        assert instance.worker_pid() == pid
