@@ -183,6 +183,8 @@ ADMINISTRATION_SAVE_S: Final = 3_600.0
 """The same while a snapshot is made."""
 RESTART_STEP_S_MAX: Final = 120.0
 """A rolling restart gives up when the successor of a process does not serve by then."""
+PREFORK_S_MAX: Final = 30.0
+"""A rolling restart waits this long for the process that forks the next workers."""
 PREDECESSOR_WAIT_S: Final = 5.0
 """How long a new worker waits for a dying one to give up its region."""
 ROUTER_STOP_S_MAX: Final = 3.0

@@ -29,7 +29,7 @@ LAYERS = (
 CONFIG = {"options", "cluster_options", "option_values", "collection_options", "observing_options", "resp_options"}
 """Modules that belong to `config`."""
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
-ENTRIES = {"__init__", "__main__", "child", "successor", "layouts"}
+ENTRIES = {"__init__", "__main__", "child", "successor", "prefork", "layouts"}
 """Modules beside the folders of the server: users and other releases start it by them."""
 EXCEPTIONS = {
     ("supervisor/resp_address.py", "gateway"): "it checks certificates and users before a gateway starts, with the gateway's own code",

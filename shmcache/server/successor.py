@@ -14,8 +14,13 @@ from .common.role import fill_role
 
 def main(module: str, title: str, fd: int) -> int:
     importlib.import_module(module)
-    os.set_blocking(fd, True)
     os.write(fd, b"\n")
+    return await_turn(module, title, fd)
+
+
+def await_turn(module: str, title: str, fd: int) -> int:
+    """Wait for the settings, then fill the role. Returns the exit code."""
+    os.set_blocking(fd, True)
     line = bytearray()
     # Byte by byte, because the order to stop may follow.
     while not line.endswith(b"\n"):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -128,8 +129,7 @@ def test_refused_when_not_whole(whole: RunningInstance) -> None:
     folder = whole.folder
     pid = whole.child_pid("hub")
     os.kill(pid, signal.SIGSTOP)
-    first = ask_supervisor(folder, whole.name, "restart")
-    assert first["steps"][0]["stage"] == "stopping"
+    assert not ask_supervisor(folder, whole.name, "restart", timeout=60)["is_over"]
     done = restart(whole, "--rolling")
     assert done.returncode != 0
     assert "in progress" in done.stderr
@@ -146,6 +146,39 @@ def test_refused_when_not_whole(whole: RunningInstance) -> None:
         with pytest.raises(ConfigError, match="not ready: router"):
             asked.result(10)
     assert workers == [whole.worker_pid(shard) for shard in range(2)]
+
+
+def private_bytes(pid: int) -> int:
+    found = re.search(r"Private_Dirty: +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())
+    assert found is not None
+    return int(found[1]) << 10
+
+
+def roll(instance: RunningInstance) -> None:
+    ask_supervisor(instance.folder, instance.name, "restart", timeout=60)
+    wait_until(lambda: ask_supervisor(instance.folder, instance.name, "restarting", timeout=60)["is_over"], 120)
+
+
+def test_new_workers_share_memory_as_after_a_start() -> None:
+    """In interpreters of their own they take more than twice as much."""
+    with running_instance(workers=2) as instance:
+        old = {pid: private_bytes(pid) for pid in instance.pids_of("worker")}
+        roll(instance)
+        new = {pid: private_bytes(pid) for pid in instance.pids_of("worker")}
+        assert len(new.keys() - old.keys()) == 2
+        assert sum(new.values()) < 1.5 * sum(old.values())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["os._exit(1)", "os.fork = lambda fork=os.fork: setattr(os, 'fork', None) or fork()"])
+def test_workers_that_were_not_forked_start_by_themselves(tmp_path: Path, fault: str) -> None:
+    """The forking process fails at once, as in a release that lacks it, or after its first fork."""
+    (tmp_path / "sitecustomize.py").write_text(f"import os, sys\nif 'shmcache.server.prefork' in sys.orig_argv: {fault}")
+    with running_instance(workers=2, environment={"PYTHONPATH": str(tmp_path)}) as instance:
+        old = instance.child_pids()
+        roll(instance)
+        assert len(instance.child_pids()) == len(set(instance.child_pids()) - set(old)) == len(old)
+        assert "child died" not in instance.log()
 
 
 def test_needs_the_word(whole: RunningInstance) -> None:

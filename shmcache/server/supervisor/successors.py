@@ -6,20 +6,26 @@ import os
 import signal
 import socket
 from dataclasses import replace
+from typing import Self
 
 from ..common.settings import Settings
 from ..common.spawn import spawn_module
 
 
 class Successor:
-    def __init__(self, module: str, title: str, settings: Settings) -> None:
-        self._socket, theirs = socket.socketpair()
+    def __init__(self, pid: int, ours: socket.socket, their_fd: int, *, is_loaded: bool = False) -> None:
+        """`ours` does not block. `their_fd`: the other end's number in the process."""
+        self._pid, self._socket, self._their_fd = pid, ours, their_fd
+        self.is_loaded, self.has_failed = is_loaded, False
+
+    @classmethod
+    def spawn(cls, module: str, title: str, settings: Settings) -> Self:
+        ours, theirs = socket.socketpair()
+        ours.setblocking(False)
         with theirs:
-            self._their_fd = theirs.fileno()
-            words = ["shmcache.server.successor", module, title, str(self._their_fd)]
-            self._pid = spawn_module(words, [self._their_fd, *settings.kept_fds])
-        self._socket.setblocking(False)
-        self.is_loaded = self.has_failed = False
+            fd = theirs.fileno()
+            words = ["shmcache.server.successor", module, title, str(fd)]
+            return cls(spawn_module(words, [fd, *settings.kept_fds]), ours, fd)
 
     def fileno(self) -> int:
         """Readable when `hear` has news."""

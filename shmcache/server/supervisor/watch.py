@@ -29,6 +29,7 @@ from .children import Child, reap_orphans
 from .control_socket import RequestServer
 from .lifetime import Lifetime
 from .option_check import ignored_variables
+from .prefork import Prefork
 from .privacy import Privacy
 from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .recorder import Recorder
@@ -86,6 +87,7 @@ class Supervisor:
         self._signals = 0
         self._asked_at = self._look_at = 0.0
         self._rolling: Rolling | None = None
+        self._prefork: Prefork | None = None
         self._selector = selectors.DefaultSelector()
         self._wake, wake_write = socket.socketpair()
         self._wake.setblocking(False)
@@ -254,11 +256,19 @@ class Supervisor:
         # An interpreter's start would outlast a node's primary lease on a busy host.
         preload = self._preload if self._config.cluster.cluster else None
         self._rolling = Rolling(turns, lambda: self._children, self._end, preload=preload)
-        self._rolling.step()
+        if len(self._workers) > 1:
+            with contextlib.suppress(OSError):
+                self._prefork = Prefork(self._workers)
+        self._roll()
         return self._rolling.status()
 
+    def _finish_prefork(self) -> None:
+        if self._prefork is not None:
+            self._prefork.finish()
+            self._prefork = None
+
     def _preload(self, child: Child) -> Successor:
-        successor = child.successor = Successor(child.kind.module, child.title, child.settings)
+        successor = child.successor = Successor.spawn(child.kind.module, child.title, child.settings)
 
         def hear() -> None:
             self._selector.unregister(successor)
@@ -287,6 +297,9 @@ class Supervisor:
         rolling = self._rolling
         if rolling is None or rolling.is_over or self._signals:
             return
+        if self._prefork is not None and not self._prefork.is_over():
+            return
+        self._finish_prefork()
         rolling.step()
         if rolling.error:
             for child in self._children:
@@ -453,6 +466,7 @@ class Supervisor:
 
     def _kill_all(self) -> None:
         self._signals = max(self._signals, 1)
+        self._finish_prefork()
         for child in self._children:
             child.restart_at = None
             self._discard_successor(child)
