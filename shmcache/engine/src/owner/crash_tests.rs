@@ -390,7 +390,12 @@ fn a_full_shard_survives_crashes_while_it_evicts_and_compacts() {
     for (name, point) in FAIL_POINTS.iter().cycle().take(FAIL_POINTS.len() * 8) {
         let regions = Regions::new();
         // A ring that wraps many times, and memory that is full of entries of changing sizes.
-        let mut owner = regions.create(1 << 20, 64 << 10, Policy::AllKeysLru);
+        // LRU empties whole slabs here, in the order in which they were filled. Random eviction leaves sparse ones.
+        let policy = match *name {
+            "EntryMoved" => Policy::AllKeysRandom,
+            _ => Policy::AllKeysLru,
+        };
+        let mut owner = regions.create(1 << 20, 64 << 10, policy);
         owner.heap.page_limit = (2 << 20) / PAGE_BYTES;
         // Compaction is rare: some of its passages must be among the first.
         let after = random.below(if *name == "EntryMoved" { 20 } else { 300 }) as u32;
