@@ -30,6 +30,10 @@ _SET_BATCH: Final = 100
 _GET_ROUNDS: Final = 15
 SETTLE_S = 15.0
 """How long the engine has to return the memory of expired keys."""
+SPREAD_S = 15.0
+"""The time over which the deadlines are spread for the cost of expiry."""
+_IDLE_PAUSE_S: Final = 0.1
+"""Between the housekeeping slices of a worker without requests."""
 
 
 def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
@@ -37,7 +41,7 @@ def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
     parts = {
         "keys": (_overhead, keys),
         "sizes": (_changing_sizes, 1 << 21),
-        "expiry": (_after_expiry, 2_000_000),
+        "expiry": (_expiry, 2_000_000),
         "set": (_full_sets, 700_000),  # large enough for the shard to evict ahead
         "get": (_gets, 100_000),
     }
@@ -112,6 +116,44 @@ def _changing_sizes(keys: int) -> Iterator[Row]:
             yield Row(f"keys and values / memory taken, {phase}", share, "ratio", target)
     note = f"limit {limit / 2**20:.0f} MB"
     yield Row("most memory taken / limit", peak / limit, "ratio", "<= 1.05 from 256 MB on", note=note)
+
+
+def _expiry(keys: int) -> Iterator[Row]:
+    yield from _spread_expiry(keys)
+    yield from _after_expiry(keys)
+
+
+def _spread_expiry(keys: int) -> Iterator[Row]:
+    """Keys expire at a constant rate, in random order. The delay is how far the deletions lag behind."""
+    step_s = SPREAD_S / keys
+    ranks = random.Random(0).sample(range(keys), keys)
+    with engine(memory_for(keys)) as (owner, _, _):
+
+        def write(first_s: float) -> None:
+            for start in range(0, keys, BATCH):
+                batch = enumerate(ranks[start : start + BATCH], start)
+                sets = [
+                    (b"SET", key_of(n), VALUE, b"PXAT", int((first_s + rank * step_s) * 1000))
+                    for n, rank in batch
+                ]
+                owner.execute(encode_commands(sets))
+
+        # The first pass tells how long writing takes, so that no key expires during the second.
+        began = time.time()
+        write(began + 86_400)
+        first_s = time.time() + 2 * (time.time() - began)
+        write(first_s)
+        time.sleep(max(0, first_s - time.time()))
+        cpu_s = delay_s = 0.0
+        while left := owner.stats()["keys"]:
+            time.sleep(_IDLE_PAUSE_S)
+            delay_s = max(delay_s, time.time() - first_s - (keys - left) * step_s)
+            cpu_s -= time.thread_time()
+            _housekeep(owner)
+            cpu_s += time.thread_time()
+    work, note = f"expiry spread over {SPREAD_S:g} s", f"{keys:,} keys, {cpu_s / keys * 1e6:.2f} us each"
+    yield Row(f"{work}, share of a core", cpu_s / SPREAD_S, "ratio", "<= 0.08", note=note)
+    yield Row(f"{work}, longest delay", delay_s, "s", "<= 1")
 
 
 def _after_expiry(keys: int) -> Iterator[Row]:

@@ -93,7 +93,9 @@ def test_bad_options_are_refused(loop: Path, option: str) -> None:
 
 def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "SETTLE_S", 0)
-    (row,) = json.loads(bench("memory", "--keys", 500, "--rows", "expiry", "--json").stdout)["rows"]
+    monkeypatch.setattr(memory, "SPREAD_S", 0.2)
+    cpu, delay, row = json.loads(bench("memory", "--keys", 500, "--rows", "expiry", "--json").stdout)["rows"]
+    assert "core" in cpu["work"] and cpu["value"] >= 0 and delay["value"] > 0.05
     assert "expired" in row["work"] and 0 < row["value"] < 1.5
     assert bench("memory", "--rows", "x").exit_code == 2
 

@@ -2,8 +2,6 @@
 
 use super::{Entry, Owner};
 use crate::layout::*;
-use crate::log::Effect;
-use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
 impl Owner {
@@ -23,15 +21,8 @@ impl Owner {
                 break;
             }
         }
-        // A replica keeps its deadlines for the day when it is none.
         self.lease_epoch();
-        while self.removes_keys() {
-            let Some(buckets) = self.deadlines.take_due(self.now_ms) else {
-                break;
-            };
-            for bucket in buckets {
-                self.expire_bucket(bucket);
-            }
+        while self.expire_some() {
             if begun.elapsed() > budget {
                 more = true;
                 break;
@@ -70,45 +61,6 @@ impl Owner {
         self.map.store(header::PARTS, self.parts);
         let used = self.used_bytes();
         self.map.store(header::USED_BYTES, used);
-    }
-
-    /// Delete the expired entries of a bucket and note the deadlines of the others.
-    fn expire_bucket(&mut self, bucket: u64) {
-        if bucket >= self.index.state.buckets() {
-            return;
-        }
-        let mut expired = SmallVec::<[IndexWord; 8]>::new();
-        let mut remaining = u64::MAX;
-        self.index.for_each(&self.map, bucket, |_, word| {
-            if word.has_deadline() {
-                let deadline = self.map.load(word.offset().0 + 2 * WORD);
-                if deadline != 0 && deadline <= self.now_ms {
-                    // All buckets are looked at again when a slot is gained.
-                    expired.extend((!self.is_foreign(word.offset())).then_some(word));
-                } else if deadline != 0 {
-                    remaining = remaining.min(deadline);
-                }
-            }
-        });
-        if remaining != u64::MAX {
-            self.deadlines.note(bucket, remaining);
-        }
-        for word in expired {
-            // Deleting moves words within the chain, so each is looked for anew.
-            let Some(found) = self.found_word(bucket, word) else {
-                continue;
-            };
-            if word.is_tombstone() {
-                // Every node forgets it by itself.
-                self.unlink(&found);
-            } else {
-                let id = found.meta.is_part().then(|| self.part_id(found.offset));
-                self.erase(&found, Effect::Expired);
-                if let Some(id) = id {
-                    self.drop_if_emptied(id);
-                }
-            }
-        }
     }
 
     /// Order-free digest of all live entries: the sum of each one's hash.

@@ -24,6 +24,7 @@ mod crash_tests_nodes;
 mod create;
 mod evict;
 pub mod expecting;
+mod expiry;
 pub mod fencing;
 pub mod flush;
 mod group;

@@ -163,7 +163,7 @@ impl Owner {
     }
 
     #[inline]
-    fn prefetch_overflow(&self, bucket: u64) {
+    pub(in crate::owner) fn prefetch_overflow(&self, bucket: u64) {
         let last = IndexWord(self.map.load(self.index.bucket_at(bucket) + WORD * PLACES as u64));
         if last.is_link() {
             self.map.prefetch(last.offset().0);
