@@ -24,6 +24,7 @@ AHEAD_US = 1_000_000 * MS
 """How far the primary's clock is ahead."""
 A, B = (Primary(f"tcp://{name}:1", name.encode(), 1500 * MS) for name in "ab")
 SETTINGS = SimpleNamespace(outstanding_per_client=9, outstanding_per_shard=99, unavailable_wait_ms=5000)
+CLUSTER = SimpleNamespace(memory=Memory, refuse_partial=lambda *_: None)
 
 
 class FakeWire:
@@ -57,7 +58,7 @@ class Replica:
             self.replies.append,
             lambda _shard, _message: 0,
             clock=lambda: self.now_us / 1e6,
-            cluster=SimpleNamespace(memory=Memory) if primary.term else None,
+            cluster=CLUSTER if primary.term else None,
             replication=self,
             connect=self._connect,
         )
@@ -219,7 +220,7 @@ def test_a_replica_passes_on_writes_from_outside_of_its_cluster_only():
 def test_the_primary_answers_for_a_worker_that_exits():
     replies, positions = [], iter((10, 20))
     routing = Routing(
-        new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: next(positions), cluster=object()
+        new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: next(positions), cluster=CLUSTER
     )
     routing.flush(0)
     for number in (1, 2):
@@ -231,7 +232,7 @@ def test_the_primary_answers_for_a_worker_that_exits():
 
 def test_the_limit_for_one_client_does_not_apply_to_a_whole_node():
     replies = []
-    routing = Routing(new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: 1, cluster=object())
+    routing = Routing(new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: 1, cluster=CLUSTER)
     for number in range(10):
         header = frames.pack_header(request_id=number)
         routing.request([b"node", b"client", envelopes.MARK, header, b"\x90"])
