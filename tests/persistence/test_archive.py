@@ -88,10 +88,16 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
         fill(instance)
         keeper_call(instance, "save")
         wait_archived(instance, snapshot=1)
-        fill(instance, "late")
-        wait_until(lambda: has(instance, "late"), 5)
+
+        def filled_segment() -> int | None:
+            """None if the segment has ended meanwhile: the next one may be empty, and then never ends."""
+            number = keeper_call(instance, "status")["aof"]["segment"]
+            fill(instance, "late")
+            wait_until(lambda: has(instance, "late"), 5)
+            return number if keeper_call(instance, "status")["aof"]["segment"] == number else None
+
         # No snapshot, no stop: the time alone ends the segment.
-        wait_archived(instance, segment=keeper_call(instance, "status")["aof"]["segment"])
+        wait_archived(instance, segment=wait_until(filled_segment, 60))
         with restored(tmp_path, url, **common) as other:
             assert "keys read from snapshot 1" in other.ready_line
             assert has(other)
