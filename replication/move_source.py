@@ -77,7 +77,8 @@ class SlotCopy(Copy):
             keys += count_keys(entries)
             for records in (entries, *(self._filter.keep(frame.records) for frame in log)):
                 self._enqueue(records)
-        taken, size = [], 0
+        taken: list[bytes] = []
+        size = 0
         # A large value goes alone, so that it is not copied again.
         while self._queue and (not taken or size + len(self._queue[0]) <= _TAKEN_BYTES_MAX):
             taken.append(self._queue.popleft())

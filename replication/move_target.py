@@ -223,7 +223,7 @@ class Import(Job):
             self._stamp = max(self._stamp, found["stamp"])
             permille = sum(one.permille for one in self._shards.values()) // len(self._shards)
             progress = {"permille": permille, "copied_keys": self._keys, "copied_bytes": self._received_bytes}
-            self.report = replace(self.report, **progress)  # type: ignore[arg-type]
+            self.report = replace(self.report, **progress)
 
     def _review(self, lap: _Lap, now: float) -> None:
         shards, memory = self._shards, self._memory()
