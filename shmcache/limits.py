@@ -1009,6 +1009,8 @@ AGENT_FILE_RETRY_S: Final = 1.0
 AGENT_RELAY_SILENCE_S: Final = 1.0
 AGENT_RELAY_STUCK_S: Final = 5.0
 """After so long without an answer, the agent has its relay replaced."""
+AGENT_RELAY_BUSY_S_MAX: Final = 60.0
+"""The same for a relay whose thread is running."""
 AGENT_READY_S_MAX: Final = 5.0
 """A node that has no role after so long reports ready without one."""
 AGENT_SIGN_OFF_S: Final = 1.0

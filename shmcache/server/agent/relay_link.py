@@ -8,7 +8,7 @@ from typing import Any
 import zmq
 
 from ...errors import ShmcacheError
-from ...limits import AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
+from ...limits import AGENT_RELAY_BUSY_S_MAX, AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
 from ...protocol import control, frames
 from ...protocol.membership import RelayReport
 from ...protocol.moves import MoveReport
@@ -27,6 +27,8 @@ class RelayLink:
         selector.add(self._socket, self._on_reply)
         self._report: RelayReport | None = None
         self._asked_us = self._unanswered_since_us = 0
+        self._stuck_s = 0.0
+        """The silence for which a busy relay has been spared."""
         self._serial, self._asked, self._answered = -1, 0, -1
         self.move: MoveReport | None = None
         """From the same reply as the latest report."""
@@ -66,12 +68,18 @@ class RelayLink:
             threading.Thread(target=self._replace, name="replace relay", daemon=True).start()
 
     def _replace(self) -> None:
-        self._log.error("the relay does not answer, replacing it", silent_s=AGENT_RELAY_STUCK_S)
+        """A relay that is running may be copying a large value, and its successor would only start again."""
+        self._stuck_s = silent_s = self._stuck_s + AGENT_RELAY_STUCK_S
+        folder, instance = Path(self._settings.folder), self._settings.instance
         with contextlib.suppress(ShmcacheError):
-            ask_supervisor(Path(self._settings.folder), self._settings.instance, "replace_relay")
+            spares_busy = silent_s < AGENT_RELAY_BUSY_S_MAX
+            if ask_supervisor(folder, instance, "replace_relay", spares_busy=spares_busy).get("is_replaced"):
+                self._stuck_s = 0.0
+                self._log.error("the relay does not answer, replacing it", silent_s=silent_s)
 
     def _on_reply(self, message: list[bytes]) -> None:
         if isinstance(result := control.read_reply(message), dict):
             self._report, self._unanswered_since_us = RelayReport.from_json(result), 0
+            self._stuck_s = 0.0
             self.move = MoveReport.from_json(result.get("move") or {})
             self._answered = frames.request_id_of(message[-2])

@@ -23,6 +23,7 @@ from ...protocol.lines import line_endpoint
 from ..common import exit_codes
 from ..common.role import SIGNALS
 from ..common.systemd import extend_timeout
+from ..common.thread_state import read_main_thread
 from ..layouts import check_installed
 from . import unsaved
 from .children import Child, reap_orphans
@@ -206,14 +207,19 @@ class Supervisor:
                 self._mark_sharded()
                 return {}
             case "replace_relay":
-                for child in self._children:
-                    if child.kind is RELAY and child.ready:
-                        child.error = "killed because it did not answer its agent"
-                        self._end(child, True)
-                return {}
+                return {"is_replaced": self._replace_relay(spares_busy=bool(arguments.get("spares_busy")))}
             case "restarting" if self._rolling is not None:
                 return self._rolling.status()
         raise ConfigError(f"unknown supervisor call {call!r}")
+
+    def _replace_relay(self, *, spares_busy: bool) -> bool:
+        for child in self._children:
+            if child.kind is RELAY and child.ready:
+                if spares_busy and (thread := read_main_thread(child.pid)) is not None and thread.state in "RD":
+                    return False
+                child.error = "killed because it did not answer its agent"
+                self._end(child, True)
+        return True
 
     def _start_on_demand(self, role: str, settings: dict[str, Any]) -> dict[str, Any]:
         """`settings` are those that CONFIG SET has changed: its successors, too, shall have them."""
