@@ -207,7 +207,6 @@ def test_a_value_above_the_targets_message_size_fails_the_move(etcd):
 
 
 def test_a_string_of_500_mb_moves(etcd):
-    """Needs an optimized engine: a relay that reads the value for 5 s is replaced."""
     with sharded_cluster(etcd, ((1,), (1, 1)), memory="1200mb", log_size="1mb") as cluster:
         key, size = cluster.key_in("s0"), 500 << 20
         with shmcache.connect(cluster.sets["s0"].primary().url, timeout=SETTLE_S) as client:
