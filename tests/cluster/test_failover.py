@@ -167,3 +167,13 @@ def test_without_a_standby_nothing_waits_for_one(etcd):
         until = time.monotonic() + 60
         for number in range(1, 201):
             assert client.incr("counter", timeout=30) == number and time.monotonic() < until
+
+
+@pytest.mark.long
+def test_a_stopped_relay_is_replaced(etcd):
+    with replica_set(etcd, (1,)) as nodes:
+        node = nodes.primary()
+        stopped = node.child_pid("relay")
+        os.kill(stopped, signal.SIGSTOP)
+        # Sooner than a relay that is running.
+        wait_until(lambda: set(node.pids_of("relay")) - {stopped}, 30, "another relay")
