@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, final
 
 LAYOUT_VERSION: Final[int]
+SHORT_LAYOUT_VERSION: Final[int]
+"""Of the hints region of a shard that may have short headers."""
 LOG_VERSION: Final[int]
 """Of a log region that has records which version 1 (LAYOUT_VERSION) does not know; both are read."""
 SLOT_COUNT: Final[int]
@@ -552,6 +554,7 @@ class Owner:
         log_bytes: int = ...,
         policy: str = "noeviction",
         capacity_bytes: int | None = None,
+        short_headers: bool = True,
     ) -> Owner:
         """Format three empty shared memory objects (any size; they are resized) and own them.
 
@@ -622,6 +625,8 @@ class Owner:
         entry (0 to 65536 elements; 0 to 65522 bytes of each field, value or member). A collection changes its form with its next write, and large ones
         stay large. Raises `EngineError`.
         """
+    def use_short_headers(self) -> None:
+        """Change the regions to layout 2 for good. Server processes of earlier releases cannot use them afterwards."""
     def set_cluster(self, fd: int | None) -> None:
         """Obey the primary lease and the served slots in this cluster region; None: the shard is in no cluster.
         A unit with a key of a slot that is not served gets WRONGSET."""

@@ -68,10 +68,10 @@ def _overhead(keys: int) -> Iterator[Row]:
                 redis.mset({key_of(n): VALUE for n in batch})
             resident = _resident_bytes(before["process_id"]) - resident
             peer_used = redis.info("memory")["used_memory"] - before["used_memory"]
-        yield row("used_memory", "<= 32", used, "Redis", peer_used)
+        yield row("used_memory", "<= 24", used, "Redis", peer_used)
         yield row("committed pages", "<= 24, >= 3.7x", committed, "Redis", resident)
     except PeerMissing as reason:
-        yield row("used_memory", "<= 32", used)
+        yield row("used_memory", "<= 24", used)
         yield row("committed pages", "<= 24", committed)
         yield missing("memory", "Redis", str(reason))
     try:

@@ -18,15 +18,19 @@ PROCESS_INTERFACE: Final = 2
 """Another number where supervisor and processes of this release and the one before do not fit, whichever is older: another module path in
 `server/supervisor/processes.py`, another command line of `server/child.py`, a setting without which a process cannot start, another report or order.
 """
-_NOT_SAID: Final = {"processes": 1}
-"""Of 0.1.0, whose processes do not hear the order to end that a later supervisor gives. The other way round it goes: its supervisor does not ask."""
+_NOT_SAID: Final = {"entries": 1, "processes": 1}
+"""Of earlier releases, which cannot read short headers, and of 0.1.0, whose processes do not hear a later supervisor's order to end.
+
+A rolling restart from these releases works, because their supervisors do not compare these numbers.
+"""
 _ASK_S_MAX: Final = 10.0
 
 
 def layouts() -> dict[str, int]:
-    """Of this process. Releases that do not know `processes` compare the others."""
+    """Of this process. Releases that do not know `entries` or `processes` compare the others."""
     return {
         "data": _engine.LAYOUT_VERSION,
+        "entries": _engine.SHORT_LAYOUT_VERSION,
         "directory": DIRECTORY_LAYOUT_VERSION,
         "persistence": PERSISTENCE_LAYOUT_VERSION,
         "replication": REPLICATION_LAYOUT_VERSION,

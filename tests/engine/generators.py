@@ -27,7 +27,7 @@ value = st.one_of(
     quarters,
     junk,
     st.binary(max_size=40),
-    st.sampled_from((200, 5000, 70_000)).map(lambda size: b"v" * size),
+    st.sampled_from((200, 488, 496, 497, 5000, 70_000)).map(lambda size: b"v" * size),
 )
 seconds = st.one_of(
     st.integers(100, 9000), st.integers(100, 9000), st.sampled_from((0, -1, 2**63 - 1, 2**62))

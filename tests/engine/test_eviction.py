@@ -67,7 +67,7 @@ def test_volatile_policies_spare_keys_without_deadline(policy: str):
         assert fill(owner, b"keep", keep) == 0
         assert fill(owner, b"go", FILL // 4, "EX", 1000) == 0
         assert len(alive(owner, b"keep", keep)) == keep
-        assert fill(owner, b"more", 15_000, "KEEPTTL") > 0
+        assert fill(owner, b"more", 17_000, "KEEPTTL") > 0
         assert len(alive(owner, b"keep", keep)) == keep
         assert alive(owner, b"go", FILL // 4) == []
         assert owner.stats()["used_bytes"] <= LIMIT_BYTES

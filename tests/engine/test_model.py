@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 import tests.engine.model_commands  # noqa: F401  (registers the handlers)
 from shmcache import _engine
@@ -45,7 +45,7 @@ class Comparison(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.regions = new_regions()
-        self.owner = self.regions.create()
+        self.owner = self.regions.create(short_headers=False)
         self.reader = self.regions.reader()
         self.model = Model()
         self.stamps: dict[int, int] = {}
@@ -237,8 +237,15 @@ class Comparison(RuleBasedStateMachine):
         keys = len(self.model.entries)
         del self.owner
         self.owner = self.regions.attach()
+        self.owner.use_short_headers()
         assert self.owner.recovery["clean"] == clean
         assert self.owner.recovery["keys"] >= len(self.live()) - (keys - len(self.model.entries))
+
+    @initialize(at_once=st.booleans())
+    def choose_layout(self, at_once: bool) -> None:
+        """Otherwise the next owner changes to short headers, and small strings have both forms."""
+        if at_once:
+            self.owner.use_short_headers()
 
     @rule()
     def tick(self) -> None:

@@ -134,7 +134,7 @@ def test_trace_has_sizes_deadlines_and_deletions(instance: RunningInstance, clie
     client.mget(["{b}t"] * 100)
     client.delete("{b}t")
     client.pipeline(transaction=True).get("{b}t").set("{b}t", bytes(8)).execute()
-    expected = [(False, 0, 0), (True, 128, 60_000), (True, 0, 0), (False, 0, 0), (True, 32, 0)]
+    expected = [(False, 0, 0), (True, 120, 60_000), (True, 0, 0), (False, 0, 0), (True, 24, 0)]
     assert [sample[1:] for sample in sampler.trace(0)[0]] == expected
 
 

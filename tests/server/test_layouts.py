@@ -25,7 +25,7 @@ def install(answer: dict[str, int], folder: Path, patch: pytest.MonkeyPatch) -> 
 def test_the_answer_has_what_earlier_releases_compare() -> None:
     answer = subprocess.run([sys.executable, "-P", "-m", "shmcache.server.layouts"], capture_output=True, check=True).stdout
     assert json.loads(answer) == layouts()
-    assert set(layouts()) == OF_THE_FIRST_RELEASE | {"processes"}
+    assert set(layouts()) == OF_THE_FIRST_RELEASE | {"entries", "processes"}
     check_installed()
 
 
@@ -36,6 +36,12 @@ def test_processes_of_another_kind_are_refused(tmp_path: Path, monkeypatch: pyte
         install(own | {name: own[name] + 1}, tmp_path, monkeypatch)
         with pytest.raises(ConfigError, match=f"memory layout \\({name} {own[name]} -> {own[name] + 1}\\), which a rolling restart cannot"):
             check_installed()
+
+
+def test_not_back_to_a_release_without_short_headers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    install({name: version for name, version in layouts().items() if name != "entries"}, tmp_path, monkeypatch)
+    with pytest.raises(ConfigError, match="entries 2 -> 1"):
+        check_installed()
 
 
 def test_not_back_to_the_first_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

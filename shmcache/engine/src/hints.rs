@@ -57,7 +57,7 @@ impl Hints {
             committed_pages: HashSet::new(),
             object: fd.try_clone_to_owned().ok(),
         };
-        hints.restore_header();
+        hints.restore_header(LAYOUT_VERSION);
         Ok(hints)
     }
 
@@ -85,8 +85,8 @@ impl Hints {
     }
 
     /// For the owner: the header as it has to be.
-    pub fn restore_header(&self) {
-        self.map.store(hints::LAYOUT_VERSION, LAYOUT_VERSION);
+    pub fn restore_header(&self, version: u64) {
+        self.map.store(hints::LAYOUT_VERSION, version);
         self.map.word(hints::MAGIC).store(MAGIC_HINTS, Ordering::Release);
     }
 

@@ -180,8 +180,8 @@ impl Index {
         let (bits, next) = Self::scan(map, at, hash);
         for (_, word) in Self::tagged(map, at, bits) {
             // Entries are not aligned to cache lines.
-            map.prefetch(word.offset().0);
-            map.prefetch(word.offset().0 + 7 * WORD);
+            map.prefetch(word.offset().at());
+            map.prefetch(word.offset().at() + 7 * WORD);
         }
         next.inspect(|&next| map.prefetch(next))
     }
@@ -198,8 +198,8 @@ impl Index {
             let (bits, next) = Self::scan(map, at, hash);
             for (word_at, word) in Self::tagged(map, at, bits) {
                 let offset = word.offset();
-                let meta = Meta(map.load(offset.0 + WORD));
-                if meta.key_bytes() == key.len() as u64 && map.equals(offset.0 + meta.key_at(), key) {
+                let meta = map.meta(offset);
+                if meta.key_bytes() == key.len() as u64 && map.equals(offset.at() + meta.key_at(), key) {
                     return Some(Found {
                         place: Place { bucket, at: word_at },
                         word,
@@ -405,8 +405,8 @@ impl Index {
 
     /// Hash of the key of the entry at `offset`.
     pub fn hash_of(&self, map: &OwnerMap, offset: Offset) -> u64 {
-        let meta = Meta(map.load(offset.0 + WORD));
-        self.hash(map.slice(offset.0 + meta.key_at(), meta.key_bytes()))
+        let meta = map.meta(offset);
+        self.hash(map.slice(offset.at() + meta.key_at(), meta.key_bytes()))
     }
 
     /// Make readers in the middle of a lookup begin again.

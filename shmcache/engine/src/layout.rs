@@ -1,4 +1,4 @@
-//! Byte layout of a shard's regions, version 1. `docs/internals/memory.md` tells the same in prose.
+//! Byte layout of a shard's regions, versions 1 and 2. `docs/internals/memory.md` tells the same in prose.
 //!
 //! Every number in shared memory is a little-endian integer of fixed width; every reference is an
 //! [`Offset`]: bytes from the start of the data region, a multiple of 8. All access goes by aligned
@@ -19,7 +19,7 @@
 //! +----------------+-------------------------------------------+-+-+-+
 //! l: link to an overflow bucket (last place only)   v: the entry has a deadline   t: it is a tombstone
 //! ```
-//! 0 is an empty place (no entry lies at offset 0).
+//! 0 is an empty place (no entry lies at offset 0). Bit 47 marks a subkey. Bit 46 marks an entry with a short header, whose size is in bits 40 to 45.
 //!
 //! # Bucket: one cache line
 //! ```text
@@ -29,13 +29,8 @@
 //! ```
 //!
 //! # Entry
+//! A long or short header (`layout/entry.rs`), an optional deadline, key and value. The second word of a long header:
 //! ```text
-//! word 0      stamp
-//! word 1      meta (below)
-//! [word 2]    deadline, unix ms, 0 = none; present if the flag HAS_DEADLINE is set
-//! key         padded with zeros to a multiple of 8
-//! value       padded with zeros to a multiple of 8
-//!
 //! meta:
 //!  63       55  54 53 52    49 48            32 31                             0
 //! +-----------+---+--+--------+----------------+--------------------------------+
@@ -56,6 +51,9 @@
 
 /// Version of everything in this file. A region of another version is refused, never guessed at.
 pub const LAYOUT_VERSION: u64 = 1;
+/// Version of a shard that may have short headers. Only its hints region says so: supervisors of earlier releases check that and
+/// refuse the shard, while their clients check only the data region and can still attach.
+pub const SHORT_LAYOUT_VERSION: u64 = 2;
 /// Version of a log region that has records of kinds that version 1 does not know. One without them says 1.
 pub const LOG_VERSION: u64 = 2;
 pub const MAGIC_DATA: u64 = u64::from_le_bytes(*b"shmcDATA");
@@ -70,17 +68,12 @@ pub const MAX_VALUE_BYTES: usize = 512 << 20;
 /// Smallest memory limit of a shard: below, the rounding of pages would be most of it.
 pub const MIN_MEMORY_BYTES: u64 = 1 << 20;
 
-/// Distance from the start of the data region, in bytes.
+/// Distance from the start of the data region, in bytes. That of a short entry also has its size: `at` gives the position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Offset(pub u64);
 
 impl Offset {
     pub const NONE: Offset = Offset(0);
-
-    #[inline]
-    pub fn plus(self, bytes: u64) -> Offset {
-        Offset(self.0 + bytes)
-    }
 }
 
 // ---------------------------------------------------------------- header of the data region
@@ -116,7 +109,7 @@ impl IndexWord {
 
     #[inline]
     pub fn entry(tag: u16, offset: Offset, meta: Meta) -> IndexWord {
-        debug_assert!(offset.0 & !Self::OFFSET_MASK == 0);
+        debug_assert!(offset.at() & !Self::OFFSET_MASK == 0 && offset.is_short() == meta.is_short());
         let deadline = if meta.has_deadline() { Self::HAS_DEADLINE } else { 0 };
         let tombstone = if meta.is_tombstone() { Self::TOMBSTONE } else { 0 };
         let part = if meta.is_part() { Self::PART } else { 0 };
@@ -162,7 +155,8 @@ impl IndexWord {
 
     #[inline]
     pub fn offset(self) -> Offset {
-        Offset(self.0 & Self::OFFSET_MASK)
+        let deadline = if self.0 & entry::SHORT != 0 { Self::HAS_DEADLINE } else { 0 };
+        Offset(self.0 & (Self::OFFSET_MASK | deadline))
     }
 }
 
@@ -245,7 +239,9 @@ impl IndexState {
 
 // ---------------------------------------------------------------- entries
 
+mod entry;
 mod kind;
+pub use entry::{SHORT_ENTRY_BYTES_MAX, SHORT_KEY_BYTES_MAX, SHORT_REGION_BYTES_MAX, SHORT_STAMPS};
 pub use kind::Kind;
 
 /// Largest number of a node.
@@ -258,13 +254,15 @@ pub struct Origin {
     pub node: u16,
 }
 
-/// The second word of an entry.
+/// Kind, sizes and flags of an entry: the second word of a long header, or decoded from a short one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Meta(pub u64);
 
 impl Meta {
     const HAS_DEADLINE: u64 = 1 << 53;
-    pub const STALE: u64 = 1 << 54;
+    const STALE: u64 = 1 << 54;
+    /// Decoded from a short header. The bit is never stored.
+    const SHORT: u64 = 1 << 31;
     const NODE_SHIFT: u32 = 55;
     const KEY_SHIFT: u32 = 32;
     const KEY_MASK: u64 = (1 << 17) - 1;
@@ -292,6 +290,17 @@ impl Meta {
     pub fn with_value_bytes(self, bytes: u64) -> Meta {
         debug_assert!(bytes <= MAX_VALUE_BYTES as u64);
         Meta(self.0 & !0xffff_ffff | bytes)
+    }
+
+    #[inline]
+    pub fn is_short(self) -> bool {
+        self.0 & Self::SHORT != 0
+    }
+
+    /// The same entry with a long header.
+    #[inline]
+    pub fn long(self) -> Meta {
+        Meta(self.0 & !Self::SHORT)
     }
 
     #[inline]
@@ -329,7 +338,7 @@ impl Meta {
 
     #[inline]
     pub fn value_bytes(self) -> u64 {
-        self.0 & 0xffff_ffff
+        self.0 & (Self::SHORT - 1)
     }
 
     #[inline]
@@ -356,11 +365,7 @@ impl Meta {
     /// Where the key begins, from the entry's start.
     #[inline]
     pub fn key_at(self) -> u64 {
-        if self.has_deadline() {
-            3 * WORD
-        } else {
-            2 * WORD
-        }
+        (2 + u64::from(self.has_deadline()) - u64::from(self.is_short())) * WORD
     }
 
     /// Where the value begins, from the entry's start.
@@ -464,7 +469,7 @@ const _: () = {
     assert!(header::DECISIONS + header::DECISION_COUNT * 8 == header::EXPIRES);
     assert!(header::END <= header::BYTES);
     assert!(BUCKET_BYTES == WORD * (PLACES as u64 + 1));
-    assert!(MAX_VALUE_BYTES < 1 << 32 && MAX_KEY_BYTES < 1 << 17);
+    assert!(MAX_VALUE_BYTES < 1 << 31 && MAX_KEY_BYTES < 1 << 17);
     assert!(log::TAILERS_AT + log::TAILERS * log::TAILER_BYTES <= log::RING_AT);
     assert!(log::TAILERS <= 64, "a bit each in the word WAITING");
     assert!(log::TAILER_NAME + log::TAILER_NAME_BYTES <= crate::presence::LOCKED && crate::presence::LOCKED < log::TAILER_READS);
@@ -479,7 +484,7 @@ mod tests {
 
     #[test]
     fn index_words_keep_what_is_put_in() {
-        let last = Offset(0x7fff_ffff_fff8);
+        let last = Offset(0x3fff_ffff_fff8);
         let word = IndexWord::entry(0xbeef, last, Meta::new(Kind::Tombstone, 1, 0, true));
         assert!(word.is_tombstone() && !word.is_part());
         assert_eq!((word.tag(), word.offset()), (0xbeef, last));

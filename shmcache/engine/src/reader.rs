@@ -154,8 +154,8 @@ impl ShardReader {
         for place in 1..=PLACES as u64 {
             let word = IndexWord(self.map.load(at + place * WORD));
             if word.tag() == tag_of(hash) && !word.is_link() {
-                self.map.prefetch(word.offset().0);
-                self.map.prefetch(word.offset().0 + BUCKET_BYTES);
+                self.map.prefetch(word.offset().at());
+                self.map.prefetch(word.offset().at() + BUCKET_BYTES);
             }
         }
     }
@@ -325,11 +325,7 @@ impl ShardReader {
 
     #[inline]
     fn deadline_of(&self, glimpse: Glimpse) -> u64 {
-        if glimpse.meta.has_deadline() {
-            self.map.load(glimpse.offset.0 + 2 * WORD)
-        } else {
-            0
-        }
+        self.map.deadline(glimpse.offset, glimpse.meta)
     }
 
     #[inline]
@@ -362,7 +358,7 @@ impl ShardReader {
                 } else if word.tag() == tag && !word.is_empty() {
                     let offset = word.offset();
                     let meta = self.meta_at(offset)?;
-                    if meta.key_bytes() == key.len() as u64 && self.map.equals(offset.0 + meta.key_at(), key) {
+                    if meta.key_bytes() == key.len() as u64 && self.map.equals(offset.at() + meta.key_at(), key) {
                         return Ok(Some((Glimpse { offset, meta }, at + WORD * (number as u64 + 1))));
                     }
                 }
@@ -378,8 +374,8 @@ impl ShardReader {
     #[inline]
     fn inside(&self, offset: Offset, bytes: u64) -> Result<u64, ()> {
         let end = self.map.load(header::HEAP_COMMITTED).min(self.map.bytes());
-        if offset.0 >= self.heap_base && offset.0 + bytes <= end {
-            Ok(offset.0)
+        if offset.at() >= self.heap_base && offset.at() + bytes <= end {
+            Ok(offset.at())
         } else {
             Err(())
         }
@@ -388,8 +384,8 @@ impl ShardReader {
     /// Meta word of an entry that lies, by its own account, inside the heap.
     #[inline]
     fn meta_at(&self, offset: Offset) -> Result<Meta, ()> {
-        self.inside(offset, 2 * WORD)?;
-        let meta = Meta(self.map.load(offset.0 + WORD));
+        self.inside(offset, offset.header_bytes())?;
+        let meta = self.map.meta(offset);
         if meta.value_bytes() > MAX_VALUE_BYTES as u64 {
             return Err(());
         }
@@ -467,7 +463,7 @@ impl ShardReader {
                         })
                     {
                         let mut key = vec![0; meta.key_bytes() as usize];
-                        self.map.read(word.offset().0 + meta.key_at(), &mut key);
+                        self.map.read(word.offset().at() + meta.key_at(), &mut key);
                         keys.push((key, meta.kind_code()));
                     }
                 }

@@ -78,6 +78,8 @@ class WorkerSettings(Settings):
     """Options of the engine that the region keeps."""
     compact: dict[str, Any]
     """Options of the engine that it does not keep."""
+    short_headers: bool = False
+    """Whether all processes of the instance can read them. Under a supervisor of an earlier release, some may not."""
     log_bytes: int
     message_bytes: int
     core: int | None

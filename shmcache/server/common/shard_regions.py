@@ -54,9 +54,12 @@ def own(settings: WorkerSettings, fds: list[int], log: Any) -> _engine.Owner:
             is_spread=settings.is_spread,
             log_bytes=settings.log_bytes,
             policy=memory["policy"],
+            short_headers=False,
         )
     else:
         owner = _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log))
+    if settings.short_headers:
+        owner.use_short_headers()
     if settings.apply_options:
         owner.configure(**memory)
     # The region does not keep these.

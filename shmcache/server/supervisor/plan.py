@@ -112,6 +112,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
             "lfu_decay_ms": config.memory.lfu_decay,
         },
         compact=config.collections.model_dump(),
+        short_headers=True,
         log_bytes=plan.log_bytes,
         message_bytes=config.limits.message_size,
         endpoint=ipc_endpoint(plan.folder, plan.instance, f"w{shard}"),

@@ -35,7 +35,7 @@ enum Found {
 fn copy_into(copy: &mut Copy) -> impl FnMut(&ReaderMap, Glimpse) -> u8 + '_ {
     |map, glimpse| {
         copy.resize(glimpse.meta.value_bytes() as usize, 0);
-        map.read(glimpse.offset.0 + glimpse.meta.value_at(), copy);
+        map.read(glimpse.offset.at() + glimpse.meta.value_at(), copy);
         glimpse.meta.kind_code()
     }
 }

@@ -46,7 +46,7 @@ struct Attached {
 fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
     for &(key, generation) in &envelope.tags {
         let is_same = reader.shard_of(key).read(key, |map, glimpse| {
-            glimpse.meta.value_bytes() == 8 && map.equals(glimpse.offset.0 + glimpse.meta.value_at(), generation)
+            glimpse.meta.value_bytes() == 8 && map.equals(glimpse.offset.at() + glimpse.meta.value_at(), generation)
         })?;
         if is_same != Some(true) {
             return Ok(false);
@@ -81,7 +81,7 @@ impl PyFetcher {
         let (reader, mut small) = (viewers.reader.get(), [0; SMALL_BYTES]);
         let shard = reader.shard_of(&name);
         let found = shard.read(&name, |map, glimpse| {
-            let (at, length) = (glimpse.offset.0 + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
+            let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
             let copy = |buffer: &mut [u8]| {
                 map.read(at, buffer);
                 Ok(())
@@ -127,7 +127,7 @@ impl PyFetcher {
         let shard = reader.shard_of(&name);
         let found = shard.read(&name, |map, glimpse| {
             (glimpse.meta.kind_code() == Kind::String as u8).then(|| {
-                let (at, bytes) = (glimpse.offset.0 + glimpse.meta.value_at(), glimpse.meta.value_bytes());
+                let (at, bytes) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes());
                 let claimed = if bytes < 8 { 0 } else { envelope::claimed_bytes(map.load(at)).min(bytes as usize) };
                 map.read(at, &mut start[..claimed]);
                 let copy = |buffer: &mut [u8]| {

@@ -86,14 +86,10 @@ impl<'a> Local<'a> {
             // Words begin at multiples of 8: copy from there and leave the front out.
             let front = start % WORD;
             scratch.resize((front + length) as usize, 0);
-            map.read(glimpse.offset.0 + glimpse.meta.value_at() + start - front, scratch);
-            let deadline = if glimpse.meta.has_deadline() {
-                map.load(glimpse.offset.0 + 2 * WORD)
-            } else {
-                0
-            };
+            map.read(glimpse.offset.at() + glimpse.meta.value_at() + start - front, scratch);
+            let deadline = map.deadline(glimpse.offset, glimpse.meta);
             (
-                map.load(glimpse.offset.0),
+                map.stamp(glimpse.offset),
                 deadline,
                 glimpse.meta.kind_code(),
                 total,
@@ -133,7 +129,7 @@ impl<'a> Local<'a> {
         let kind = moment.read(shard, shard.hash(key), key, again, |map, glimpse| {
             copies.truncate(start);
             copies.resize(start + glimpse.meta.value_bytes() as usize, 0);
-            map.read(glimpse.offset.0 + glimpse.meta.value_at(), &mut copies[start..]);
+            map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut copies[start..]);
             glimpse.meta.kind_code()
         });
         let kind = kind.map_err(|unread| self.fail(unread))?;

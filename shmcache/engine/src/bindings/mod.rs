@@ -91,6 +91,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     }
     module.add("DEBUG_BUILD", cfg!(debug_assertions))?;
     module.add("LAYOUT_VERSION", layout::LAYOUT_VERSION)?;
+    module.add("SHORT_LAYOUT_VERSION", layout::SHORT_LAYOUT_VERSION)?;
     module.add("LOG_VERSION", layout::LOG_VERSION)?;
     module.add("SLOT_COUNT", layout::SLOT_COUNT)?;
     module.add("MAX_KEY_BYTES", layout::MAX_KEY_BYTES)?;

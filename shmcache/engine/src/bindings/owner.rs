@@ -120,7 +120,7 @@ fn may_prepare(owner: &Owner, token: u64) -> PyResult<()> {
 #[pymethods]
 impl PyOwner {
     #[staticmethod]
-    #[pyo3(signature = (data_fd, hints_fd, log_fd, *, memory_bytes, shard = 0, shards = 1, is_spread = false, log_bytes = DEFAULT_LOG_BYTES, policy = "noeviction", capacity_bytes = None))]
+    #[pyo3(signature = (data_fd, hints_fd, log_fd, *, memory_bytes, shard = 0, shards = 1, is_spread = false, log_bytes = DEFAULT_LOG_BYTES, policy = "noeviction", capacity_bytes = None, short_headers = true))]
     #[allow(clippy::too_many_arguments)]
     fn create(
         data_fd: i32,
@@ -133,6 +133,7 @@ impl PyOwner {
         log_bytes: u64,
         policy: &str,
         capacity_bytes: Option<u64>,
+        short_headers: bool,
     ) -> PyResult<PyOwner> {
         let policy = self::policy(policy)?;
         let capacity_bytes = capacity_bytes.unwrap_or(memory_bytes.saturating_mul(4).max(MIN_CAPACITY_BYTES));
@@ -145,8 +146,11 @@ impl PyOwner {
             is_spread,
             policy,
         };
-        let owner =
+        let mut owner =
             Owner::create(borrow_fd(data_fd)?, borrow_fd(hints_fd)?, borrow_fd(log_fd)?, &options).map_err(errors::own)?;
+        if short_headers {
+            owner.use_short_headers();
+        }
         Ok(PyOwner::wrap(owner))
     }
 
@@ -390,6 +394,11 @@ impl PyOwner {
         owner
             .set_sampling(sampling[0], sampling[1], sampling[2])
             .map_err(EngineError::new_err)
+    }
+
+    fn use_short_headers(&mut self) -> PyResult<()> {
+        self.get()?.use_short_headers();
+        Ok(())
     }
 
     fn set_slots(&mut self, bitmap: Option<&[u8]>) -> PyResult<()> {

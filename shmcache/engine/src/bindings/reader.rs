@@ -110,7 +110,7 @@ impl PyReader {
             let bytes = look.read(shard, hash, key, |map, glimpse| {
                 let length = glimpse.meta.value_bytes() as usize;
                 let bytes = PyBytes::new_with(py, length, |buffer| {
-                    map.read(glimpse.offset.0 + glimpse.meta.value_at(), buffer);
+                    map.read(glimpse.offset.at() + glimpse.meta.value_at(), buffer);
                     Ok(())
                 });
                 // A `PyResult` is too large to pass through the lookup in registers.
@@ -184,7 +184,7 @@ impl<'a> Look<'a> for Among<'_, 'a> {
 
 fn copy_value(map: &ReaderMap, glimpse: Glimpse) -> Vec<u8> {
     let mut data = vec![0; glimpse.meta.value_bytes() as usize];
-    map.read(glimpse.offset.0 + glimpse.meta.value_at(), &mut data);
+    map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut data);
     data
 }
 
@@ -271,7 +271,7 @@ impl PyReader {
         bytes_of(key, |key| {
             let shard = self.shard_of(key);
             let found = shard.read(key, |map, glimpse| {
-                (glimpse.meta.kind_code(), map.load(glimpse.offset.0), copy_value(map, glimpse))
+                (glimpse.meta.kind_code(), map.stamp(glimpse.offset), copy_value(map, glimpse))
             });
             let found = found.map_err(errors::unread)?;
             shard.count(found.is_some());

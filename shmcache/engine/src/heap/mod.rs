@@ -208,7 +208,7 @@ impl Heap {
 
     /// Where the pages of a large entry begin, and how many there are. A string that grows has more than it needs (`owner/patch.rs`).
     fn pages_of(&self, offset: Offset, bytes: u64) -> (u64, u64) {
-        let (first, within) = ((offset.0 - self.base) / PAGE_BYTES, (offset.0 - self.base) % PAGE_BYTES);
+        let (first, within) = ((offset.at() - self.base) / PAGE_BYTES, (offset.at() - self.base) % PAGE_BYTES);
         let known = self.large.get(&first).filter(|large| large.offset == offset);
         (
             first,
@@ -231,7 +231,7 @@ impl Heap {
             return class_of(bytes) == class_of(wanted);
         }
         let (first, pages) = self.pages_of(offset, bytes);
-        bytes > MAX_SLAB_ENTRY_BYTES && offset.0 + wanted <= self.base + (first + pages) * PAGE_BYTES
+        bytes > MAX_SLAB_ENTRY_BYTES && offset.at() + wanted <= self.base + (first + pages) * PAGE_BYTES
     }
 
     /// Whether a large entry can begin at `to` and have `to_bytes`, while its end stays where it is.
@@ -266,7 +266,7 @@ impl Heap {
     /// The size of the slab place at `offset`, without touching it; None for a large entry.
     #[inline]
     pub fn place_bytes(&self, offset: Offset) -> Option<u64> {
-        let number = self.slab_of_page[((offset.0 - self.base) / PAGE_BYTES) as usize].checked_sub(1)?;
+        let number = self.slab_of_page[((offset.at() - self.base) / PAGE_BYTES) as usize].checked_sub(1)?;
         Some(class_bytes(self.slabs[number as usize].class))
     }
 
@@ -287,7 +287,7 @@ impl Heap {
 
     #[inline]
     fn free_place(&mut self, map: &mut OwnerMap, offset: Offset) {
-        let at = offset.0 - self.base;
+        let at = offset.at() - self.base;
         let number = self.slab_of_page[(at / PAGE_BYTES) as usize] - 1;
         let slab = &mut self.slabs[number as usize];
         slab.give(at);
@@ -434,13 +434,13 @@ impl Heap {
 
     /// Keep new entries out of the slab at `offset` while it is being emptied.
     pub fn avoid(&mut self, offset: Offset) {
-        let number = self.slab_of_page[((offset.0 - self.base) / PAGE_BYTES) as usize] - 1;
+        let number = self.slab_of_page[((offset.at() - self.base) / PAGE_BYTES) as usize] - 1;
         self.unlist(number);
     }
 
     /// The slab at `offset` was not emptied after all.
     pub fn admit(&mut self, offset: Offset) {
-        let number = self.slab_of_page[((offset.0 - self.base) / PAGE_BYTES) as usize] - 1;
+        let number = self.slab_of_page[((offset.at() - self.base) / PAGE_BYTES) as usize] - 1;
         let slab = &mut self.slabs[number as usize];
         if slab.free() > 0 && slab.listed_at == NOT_LISTED {
             slab.listed_at = self.listed[slab.class].len() as u32;

@@ -39,13 +39,13 @@ impl Heap {
     /// True if the offset lies in the committed heap.
     #[inline]
     pub fn contains(&self, offset: Offset) -> bool {
-        offset.0 >= self.base && offset.0 < self.base + self.committed_bytes()
+        offset.at() >= self.base && offset.at() < self.base + self.committed_bytes()
     }
 
     /// The index (or a chain) points at this entry. `bytes` is asked only for what lies in no slab.
     #[inline]
     pub fn see(&mut self, offset: Offset, bytes: impl FnOnce() -> u64) {
-        let at = offset.0 - self.base;
+        let at = offset.at() - self.base;
         match self.slab_of_page[(at / PAGE_BYTES) as usize] {
             0 => {
                 let (first, pages) = self.pages_of(offset, bytes());

@@ -92,7 +92,7 @@ impl Heap {
     }
 
     fn large_pages(&self, offset: Offset) -> u64 {
-        let first = (offset.0 - self.base) / PAGE_BYTES;
+        let first = (offset.at() - self.base) / PAGE_BYTES;
         self.large.get(&first).map_or(0, |large| large.pages)
     }
 

@@ -25,9 +25,9 @@ impl Index {
         for number in 1..=PLACES as u64 {
             let word = IndexWord(map.load(self.bucket_at(bucket) + number * WORD));
             if !word.is_empty() {
-                map.prefetch(word.offset().0);
+                map.prefetch(word.offset().at());
                 // A short key may lie on the next line.
-                map.prefetch(word.offset().0 + BUCKET_BYTES / 2);
+                map.prefetch(word.offset().at() + BUCKET_BYTES / 2);
             }
         }
         map.prefetch(self.bucket_at(bucket + 1));
@@ -78,7 +78,7 @@ impl Index {
         self.end_change(map, old);
         self.trim(map, heap, hints, old);
         let tombstones = go.iter().filter(|&&(word, _)| IndexWord(word).is_tombstone()).count() as u64;
-        let is_part = |word: u64| Meta(map.load(IndexWord(word).offset().0 + WORD)).is_part();
+        let is_part = |word: u64| map.meta(IndexWord(word).offset()).is_part();
         let parts = go.iter().filter(|&&(word, _)| is_part(word)).count() as u64;
         let expires = |word: u64| IndexWord(word).has_deadline() && !IndexWord(word).is_tombstone() && !is_part(word);
         Ok(Moved {

@@ -11,6 +11,8 @@ pub const HASH_SEED: u64 = 48;
 pub const SHARD: u64 = 56;
 pub const SHARDS: u64 = 64;
 pub const CREATED_MS: u64 = 72;
+/// Short headers store their stamp relative to this (`entry.rs`). 0: the region has none (layout 1). It is set once.
+pub const STAMP_BASE: u64 = 80;
 /// 1: the instance gives neighbouring slots to different shards (`protocol/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 

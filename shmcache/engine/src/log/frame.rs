@@ -197,22 +197,19 @@ fn write_value(reader: &ShardReader, record: &Record, out: &mut Vec<u8>) -> Resu
     let start = out.len();
     let written = reader.read_raw(record.key, |map, glimpse| {
         out.truncate(start);
-        if map.load(glimpse.offset.0) != record.stamp || glimpse.meta.node() != record.node {
+        if map.stamp(glimpse.offset) != record.stamp || glimpse.meta.node() != record.node {
             return false;
         }
         let set = Record {
             effect: Effect::Set,
             kind: Kind::from_code(glimpse.meta.kind_code()).unwrap_or(Kind::String),
             // A record that keeps the value may not have it.
-            deadline: match glimpse.meta.has_deadline() {
-                true => map.load(glimpse.offset.0 + 2 * WORD),
-                false => 0,
-            },
+            deadline: map.deadline(glimpse.offset, glimpse.meta),
             value: &[],
             ..*record
         };
         set.encode_with(glimpse.meta.value_bytes() as usize, out, |room| {
-            map.read(glimpse.offset.0 + glimpse.meta.value_at(), room)
+            map.read(glimpse.offset.at() + glimpse.meta.value_at(), room)
         });
         true
     })?;

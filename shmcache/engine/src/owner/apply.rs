@@ -151,10 +151,10 @@ impl Owner {
                     record.kind,
                     record.value,
                     record.deadline,
-                    record.node,
+                    origin,
                     Some(Some(before)),
                 )?;
-                self.map.store(offset.0, record.stamp);
+                self.map.set_stamp(offset, record.stamp);
                 if overruled {
                     let origin = self.next_origin();
                     self.stage_delete(record.key, Effect::Delete, origin, false);
@@ -173,13 +173,22 @@ impl Owner {
             },
             Effect::Deadline => match found {
                 Some(found) if found.meta.has_deadline() && !found.meta.is_tombstone() => {
+                    if !self.map.can_restamp(found.offset, origin) {
+                        let value = self.value(&found.into()).to_vec();
+                        return self.replay(&Record {
+                            effect: Effect::Set,
+                            kind: Kind::String,
+                            value: &value,
+                            ..*record
+                        });
+                    }
                     self.change_deadline(record.key, found.place, found.offset, record.deadline, origin);
                 }
                 _ => return Ok(false),
             },
             Effect::Patch => match found {
                 Some(found) if found.meta.kind_code() == Kind::String as u8 => {
-                    if !self.replay_patch(found, record)? {
+                    if found.meta.is_short() || !self.replay_patch(found, record)? {
                         // As a whole value the new one may take the old one's memory.
                         let (value, deadline) = self.value_with(found, record);
                         return self.replay(&Record {
@@ -305,8 +314,8 @@ impl Owner {
         }
         match record.effect {
             Effect::Set => {
-                let offset = self.new_entry(record.key, record.kind, record.value, record.deadline, record.node, None)?;
-                self.map.store(offset.0, record.stamp);
+                let offset = self.new_entry(record.key, record.kind, record.value, record.deadline, origin, None)?;
+                self.map.set_stamp(offset, record.stamp);
                 self.hold_slot(record.key);
                 self.pend(record.key, Some(offset), origin, Effect::Set);
             }
@@ -327,7 +336,7 @@ impl Owner {
                 let Some(offset) = offset else { return Ok(false) };
                 let entry = Entry {
                     offset,
-                    meta: Meta(self.map.load(offset.0 + WORD)),
+                    meta: self.map.meta(offset),
                     place: None,
                 };
                 let kind = entry.meta.kind();
@@ -336,8 +345,8 @@ impl Owner {
                     Effect::Changed => self.deadline(&entry),
                     _ => record.deadline,
                 };
-                let offset = self.new_entry(record.key, kind, &value, deadline, record.node, None)?;
-                self.map.store(offset.0, record.stamp);
+                let offset = self.new_entry(record.key, kind, &value, deadline, origin, None)?;
+                self.map.set_stamp(offset, record.stamp);
                 self.pend(record.key, Some(offset), origin, Effect::Set);
             }
             Effect::Flush | Effect::SetRef | Effect::Group | Effect::Patch => unreachable!("refused by `check`"),

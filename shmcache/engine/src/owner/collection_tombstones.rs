@@ -57,9 +57,9 @@ impl Owner {
         let stamp = match new {
             Some(new) if self.meta_of(new).is_tombstone() => return, // A hidden root.
             Some(new) if rooted_at(&self.map, new.0) == Some(collection) => return,
-            Some(new) => self.map.load(new.0),
+            Some(new) => self.map.stamp(new),
             // A deletion that is redone after a crash was logged by another owner.
-            None => self.removed.deletion_stamp.max(self.map.load(old.0)),
+            None => self.removed.deletion_stamp.max(self.map.stamp(old)),
         };
         self.removed.roots.push((collection, stamp));
     }
@@ -160,7 +160,7 @@ impl Owner {
             return;
         };
         let subkeys = order.iter().map(|item| Offset(item.at()));
-        let deleted: Vec<Offset> = subkeys.filter(|offset| self.map.load(offset.0) <= stamp).collect();
+        let deleted: Vec<Offset> = subkeys.filter(|&offset| self.map.stamp(offset) <= stamp).collect();
         for offset in deleted.into_iter().rev() {
             if let Some(found) = self.found_at(offset) {
                 self.unlink(&found);

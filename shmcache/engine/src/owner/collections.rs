@@ -138,22 +138,22 @@ pub fn sort_of(kind_code: u8, name: &[u8], value: &[u8]) -> u64 {
 }
 
 fn meta_at(map: &OwnerMap, offset: u64) -> Meta {
-    Meta(map.load(offset + WORD))
+    map.meta(Offset(offset))
 }
 
 pub fn name_at(map: &OwnerMap, offset: u64) -> &[u8] {
     let meta = meta_at(map, offset);
-    name_in(map.slice(offset + meta.key_at(), meta.key_bytes()))
+    name_in(map.slice(Offset(offset).at() + meta.key_at(), meta.key_bytes()))
 }
 
 pub fn value_at(map: &OwnerMap, offset: u64) -> &[u8] {
     let meta = meta_at(map, offset);
-    map.slice(offset + meta.value_at(), meta.value_bytes())
+    map.slice(Offset(offset).at() + meta.value_at(), meta.value_bytes())
 }
 
 fn id_at(map: &OwnerMap, offset: u64) -> CollectionId {
     let meta = meta_at(map, offset);
-    id_in(map.slice(offset + meta.key_at(), meta.key_bytes()))
+    id_in(map.slice(Offset(offset).at() + meta.key_at(), meta.key_bytes()))
 }
 
 /// The large collection whose root is the entry at this offset; None for any other entry.
@@ -163,7 +163,7 @@ pub fn rooted_at(map: &OwnerMap, offset: u64) -> Option<CollectionId> {
         return None;
     }
     let id = root_id(value_at(map, offset))?;
-    let slot = slot_of(map.slice(offset + meta.key_at(), meta.key_bytes()));
+    let slot = slot_of(map.slice(Offset(offset).at() + meta.key_at(), meta.key_bytes()));
     Some(CollectionId { slot, id })
 }
 
@@ -181,7 +181,7 @@ fn item_at(map: &OwnerMap, offset: u64) -> Item {
 
 fn is_part_entry(map: &OwnerMap, offset: u64) -> bool {
     let meta = meta_at(map, offset);
-    meta.is_part() && is_part_key(map.slice(offset + meta.key_at(), meta.key_bytes()))
+    meta.is_part() && is_part_key(map.slice(Offset(offset).at() + meta.key_at(), meta.key_bytes()))
 }
 
 impl Collections {

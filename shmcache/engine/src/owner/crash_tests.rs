@@ -4,7 +4,7 @@
 use super::testing::{run, Random, Regions};
 use super::{Owner, Policy};
 use crate::failpoint::{arm, FailPoint, FAIL_POINTS, SIMULATED_CRASH};
-use crate::layout::{PAGE_BYTES, PLACES};
+use crate::layout::{header, PAGE_BYTES, PLACES};
 use crate::log::tailer::read_groups;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -48,6 +48,8 @@ pub(super) fn random_operation(random: &mut Random, keys: u64, nested: bool) -> 
         let length = match random.below(40) {
             0 => 20_000 + random.below(50_000),
             1..=4 => random.below(3000),
+            // Around the largest entry with a short header.
+            5 => 480 + random.below(24),
             // Few sizes, so that some values are written over.
             _ => random.below(10) * 10,
         };
@@ -176,12 +178,17 @@ fn crash_rounds(rounds: u64, seed: u64) -> BTreeMap<&'static str, u64> {
         let mut position = 0;
         let mut model = Model::new();
         let keys = 1 + random.below(6000);
+        if keys.is_multiple_of(2) {
+            // Layout 1 for the first keys, so that small strings have both forms.
+            owner.map.store(header::STAMP_BASE, 0);
+        }
         // Enough to grow index and heap from the start in half of the regions.
         for number in 0..random.below(2) * keys * 3 / 4 {
             let operation = Operation::Set(format!("key:{number}").into_bytes(), vec![1; random.below(200) as usize]);
             operation.on_owner(&mut owner);
             operation.on_model(&mut model);
         }
+        owner.use_short_headers();
         check_log(&mut owner, &mut copy, &mut position);
         for _ in 0..40 {
             round += 1;

@@ -22,17 +22,13 @@ fn everything(owner: &Owner) -> BTreeMap<Vec<u8>, Content> {
     for bucket in 0..owner.index.state.buckets() {
         owner.index.for_each(&owner.map, bucket, |_, word| {
             let offset = word.offset();
-            let meta = Meta(owner.map.load(offset.0 + WORD));
+            let meta = owner.map.meta(offset);
             let origin = Origin {
-                stamp: owner.map.load(offset.0),
+                stamp: owner.map.stamp(offset),
                 node: meta.node(),
             };
-            let deadline = if meta.has_deadline() {
-                owner.map.load(offset.0 + 2 * WORD)
-            } else {
-                0
-            };
-            let value = owner.map.slice(offset.0 + meta.value_at(), meta.value_bytes()).to_vec();
+            let deadline = owner.map.deadline(offset, meta);
+            let value = owner.map.slice(offset.at() + meta.value_at(), meta.value_bytes()).to_vec();
             let content = (meta.kind_code(), origin, deadline, value);
             let twice = all.insert(owner.key_at(offset).to_vec(), content);
             assert!(twice.is_none(), "a key is in the index twice");

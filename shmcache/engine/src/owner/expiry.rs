@@ -43,8 +43,8 @@ impl Owner {
         self.index.for_each(&self.map, bucket, |_, word| {
             if word.has_deadline() {
                 // The header and a short key may span two cache lines.
-                self.map.prefetch(word.offset().0);
-                self.map.prefetch(word.offset().0 + BUCKET_BYTES / 2);
+                self.map.prefetch(word.offset().at());
+                self.map.prefetch(word.offset().at() + BUCKET_BYTES / 2);
             }
         });
     }
@@ -57,7 +57,7 @@ impl Owner {
             if !word.has_deadline() {
                 return;
             }
-            let deadline = self.deadline_at(word.offset(), self.meta_of(word.offset()));
+            let deadline = self.map.stored_deadline(word.offset());
             if deadline > self.now_ms {
                 earliest = Some(deadline.min(earliest.unwrap_or(u64::MAX)));
             } else if deadline != 0 && !self.is_foreign(word.offset()) {

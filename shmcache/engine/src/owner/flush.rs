@@ -164,8 +164,8 @@ impl Owner {
     fn is_flushed(&self, word: IndexWord, origin: Origin, scope: &[u8]) -> bool {
         let offset = word.offset();
         let written = Origin {
-            stamp: self.map.load(offset.0),
-            node: Meta(self.map.load(offset.0 + WORD)).node(),
+            stamp: self.map.stamp(offset),
+            node: self.map.meta(offset).node(),
         };
         written < origin && in_scope(scope, slot_of(self.key_at(offset)))
     }

@@ -29,7 +29,7 @@ pub(super) const MANY: usize = 1000;
 const KEPT_VALUE_BYTES_MAX: u64 = 16 << 10;
 
 fn is_large(map: &OwnerMap, pending: &Pending, most: u64) -> bool {
-    pending.offset.is_some_and(|offset| Meta(map.load(offset.0 + WORD)).value_bytes() > most)
+    pending.offset.is_some_and(|offset| map.meta(offset).value_bytes() > most)
 }
 
 /// Whether a write ends the large collection whose root is pending. That root is logged too, because every host
@@ -217,7 +217,7 @@ impl Owner {
         self.expect_room(pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum())?;
         let mut entries: Vec<(&[u8], Offset)> = Vec::with_capacity(pairs.len());
         let written = pairs.iter().try_for_each(|(key, value)| {
-            entries.push((key, self.new_entry(key, Kind::String, value, 0, self.node, None)?));
+            entries.push((key, self.new_entry(key, Kind::String, value, 0, self.coming_origin(), None)?));
             Ok(())
         });
         let bytes = |owner: &Owner| {
@@ -233,7 +233,7 @@ impl Owner {
             .into_iter()
             .map(|(key, offset)| {
                 let origin = self.next_origin();
-                self.map.store(offset.0, origin.stamp);
+                self.map.set_stamp(offset, origin.stamp);
                 let event = self.event;
                 let pending = Pending {
                     offset: Some(offset),
@@ -342,8 +342,8 @@ impl Owner {
         let Some(group) = &self.group else { return Vec::new() };
         let live = group.overlay.latest().filter_map(|(key, write)| {
             let offset = write.pending.offset?;
-            let meta = Meta(self.map.load(offset.0 + WORD));
-            let deadline = self.deadline_at(offset, meta);
+            let meta = self.map.meta(offset);
+            let deadline = self.map.deadline(offset, meta);
             (!meta.is_part() && (deadline == 0 || deadline > self.now_ms)).then(|| (key.to_vec(), meta.kind_code()))
         });
         live.collect()
@@ -506,10 +506,10 @@ impl Owner {
             self.event = pending.event;
             match pending.offset {
                 Some(offset) => {
-                    let meta = Meta(self.map.load(offset.0 + WORD));
-                    let deadline = self.deadline_at(offset, meta);
+                    let meta = self.map.meta(offset);
+                    let deadline = self.map.deadline(offset, meta);
                     // The slice borrows the map only, but the method takes all of self: copy.
-                    let value = SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.0 + meta.value_at(), meta.value_bytes()));
+                    let value = SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
                     let is_linked = || self.is_there(self.index.find(&self.map, self.index.hash(key), key).as_ref());
                     let existed = meta.is_part() || pending.existed.unwrap_or_else(is_linked);
                     let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
@@ -562,7 +562,7 @@ impl Owner {
     }
 
     fn logged_bytes(&self, offset: Offset) -> usize {
-        let value = Meta(self.map.load(offset.0 + WORD)).value_bytes() as usize;
+        let value = self.map.meta(offset).value_bytes() as usize;
         if value <= self.log.max_value_bytes() {
             value
         } else {

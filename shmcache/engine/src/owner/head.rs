@@ -49,7 +49,7 @@ impl Owner {
                 node: self.node,
             },
         };
-        let value_at = found.offset.0 + found.meta.value_at();
+        let value_at = found.offset.at() + found.meta.value_at();
         let offset = head.before(value_at);
         let bytes = (found.meta.entry_bytes(), head.meta.entry_bytes());
         if head.meta.value_at() > value_at || !self.heap.can_reshape(found.offset, bytes.0, offset, bytes.1) {
@@ -98,7 +98,7 @@ impl Owner {
 
     /// Step 3: the entry with this head in place of the one that was found, whose value it takes.
     pub(super) fn put_head(&mut self, old: &Found, head: &Head) {
-        let offset = head.before(old.offset.0 + old.meta.value_at());
+        let offset = head.before(old.offset.at() + old.meta.value_at());
         self.index.begin_change(&mut self.map, old.place.bucket);
         self.map.store(old.place.at, IndexWord::EMPTY.0);
         pass(FailPoint::WordSwung);
@@ -126,12 +126,9 @@ impl Owner {
     }
 
     pub(super) fn write_head(&mut self, offset: Offset, head: &Head) {
-        self.map.store(offset.0, head.origin.stamp);
-        self.map.store(offset.0 + WORD, head.meta.0);
-        if head.meta.has_deadline() {
-            self.map.store(offset.0 + 2 * WORD, head.deadline);
-        }
-        self.map.write(offset.0 + head.meta.key_at(), head.key);
+        self.map.write_header(offset, head.meta, head.deadline);
+        self.map.set_stamp(offset, head.origin.stamp);
+        self.map.write(offset.at() + head.meta.key_at(), head.key);
         pass(FailPoint::HeadWritten);
     }
 

@@ -90,7 +90,7 @@ impl Owner {
         let (key, origin) = (self.key_at(root).to_vec(), self.origin_of(&found));
         let hidden = HiddenRoot {
             id: collection.id,
-            deadline: self.deadline_at(root, found.meta),
+            deadline: self.map.deadline(root, found.meta),
             kind: found.meta.kind(),
         };
         let meta = Meta::new(Kind::Tombstone, key.len(), HIDDEN_ROOT_BYTES, true).with_node(origin.node);
@@ -99,7 +99,7 @@ impl Owner {
             return;
         };
         self.fill_entry(offset, meta, &key, &hidden.to_value(), self.now_ms + self.tombstone_life_ms);
-        self.map.store(offset.0, origin.stamp);
+        self.map.set_stamp(offset, origin.stamp);
         let before = std::mem::replace(&mut self.event, event("del"));
         self.stage_delete(&key, effect, origin, false);
         self.event = before;
@@ -128,7 +128,7 @@ impl Owner {
             return;
         };
         self.fill_entry(offset, meta, &key, &value, root.deadline);
-        self.map.store(offset.0, origin.stamp);
+        self.map.set_stamp(offset, origin.stamp);
         let before = std::mem::take(&mut self.event);
         // It takes the tombstone's place in the index, so nothing can refuse it.
         let _ = self.put_entry(&key, &value, offset, origin, root.deadline);

@@ -100,7 +100,7 @@ impl Owner {
             }
             self.index.for_each(&self.map, bucket, |_, word| {
                 let offset = word.offset();
-                let meta = Meta(self.map.load(offset.0 + WORD));
+                let meta = self.map.meta(offset);
                 if word.is_tombstone() {
                     tombstones += 1;
                 } else if meta.is_part() {
@@ -116,22 +116,22 @@ impl Owner {
                 if self.index.state.bucket_of(hash) != bucket || tag_of(hash) != word.tag() {
                     error = Some(format!(
                         "the entry at {} is in bucket {bucket}, where it does not belong",
-                        offset.0
+                        offset.at()
                     ));
                 } else if meta.has_deadline() != word.has_deadline() {
                     error = Some(format!(
                         "the entry at {} and its index word disagree about a deadline",
-                        offset.0
+                        offset.at()
                     ));
                 } else if meta.is_tombstone() != word.is_tombstone() {
                     error = Some(format!(
                         "the entry at {} and its index word disagree about a tombstone",
-                        offset.0
+                        offset.at()
                     ));
                 } else if marks_parts && meta.is_part() != word.is_part() {
                     error = Some(format!(
                         "the entry at {} and its index word disagree about being a part",
-                        offset.0
+                        offset.at()
                     ));
                 } else if self
                     .index
@@ -139,7 +139,7 @@ impl Owner {
                     .map(|found| found.offset)
                     != Some(offset)
                 {
-                    error = Some(format!("the entry at {} is hidden by another of its key", offset.0));
+                    error = Some(format!("the entry at {} is hidden by another of its key", offset.at()));
                 }
             });
         }

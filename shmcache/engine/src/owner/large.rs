@@ -318,7 +318,7 @@ impl Owner {
     /// Of a hash's field, unix ms; 0 = none.
     pub fn item_deadline(&self, item: Item) -> u64 {
         let offset = Offset(item.at());
-        self.deadline_at(offset, self.meta_of(offset))
+        self.map.deadline(offset, self.meta_of(offset))
     }
 
     /// False for a hash's field whose deadline has passed, and that is not reclaimed yet.
@@ -329,7 +329,7 @@ impl Owner {
 
     /// What an entry says of itself.
     pub fn meta_of(&self, offset: Offset) -> Meta {
-        Meta(self.map.load(offset.0 + WORD))
+        self.map.meta(offset)
     }
 
     /// Where a part of this sort and name stands or would stand in the order.
@@ -389,7 +389,7 @@ impl Owner {
     fn is_root_of(&self, found: &Found, large: &Large) -> bool {
         found.meta.kind_code() == large.kind as u8
             && !found.meta.is_stale()
-            && self.deadline_at(found.offset, found.meta) == large.deadline
+            && self.map.deadline(found.offset, found.meta) == large.deadline
             && root_id(value_at(&self.map, found.offset.0)) == Some(large.id)
     }
 

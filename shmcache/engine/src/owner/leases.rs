@@ -30,15 +30,15 @@ impl Owner {
             self.leases.filling = None;
             return written.map(Some);
         }
-        let offset = self.new_entry(key, Kind::String, value, deadline, self.node, None)?;
+        let origin = Origin { stamp, node: self.node };
+        let offset = self.new_entry(key, Kind::String, value, deadline, origin, None)?;
         if self.leases.get(key, token).is_none() {
             // The old value was evicted to make room.
             self.free_entry(offset);
             return Ok(None);
         }
-        let origin = Origin { stamp, node: self.node };
         self.note_stamp(stamp);
-        self.map.store(offset.0, stamp);
+        self.map.set_stamp(offset, stamp);
         self.hold_slot(key);
         if self.in_group() {
             self.pend(key, Some(offset), origin, Effect::Set);

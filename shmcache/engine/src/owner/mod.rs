@@ -59,6 +59,7 @@ mod room_tests;
 pub mod scan_places;
 mod sampling;
 pub(crate) mod serving;
+mod short_headers;
 mod stale;
 mod stats;
 #[cfg(test)]
@@ -339,7 +340,7 @@ impl Owner {
         let hash = self.index.hash(key);
         if let Some(pending) = self.pending_write(hash, key) {
             let offset = pending.offset?;
-            let entry = Entry { offset, meta: Meta(self.map.load(offset.0 + WORD)), place: None };
+            let entry = Entry { offset, meta: self.map.meta(offset), place: None };
             return (!self.is_expired(&entry)).then_some(entry);
         }
         let found = self.index.find(&self.map, hash, key)?;
@@ -395,34 +396,24 @@ impl Owner {
     #[inline]
     pub fn value(&self, entry: &Entry) -> &[u8] {
         self.map
-            .slice(entry.offset.0 + entry.meta.value_at(), entry.meta.value_bytes())
+            .slice(entry.offset.at() + entry.meta.value_at(), entry.meta.value_bytes())
     }
 
     #[inline]
     pub fn key_at(&self, offset: Offset) -> &[u8] {
-        let meta = Meta(self.map.load(offset.0 + WORD));
-        self.map.slice(offset.0 + meta.key_at(), meta.key_bytes())
+        let meta = self.map.meta(offset);
+        self.map.slice(offset.at() + meta.key_at(), meta.key_bytes())
     }
 
     #[inline]
     pub fn stamp(&self, entry: &Entry) -> u64 {
-        self.map.load(entry.offset.0)
+        self.map.stamp(entry.offset)
     }
 
     /// Unix ms; 0 = none.
     #[inline]
     pub fn deadline(&self, entry: &Entry) -> u64 {
-        self.deadline_at(entry.offset, entry.meta)
-    }
-
-    /// The deadline of an entry, unix ms; 0 = none.
-    #[inline]
-    fn deadline_at(&self, offset: Offset, meta: Meta) -> u64 {
-        if meta.has_deadline() {
-            self.map.load(offset.0 + 2 * WORD)
-        } else {
-            0
-        }
+        self.map.deadline(entry.offset, entry.meta)
     }
 
     #[inline]
@@ -449,7 +440,7 @@ impl Owner {
         self.index.for_each(&self.map, bucket, |place, word| {
             let entry = Entry {
                 offset: word.offset(),
-                meta: Meta(self.map.load(word.offset().0 + WORD)),
+                meta: self.map.meta(word.offset()),
                 place: Some(place),
             };
             if !word.is_tombstone() && !self.is_expired(&entry) {
@@ -471,7 +462,7 @@ impl Owner {
             place,
             word,
             offset,
-            meta: Meta(self.map.load(offset.0 + WORD)),
+            meta: self.map.meta(offset),
         })
     }
 

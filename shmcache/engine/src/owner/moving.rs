@@ -90,19 +90,30 @@ impl Owner {
     /// Copy an entry elsewhere and have the index point there; the caller frees the old place.
     fn move_entry(&mut self, from: Offset) -> Moved {
         // An entry that nothing points at belongs to the write under way: it stays.
-        let Some(found) = self.found_at(from) else {
+        let Some(found) = self.found_in_place(from) else {
             return Moved::Unlinked;
         };
         let bytes = found.meta.entry_bytes();
         let Ok(to) = self.heap.allocate(&mut self.map, bytes) else {
             return Moved::NoRoom;
         };
-        self.map.copy(from.0, to.0, bytes);
+        let to = to.holding(found.meta);
+        self.map.copy(from.at(), to.at(), bytes);
         let word = IndexWord::entry(found.word.tag(), to, found.meta);
         self.index.swing(&mut self.map, found.place, word);
         self.collection_moved(from, to, found.meta);
         pass(FailPoint::EntryMoved);
         Moved::Done(bytes)
+    }
+
+    /// As `found_at`, for a place that the heap names. Only the index knows the form of its entry, so each possible one is tried.
+    fn found_in_place(&self, place: Offset) -> Option<Found> {
+        let Some(bytes) = self.heap.place_bytes(place).filter(|&bytes| bytes <= SHORT_ENTRY_BYTES_MAX) else {
+            return self.found_at(place);
+        };
+        let forms = [place.short(bytes, false), place.short(bytes, true), place].into_iter();
+        let mut possible = forms.filter(|&offset| offset.header_bytes() <= bytes && self.map.meta(offset).entry_bytes() == bytes);
+        possible.find_map(|offset| self.found_at(offset))
     }
 
     /// The index's view of the entry at this offset, if it is linked.
@@ -116,7 +127,7 @@ impl Owner {
                     place,
                     word,
                     offset,
-                    meta: Meta(self.map.load(offset.0 + WORD)),
+                    meta: self.map.meta(offset),
                 });
             }
         });

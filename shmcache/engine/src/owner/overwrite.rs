@@ -25,7 +25,7 @@ impl Owner {
             // The usual way makes room, or refuses: a full shard takes no writes, whatever their size.
             return None;
         }
-        let place = self.place_over(old, key, kind, value, deadline, self.node)?;
+        let place = self.place_over(old, key, kind, value, deadline, self.coming_origin())?;
         let origin = self.next_origin();
         self.write_over(old, place, key, value, deadline, origin);
         Some(origin.stamp)
@@ -34,7 +34,7 @@ impl Owner {
     /// The same for a record of another host that is newer than the entry; false if its value cannot take the old one's place.
     #[inline]
     pub(super) fn replay_over(&mut self, old: &Entry, record: &Record) -> bool {
-        let place = self.place_over(old, record.key, record.kind, record.value, record.deadline, record.node);
+        let place = self.place_over(old, record.key, record.kind, record.value, record.deadline, record.origin());
         if let Some(place) = place {
             self.write_over(old, place, record.key, record.value, record.deadline, record.origin());
         }
@@ -44,7 +44,7 @@ impl Owner {
     /// The same for a record that our own log has already.
     pub(super) fn redo_over(&mut self, found: Option<Found>, record: &Record) -> bool {
         let Some(old) = found.map(Entry::from) else { return false };
-        let place = self.place_over(&old, record.key, record.kind, record.value, record.deadline, record.node);
+        let place = self.place_over(&old, record.key, record.kind, record.value, record.deadline, record.origin());
         if let Some(place) = place {
             self.write_value(&old, place, record.value, record.deadline, record.origin());
         }
@@ -54,13 +54,13 @@ impl Owner {
     /// The same for a string that a group has logged. Its entry is freed, so the next group finds that memory in the processor's cache.
     #[inline]
     pub(super) fn commit_over(&mut self, old: &Entry, key: &[u8], new: Offset) -> bool {
-        let meta = Meta(self.map.load(new.0 + WORD));
-        let (value, deadline) = (self.map.slice(new.0 + meta.value_at(), meta.value_bytes()), self.deadline_at(new, meta));
-        let place = self.place_over(old, key, Kind::String, value, deadline, meta.node());
-        let origin = Origin { stamp: self.map.load(new.0), node: meta.node() };
+        let meta = self.map.meta(new);
+        let (value, deadline) = (self.map.slice(new.at() + meta.value_at(), meta.value_bytes()), self.map.deadline(new, meta));
+        let origin = Origin { stamp: self.map.stamp(new), node: meta.node() };
+        let place = self.place_over(old, key, Kind::String, value, deadline, origin);
         // After a kill, only a newer record can mend the entry.
         let can_be_redone = origin.stamp > self.stamp(old);
-        let Some(place) = place.filter(|_| meta == old.meta && can_be_redone) else {
+        let Some(place) = place.filter(|_| meta.long() == old.meta.long() && can_be_redone) else {
             return false;
         };
         self.write_value(old, place, &SmallVec::<[u8; 256]>::from_slice(value), deadline, origin);
@@ -70,12 +70,13 @@ impl Owner {
 
     /// Where the entry stands in the index, if the new one would differ from it only by value, deadline and stamp.
     #[inline]
-    fn place_over(&self, old: &Entry, key: &[u8], kind: Kind, value: &[u8], deadline: u64, node: u16) -> Option<Place> {
+    fn place_over(&self, old: &Entry, key: &[u8], kind: Kind, value: &[u8], deadline: u64, origin: Origin) -> Option<Place> {
         let place = old.place.filter(|_| self.group.is_none())?;
         // Of other kinds something is known by their values: an order, or which parts they have.
         let fits = matches!(kind, Kind::String | Kind::HashPart)
             && value.len() <= VALUE_BYTES_MAX
-            && old.meta == Meta::new(kind, key.len(), value.len(), deadline != 0).with_node(node);
+            && old.meta.long() == Meta::new(kind, key.len(), value.len(), deadline != 0).with_node(origin.node)
+            && self.map.can_restamp(old.offset, origin);
         fits.then_some(place)
     }
 
@@ -100,7 +101,7 @@ impl Owner {
             let hash = self.index.hash(key);
             intents.add(hash);
             let old = self.index.find(&self.map, hash, key).map(Entry::from);
-            let place = old.and_then(|old| Some((old, self.place_over(&old, key, Kind::String, value, 0, self.node)?)));
+            let place = old.and_then(|old| Some((old, self.place_over(&old, key, Kind::String, value, 0, self.coming_origin())?)));
             let Some(place) = place else { return false };
             places.push(place);
             bytes += record_bytes(key.len(), value.len());
@@ -131,7 +132,7 @@ impl Owner {
     #[inline]
     fn write_value(&mut self, old: &Entry, place: Place, value: &[u8], deadline: u64, origin: Origin) {
         self.index.begin_change(&mut self.map, place.bucket);
-        self.map.write(old.offset.0 + old.meta.value_at(), value);
+        self.map.write(old.offset.at() + old.meta.value_at(), value);
         pass(FailPoint::ValueOverwritten);
         self.store_stamp(place, old.offset, (deadline != 0).then_some(deadline), origin);
         self.evictor.touch(&self.hints, self.index.mark_at(place.at));
@@ -144,7 +145,7 @@ pub(super) fn may_be_torn(map: &OwnerMap, index: &Index, bucket: u64, redo: &[u8
     records(redo).flatten().any(|(record, _)| {
         let found = index.find(map, index.hash(record.key), record.key);
         matches!(record.effect, Effect::Set | Effect::Patch)
-            && found.is_some_and(|found| found.place.bucket == bucket && map.load(found.offset.0) < record.stamp)
+            && found.is_some_and(|found| found.place.bucket == bucket && map.stamp(found.offset) < record.stamp)
     })
 }
 
@@ -160,7 +161,7 @@ mod tests {
     fn read(reader: &ShardReader) -> Result<Option<Vec<u8>>, Unread> {
         reader.read(b"key", |map, glimpse| {
             let mut value = vec![0; glimpse.meta.value_bytes() as usize];
-            map.read(glimpse.offset.0 + glimpse.meta.value_at(), &mut value);
+            map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut value);
             value
         })
     }
@@ -267,7 +268,7 @@ mod tests {
                     assert_eq!(owner.value(&entry), wanted, "{point:?} {after}");
                     let read = reader.read(key, |map, glimpse| {
                         let mut value = vec![0; glimpse.meta.value_bytes() as usize];
-                        map.read(glimpse.offset.0 + glimpse.meta.value_at(), &mut value);
+                        map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut value);
                         value
                     });
                     assert_eq!(read, Ok(Some(wanted.to_vec())), "{point:?} {after}");

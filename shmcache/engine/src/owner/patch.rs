@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 
 /// Shorter values are written whole, and so are those of which more than half changes.
 const WHOLE_BYTES: usize = 1024;
+const _: () = assert!(WHOLE_BYTES as u64 > SHORT_ENTRY_BYTES_MAX, "a short entry cannot change its length");
 
 /// A value with `bytes` in it at `at`, and zeros before them if it was shorter.
 fn patched(old: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
@@ -88,7 +89,7 @@ impl Owner {
             return Ok(());
         }
         // It was written whole before its record was, and is linked by nothing yet.
-        let meta = Meta(self.map.load(offset.0 + WORD));
+        let meta = self.map.meta(offset);
         self.heap.adopt(offset, meta.entry_bytes());
         let place = self.place_for(record.key)?;
         self.link(place, record.key, offset);
@@ -128,8 +129,8 @@ impl Owner {
             self.stage_patch(key, at, bytes, offset, deadline, origin);
         } else {
             let flags = if self.is_there(place.1.as_ref()) { 0 } else { FLAG_CREATED };
-            let meta = Meta(self.map.load(offset.0 + WORD));
-            let value = self.map.slice(offset.0 + meta.value_at(), meta.value_bytes()).to_vec();
+            let meta = self.map.meta(offset);
+            let value = self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()).to_vec();
             self.stage_set(key, &value, offset, origin, deadline, flags);
         }
         self.log.commit();
@@ -188,9 +189,8 @@ impl Owner {
     }
 
     fn set_origin(&mut self, offset: Offset, origin: Origin) {
-        let meta = Meta(self.map.load(offset.0 + WORD)).with_node(origin.node);
-        self.map.store(offset.0 + WORD, meta.0);
-        self.map.store(offset.0, origin.stamp);
+        self.map.set_node(offset, origin.node);
+        self.map.set_stamp(offset, origin.stamp);
     }
 
     fn stage_patch(&mut self, key: &[u8], at: usize, bytes: &[u8], entry: Offset, deadline: u64, origin: Origin) {
@@ -230,13 +230,12 @@ impl Owner {
         // Whole words: their rest is what was there, or zeros behind the value's end.
         let start = at.min(old_bytes) & !7;
         let mut words = vec![0; end.next_multiple_of(8).saturating_sub(start)];
-        let value_at = old.offset.0 + old.meta.value_at();
+        let value_at = old.offset.at() + old.meta.value_at();
         let kept = old_bytes.saturating_sub(start).min(words.len());
         words[..kept].copy_from_slice(self.map.slice(value_at + start as u64, kept as u64));
         words[at - start..end - start].copy_from_slice(bytes);
         self.map.write(value_at + start as u64, &words);
-        let meta = old.meta.with_value_bytes(old_bytes.max(end) as u64);
-        self.map.publish(old.offset.0 + WORD, meta.0);
+        self.map.set_value_bytes(old.offset, old_bytes.max(end) as u64);
     }
 }
 

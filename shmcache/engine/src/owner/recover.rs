@@ -85,7 +85,7 @@ impl Owner {
         let hints_fd = hints;
         let mut hints = Hints::attach(hints_fd, bytes - map.load(header::INDEX_BASE)).map_err(OwnError::Layout)?;
         hints.own(hints_fd)?;
-        hints.restore_header();
+        hints.restore_header(if map.load(header::STAMP_BASE) == 0 { LAYOUT_VERSION } else { SHORT_LAYOUT_VERSION });
         let log_map = map_log(log).map_err(|error| match error {
             TailError::Io(error) => OwnError::Io(error),
             other => OwnError::Layout(format!("the log: {other:?}")),

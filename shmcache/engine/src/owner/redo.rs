@@ -26,9 +26,9 @@ impl Owner {
             Effect::Set if newer && self.redo_over(found, record) => {}
             Effect::Set if newer => {
                 let offset = self
-                    .new_entry(record.key, record.kind, record.value, record.deadline, record.node, None)
+                    .new_entry(record.key, record.kind, record.value, record.deadline, origin, None)
                     .map_err(refused)?;
-                self.map.store(offset.0, record.stamp);
+                self.map.set_stamp(offset, record.stamp);
                 let place = self.place_for(record.key).map_err(refused)?;
                 self.link(place, record.key, offset);
             }
@@ -42,8 +42,8 @@ impl Owner {
                     deadline: record.deadline,
                     origin,
                 };
-                let value_at = offset.0 + head.meta.value_at();
-                match found.filter(|old| old.offset.0 + old.meta.value_at() == value_at) {
+                let value_at = offset.at() + head.meta.value_at();
+                match found.filter(|old| old.offset.at() + old.meta.value_at() == value_at) {
                     Some(old) => self.put_head(&old, &head),
                     None => {
                         // The value is there; its head may have been written over an older one, and not to the end.

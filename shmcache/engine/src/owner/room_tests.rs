@@ -63,7 +63,7 @@ fn a_large_value_keeps_its_place_under_another_head_whenever_it_ends() {
                 };
                 let end = |owner: &mut Owner, name: &[u8]| {
                     let entry = owner.lookup(name).expect("the value");
-                    entry.offset.0 + entry.meta.entry_bytes()
+                    entry.offset.at() + entry.meta.entry_bytes()
                 };
                 let place = end(&mut owner, b"key");
                 let (mut owner, crashed) = crash_once(&regions, owner, point, 0, |owner| drop(run(owner, command)));
@@ -226,7 +226,7 @@ fn the_index_shrinks_and_no_key_is_missed_meanwhile() {
         let (mut owner, crashed) = crash_once(&regions, owner, point, random.below(1500) as u32, |owner| {
             while owner.tick(Duration::from_micros(10)).expect("a sound region") {
                 let key = small_key(random.below(3000));
-                let read = reader.read(&key, |map, glimpse| map.load(glimpse.offset.0));
+                let read = reader.read(&key, |map, glimpse| map.stamp(glimpse.offset));
                 assert!(matches!(read, Ok(Some(_))));
             }
         });

@@ -1,7 +1,7 @@
 //! The marks of a full sync: first every entry is marked stale, then the primary's snapshot and records come in and clear what they confirm or
 //! replace, at last what is still marked is deleted. Readers go on being served from the old entries meanwhile.
 //!
-//! A mark is one bit of the meta word, changed by a plain store without touching the bucket's version. Readers may do without: they load the
+//! A mark is one bit of the entry's header, changed by a plain store without touching the bucket's version. Readers may do without: they load the
 //! word once, old and new one describe the same entry, and no reader looks at the bit.
 //!
 //! Both walks go up the bucket numbers. A split moves entries only to the index's end, so what is there from the first step to the
@@ -35,9 +35,8 @@ impl Owner {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {
                 let offset = word.offset();
-                if owner.map.load(offset.0) <= owner.stale_to {
-                    let meta = owner.map.load(offset.0 + WORD);
-                    owner.map.store(offset.0 + WORD, meta | Meta::STALE);
+                if owner.map.stamp(offset) <= owner.stale_to {
+                    owner.map.set_stale(offset, true);
                 }
             }
         })
@@ -66,7 +65,7 @@ impl Owner {
 
     /// The sync confirmed the entry.
     pub(super) fn clear_stale(&mut self, found: &Found) {
-        self.map.store(found.offset.0 + WORD, found.meta.0 & !Meta::STALE);
+        self.map.set_stale(found.offset, false);
     }
 
     fn walk_buckets(&mut self, cursor: u64, budget: Duration, mut visit: impl FnMut(&mut Owner, u64)) -> u64 {
@@ -93,7 +92,7 @@ impl Owner {
         self.index.for_each(&self.map, bucket, |_, word| {
             let offset = word.offset();
             if !word.is_tombstone()
-                && wanted(Meta(self.map.load(offset.0 + WORD)))
+                && wanted(self.map.meta(offset))
                 && super::flush::in_scope(scope, slot_of(self.key_at(offset)))
             {
                 words.push(word);

@@ -204,7 +204,7 @@ impl Owner {
             self.index.for_each(&self.map, bucket, |_, word| {
                 if word.has_deadline() && !word.is_tombstone() && !word.is_part() {
                     seen += 1;
-                    left_ms += self.map.load(word.offset().0 + 2 * WORD).saturating_sub(self.now_ms);
+                    left_ms += self.map.stored_deadline(word.offset()).saturating_sub(self.now_ms);
                 }
             });
         }

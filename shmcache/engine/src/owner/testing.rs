@@ -40,7 +40,9 @@ impl Regions {
             is_spread: false,
             policy,
         };
-        Owner::create(self.data.as_fd(), self.hints.as_fd(), self.log.as_fd(), &options).expect("memory for a test")
+        let mut owner = Owner::create(self.data.as_fd(), self.hints.as_fd(), self.log.as_fd(), &options).expect("memory for a test");
+        owner.use_short_headers();
+        owner
     }
 
     pub fn attach(&self) -> Result<Owner, OwnError> {

@@ -75,7 +75,7 @@ mod tests {
     fn read(reader: &ShardReader, key: &[u8]) -> Read {
         reader.read(key, |map, glimpse| {
             let mut value = vec![0; glimpse.meta.value_bytes() as usize];
-            map.read(glimpse.offset.0 + glimpse.meta.value_at(), &mut value);
+            map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut value);
             value
         })
     }

@@ -81,10 +81,9 @@ impl Owner {
             self.counters.tombstones_dropped += 1;
             return None;
         };
-        self.map.store(offset.0, origin.stamp);
-        self.map.store(offset.0 + WORD, meta.0);
-        self.map.store(offset.0 + 2 * WORD, deadline);
-        self.map.write(offset.0 + meta.key_at(), key);
+        self.map.write_header(offset, meta, deadline);
+        self.map.set_stamp(offset, origin.stamp);
+        self.map.write(offset.at() + meta.key_at(), key);
         pass(FailPoint::TombstoneWritten);
         Some(offset)
     }

@@ -72,7 +72,7 @@ mod tests {
     /// Where the value lies, if it could be pinned.
     fn view(viewer: &mut Viewer, reader: &ShardReader, key: &[u8]) -> Option<u64> {
         let found = reader.read(key, |_, glimpse| {
-            let at = glimpse.offset.0 + glimpse.meta.value_at();
+            let at = glimpse.offset.at() + glimpse.meta.value_at();
             viewer.pin(reader, Pin::of(at, glimpse.meta.value_bytes())).map(|_| at)
         });
         found.unwrap().unwrap()

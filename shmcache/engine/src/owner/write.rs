@@ -31,11 +31,20 @@ impl Owner {
         }
     }
 
+    /// The origin that `next_origin` would return now.
+    #[inline]
+    pub(super) fn coming_origin(&self) -> Origin {
+        Origin {
+            stamp: next_stamp(self.last_stamp, self.now_us),
+            node: self.node,
+        }
+    }
+
     /// Who wrote an entry of the index, and when.
     #[inline]
     pub(super) fn origin_of(&self, found: &Found) -> Origin {
         Origin {
-            stamp: self.map.load(found.offset.0),
+            stamp: self.map.stamp(found.offset),
             node: found.meta.node(),
         }
     }
@@ -67,9 +76,9 @@ impl Owner {
     #[inline]
     fn put_anew(&mut self, key: &[u8], kind: Kind, value: &[u8], deadline: u64, replaces: bool) -> Result<u64, Refused> {
         let replaces = (replaces && self.group.is_none()).then_some(None);
-        let offset = self.new_entry(key, kind, value, deadline, self.node, replaces)?;
+        let offset = self.new_entry(key, kind, value, deadline, self.coming_origin(), replaces)?;
         let origin = self.next_origin();
-        self.map.store(offset.0, origin.stamp);
+        self.map.set_stamp(offset, origin.stamp);
         if self.group.is_some() {
             self.pend(key, Some(offset), origin, Effect::Set);
             return Ok(origin.stamp);
@@ -109,13 +118,14 @@ impl Owner {
 
     /// Steps 1: memory for an entry, filled in but for its stamp. With `replaces` nothing can refuse it
     /// afterwards, and the key's old value goes at once: if need be before it, by a deletion of this origin, or one that is made for it.
+    /// `origin` decides the header's form: the entry must get this stamp, or one drawn soon after it.
     pub(super) fn new_entry(
         &mut self,
         key: &[u8],
         kind: Kind,
         value: &[u8],
         deadline: u64,
-        node: u16,
+        origin: Origin,
         replaces: Option<Option<Origin>>,
     ) -> Result<Offset, Refused> {
         if key.len() > MAX_KEY_BYTES {
@@ -125,8 +135,10 @@ impl Owner {
             return Err(Refused::ValueTooLong);
         }
         self.note_database(key);
-        let meta = Meta::new(kind, key.len(), value.len(), deadline != 0).with_node(node);
-        let offset = self.allocate(meta.entry_bytes(), replaces.map(|deletion| Replaced { key, deletion }))?;
+        let meta = Meta::new(kind, key.len(), value.len(), deadline != 0).with_node(origin.node);
+        // The orders of collections store plain positions.
+        let meta = if self.map.fits_short(origin) && !is_part_key(key) { meta.shortened() } else { meta };
+        let offset = self.allocate(meta.entry_bytes(), replaces.map(|deletion| Replaced { key, deletion }))?.holding(meta);
         self.fill_entry(offset, meta, key, value, deadline);
         Ok(offset)
     }
@@ -134,13 +146,9 @@ impl Owner {
     /// Write all of an entry but its stamp.
     #[inline]
     pub(super) fn fill_entry(&mut self, offset: Offset, meta: Meta, key: &[u8], value: &[u8], deadline: u64) {
-        self.map.store(offset.0, 0);
-        self.map.store(offset.0 + WORD, meta.0);
-        if meta.has_deadline() {
-            self.map.store(offset.0 + 2 * WORD, deadline);
-        }
-        self.map.write(offset.0 + meta.key_at(), key);
-        self.map.write(offset.0 + meta.value_at(), value);
+        self.map.write_header(offset, meta, deadline);
+        self.map.write(offset.at() + meta.key_at(), key);
+        self.map.write(offset.at() + meta.value_at(), value);
         pass(FailPoint::EntryWritten);
     }
 
@@ -153,7 +161,7 @@ impl Owner {
     }
 
     pub(super) fn free_entry(&mut self, offset: Offset) {
-        let meta = Meta(self.map.load(offset.0 + WORD));
+        let meta = self.map.meta(offset);
         self.heap.free(&mut self.map, offset, meta.entry_bytes());
     }
 
@@ -188,7 +196,7 @@ impl Owner {
             epoch: self.epoch,
             node: origin.node,
             effect: Effect::Set,
-            kind: Meta(self.map.load(offset.0 + WORD)).kind(),
+            kind: self.map.meta(offset).kind(),
             event: self.event,
             more: flags & FLAG_MORE != 0,
             created: flags & FLAG_CREATED != 0,
@@ -233,12 +241,12 @@ impl Owner {
     /// Step 3 for a new value.
     #[inline]
     pub(super) fn link(&mut self, (place, old): (Place, Option<Found>), key: &[u8], offset: Offset) {
-        let meta = Meta(self.map.load(offset.0 + WORD));
+        let meta = self.map.meta(offset);
         let hash = self.index.hash(key);
         let word = IndexWord::entry(tag_of(hash), offset, meta);
         self.index.swing(&mut self.map, place, word);
         if meta.has_deadline() {
-            self.deadlines.note(place.bucket, self.map.load(offset.0 + 2 * WORD));
+            self.deadlines.note(place.bucket, self.map.stored_deadline(offset));
         }
         self.collection_linked(place.bucket, old.map(|old| (old.offset, old.meta)), offset, meta);
         match old {
@@ -395,7 +403,7 @@ impl Owner {
         // (A stale entry is replaced as well, for it is no longer what the full sync will find or miss.)
         let in_place =
             entry.meta.has_deadline() && deadline != 0 && self.group.is_none() && self.node == 0 && !entry.meta.is_stale();
-        if !in_place {
+        if !in_place || !self.map.can_restamp(entry.offset, self.coming_origin()) {
             self.leases.keeps_value = true;
             let written = self.rewrite_with_deadline(key, entry, deadline);
             self.leases.keeps_value = false;
@@ -458,16 +466,15 @@ impl Owner {
 
     /// Step 3 of what changes an entry in place.
     pub(super) fn store_stamp(&mut self, place: Place, offset: Offset, deadline: Option<u64>, origin: Origin) {
-        let meta = Meta(self.map.load(offset.0 + WORD)).with_node(origin.node);
         self.index.begin_change(&mut self.map, place.bucket);
         if let Some(deadline) = deadline {
-            self.map.store(offset.0 + 2 * WORD, deadline);
+            self.map.set_deadline(offset, deadline);
             pass(FailPoint::DeadlineStored);
         }
-        self.map.publish(offset.0 + WORD, meta.0);
+        self.map.set_node(offset, origin.node);
         pass(FailPoint::NodeStored);
         // The stamp last: a redo that finds it done has nothing left to do.
-        self.map.publish(offset.0, origin.stamp);
+        self.map.set_stamp(offset, origin.stamp);
         pass(FailPoint::StampStored);
         self.index.end_change(&mut self.map, place.bucket);
         if let Some(deadline) = deadline {

@@ -104,7 +104,7 @@ impl Visitor for Copy<'_> {
     }
 
     fn wants(&self, offset: Offset) -> bool {
-        self.within.is_none_or(|(from, to)| (from..to).contains(&offset.0))
+        self.within.is_none_or(|(from, to)| (from..to).contains(&offset.at()))
     }
 
     fn is_still(&self) -> bool {

@@ -33,7 +33,7 @@ impl Sight<'_> {
     }
 
     pub fn stamp(&self) -> u64 {
-        self.map.load(self.glimpse.offset.0)
+        self.map.stamp(self.glimpse.offset)
     }
 
     pub fn is_tombstone(&self) -> bool {
@@ -44,14 +44,14 @@ impl Sight<'_> {
     #[inline]
     pub fn key<'k>(&self, key: &'k mut KeyBuffer) -> &'k [u8] {
         let room = &mut key.0[..self.glimpse.meta.key_bytes() as usize];
-        self.map.read(self.glimpse.offset.0 + self.glimpse.meta.key_at(), room);
+        self.map.read(self.glimpse.offset.at() + self.glimpse.meta.key_at(), room);
         room
     }
 
     /// Copy value bytes from `start`, a multiple of 8, on.
     #[inline]
     pub fn value(&self, start: u64, out: &mut [u8]) {
-        let at = self.glimpse.offset.0 + self.glimpse.meta.value_at();
+        let at = self.glimpse.offset.at() + self.glimpse.meta.value_at();
         self.map.read(at + start, out)
     }
 }
@@ -186,7 +186,7 @@ impl ShardReader {
                     }
                     let key = || {
                         let mut key = vec![0; meta.key_bytes() as usize];
-                        self.map.read(offset.0 + meta.key_at(), &mut key);
+                        self.map.read(offset.at() + meta.key_at(), &mut key);
                         key
                     };
                     if from.is_some_and(|cursor| is_behind(cursor, self.hash(&key()))) {
@@ -227,8 +227,8 @@ impl ShardReader {
             if step == 2 {
                 for place in 1..=PLACES as u64 {
                     let word = IndexWord(self.map.load(at + place * WORD));
-                    self.map.prefetch(word.offset().0);
-                    self.map.prefetch(word.offset().0 + BUCKET_BYTES);
+                    self.map.prefetch(word.offset().at());
+                    self.map.prefetch(word.offset().at() + BUCKET_BYTES);
                 }
             }
         }

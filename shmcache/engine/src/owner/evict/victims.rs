@@ -113,7 +113,7 @@ impl Owner {
                 continue;
             };
             // Density may rank new keys lowest, but the waiters of a load lease must find the value just written.
-            if self.evictor.policy != Policy::AllKeysDensity || !self.evictor.density.is_newest(self.map.load(found.offset.0)) {
+            if self.evictor.policy != Policy::AllKeysDensity || !self.evictor.density.is_newest(self.map.stamp(found.offset)) {
                 return Some(found);
             }
             newest.get_or_insert(found);
@@ -156,8 +156,8 @@ impl Owner {
         pool.rank((seen(&pool) / self.evictor.samples).clamp(1, group));
         for candidate in pool.candidates.iter().rev().take(pool.due as usize) {
             // Entries are not aligned to cache lines.
-            self.map.prefetch(candidate.word.offset().0);
-            self.map.prefetch(candidate.word.offset().0 + 5 * WORD);
+            self.map.prefetch(candidate.word.offset().at());
+            self.map.prefetch(candidate.word.offset().at() + 5 * WORD);
         }
         self.evictor.pool = pool;
     }
@@ -166,7 +166,7 @@ impl Owner {
     pub(in crate::owner) fn prefetch_overflow(&self, bucket: u64) {
         let last = IndexWord(self.map.load(self.index.bucket_at(bucket) + WORD * PLACES as u64));
         if last.is_link() {
-            self.map.prefetch(last.offset().0);
+            self.map.prefetch(last.offset().at());
             self.hints.prefetch(self.index.mark_at(last.offset().0));
         }
     }
@@ -192,7 +192,7 @@ impl Owner {
             Policy::AllKeysDensity => self.density_score(word, mark()),
             Policy::AllKeysLru | Policy::VolatileLru => (self.evictor.clock as u8).wrapping_sub(mark()).into(),
             Policy::AllKeysLfu | Policy::VolatileLfu => (u8::MAX - mark()).into(),
-            Policy::VolatileTtl => u64::MAX - self.map.load(word.offset().0 + 2 * WORD),
+            Policy::VolatileTtl => u64::MAX - self.map.stored_deadline(word.offset()),
             Policy::AllKeysRandom | Policy::VolatileRandom | Policy::NoEviction => return None,
         })
     }

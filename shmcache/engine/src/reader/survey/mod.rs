@@ -291,7 +291,7 @@ impl Survey {
     pub fn name(&mut self, shard: &ShardReader, id: CollectionId, key: Option<&[u8]>) {
         let root = key.map(|key| {
             shard.find::<_, false>(shard.hash(key), key, |map, root| {
-                (root.meta, map.load(root.offset.0), shard.deadline_of(root))
+                (root.meta, map.stamp(root.offset), shard.deadline_of(root))
             })
         });
         let Ok(root) = root.transpose() else { return };
