@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final, cast
 
-from shmcache.cluster.etcd import Etcd, Listing
+from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.mirror import Mirror
-from shmcache.cluster.registry import FORMAT, Registry, prefix_of
+from shmcache.cluster.registry import FORMAT, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import Unavailable
 from shmcache.limits import AGENT_TICK_MS, ETCD_POLL_MS, ETCD_TIMEOUT_S_MAX, FAILOVER_AFTER_MS
@@ -37,11 +37,6 @@ class CountingEtcd(Etcd):
         super().__init__(EtcdSettings(urls=(url,)), prefix_of(_CLUSTER))
         self.requests = self.reply_bytes = 0
         """The bytes are those of the JSON, without HTTP headers."""
-        self.next_listing: Listing | None = None
-
-    def swap(self, *arguments: Any, **options: Any) -> Listing:
-        listing, self.next_listing = self.next_listing, None
-        return listing or super().swap(*arguments, **options)
 
     def _request(self, url: str, request: Any, timeout_s: float) -> dict[str, Any]:
         self.requests += 1
@@ -80,10 +75,9 @@ class _Host:
 
 
 class Agent:
-    def __init__(self, url: str, memory: Memory, listing: Listing, registry: Registry) -> None:
+    def __init__(self, url: str, memory: Memory) -> None:
         host, self.client = _Host(memory), CountingEtcd(url)
-        self.client.next_listing = listing
-        self.thread = EtcdThread(Mirror(self.client), registry)
+        self.thread = EtcdThread(Mirror(self.client))
         self.node = Node(cast(ClusterRegion, host), self.thread, FAILOVER_AFTER_MS, host)
         self.view, self.memory = self.node.view, self.node.view.memory
         self.peers: list[Agent] = []
@@ -159,14 +153,9 @@ class Simulation:
 
     def start(self) -> None:
         """Set by set, so that the polls are spread over their interval."""
-        listing = self.client.swap({}, {}, WAIT_S_MAX)
-        registry, poll_s = Registry.parse(listing.values), ETCD_POLL_MS / 1000
+        poll_s = ETCD_POLL_MS / 1000
         for at in range(0, len(self.memories), 3):
-            self.memories[at : at + 3] = [
-                replace(one, nodes=registry.nodes, owners=registry.owners)
-                for one in self.memories[at : at + 3]
-            ]
-            three = [Agent(self._url, memory, listing, registry) for memory in self.memories[at : at + 3]]
+            three = [Agent(self._url, memory) for memory in self.memories[at : at + 3]]
             for agent in three:
                 agent.peers = [other for other in three if other is not agent]
                 self._selector.register(agent.thread, selectors.EVENT_READ, agent)

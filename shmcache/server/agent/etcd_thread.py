@@ -23,14 +23,13 @@ class Result:
 class EtcdThread:
     """One request at a time. `fileno` becomes readable when it has ended."""
 
-    def __init__(self, mirror: Mirror, registry: Registry | None = None) -> None:
-        """`registry`: an earlier read, whose values need not be parsed again."""
+    def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
         self._requests: queue.SimpleQueue[tuple[Values, Values, list[str]]] = queue.SimpleQueue()
         self._results: queue.SimpleQueue[Result] = queue.SimpleQueue()
         self._done = os.eventfd(0, os.EFD_NONBLOCK)
         self.busy_since_us = 0
-        threading.Thread(target=self._run, args=(registry,), name="etcd", daemon=True).start()
+        threading.Thread(target=self._run, name="etcd", daemon=True).start()
 
     def fileno(self) -> int:
         return self._done
@@ -45,7 +44,8 @@ class EtcdThread:
         self.busy_since_us = 0
         return self._results.get_nowait()
 
-    def _run(self, registry: Registry | None) -> None:
+    def _run(self) -> None:
+        registry: Registry | None = None
         failures = 0
         while True:
             old, new, own = self._requests.get()
