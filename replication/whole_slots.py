@@ -6,7 +6,7 @@ from typing import Any
 
 from shmcache.errors import ResponseError
 from shmcache.limits import FETCH_RETRY_MS, REVIEW_MS
-from shmcache.protocol.cluster import ClusterRegion, Memory, Word
+from shmcache.protocol.cluster import ClusterRegion, Memory
 from shmcache.protocol.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of
 
 from .greeting import Welcome
@@ -38,17 +38,13 @@ class WholeSlots:
         self._owners, self._owned = SlotOwners(), 0
         self._look_at = 0.0
         relay.applier.on_drop = self._lose
-        relay.logs.unserved = lambda: ALL_SLOTS & ~self._served()
-
-    def _served(self) -> int:
-        is_sharded = self._region.word(Word.SERVED_SERIAL)
-        return int.from_bytes(self._region.served_slots(), "little") if is_sharded else ALL_SLOTS
+        relay.logs.unserved = lambda: ALL_SLOTS & ~region.served_bits()
 
     def _slots(self) -> int:
         if self._relay.identity.role != "replica":
-            return self._served()
+            return self._region.served_bits()
         if self._whole is None:
-            self._whole = self._served()
+            self._whole = self._region.served_bits()
         return self._whole
 
     def report(self) -> int:
@@ -62,12 +58,12 @@ class WholeSlots:
         self._whole = self._slots() & ~slots
         if self._question is not None:
             self._question.slots &= ~slots
-        self._awaited |= slots & (self._served() | self._reported)
+        self._awaited |= slots & (self._region.served_bits() | self._reported)
         if self._awaited:
             self._relay.applier.is_held = True
 
     def tick(self, memory: Memory, now: float) -> None:
-        if self._awaited and not self._awaited & (self._served() | self._reported):
+        if self._awaited and not self._awaited & (self._region.served_bits() | self._reported):
             self._awaited = 0
             self._relay.applier.release()
         if self._relay.identity.role != "replica":
@@ -110,5 +106,5 @@ class WholeSlots:
         if self._relay.identity.role != "primary":
             raise ResponseError("UNAVAILABLE", "this node is not the primary")
         # In this order: a slot's import is in the logs before the slot is served.
-        slots = bitmap_of(self._served())
+        slots = bitmap_of(self._region.served_bits())
         return {"slots": slots, "ends": {str(shard): end for shard, end in self._relay.heads().items()}}

@@ -246,15 +246,17 @@ class ClusterRegion:
         found = self._bodies.read()
         return Memory() if found is None else Memory.from_json(found)
 
-    def served_slots(self) -> bytes:
-        """Only of a sharded node. During a change each bit is the old or the new one."""
-        return self._map[SERVED_SLOTS_AT:_BODIES_AT]
+    def served_bits(self) -> int:
+        """The mask of served slots. During a change each bit is the old or the new one."""
+        if not self.word(Word.SERVED_SERIAL):
+            return ALL_SLOTS
+        return int.from_bytes(self._map[SERVED_SLOTS_AT:_BODIES_AT], "little")
 
     def served(self) -> Served:
         """During a change no slot is certain, so the mask is empty."""
         if not (serial := self.word(Word.SERVED_SERIAL)):
             return Served(0, ALL_SLOTS)
-        mask = int.from_bytes(self.served_slots(), "little")
+        mask = self.served_bits()
         is_steady = serial % 2 == 0 and self.word(Word.SERVED_SERIAL) == serial
         return Served(serial, mask if is_steady else 0)
 

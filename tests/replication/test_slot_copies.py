@@ -135,11 +135,8 @@ class Replica:
         self.served, self.is_held, self.applied, self.now = ALL_SLOTS, False, 0, 0
         self.whole = WholeSlots(self, self)
 
-    def word(self, _word):
-        return 2
-
-    def served_slots(self):
-        return bitmap_of(self.served)
+    def served_bits(self):
+        return self.served
 
     def release(self):
         self.is_held = False

@@ -205,7 +205,7 @@ class Node:
             self._timing = Timing.of(self._memory.state.failover_ms)
         if (serial := region.word(Word.SERVED_SERIAL)) != self._served.serial:
             # `region.served` has no slots during a change, which would invalidate all tracked keys.
-            self._served = Served(serial, int.from_bytes(region.served_slots(), "little"))
+            self._served = Served(serial, region.served_bits())
         lease, contact, promise = map(
             region.word, (Word.LEASE_UNTIL_US, Word.PRIMARY_CONTACT_US, Word.PROMISE_UNTIL_US)
         )
