@@ -102,7 +102,7 @@ class MemoryConfig(Group):
         description="Memory for data, divided among all shards (Redis' maxmemory).",
         json_schema_extra={"unit": "bytes"},
     )
-    policy: Policy = Field(default="allkeys-lru", description="Eviction policy: which keys are removed when the memory is full.")
+    policy: Policy = Field(default="allkeys-density", description="Eviction policy: which keys are removed when the memory is full.")
     samples: int = Field(default=10, ge=1, le=64, description="Entries compared for each eviction.")
     lfu_log_factor: int = Field(
         default=10, ge=0, le=1000, description="How slowly the LFU frequency counter grows."

@@ -288,7 +288,7 @@ def test_it_recovers_from_a_kill(cache, client, instance, prefix, role):
 def test_with_curve_and_eviction(tmp_path):
     keys = make_keys(tmp_path)
     with (
-        running_instance(curve="on", channels=True, memory="32MB", **keys.of_server) as secured,
+        running_instance(curve="on", channels=True, memory="32MB", policy="allkeys-lru", **keys.of_server) as secured,
         shmcache.Cache(secured.tcp, near=10, **keys.of_client()) as cache,
         shmcache.connect(secured.url) as client,
     ):

@@ -244,7 +244,7 @@ def test_replicas_disk_and_restarts(tab: Chrome, tmp_path: Path):
 @pytest.mark.long
 def test_more_memory_is_measured_while_the_page_is_open(tab: Chrome):
     """All keys are used alike, so a fifth more memory gives a fifth more hits."""
-    with running_instance(memory="16MB", page="0") as instance, shmcache.connect(instance.url) as client:
+    with running_instance(memory="16MB", policy="allkeys-lru", page="0") as instance, shmcache.connect(instance.url) as client:
 
         def forecast() -> re.Match[str] | None:
             for key in map(str, random.choices(range(4000), k=1000)):
