@@ -228,7 +228,7 @@ def test_memory_of_deleted_collections_is_there_for_strings(regions):
     for number in range(4):
         for start in range(0, 25_000, 5000):
             owner.command("SADD", b"set:%d" % number, *[b"%d" % member for member in range(start, start + 5000)])
-    assert owner.stats()["buckets"] > 16_000
+    assert owner.stats()["buckets"] > 14_000
     owner.command("DEL", *[b"set:%d" % number for number in range(4)])
     while owner.tick():
         pass

@@ -12,7 +12,7 @@ from tests.engine.regions import Regions, regions
 from tests.engine.writers import Writers
 from tests.support.region_fixture import FAR_MS
 
-KEY_BYTES = (0, 1, 7, 8, 9, 120, 127, 128)
+KEY_BYTES = (0, 1, 4, 7, 8, 9, 120, 127, 128)
 VALUE_BYTES = (*range(18), *range(359, 378), *range(479, 506))
 
 
@@ -39,7 +39,7 @@ def test_every_size_near_a_boundary(writers: Writers, made: Regions):
         assert reader.get(key) == writer.command("GET", key) == value
         assert reader.get_stamped(key) == long_reader.get_stamped(key)
         assert reader.command("PEXPIRETIME", key) == (FAR_MS if ttl else -1)
-        size = sum(-(-each // 8) * 8 for each in (8, 8 * bool(ttl), key_bytes, value_bytes))
+        size = 8 + 8 * bool(ttl) + -(-(key_bytes + value_bytes) // 8) * 8
         usage, long_usage = (owner.command("MEMORY", "USAGE", key) for owner in (writer.owner, long))
         assert usage == (size + 8 if size <= 512 and key_bytes <= 127 else long_usage)
         assert usage < long_usage or size > 512 or key_bytes > 127

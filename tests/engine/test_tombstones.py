@@ -174,7 +174,7 @@ def test_index_grows_with_tombstones(pair: tuple[Writer, Writer]):
     for writer in pair:
         stats = writer.owner.stats()
         assert stats["tombstones"] == 20_000
-        assert stats["buckets"] * 6 >= 19_000
+        assert stats["buckets"] * 7 >= 19_000
         writer.reattach()
         assert writer.owner.verify()["keys"] == 0
         assert dead(writer) == 20_000

@@ -4,11 +4,12 @@
 //! still found (perhaps twice: the repair removes the second). The bucket stays odd meanwhile, so no reader sees the middle.
 
 mod merge;
+mod overflow;
 mod split;
 
 use crate::bucket;
 use crate::failpoint::{pass, FailPoint};
-use crate::heap::{Full, Heap};
+use crate::heap::Full;
 use crate::hints::{mark_at, Hints};
 use crate::layout::*;
 use crate::memory::OwnerMap;
@@ -18,10 +19,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use split::Moved;
 
-/// Entries per bucket at which the index grows. Chosen by measurement of memory per key against
-/// the length of chains: docs/internals/memory.md.
-pub const LOAD_NUMERATOR: u64 = 6;
-pub const LOAD_DENOMINATOR: u64 = 1;
+/// The index grows at 6.8 entries per bucket. Fuller buckets save little memory, and make longer chains.
+const LOAD_NUMERATOR: u64 = 34;
+const LOAD_DENOMINATOR: u64 = 5;
+/// An entry's share of a bucket and its marks, at least.
+pub const BUCKET_SHARE_BYTES: u64 = (BUCKET_BYTES + WORD) * LOAD_DENOMINATOR / LOAD_NUMERATOR;
 pub const FIRST_LEVEL: u32 = 8;
 
 /// Where an index word stands.
@@ -49,9 +51,19 @@ pub const MAX_CHAIN: u32 = 4096;
 
 /// Count a step along a chain. A region whose chains have no end is damaged beyond what a repair mends: the owner stops, loudly.
 #[inline(always)]
-pub fn bounded(steps: &mut u32) {
+fn bounded(steps: &mut u32) {
     *steps += 1;
     assert!(*steps <= MAX_CHAIN, "the chain of a bucket has no end: the region is damaged");
+}
+
+/// A bucket of a chain and those behind it.
+#[inline(always)]
+fn chain_from(map: &OwnerMap, first: Span) -> impl Iterator<Item = Span> + '_ {
+    let mut steps = 0;
+    std::iter::successors(Some(first), move |&span| {
+        bounded(&mut steps);
+        map.link_of(span).map(Span::of_overflow)
+    })
 }
 
 pub struct Index {
@@ -141,49 +153,61 @@ impl Index {
         for &hash in hashes {
             self.prefetch(map, hash);
         }
-        let mut chained = SmallVec::<[(u64, u64); EXPECTED]>::new();
+        let mut chained = SmallVec::<[(Span, u64); EXPECTED]>::new();
         for &hash in hashes {
-            let next = Self::expect_in(map, self.bucket_at(self.state.bucket_of(hash)), hash);
-            chained.extend(next.map(|at| (at, hash)));
+            let next = Self::expect_in(map, self.span_of(self.state.bucket_of(hash)), hash);
+            chained.extend(next.map(|span| (span, hash)));
         }
-        for (at, hash) in chained {
-            Self::expect_in(map, at, hash);
+        for (span, hash) in chained {
+            Self::expect_in(map, span, hash);
         }
     }
 
-    /// The places of one bucket whose words have this hash's tag, as bits, and the next bucket of the chain. It has no branch that depends on
-    /// a word's position, which the processor could not predict.
     #[inline(always)]
-    fn scan(map: &OwnerMap, at: u64, hash: u64) -> (u32, Option<u64>) {
-        let words = map.slice(at + WORD, WORD * PLACES as u64);
+    pub fn span_of(&self, bucket: u64) -> Span {
+        Span::of_bucket(self.bucket_at(bucket))
+    }
+
+    /// A bucket and its overflow buckets.
+    #[inline(always)]
+    pub fn chain<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Span> + 'a {
+        chain_from(map, self.span_of(bucket))
+    }
+
+    /// Which of `COUNT` words have this hash's tag, as bits. It has no branch that depends on a word's position, which the processor could
+    /// not predict.
+    #[inline(always)]
+    fn scan<const COUNT: usize>(map: &OwnerMap, first_at: u64, hash: u64) -> u32 {
+        let words = map.slice(first_at, WORD * COUNT as u64);
         let word = |number: usize| IndexWord(u64::from_le_bytes(*words[8 * number..].first_chunk().expect("a word")));
-        let tagged = (0..PLACES).fold(0, |bits, number| bits | u32::from(word(number).tag() == tag_of(hash)) << number);
-        // Only the last word can be a link.
-        let last = word(PLACES - 1);
-        (tagged, last.is_link().then(|| last.offset().0))
+        (0..COUNT).fold(0, |bits, number| bits | u32::from(word(number).tag() == tag_of(hash)) << number)
     }
 
-    /// The entries among the places that `scan` has found. Empty words and links have the tag 0.
+    /// The entries of one bucket that have this hash's tag, and their places. Empty words and links have the tag 0.
     #[inline(always)]
-    fn tagged(map: &OwnerMap, at: u64, mut bits: u32) -> impl Iterator<Item = (u64, IndexWord)> + '_ {
+    fn tagged(map: &OwnerMap, span: Span, hash: u64) -> impl Iterator<Item = (u64, IndexWord)> + '_ {
+        let mut bits = if span.place_count() == PLACES as u64 {
+            Self::scan::<PLACES>(map, span.first_at, hash)
+        } else {
+            Self::scan::<{ (SMALL_BUCKET_BYTES / WORD) as usize }>(map, span.first_at, hash)
+        };
         let places = std::iter::from_fn(move || {
-            let word_at = (bits != 0).then(|| at + WORD * (bits.trailing_zeros() as u64 + 1))?;
+            let word_at = (bits != 0).then(|| span.first_at + WORD * bits.trailing_zeros() as u64)?;
             bits &= bits - 1;
             Some((word_at, IndexWord(map.load(word_at))))
         });
-        places.filter(|(_, word)| !word.is_empty() && !word.is_link())
+        places.filter(|(_, word)| word.is_entry())
     }
 
     /// Prefetch what one bucket of a chain has for this hash. Returns the next bucket.
-    #[inline]
-    fn expect_in(map: &OwnerMap, at: u64, hash: u64) -> Option<u64> {
-        let (bits, next) = Self::scan(map, at, hash);
-        for (_, word) in Self::tagged(map, at, bits) {
+    #[inline(always)]
+    fn expect_in(map: &OwnerMap, span: Span, hash: u64) -> Option<Span> {
+        for (_, word) in Self::tagged(map, span, hash) {
             // Entries are not aligned to cache lines.
             map.prefetch(word.offset().at());
             map.prefetch(word.offset().at() + 7 * WORD);
         }
-        next.inspect(|&next| map.prefetch(next))
+        map.link_of(span).map(Span::of_overflow).inspect(|next| map.prefetch(next.first_at))
     }
 
     /// The entry of a key.
@@ -191,12 +215,10 @@ impl Index {
     pub fn find(&self, map: &OwnerMap, hash: u64, key: &[u8]) -> Option<Found> {
         self.tripwire.pass(hash);
         let bucket = self.state.bucket_of(hash);
-        let mut at = self.bucket_at(bucket);
-        let mut steps = 0;
+        let (mut span, mut steps) = (self.span_of(bucket), 0);
         loop {
             bounded(&mut steps);
-            let (bits, next) = Self::scan(map, at, hash);
-            for (word_at, word) in Self::tagged(map, at, bits) {
+            for (word_at, word) in Self::tagged(map, span, hash) {
                 let offset = word.offset();
                 let meta = map.meta(offset);
                 if meta.key_bytes() == key.len() as u64 && map.equals(offset.at() + meta.key_at(), key) {
@@ -208,30 +230,19 @@ impl Index {
                     });
                 }
             }
-            at = next?;
+            span = Span::of_overflow(map.link_of(span)?);
         }
     }
 
     /// Call `visit` for each index word of a bucket's chain, links left out.
     #[inline]
     pub fn for_each(&self, map: &OwnerMap, bucket: u64, mut visit: impl FnMut(Place, IndexWord)) {
-        let mut at = self.bucket_at(bucket);
-        let mut steps = 0;
-        loop {
-            bounded(&mut steps);
-            let mut next = None;
-            for number in 0..PLACES {
-                let word_at = at + WORD * (number as u64 + 1);
-                let word = IndexWord(map.load(word_at));
-                if word.is_link() {
-                    next = Some(word.offset());
-                } else if !word.is_empty() {
-                    visit(Place { bucket, at: word_at }, word);
+        for span in self.chain(map, bucket) {
+            for at in span.places() {
+                let word = IndexWord(map.load(at));
+                if word.is_entry() {
+                    visit(Place { bucket, at }, word);
                 }
-            }
-            match next {
-                Some(offset) => at = offset.0,
-                None => return,
             }
         }
     }
@@ -256,145 +267,6 @@ impl Index {
         map.store(place.at, word.0);
         pass(FailPoint::WordSwung);
         self.end_change(map, place.bucket);
-    }
-
-    /// An empty place for a new key of this hash; makes an overflow bucket if there is none.
-    pub fn empty_place(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints, hash: u64) -> Result<Place, Full> {
-        let bucket = self.state.bucket_of(hash);
-        let mut at = self.bucket_at(bucket);
-        let mut steps = 0;
-        loop {
-            bounded(&mut steps);
-            let mut next = None;
-            for number in 0..PLACES {
-                let word_at = at + WORD * (number as u64 + 1);
-                let word = IndexWord(map.load(word_at));
-                if word.is_empty() {
-                    return Ok(Place { bucket, at: word_at });
-                }
-                if word.is_link() {
-                    next = Some(word.offset());
-                }
-            }
-            match next {
-                Some(offset) => at = offset.0,
-                None => {
-                    let last_at = at + WORD * PLACES as u64;
-                    let overflow = self.chain(map, heap, hints, bucket, last_at)?;
-                    hints.set_mark(self.mark_at(overflow.0 + WORD), hints.mark(self.mark_at(last_at)));
-                    return Ok(Place {
-                        bucket,
-                        at: overflow.0 + 2 * WORD,
-                    });
-                }
-            }
-        }
-    }
-
-    /// An overflow bucket, with memory for its marks.
-    fn allocate_overflow(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints) -> Result<Offset, Full> {
-        let overflow = heap.allocate_bucket(map)?;
-        if hints.commit_marks(self.mark_at(overflow.0), WORD).is_err() {
-            heap.free_bucket(map, overflow);
-            return Err(Full::System);
-        }
-        Ok(overflow)
-    }
-
-    /// Replace the word at `last_at` by a link to a new overflow bucket that holds it.
-    fn chain(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints, bucket: u64, last_at: u64) -> Result<Offset, Full> {
-        let overflow = self.allocate_overflow(map, heap, hints)?;
-        let displaced = map.load(last_at);
-        for number in 0..=PLACES as u64 {
-            map.store(overflow.0 + number * WORD, if number == 1 { displaced } else { 0 });
-        }
-        pass(FailPoint::OverflowFilled);
-        self.begin_change(map, bucket);
-        map.store(last_at, IndexWord::link(overflow).0);
-        pass(FailPoint::OverflowLinked);
-        self.end_change(map, bucket);
-        Ok(overflow)
-    }
-
-    /// Put the overflow bucket at `from` elsewhere; the caller frees it. False if there is no memory, or nothing says whose it is.
-    pub fn move_overflow(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints, from: Offset) -> bool {
-        // Any entry in it, or behind it, is of the bucket that it belongs to.
-        let (mut at, mut steps) = (from.0, 0);
-        let entry = loop {
-            bounded(&mut steps);
-            let words = (1..=PLACES as u64).map(|number| IndexWord(map.load(at + number * WORD)));
-            if let Some(word) = words.clone().find(|word| !word.is_empty() && !word.is_link()) {
-                break word.offset();
-            }
-            match words.last().filter(|word| word.is_link()) {
-                Some(link) => at = link.offset().0,
-                None => return false,
-            }
-        };
-        let bucket = self.state.bucket_of(self.hash_of(map, entry));
-        let (mut at, mut steps) = (self.bucket_at(bucket), 0);
-        let link_at = loop {
-            bounded(&mut steps);
-            let last_at = at + WORD * PLACES as u64;
-            let last = IndexWord(map.load(last_at));
-            match last.is_link() {
-                true if last.offset() == from => break last_at,
-                true => at = last.offset().0,
-                false => return false,
-            }
-        };
-        let Ok(to) = self.allocate_overflow(map, heap, hints) else {
-            return false;
-        };
-        for word_at in (0..=PLACES as u64).map(|number| number * WORD) {
-            map.store(to.0 + word_at, map.load(from.0 + word_at));
-            hints.set_mark(self.mark_at(to.0 + word_at), hints.mark(self.mark_at(from.0 + word_at)));
-        }
-        pass(FailPoint::OverflowFilled);
-        self.begin_change(map, bucket);
-        map.store(link_at, IndexWord::link(to).0);
-        pass(FailPoint::OverflowLinked);
-        self.end_change(map, bucket);
-        true
-    }
-
-    /// While the last overflow bucket of a chain holds at most one word, put that in place of the link.
-    pub fn trim(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &Hints, bucket: u64) {
-        loop {
-            let mut link_at = 0;
-            let mut at = self.bucket_at(bucket);
-            let mut steps = 0;
-            loop {
-                bounded(&mut steps);
-                let last_at = at + WORD * PLACES as u64;
-                let last = IndexWord(map.load(last_at));
-                if !last.is_link() {
-                    break;
-                }
-                link_at = last_at;
-                at = last.offset().0;
-            }
-            if link_at == 0 {
-                return;
-            }
-            let mut held = SmallVec::<[(u64, u64); PLACES]>::new();
-            for word_at in (1..=PLACES as u64).map(|number| at + number * WORD) {
-                if map.load(word_at) != 0 {
-                    held.push((map.load(word_at), word_at));
-                }
-            }
-            if held.len() > 1 {
-                return;
-            }
-            if let Some(&(_, word_at)) = held.first() {
-                hints.set_mark(self.mark_at(link_at), hints.mark(self.mark_at(word_at)));
-            }
-            self.begin_change(map, bucket);
-            map.store(link_at, held.first().map_or(0, |&(word, _)| word));
-            pass(FailPoint::ChainTrimmed);
-            self.end_change(map, bucket);
-            heap.free_bucket(map, Offset(at));
-        }
     }
 
     /// True if a split is due at this number of entries.

@@ -19,13 +19,12 @@
 //! +----------------+-------------------------------------------+-+-+-+
 //! l: link to an overflow bucket (last place only)   v: the entry has a deadline   t: it is a tombstone
 //! ```
-//! 0 is an empty place (no entry lies at offset 0). Bit 47 marks a subkey. Bit 46 marks an entry with a short header, whose size is in bits 40 to 45.
+//! 0 is an empty place (no entry lies at offset 0). Bit 47 marks a subkey. Bit 46 marks a short entry or a small overflow bucket, whose size is in bits 40 to 45.
 //!
 //! # Bucket: one cache line
 //! ```text
 //! word 0      version: odd while the owner changes the bucket or its overflow chain
-//! words 1..7  index words; the last may be a link to an overflow bucket of the same shape
-//!             (whose word 0 is unused)
+//! words 1..7  index words; the last may be a link to an overflow bucket (`layout/chain.rs`)
 //! ```
 //!
 //! # Entry
@@ -90,6 +89,9 @@ pub const STATE_SHARDED: u64 = 3;
 pub const STATE_SERVING_MASK: u64 = !(STATE_SHARDED ^ STATE_SERVING);
 
 // ---------------------------------------------------------------- index words and buckets
+
+mod chain;
+pub use chain::{Span, SMALL_BUCKET_BYTES};
 
 pub const BUCKET_BYTES: u64 = 64;
 pub const PLACES: usize = 7;
@@ -368,15 +370,15 @@ impl Meta {
         (2 + u64::from(self.has_deadline()) - u64::from(self.is_short())) * WORD
     }
 
-    /// Where the value begins, from the entry's start.
+    /// Where the value begins, from the entry's start. In a short entry that may be inside a word.
     #[inline]
     pub fn value_at(self) -> u64 {
-        self.key_at() + padded(self.key_bytes())
+        self.key_at() + if self.is_short() { self.key_bytes() } else { padded(self.key_bytes()) }
     }
 
     #[inline]
     pub fn entry_bytes(self) -> u64 {
-        self.value_at() + padded(self.value_bytes())
+        padded(self.value_at() + self.value_bytes())
     }
 }
 

@@ -88,9 +88,20 @@ impl Mapping {
         unsafe { &*self.base.add(at as usize).cast::<AtomicU8>() }
     }
 
-    /// Copy `out.len()` bytes that begin at the aligned `at`, word by word, relaxed.
+    /// Copy `out.len()` bytes that begin at `at`, in aligned words, relaxed.
     #[inline]
-    fn copy_out(&self, at: u64, out: &mut [u8]) {
+    fn copy_out(&self, mut at: u64, mut out: &mut [u8]) {
+        let skipped = at % WORD;
+        if skipped != 0 && !out.is_empty() {
+            let head = (self.word(at - skipped).load(Ordering::Relaxed) >> (skipped * 8)).to_le_bytes();
+            match out.first_chunk_mut() {
+                // The next word overwrites the excess.
+                Some(first) => *first = head,
+                None => out.copy_from_slice(&head[..out.len()]),
+            }
+            let taken = out.len().min((WORD - skipped) as usize);
+            (at, out) = (padded(at), &mut out[taken..]);
+        }
         self.check(at, padded(out.len() as u64));
         // SAFETY: the source is in bounds, and `out` is no part of the mapping.
         let moved = unsafe { move_block(self.base.add(at as usize), out.as_mut_ptr(), out.len()) };
@@ -109,9 +120,16 @@ impl Mapping {
         }
     }
 
-    /// The reverse; the last word is padded with zeros.
+    /// The reverse. The first word keeps its bytes before `at`, and the last is padded with zeros.
     #[inline]
-    fn copy_in(&self, at: u64, data: &[u8]) {
+    fn copy_in(&self, mut at: u64, mut data: &[u8]) {
+        let skipped = at % WORD;
+        if skipped != 0 && !data.is_empty() {
+            let word = self.word(at - skipped);
+            let head = data.first_chunk().map_or_else(|| tail_word(data), |first| u64::from_le_bytes(*first));
+            word.store(low_bytes(word.load(Ordering::Relaxed), skipped) | head << (skipped * 8), Ordering::Relaxed);
+            (at, data) = (padded(at), &data[data.len().min((WORD - skipped) as usize)..]);
+        }
         self.check(at, padded(data.len() as u64));
         // SAFETY: the destination is in bounds, and no slice of the mapping is lent while it is written.
         let moved = unsafe { move_block(data.as_ptr(), self.base.add(at as usize), data.len()) };
@@ -130,6 +148,7 @@ impl Mapping {
     /// True if the bytes at the aligned `at` are `data` (relaxed words: a race makes it wrong, validation catches it).
     #[inline]
     fn equals(&self, at: u64, data: &[u8]) -> bool {
+        debug_assert!(at.is_multiple_of(WORD));
         self.check(at, padded(data.len() as u64));
         let mut words = data.chunks_exact(8);
         let mut place = at;
@@ -140,7 +159,8 @@ impl Mapping {
             }
             place += WORD;
         }
-        words.remainder().is_empty() || self.word_unchecked(place).load(Ordering::Relaxed) == tail_word(data)
+        let rest = words.remainder().len() as u64;
+        rest == 0 || low_bytes(self.word_unchecked(place).load(Ordering::Relaxed), rest) == tail_word(data)
     }
 
     /// For the loops above, which have checked the whole range.
@@ -187,6 +207,12 @@ unsafe fn move_block(from: *const u8, to: *mut u8, bytes: usize) -> usize {
 #[inline(never)]
 fn outside(at: u64, bytes: u64, region_bytes: u64) -> ! {
     panic!("access outside the region: {at}+{bytes} of {region_bytes}")
+}
+
+/// The first `count` bytes of a word, at most seven.
+#[inline(always)]
+fn low_bytes(word: u64, count: u64) -> u64 {
+    word & ((1 << (count * 8)) - 1)
 }
 
 /// The one to seven bytes behind the last whole word, padded with zeros. A copy would call `memcpy` and stall the load after it.

@@ -348,34 +348,39 @@ impl ShardReader {
     #[inline]
     fn search(&self, version: u64, hash: u64, key: &[u8]) -> Result<Option<(Glimpse, u64)>, ()> {
         let tag = tag_of(hash);
-        let mut at = version;
+        let mut span = Span::of_bucket(version);
         for _ in 0..MAX_CHAIN {
-            let mut next = None;
-            for number in 0..PLACES {
-                let word = IndexWord(self.map.load(at + WORD * (number as u64 + 1)));
-                if word.is_link() {
-                    next = Some(word.offset());
-                } else if word.tag() == tag && !word.is_empty() {
+            for word_at in span.places() {
+                let word = IndexWord(self.map.load(word_at));
+                if word.tag() == tag && word.is_entry() {
                     let offset = word.offset();
                     let meta = self.meta_at(offset)?;
                     if meta.key_bytes() == key.len() as u64 && self.map.equals(offset.at() + meta.key_at(), key) {
-                        return Ok(Some((Glimpse { offset, meta }, at + WORD * (number as u64 + 1))));
+                        return Ok(Some((Glimpse { offset, meta }, word_at)));
                     }
                 }
             }
-            match next {
-                None => return Ok(None),
-                Some(offset) => at = self.inside(offset, BUCKET_BYTES)?,
-            }
+            let Some(next) = self.overflow_after(span)? else { return Ok(None) };
+            span = next;
         }
         Err(())
     }
 
+    /// The next bucket of a chain. Err: it lies outside the heap.
+    #[inline(always)]
+    fn overflow_after(&self, span: Span) -> Result<Option<Span>, ()> {
+        let Some(offset) = IndexWord(self.map.load(span.last_at)).linked() else {
+            return Ok(None);
+        };
+        self.inside(offset, offset.bucket_bytes())?;
+        Ok(Some(Span::of_overflow(offset)))
+    }
+
     #[inline]
-    fn inside(&self, offset: Offset, bytes: u64) -> Result<u64, ()> {
+    fn inside(&self, offset: Offset, bytes: u64) -> Result<(), ()> {
         let end = self.map.load(header::HEAP_COMMITTED).min(self.map.bytes());
         if offset.at() >= self.heap_base && offset.at() + bytes <= end {
-            Ok(offset.at())
+            Ok(())
         } else {
             Err(())
         }
@@ -444,14 +449,11 @@ impl ShardReader {
 
     fn collect(&self, version: u64) -> Result<Vec<(Vec<u8>, u8)>, ()> {
         let mut keys = Vec::new();
-        let mut at = version;
+        let mut span = Span::of_bucket(version);
         for _ in 0..MAX_CHAIN {
-            let mut next = None;
-            for number in 1..=PLACES as u64 {
-                let word = IndexWord(self.map.load(at + WORD * number));
-                if word.is_link() {
-                    next = Some(word.offset());
-                } else if !word.is_empty() && !word.is_tombstone() {
+            for word_at in span.places() {
+                let word = IndexWord(self.map.load(word_at));
+                if word.is_entry() && !word.is_tombstone() {
                     let meta = self.meta_at(word.offset())?;
                     if meta.key_bytes() > MAX_KEY_BYTES as u64 {
                         return Err(());
@@ -468,10 +470,8 @@ impl ShardReader {
                     }
                 }
             }
-            match next {
-                None => return Ok(keys),
-                Some(offset) => at = self.inside(offset, BUCKET_BYTES)?,
-            }
+            let Some(next) = self.overflow_after(span)? else { return Ok(keys) };
+            span = next;
         }
         Err(())
     }

@@ -7,6 +7,7 @@ use super::views::{wrap, Viewers};
 use crate::clock::now_ms;
 use crate::envelope::{self, Envelope, Fingerprint};
 use crate::layout::Kind;
+use crate::memory::ReaderMap;
 use crate::reader::{ShardReader, Unread};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
@@ -42,11 +43,19 @@ struct Attached {
     table_in: Py<PyAny>,
 }
 
+/// The first eight bytes of a value, which may begin inside a word.
+#[inline]
+fn first_bytes(map: &ReaderMap, at: u64) -> [u8; 8] {
+    let mut bytes = [0; 8];
+    map.read(at, &mut bytes);
+    bytes
+}
+
 /// Whether a value is fresh, and all its tags still have the generations that it names.
 fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
     for &(key, generation) in &envelope.tags {
         let is_same = reader.shard_of(key).read(key, |map, glimpse| {
-            glimpse.meta.value_bytes() == 8 && map.equals(glimpse.offset.at() + glimpse.meta.value_at(), generation)
+            glimpse.meta.value_bytes() == 8 && first_bytes(map, glimpse.offset.at() + glimpse.meta.value_at())[..] == generation[..]
         })?;
         if is_same != Some(true) {
             return Ok(false);
@@ -128,7 +137,7 @@ impl PyFetcher {
         let found = shard.read(&name, |map, glimpse| {
             (glimpse.meta.kind_code() == Kind::String as u8).then(|| {
                 let (at, bytes) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes());
-                let claimed = if bytes < 8 { 0 } else { envelope::claimed_bytes(map.load(at)).min(bytes as usize) };
+                let claimed = if bytes < 8 { 0 } else { envelope::claimed_bytes(u64::from_le_bytes(first_bytes(map, at))).min(bytes as usize) };
                 map.read(at, &mut start[..claimed]);
                 let copy = |buffer: &mut [u8]| {
                     map.read(at, buffer);

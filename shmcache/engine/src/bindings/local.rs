@@ -7,7 +7,7 @@ use crate::commands::read::{Busy, Part, Seen, View};
 use crate::commands::scan::{self, Names, Walk};
 use crate::commands::table::{Command, Spec};
 use crate::commands::{read_local, reply::Sink, Args, Fail, ASK_OWNER};
-use crate::layout::{header, IndexState, Kind, STATE_SHARDED, WORD};
+use crate::layout::{header, IndexState, Kind, STATE_SHARDED};
 use crate::memory::ReaderMap;
 use crate::reader::moment::{Moment, CHANGES, LOOKS};
 use crate::reader::walk::{KeyBuffer, Sight, Visitor};
@@ -83,18 +83,10 @@ impl<'a> Local<'a> {
         let copy = |map: &ReaderMap, glimpse: Glimpse| {
             let total = glimpse.meta.value_bytes();
             let (start, length) = part.of(total);
-            // Words begin at multiples of 8: copy from there and leave the front out.
-            let front = start % WORD;
-            scratch.resize((front + length) as usize, 0);
-            map.read(glimpse.offset.at() + glimpse.meta.value_at() + start - front, scratch);
+            scratch.resize(length as usize, 0);
+            map.read(glimpse.offset.at() + glimpse.meta.value_at() + start, scratch);
             let deadline = map.deadline(glimpse.offset, glimpse.meta);
-            (
-                map.stamp(glimpse.offset),
-                deadline,
-                glimpse.meta.kind_code(),
-                total,
-                front as usize,
-            )
+            (map.stamp(glimpse.offset), deadline, glimpse.meta.kind_code(), total)
         };
         let found = match &mut self.moment {
             _ if AGAIN => shard.reread(shard.hash(key), key, copy),
@@ -107,14 +99,14 @@ impl<'a> Local<'a> {
                 shard.count(false);
                 Ok(visit(None))
             }
-            Ok(Some((stamp, deadline, kind_code, total, front))) => {
+            Ok(Some((stamp, deadline, kind_code, total))) => {
                 shard.count(true);
                 Ok(visit(Some(Seen {
                     stamp,
                     deadline,
                     kind_code,
                     total,
-                    value: &self.scratch[front..],
+                    value: &self.scratch,
                 })))
             }
         }

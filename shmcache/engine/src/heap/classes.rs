@@ -1,14 +1,29 @@
 //! Size classes: every 8 bytes up to 512, then eight to each doubling up to 16 KiB (so at most 1/9 is lost to rounding).
 
-use crate::layout::{MAX_SLAB_ENTRY_BYTES, SLAB_BYTES};
+use crate::layout::{BUCKET_BYTES, MAX_SLAB_ENTRY_BYTES, SLAB_BYTES, SMALL_BUCKET_BYTES};
 
 const FINE_BYTES: u64 = 512;
 const FINE_CLASSES: usize = 64;
 /// Classes of entries.
 pub const ENTRY_CLASSES: usize = FINE_CLASSES + 40;
-/// Overflow buckets have a class of their own: other pages can be emptied by moving entries, theirs not.
+/// Overflow buckets have classes of their own: other pages can be emptied by moving entries, theirs not.
 pub const BUCKET_CLASS: usize = ENTRY_CLASSES;
-pub const CLASSES: usize = ENTRY_CLASSES + 1;
+pub const SMALL_BUCKET_CLASS: usize = ENTRY_CLASSES + 1;
+pub const CLASSES: usize = ENTRY_CLASSES + 2;
+
+#[inline]
+pub fn is_bucket_class(class: usize) -> bool {
+    class >= ENTRY_CLASSES
+}
+
+/// The class of overflow buckets of `bytes`.
+pub fn bucket_class(bytes: u64) -> usize {
+    if bytes == SMALL_BUCKET_BYTES {
+        SMALL_BUCKET_CLASS
+    } else {
+        BUCKET_CLASS
+    }
+}
 
 /// The smallest class that holds `bytes` (1..=MAX_SLAB_ENTRY_BYTES).
 #[inline]
@@ -25,8 +40,8 @@ pub fn class_of(bytes: u64) -> usize {
 /// Bytes of a class' places.
 #[inline]
 pub fn class_bytes(class: usize) -> u64 {
-    if class == BUCKET_CLASS {
-        return crate::layout::BUCKET_BYTES;
+    if is_bucket_class(class) {
+        return if class == SMALL_BUCKET_CLASS { SMALL_BUCKET_BYTES } else { BUCKET_BYTES };
     }
     if class < FINE_CLASSES {
         return (class as u64 + 1) * 8;

@@ -43,7 +43,7 @@ pub fn entry_pages(map: &OwnerMap, from: u64, to: u64) -> Vec<(u64, u64)> {
     let mut page = 0;
     while page < end {
         let mark = map.byte(table + page);
-        if mark as usize == BUCKET_CLASS + 1 {
+        if mark != NO_SLAB && is_bucket_class(mark as usize - 1) {
             give(start, page);
             start = start.max(page + SLAB_PAGES);
         }
@@ -156,20 +156,20 @@ impl Heap {
         Ok(offset)
     }
 
-    pub fn allocate_bucket(&mut self, map: &mut OwnerMap) -> Result<Offset, Full> {
-        self.allocate_place(map, BUCKET_CLASS)
+    pub fn allocate_bucket(&mut self, map: &mut OwnerMap, bytes: u64) -> Result<Offset, Full> {
+        self.allocate_place(map, bucket_class(bytes))
     }
 
     /// See to it that the next `count` calls of `allocate_bucket` succeed, splits of the index between them included.
     pub fn reserve_buckets(&mut self, map: &mut OwnerMap, count: u64) -> Result<(), Full> {
-        // A split that follows a new key may take buckets too: twice two per key at most.
-        let wanted = if count == 0 { 0 } else { count * 5 };
-        let mut free: u64 = self.listed[BUCKET_CLASS]
+        // A split that follows a new key may take buckets too: twice 128 bytes per key at most.
+        let (class, wanted) = (bucket_class(map.overflow_bytes()), count * (1 + 4 * BUCKET_BYTES / map.overflow_bytes()));
+        let mut free: u64 = self.listed[class]
             .iter()
             .map(|&number| self.slabs[number as usize].free())
             .sum();
         while free < wanted {
-            let number = self.new_slab(map, BUCKET_CLASS)?;
+            let number = self.new_slab(map, class)?;
             free += self.slabs[number as usize].free();
         }
         Ok(())
@@ -278,7 +278,7 @@ impl Heap {
     /// Where the slab of this number begins, if it holds overflow buckets.
     pub fn bucket_slab(&self, number: u64) -> Option<Offset> {
         let slab = &self.slabs[number as usize];
-        (slab.class == BUCKET_CLASS && self.is_alive(number as u32)).then(|| Offset(self.base + slab.first_page * PAGE_BYTES))
+        (is_bucket_class(slab.class) && self.is_alive(number as u32)).then(|| Offset(self.base + slab.first_page * PAGE_BYTES))
     }
 
     pub fn free_bucket(&mut self, map: &mut OwnerMap, offset: Offset) {

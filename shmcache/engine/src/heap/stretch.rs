@@ -1,7 +1,7 @@
 //! Room for a large entry where there are enough free pages, but not side by side: a stretch of pages is chosen, held against new entries, emptied by the
 //! owner (`owner/moving.rs`) and given back as one free run.
 
-use super::classes::BUCKET_CLASS;
+use super::classes::is_bucket_class;
 use super::Heap;
 use crate::layout::*;
 use crate::memory::OwnerMap;
@@ -142,7 +142,7 @@ impl Heap {
                 Part::Slab(number) => {
                     let slab = &self.slabs[number as usize];
                     let places = slab.used_places().into_iter().map(|at| Offset(self.base + at));
-                    if slab.class == BUCKET_CLASS {
+                    if is_bucket_class(slab.class) {
                         obstacles.extend(places.map(|offset| (page, Obstacle::Overflow(offset))));
                     } else {
                         obstacles.extend(places.map(|offset| (page, Obstacle::Entry(offset))));

@@ -3,7 +3,7 @@
 //! Readers notice as with a split: the key no longer belongs to the bucket that they looked into. After a kill before the new state is published, the words
 //! that were copied belong to another bucket, and the repair drops them.
 
-use super::{bounded, Index};
+use super::Index;
 use crate::bucket;
 use crate::failpoint::{pass, FailPoint};
 use crate::heap::{Full, Heap};
@@ -12,7 +12,7 @@ use crate::layout::*;
 use crate::memory::OwnerMap;
 use smallvec::SmallVec;
 
-/// Entries per bucket below which the index shrinks: half of those at which it grows, so that it does not swing.
+/// Entries per bucket below which the index shrinks: less than half of those at which it grows, so that it does not swing.
 const LEAST_LOAD: u64 = 3;
 
 impl Index {
@@ -31,23 +31,14 @@ impl Index {
             words.push((word.0, hints.mark(self.mark_at(place.at))))
         });
         // Memory first: nothing may fail once the change has begun.
-        loop {
-            let (places, end) = self.free_places(map, into);
-            if places.len() >= words.len() {
-                break;
-            }
-            let last_at = end + WORD * PLACES as u64;
-            let mark = hints.mark(self.mark_at(last_at));
-            match self.chain(map, heap, hints, into, last_at) {
-                Ok(overflow) => hints.set_mark(self.mark_at(overflow.0 + WORD), mark),
-                Err(full) => {
-                    self.trim(map, heap, hints, into);
-                    return Err(full);
-                }
+        while self.free_places(map, into).len() < words.len() {
+            if let Err(full) = self.extend(map, heap, hints, into) {
+                self.trim(map, heap, hints, into);
+                return Err(full);
             }
         }
         self.begin_change(map, into);
-        for (&place_at, &(word, mark)) in self.free_places(map, into).0.iter().zip(&words) {
+        for (&place_at, &(word, mark)) in self.free_places(map, into).iter().zip(&words) {
             hints.set_mark(self.mark_at(place_at), mark);
             map.store(place_at, word);
             pass(FailPoint::MergeMoved);
@@ -58,41 +49,15 @@ impl Index {
         self.end_change(map, into);
         // Whoever is still reading in there looks again. It stays closed until a split uses it.
         bucket::begin_change(map.word(self.bucket_at(last)));
-        let mut at = self.bucket_at(last);
-        let mut steps = 0;
-        loop {
-            bounded(&mut steps);
-            let link = IndexWord(map.load(at + WORD * PLACES as u64));
-            if steps > 1 {
-                heap.free_bucket(map, Offset(at));
-            }
-            if !link.is_link() {
-                return Ok((last, into));
-            }
-            at = link.offset().0;
+        for overflow in self.overflow_buckets(map, last).collect::<SmallVec<[Offset; 4]>>() {
+            heap.free_bucket(map, overflow);
         }
+        Ok((last, into))
     }
 
-    /// Empty places of a bucket's chain, and where its last part lies.
-    fn free_places(&self, map: &OwnerMap, bucket: u64) -> (SmallVec<[u64; 16]>, u64) {
-        let mut places = SmallVec::new();
-        let mut at = self.bucket_at(bucket);
-        let mut steps = 0;
-        loop {
-            bounded(&mut steps);
-            let mut next = None;
-            for word_at in (1..=PLACES as u64).map(|number| at + number * WORD) {
-                let word = IndexWord(map.load(word_at));
-                if word.is_empty() {
-                    places.push(word_at);
-                } else if word.is_link() {
-                    next = Some(word.offset().0);
-                }
-            }
-            match next {
-                Some(offset) => at = offset,
-                None => return (places, at),
-            }
-        }
+    /// Empty places of a bucket's chain.
+    fn free_places(&self, map: &OwnerMap, bucket: u64) -> SmallVec<[u64; 16]> {
+        let places = self.chain(map, bucket).flat_map(Span::places);
+        places.filter(|&at| map.load(at) == IndexWord::EMPTY.0).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! How the index grows: one bucket's entries are divided between it and a new one.
 
-use super::{bounded, Index, Place};
+use super::{Index, Place};
 use crate::bucket;
 use crate::failpoint::{pass, FailPoint};
 use crate::heap::{Full, Heap};
@@ -51,10 +51,14 @@ impl Index {
         }
         // Memory first: nothing may fail once the change has begun.
         let mut overflow = SmallVec::<[Offset; 4]>::new();
-        let mut rest = go.len();
-        while rest > PLACES {
-            match self.allocate_overflow(map, heap, hints) {
-                Ok(offset) => overflow.push(offset),
+        let mut room = PLACES;
+        while room < go.len() {
+            match self.allocate_overflow(map, heap, hints, map.overflow_bytes()) {
+                Ok(offset) => {
+                    overflow.push(offset);
+                    // Its link takes a place.
+                    room += Span::of_overflow(offset).place_count() as usize - 1;
+                }
                 Err(full) => {
                     for offset in overflow {
                         heap.free_bucket(map, offset);
@@ -62,7 +66,6 @@ impl Index {
                     return Err(full);
                 }
             }
-            rest -= PLACES - 1;
         }
         self.begin_change(map, old);
         // Nobody looks into the new bucket before the state says so, except a reader that was interrupted before
@@ -91,61 +94,39 @@ impl Index {
 
     /// Write `words` into an unreachable bucket and its overflow buckets.
     fn fill(&self, map: &mut OwnerMap, hints: &Hints, bucket: u64, words: &[(u64, u8)], overflow: &[Offset]) {
-        let mut at = self.bucket_at(bucket);
-        let mut links = overflow.iter();
-        let mut rest = words.iter().peekable();
+        let (mut span, mut links, mut rest) = (self.span_of(bucket), overflow.iter(), words.iter());
         loop {
             let link = links.next();
-            for number in 0..PLACES {
-                let last = number == PLACES - 1;
-                let word = match (last, link) {
-                    (true, Some(&offset)) => IndexWord::link(offset).0,
-                    _ => match rest.next() {
-                        Some(&(word, mark)) => {
-                            hints.set_mark(self.mark_at(at + (number as u64 + 1) * WORD), mark);
-                            word
-                        }
-                        None => 0,
-                    },
-                };
-                map.store(at + (number as u64 + 1) * WORD, word);
+            for at in span.places() {
+                match link {
+                    Some(&offset) if at == span.last_at => map.store(at, IndexWord::link(offset).0),
+                    _ => self.put(map, hints, at, rest.next()),
+                }
             }
-            match link {
-                Some(&offset) => at = offset.0,
-                None => break,
-            }
+            let Some(&offset) = link else { break };
+            span = Span::of_overflow(offset);
         }
-        debug_assert!(rest.peek().is_none());
+        debug_assert!(rest.next().is_none());
+    }
+
+    /// Store a word and its mark, or empty the place.
+    #[inline]
+    fn put(&self, map: &mut OwnerMap, hints: &Hints, at: u64, marked: Option<&(u64, u8)>) {
+        if let Some(&(_, mark)) = marked {
+            hints.set_mark(self.mark_at(at), mark);
+        }
+        map.store(at, marked.map_or(IndexWord::EMPTY.0, |&(word, _)| word));
     }
 
     /// Leave only `stay` in a chain, moved to its front. Each word is written at or before the place it came from, in order,
     /// so that none is ever missing.
     pub(super) fn close_ranks(&self, map: &mut OwnerMap, hints: &Hints, bucket: u64, stay: &[(u64, u8)]) {
-        let mut at = self.bucket_at(bucket);
+        let spans: SmallVec<[Span; 4]> = self.chain(map, bucket).collect();
         let mut rest = stay.iter();
-        let mut steps = 0;
-        loop {
-            bounded(&mut steps);
-            let mut next = None;
-            for number in 0..PLACES {
-                let word_at = at + (number as u64 + 1) * WORD;
-                let before = IndexWord(map.load(word_at));
-                if before.is_link() {
-                    next = Some(before.offset());
-                    continue;
-                }
-                match rest.next() {
-                    Some(&(word, mark)) => {
-                        hints.set_mark(self.mark_at(word_at), mark);
-                        map.store(word_at, word);
-                    }
-                    None => map.store(word_at, 0),
-                }
+        for at in spans.into_iter().flat_map(Span::places) {
+            if !IndexWord(map.load(at)).is_link() {
+                self.put(map, hints, at, rest.next());
                 pass(FailPoint::SplitMoved);
-            }
-            match next {
-                Some(offset) => at = offset.0,
-                None => return,
             }
         }
     }

@@ -9,8 +9,8 @@
 //!                  +--------------------------------------+---------+---+--------------+
 //!                  pad: zeros behind the value   s: stale
 //! both   [word]    deadline, unix ms, 0 = none
-//!        key       padded with zeros to a multiple of 8
-//!        value     padded with zeros to a multiple of 8
+//!        key       after a long header, padded with zeros to a multiple of 8
+//!        value     padded with zeros to the end of a word
 //! ```
 //! A short entry is a string of node 0. Its size, and whether it has a deadline, are in its index word and in its [`Offset`]:
 //! ```text
@@ -22,7 +22,7 @@
 //! Read as a plain position, that lies outside every region. So readers of earlier releases give up and ask the owner, and code that
 //! bypasses `Offset::at` fails the bounds check.
 
-use super::{header, padded, IndexWord, Kind, Meta, Offset, Origin, WORD};
+use super::{header, IndexWord, Kind, Meta, Offset, Origin, WORD};
 use crate::memory::{OwnerMap, ReaderMap};
 
 pub const SHORT_ENTRY_BYTES_MAX: u64 = 512;
@@ -105,7 +105,7 @@ impl Meta {
     fn of_short(offset: Offset, word: u64) -> Meta {
         let (key_bytes, has_deadline) = (word & SHORT_KEY_BYTES_MAX, offset.0 & IndexWord::HAS_DEADLINE != 0);
         let after_header = ((offset.0 & (SHORT - 1)) >> SIZE_SHIFT) * WORD;
-        let others = u64::from(has_deadline) * WORD + padded(key_bytes) + (word >> PAD_SHIFT & 7);
+        let others = u64::from(has_deadline) * WORD + key_bytes + (word >> PAD_SHIFT & 7);
         let meta = Meta::new(
             Kind::String,
             key_bytes as usize,
@@ -180,10 +180,8 @@ impl OwnerMap {
     pub fn write_header(&mut self, offset: Offset, meta: Meta, deadline: u64) {
         debug_assert!(offset.is_short() == meta.is_short());
         if offset.is_short() {
-            self.store(
-                offset.at(),
-                meta.key_bytes() | (padded(meta.value_bytes()) - meta.value_bytes()) << PAD_SHIFT,
-            );
+            let pad_bytes = meta.entry_bytes() - meta.value_at() - meta.value_bytes();
+            self.store(offset.at(), meta.key_bytes() | pad_bytes << PAD_SHIFT);
         } else {
             self.store(offset.at(), 0);
             self.store(offset.at() + WORD, meta.0);

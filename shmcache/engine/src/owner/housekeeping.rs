@@ -167,31 +167,12 @@ impl Owner {
             .used_bytes()
             .checked_sub(bytes)
             .ok_or_else(|| format!("entries take {bytes} bytes, by count {}", self.heap.used_bytes()))?;
-        if chains != self.chained_buckets() * BUCKET_BYTES {
-            return Err(format!(
-                "{chains} bytes belong to no entry; {} overflow buckets are linked",
-                self.chained_buckets()
-            ));
+        let overflow = (0..self.index.state.buckets()).flat_map(|bucket| self.index.overflow_buckets(&self.map, bucket));
+        let linked: u64 = overflow.map(Offset::bucket_bytes).sum();
+        if chains != linked {
+            return Err(format!("{chains} bytes belong to no entry; linked overflow buckets take {linked}"));
         }
         self.heap.verify()?;
         Ok(keys)
-    }
-
-    fn chained_buckets(&self) -> u64 {
-        let mut count = 0;
-        for bucket in 0..self.index.state.buckets() {
-            let mut at = self.index.bucket_at(bucket);
-            let mut steps = 0;
-            loop {
-                crate::index::bounded(&mut steps);
-                let last = IndexWord(self.map.load(at + WORD * PLACES as u64));
-                if !last.is_link() {
-                    break;
-                }
-                count += 1;
-                at = last.offset().0;
-            }
-        }
-        count
     }
 }

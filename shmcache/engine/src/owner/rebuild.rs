@@ -119,24 +119,20 @@ impl Owner {
 
     /// Call `visit` for each word of a bucket's chain, links as well. An error says how the region contradicts itself.
     fn each_word(&self, bucket: u64, mut visit: impl FnMut(IndexWord)) -> Result<(), String> {
-        let mut at = self.index.bucket_at(bucket);
+        let mut span = self.index.span_of(bucket);
         for _ in 0..MAX_CHAIN {
-            let mut next = None;
-            for place in 1..=PLACES as u64 {
-                let word = IndexWord(self.map.load(at + place * WORD));
+            for at in span.places() {
+                let word = IndexWord(self.map.load(at));
                 if word.is_empty() {
                     continue;
                 }
                 if !self.heap.contains(word.offset()) {
                     return Err(format!("bucket {bucket} points outside the heap"));
                 }
-                if word.is_link() {
-                    next = Some(word.offset());
-                }
                 visit(word);
             }
-            match next {
-                Some(offset) => at = offset.0,
+            match self.map.link_of(span) {
+                Some(offset) => span = Span::of_overflow(offset),
                 None => return Ok(()),
             }
         }
@@ -150,7 +146,7 @@ impl Owner {
         let (mut keys, mut tombstones, mut parts, mut expires) = (0, 0, 0, 0);
         for word in words {
             if word.is_link() {
-                self.heap.see(word.offset(), || BUCKET_BYTES);
+                self.heap.see(word.offset(), || word.offset().bucket_bytes());
                 continue;
             }
             let (meta, home) = (self.meta_of(word.offset()), self.home_at(word.offset()));

@@ -12,7 +12,7 @@ use super::{Owner, Policy, Refused};
 use crate::commands::events::is_move;
 use crate::failpoint::{pass, FailPoint};
 use crate::heap::{Full, Heap};
-use crate::index::{Found, FIRST_LEVEL, LOAD_NUMERATOR};
+use crate::index::{Found, BUCKET_SHARE_BYTES, FIRST_LEVEL};
 use crate::layout::*;
 use crate::log::Effect;
 use smallvec::SmallVec;
@@ -315,7 +315,7 @@ impl Owner {
                 if self.may_go(word) {
                     missing = missing.saturating_sub(bytes);
                 } else {
-                    staying += bytes + (BUCKET_BYTES + WORD) / LOAD_NUMERATOR;
+                    staying += bytes + BUCKET_SHARE_BYTES;
                 }
             });
             if missing == 0 {

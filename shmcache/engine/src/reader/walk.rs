@@ -48,7 +48,7 @@ impl Sight<'_> {
         room
     }
 
-    /// Copy value bytes from `start`, a multiple of 8, on.
+    /// Copy value bytes from `start` on.
     #[inline]
     pub fn value(&self, start: u64, out: &mut [u8]) {
         let at = self.glimpse.offset.at() + self.glimpse.meta.value_at();
@@ -171,14 +171,11 @@ impl ShardReader {
         visitor: &mut impl Visitor,
         large: &mut Vec<Vec<u8>>,
     ) -> Result<(), ()> {
-        let mut at = version;
+        let mut span = Span::of_bucket(version);
         for _ in 0..MAX_CHAIN {
-            let mut next = None;
-            for number in 1..=PLACES as u64 {
-                let word = IndexWord(self.map.load(at + WORD * number));
-                if word.is_link() {
-                    next = Some(word.offset());
-                } else if !word.is_empty() && visitor.wants(word.offset()) {
+            for word_at in span.places() {
+                let word = IndexWord(self.map.load(word_at));
+                if word.is_entry() && visitor.wants(word.offset()) {
                     let offset = word.offset();
                     let meta = self.meta_at(offset)?;
                     if meta.key_bytes() > MAX_KEY_BYTES as u64 {
@@ -195,14 +192,12 @@ impl ShardReader {
                     if meta.value_bytes() > LARGE_VALUE_BYTES && visitor.copies_values() && !visitor.is_still() {
                         large.push(key());
                     } else {
-                        visitor.visit(&self.sight(&self.map, Glimpse { offset, meta }, at + WORD * number));
+                        visitor.visit(&self.sight(&self.map, Glimpse { offset, meta }, word_at));
                     }
                 }
             }
-            match next {
-                None => return Ok(()),
-                Some(offset) => at = self.inside(offset, BUCKET_BYTES)?,
-            }
+            let Some(next) = self.overflow_after(span)? else { return Ok(()) };
+            span = next;
         }
         Err(())
     }

@@ -164,10 +164,9 @@ impl Owner {
 
     #[inline]
     pub(in crate::owner) fn prefetch_overflow(&self, bucket: u64) {
-        let last = IndexWord(self.map.load(self.index.bucket_at(bucket) + WORD * PLACES as u64));
-        if last.is_link() {
-            self.map.prefetch(last.offset().at());
-            self.hints.prefetch(self.index.mark_at(last.offset().0));
+        if let Some(overflow) = self.map.link_of(self.index.span_of(bucket)) {
+            self.map.prefetch(overflow.at());
+            self.hints.prefetch(self.index.mark_at(overflow.at()));
         }
     }
 
