@@ -26,6 +26,9 @@ class Barriers:
         self._open.append(barrier)
         return lambda: self._release(barrier)
 
+    def __len__(self) -> int:
+        return len(self._open)
+
     @property
     def is_full(self) -> bool:
         return len(self._open) >= ROLE_CHANGES_MAX

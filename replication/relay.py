@@ -106,6 +106,7 @@ class Relay:
         """To be called until there are data."""
         self._say_by = 0.0
         self._timelines = [Timeline() for _ in range(logs.shards)]
+        self._noted_heads: dict[int, int] = {}
         self.paused = False
         self.objection: Callable[[Welcome, bool], str] = lambda _welcome, _is_full_sync: ""
         """See `Link`. A cluster node's `Steering` sets it."""
@@ -241,15 +242,18 @@ class Relay:
 
     def followers(self, now: float) -> list[dict[str, Any]]:
         """One row per follower, with what it lacks."""
-        self._note_logs(now)
-        rows = self.acks.table(self.heads(), now, lambda shard, position: self._timelines[shard].behind(position, now))
+        rows = self.acks.table(self._note_logs(now), now, lambda shard, position: self._timelines[shard].behind(position, now))
         copying = {replica for (replica, _), copy in self._copies.items() if not copy.done}
         return [row | {"copying": row["replica"] in copying} for row in rows]
 
-    def _note_logs(self, now: float) -> None:
-        seqs = self.publisher.log_seqs()
-        for shard, end in self.heads().items():
-            self._timelines[shard].note(end, seqs[shard], now)
+    def _note_logs(self, now: float) -> dict[int, int]:
+        """Add the ends of the logs to their timelines, and return them."""
+        heads = self.heads()
+        if heads != self._noted_heads:
+            self._noted_heads, seqs = heads, self.publisher.log_seqs()
+            for shard, end in heads.items():
+                self._timelines[shard].note(end, seqs[shard], now)
+        return heads
 
     def _follow(self, address: str, done: Callable[[], None] = _nothing) -> None:
         """Connect once every worker is a replica and has applied what it was given. Only then do the positions describe the data."""
@@ -639,6 +643,11 @@ class Relay:
         return any(copying[follower.replica_id] < self.logs.shards for follower in followers if follower.is_connected(now))
 
     # --- time ---------------------------------------------------------------------------------------
+    @property
+    def is_idle(self) -> bool:
+        """Whether it follows no instance and no role change is in progress."""
+        return self.applier.idle and not (self.links or self._barriers or self._switchover or self._fencer or self._ready)
+
     def tick(self, now: float) -> None:
         """What is due. To be called after anything that came: a link may lack something then."""
         for link in list(self.links.values()):
@@ -661,9 +670,7 @@ class Relay:
         self._say_ready(now)
         self._drive_switchover(now)
         self.publisher.fetches.review(now)
-        self.acks.review(self.heads(), now)
-        if self.acks.followers:
-            self._note_logs(now)
+        self.acks.review(self._note_logs(now) if self.acks.followers else {}, now)
         self.publisher.attend(self.acks.anyone(now), awaited=self._is_awaited(now))
         for key, copy in list(self._copies.items()):
             if now - copy.used_at > 30:

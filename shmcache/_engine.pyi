@@ -503,7 +503,7 @@ class Lines:
     """Replies that wait for `release`."""
 
     stays_until: str | None
-    """A path. While there is no such file, answered requests do not make `serve` return early, and an idle owner may become dormant.
+    """A path. While there is no such file, answered requests do not make `serve` return early.
 
     Each tick looks, and sets None once it exists.
     """
@@ -530,6 +530,7 @@ class Lines:
         `mode`: LINES_ANSWER; LINES_HOLD: also replies of writes without options wait for `release`, if they are behind the position `durable`;
         LINES_PASS: everything is passed on, but for transactions of other workers; LINES_HELD: these are told to ask again. When nothing comes it
         waits for whatever the epoll tells, up to `wait_ms`, and 20 ms if it has answered something. It returns after half a millisecond of work, and before if a tailer of the log is to be woken.
+        Without `stays_until`, a wait of more than 100 ms ends before its first request is served, so that the caller can renew `mode`.
 
         Returns (frames passed on, each with its line's number; how many were answered; descriptors of the epoll that were heard and are none of a line).
         """

@@ -149,7 +149,7 @@ LISTED_CLIENTS_MAX: Final = 10_000
 
 # --- server: loops ----------------------------------------------------------------------------------
 TICK_MS_MAX: Final = 100
-"""Longest pause between two looks of an idle worker at the state of its disk and its replicas."""
+"""Longest sleep of a worker that is paused or has waiting clients."""
 TICK_MS_BUSY: Final = 20
 """The same of a worker that is kept busy, or holds replies."""
 TICK_MS_QUIET: Final = 5000
@@ -403,7 +403,9 @@ ARRIVALS_ASK_MS_MAX: Final = 100
 ARRIVALS_PATIENCE_MS: Final = 1_000
 """A question that is not answered by then is asked again."""
 RELAY_POLL_MS: Final = 20
-"""Longest sleep of a relay."""
+"""Longest sleep of a relay that follows another instance or waits for something."""
+RELAY_IDLE_MS: Final = 100
+"""The same of any other relay."""
 SWITCHOVER_S_MAX: Final = 10.0
 """Time for the replica to catch up while the primary takes no writes; then the primary goes on."""
 SWITCHOVER_SIBLINGS_S: Final = 1.0
@@ -731,7 +733,8 @@ HISTORY_KIND_WINDOW_S: Final = 3600
 """One kind of event takes so many records in this time; the last record counts the rest."""
 HISTORY_LOOK_S: Final = 0.9
 """The supervisor, which wakes every second, reads the regions at most this often, and after each report."""
-HISTORY_SHARDS_PER_S: Final = 100
+HISTORY_SHARDS_PER_S: Final = 16
+"""With more shards it reads less often."""
 HISTORY_QUIET_S: Final = 60
 """Evictions or refusals have ended when there were none for so long."""
 HISTORY_CLOCK_STEP_S: Final = 1.0

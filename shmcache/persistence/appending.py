@@ -217,6 +217,11 @@ class Appender:
         """Whether what it takes becomes durable. If not, a snapshot for it is being made, or `rebase` is to be called."""
         return self._is_based
 
+    @property
+    def is_syncing(self) -> bool:
+        """Whether a sync is running, or will be due without further writes."""
+        return self._syncing is not None or (self._dirty and self.policy != "no")
+
     def step(self, now: float) -> None:
         """What is due: try again what did not fit, sync, begin the next segment. `now`: monotonic seconds."""
         if now >= self._retry_at and (self._stuck or self._next is not None):

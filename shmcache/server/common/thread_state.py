@@ -1,7 +1,6 @@
 """What the kernel reports about the main thread of another process."""
 
 import os
-from pathlib import Path
 from typing import NamedTuple
 
 
@@ -17,9 +16,11 @@ def read_main_thread(pid: int) -> ThreadState | None:
         # In a pid namespace without its own /proc, the number belongs to another process.
         if os.readlink("/proc/self") != str(os.getpid()):
             return None
-        lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
+        with open(f"/proc/{pid}/status", "rb", buffering=0) as file:
+            status = file.read()
     except OSError:
         return None
-    fields = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
-    switches = sum(int(fields.get(f"{kind}_ctxt_switches", 0)) for kind in ("voluntary", "nonvoluntary"))
-    return ThreadState(fields["State"][0], switches)
+    # The watchdog reads this for every worker each second, so the other 60 lines are not parsed.
+    state = status.partition(b"\nState:")[2].lstrip()[:1].decode()
+    switches = sum(int(rest.split()[0]) for rest in status.split(b"voluntary_ctxt_switches:")[1:])
+    return ThreadState(state, switches)

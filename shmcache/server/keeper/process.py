@@ -25,6 +25,7 @@ from ...limits import (
     KEEPER_POLL_MS,
     KEEPER_STOP_FAILED_SNAPSHOTS_MAX,
     KEEPER_STOP_IDLE_S,
+    LIBRARIES_LOOK_MS,
     PERSISTENCE_RETRY_MS,
     ROUND_BYTES_MAX,
 )
@@ -204,10 +205,12 @@ class Keeper:
     # --- the loop -----------------------------------------------------------------------------------
     def run(self, stop: StopFlag) -> int:
         """Keep until `stop` is set, then write what the disk still lacks. Returns the exit code."""
+        self._selector.wake_on_signals()
         while not stop.set:
             busy = self._turn()
             may_sleep = not busy and all([tailer.prepare_wait() for tailer in self._tailers])
-            self._selector.run(KEEPER_POLL_MS if may_sleep else 0)
+            polls = self._walk is not None or self._rounds.held_bytes or (self._aof is not None and self._aof.is_syncing)
+            self._selector.run(0 if not may_sleep else KEEPER_POLL_MS if polls else LIBRARIES_LOOK_MS)
         # In a rolling restart the workers go on, and the next keeper writes what this one leaves.
         is_last = self._directory.snapshot().state == "stopping"
         self._times.stop()

@@ -36,6 +36,7 @@ from ...limits import (
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
     RELAY_DRAIN_S_MAX,
+    RELAY_IDLE_MS,
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
@@ -173,6 +174,7 @@ class RelayProcess:
         """Serve until `stop` is set."""
         relay, publisher = self.relay, self.relay.publisher
         look_at = 0.0
+        self.selector.wake_on_signals()
         while not stop.set:
             now = time.monotonic()
             poll_ms = RELAY_POLL_MS
@@ -188,6 +190,8 @@ class RelayProcess:
                     unfinished.look()
                 self._look_around()
             relay.tick(now)
+            if self.steering is None and relay.is_idle and not self.questions:
+                poll_ms = RELAY_IDLE_MS
             self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000)))
             for link in relay.links.values():
                 if link.acks_due:

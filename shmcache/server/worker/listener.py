@@ -54,7 +54,7 @@ class Doors:
         self._is_router_unread = True
         """The socket's descriptor tells of a change once: until the socket was found empty nothing is waited for (see common/poller.py)."""
         self._is_routers_turn = False
-        self._is_accepting = True
+        self.is_accepting = True
         self.served = 0
         """Messages that were answered without coming out of `next`."""
 
@@ -85,8 +85,8 @@ class Doors:
 
     def stay_until(self, path: str | None) -> bool:
         """See `_engine.Lines.stays_until`. False if the engine does not stay."""
-        self._lines.stays_until = path if self._is_accepting else None
-        return self._is_accepting and path is not None
+        self._lines.stays_until = path
+        return path is not None
 
     @property
     def is_staying(self) -> bool:
@@ -113,7 +113,7 @@ class Doors:
             self._log.warning("cannot open a client's shared-memory channel", reason=str(error))
             # Whoever waits there would wake this process again at once: `update` looks again.
             self._epoll.modify(self._listener.fileno(), 0)
-            self._is_accepting = False
+            self.is_accepting = False
             return
         if accepted is not None:
             self._epoll.register(accepted, _RUNG)
@@ -126,9 +126,9 @@ class Doors:
     def update(self) -> None:
         """Take note of connections that came and went. To be called now and then."""
         self._connections.update()
-        if not self._is_accepting:
+        if not self.is_accepting:
             self._epoll.modify(self._listener.fileno(), select.EPOLLIN)
-            self._is_accepting = True
+            self.is_accepting = True
 
     def next(self, wait_ms: int, mode: int, durable: int = 0) -> Message | None:
         """A message that the worker has to answer; None after others were answered, something was heard, or nothing came for so long.

@@ -101,10 +101,10 @@ class Service:
         due = 0
         while not stop.set:
             was_holding = self._holds
-            is_quiet = not (was_holding or self._waiters.parked) and replicating.is_quiet
-            is_quiet = doors.stay_until(replicating.disk.awaited_path if is_quiet else None)
-            message = self._next(TICK_MS_QUIET if is_quiet else TICK_MS_BUSY if was_holding else TICK_MS_MAX)
-            if is_quiet and not doors.is_staying:
+            polls = was_holding or self._waiters.parked or replicating.paused or not doors.is_accepting
+            was_staying = doors.stay_until(None if polls or replicating.watches_writes else replicating.disk.awaited_path)
+            message = self._next(TICK_MS_BUSY if was_holding else TICK_MS_MAX if polls else TICK_MS_QUIET)
+            if not doors.is_staying and (was_staying or now() >= due):
                 replicating.look()
             if message is not None:
                 answer(message)

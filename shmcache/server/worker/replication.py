@@ -68,11 +68,6 @@ class Replicating:
             if self.disk.holds:
                 self.hear()
 
-    @property
-    def is_quiet(self) -> bool:
-        """Whether `mode` changes only by a control call, or when the instance begins to keep data on disk."""
-        return not (self.watches_writes or self.paused)
-
     def settled(self) -> int:
         """Log position up to which no reply waits for the disk."""
         return self.disk.durable() if self.disk.holds else self._owner.log_position

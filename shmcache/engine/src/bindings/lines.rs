@@ -180,6 +180,8 @@ struct PyLines {
 const LOOK: Duration = Duration::from_micros(400);
 /// Unless it stays, `serve` returns so soon after something was answered.
 const BUSY: Duration = Duration::from_millis(20);
+/// Unless it stays, `serve` trusts its caller's mode for this long. After a longer wait it returns before it serves.
+const MODE_LIFE: Duration = Duration::from_millis(100);
 
 const ANSWERS: u8 = 0;
 const HOLDS: u8 = 1;
@@ -193,7 +195,7 @@ type Overdue<'py> = (u64, u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 impl PyLines {
     /// Returns whether the path `stays_until` has appeared.
     fn tick(&mut self, owner: &mut Owner, latencies: &Latencies) -> PyResult<bool> {
-        self.ticks.tick(owner, latencies, self.stays_until.is_some()).map_err(damaged)?;
+        self.ticks.tick(owner, latencies).map_err(damaged)?;
         Ok(self.stays_until.take_if(|path| Path::new(path).exists()).is_some())
     }
 
@@ -293,6 +295,8 @@ impl PyLines {
         };
         let rule = Rule { mode, epoch, durable };
         let (mut served, mut others) = (0, Vec::new());
+        let is_long = self.stays_until.is_none() && u128::from(wait_ms) > MODE_LIFE.as_millis();
+        let mode_ends = is_long.then(|| Instant::now() + MODE_LIFE);
         let (mut until, was_holding) = (None, self.lines.held() > 0);
         loop {
             let mut owner = owner.borrow_mut();
@@ -344,6 +348,7 @@ impl PyLines {
                     is_over |= self.tick(owner, latencies)?;
                 }
                 self.lines.end_leases(owner);
+                is_over |= !events.is_empty() && mode_ends.is_some_and(|end| self.listened >= end);
                 is_over |= !others.is_empty() || events.is_empty() && self.listened >= *until;
             }
             if is_over {

@@ -53,8 +53,8 @@ impl Ticks {
             .map_or(Duration::ZERO, |last| (last + pause).saturating_duration_since(now))
     }
 
-    /// `may_rest`: the caller needs no regular ticks. An error says how the region contradicts itself.
-    pub fn tick(&mut self, owner: &mut Owner, latencies: &Latencies, may_rest: bool) -> Result<(), String> {
+    /// An error says how the region contradicts itself.
+    pub fn tick(&mut self, owner: &mut Owner, latencies: &Latencies) -> Result<(), String> {
         self.was_busy = std::mem::replace(&mut self.messages, owner.counters.messages) != owner.counters.messages;
         owner.leases.expire();
         owner.counters.families = latencies.counts();
@@ -63,16 +63,18 @@ impl Ticks {
         self.last = Some(now);
         let busy_at = self.busy_at.filter(|_| !self.was_busy).unwrap_or(now);
         self.busy_at = Some(busy_at);
-        let is_dormant = may_rest && now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory();
+        let is_dormant = now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory();
         self.dormant_pause = is_dormant.then(|| owner.next_expiry_in().min(self.dormant_pause_max).max(IDLE_PAUSE));
         Ok(())
     }
 }
 
 impl Owner {
-    /// Whether ticks follow what other processes change without a request: the cluster region, pins and sampling rates.
+    /// Whether ticks follow what other processes change without a request: pins, sampling rates, and the cluster
+    /// region while clients wait.
     fn polls_shared_memory(&self) -> bool {
-        self.cluster.is_some() || self.heap.has_had_viewers() || self.sampling.is_on()
+        let has_waiters = self.parked.counts().0 != 0 || self.leases.due_in().is_some();
+        self.cluster.is_some() && has_waiters || self.heap.has_had_viewers() || self.sampling.is_on()
     }
 
     fn next_expiry_in(&self) -> Duration {
