@@ -7,7 +7,7 @@ all sizes bytes, unless a name says otherwise. Keys are `bytes` of 0..=MAX_KEY_B
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple, final
+from typing import Any, Final, Literal, NamedTuple, final
 
 LAYOUT_VERSION: Final[int]
 SHORT_LAYOUT_VERSION: Final[int]
@@ -745,6 +745,9 @@ def give_back(fd: int, hints_fd: int | None = None) -> None:
 
 def local_lookups(hints_fd: int) -> tuple[int, int]:
     """Hits and misses of all processes that have mapped the shard. The caller does not become a client."""
+
+def release_blocker(hints_fd: int) -> tuple[Literal[lookup, "older reader", "no barrier"], int, int] | None:
+    """Why the shard's free memory does not go back to the system, the reader's pid (0: unknown), and for how many ms."""
 
 def region_info(data_fd: int) -> dict[str, Any]:
     """Header of a data region without owning it: layout_version, shard, shards, generation, owner_pid, heartbeat_ms, state, keys, memory_bytes, ...,

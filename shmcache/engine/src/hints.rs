@@ -1,5 +1,5 @@
 //! The hints region: marks of access by index position and the counters of attached clients. Advice only: anyone attached
-//! may write anything here, and the worst it can do is a lower hit ratio or wrong statistics.
+//! may write anything here, and the worst it can do is a lower hit ratio, wrong statistics or a wrong grace period (`grace/`).
 //!
 //! A mark is one byte, its meaning set by the eviction policy in force (`header::MARK_MODE`):
 //! * clock: the tick of the last access. The owner turns the clock by one each time 1/64 of the keys has been written, and a
@@ -9,7 +9,8 @@
 
 pub mod density_mark;
 
-use crate::clock::now_ms;
+use crate::grace::period::{Period, Watch};
+use crate::grace::registration::recent_reads;
 use crate::layout::{hints, LAYOUT_VERSION, MAGIC_HINTS, PAGE_BYTES, WORD};
 use crate::memory::{format_object, object_bytes, SharedMap};
 use crate::presence;
@@ -33,12 +34,18 @@ pub const SLOW_TO_READ_BYTES: u64 = 16 << 10;
 /// So many changes give a reader time before it has to ask again.
 const SPARED: u64 = 7;
 
+/// Bits of `hints::SAMPLES_WANTED`. An observer with a counter (`grace/`) asks for draws by the first, if the owner offers
+/// that by the second. So `samples::DRAWS_BIT` itself shows an observer without one.
+const COUNTED_DRAWS_BIT: usize = 32;
+const OFFERS_COUNTED_DRAWS: u64 = 1 << 33;
+
 pub struct Hints {
     map: SharedMap,
     /// Pages of marks that the owner knows to have memory.
     committed_pages: HashSet<u64>,
     /// The owner asks by it which clients live.
     object: Option<OwnedFd>,
+    watch: Watch,
 }
 
 /// Where the mark of the index word at `word_at` lies: a byte for each word from the first bucket on, buckets and overflow buckets alike.
@@ -56,6 +63,7 @@ impl Hints {
             map: SharedMap::new(fd, bytes)?,
             committed_pages: HashSet::new(),
             object: fd.try_clone_to_owned().ok(),
+            watch: Watch::default(),
         };
         hints.restore_header(LAYOUT_VERSION);
         Ok(hints)
@@ -74,6 +82,7 @@ impl Hints {
             map,
             committed_pages: HashSet::new(),
             object: None,
+            watch: Watch::default(),
         })
     }
 
@@ -121,11 +130,33 @@ impl Hints {
     }
 
     pub fn request_samples(&self, bit: usize) {
-        self.map.word(hints::SAMPLES_WANTED).fetch_or(1 << bit, Ordering::Relaxed);
+        let wanted = self.map.word(hints::SAMPLES_WANTED);
+        let is_counted = bit == samples::DRAWS_BIT && wanted.load(Ordering::Relaxed) & OFFERS_COUNTED_DRAWS != 0;
+        wanted.fetch_or(1 << if is_counted { COUNTED_DRAWS_BIT } else { bit }, Ordering::Relaxed);
     }
 
-    pub fn take_sample_requests(&self) -> u64 {
-        self.map.word(hints::SAMPLES_WANTED).swap(0, Ordering::Relaxed)
+    pub fn take_sample_requests(&mut self) -> u64 {
+        let wanted = self.map.word(hints::SAMPLES_WANTED).swap(OFFERS_COUNTED_DRAWS, Ordering::Relaxed);
+        if wanted >> samples::DRAWS_BIT & 1 == 1 {
+            self.watch.note_activity();
+        }
+        wanted & u32::MAX as u64 | (wanted >> COUNTED_DRAWS_BIT & 1) << samples::DRAWS_BIT
+    }
+
+    /// For the owner, after it has made some memory unreachable.
+    pub fn begin_grace(&mut self) -> Period {
+        Period::begin(&self.map)
+    }
+
+    /// Whether that memory may be punched. It never waits.
+    pub fn has_passed(&mut self, period: &mut Period) -> bool {
+        (self.object.as_ref()).is_some_and(|object| self.watch.has_passed(period, object.as_fd(), &self.map))
+    }
+
+    /// For a reader's `Registration`.
+    #[inline(always)]
+    pub fn map(&self) -> &SharedMap {
+        &self.map
     }
 
     /// A former owner did that.
@@ -192,8 +223,7 @@ impl Hints {
     /// Sums over all clients' places: (living clients, hits, misses, retries).
     pub fn clients(&self) -> ClientTotals {
         let mut totals = ClientTotals::default();
-        for index in 0..hints::CLIENTS {
-            let place = hints::CLIENTS_AT + index * hints::CLIENT_BYTES;
+        for place in hints::all_places() {
             totals.living += presence::lives(self.object.as_ref().map(AsFd::as_fd), &self.map, place) as u64;
             // Wrapping: the numbers may be anything.
             let add = |sum: &mut u64, field| *sum = sum.wrapping_add(self.map.load(place + field));
@@ -204,53 +234,14 @@ impl Hints {
         totals
     }
 
-    fn reads(&self, place: u64) -> u64 {
-        self.map.load(place + hints::CLIENT_HITS).wrapping_add(self.map.load(place + hints::CLIENT_MISSES))
-    }
-
     /// Of each living client: pid, pid namespace (0: not known), when it attached, and its reads since.
     pub fn attached(&self, fd: BorrowedFd) -> Vec<(u64, u64, u64, u64)> {
-        let places = (0..hints::CLIENTS).map(|index| hints::CLIENTS_AT + index * hints::CLIENT_BYTES);
         let row = |place| {
             let word = |field: u64| self.map.load(place + field);
-            let reads = self.reads(place).saturating_sub(word(hints::CLIENT_READS_BEFORE));
+            let reads = recent_reads(&self.map, place);
             (word(hints::CLIENT_PID), word(presence::LOCKED) >> 32, word(hints::CLIENT_ATTACHED_MS), reads)
         };
-        places.filter(|&place| presence::lives(Some(fd), &self.map, place)).map(row).collect()
-    }
-
-    /// Take a place for a client, who has opened the region as `own` (`presence::reopen`). The counters of a former holder are kept: they are part of the
-    /// totals.
-    pub fn register_client(&self, own: Option<BorrowedFd>) -> u64 {
-        for index in 0..hints::CLIENTS {
-            let place = hints::CLIENTS_AT + index * hints::CLIENT_BYTES;
-            if presence::take(own, &self.map, place) {
-                self.map.store(place + hints::CLIENT_ATTACHED_MS, now_ms());
-                self.map.store(place + hints::CLIENT_READS_BEFORE, self.reads(place));
-                return place;
-            }
-        }
-        // More clients than places: share the last one; only counts suffer.
-        hints::CLIENTS_AT + (hints::CLIENTS - 1) * hints::CLIENT_BYTES
-    }
-
-    pub fn release_client(&self, place: u64) {
-        let pid = std::process::id() as u64;
-        let _ = self
-            .map
-            .word(place + hints::CLIENT_PID)
-            .compare_exchange(pid, 0, Ordering::AcqRel, Ordering::Relaxed);
-    }
-
-    /// A number that changes from call to call, for a client's probabilistic counters.
-    #[inline]
-    pub fn random(&self, place: u64) -> u64 {
-        let word = self.map.word(place + hints::CLIENT_RANDOM);
-        // A Weyl sequence, mixed (the finaliser of SplitMix64, Steele et al. 2014).
-        let next = word.load(Ordering::Relaxed).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        word.store(next, Ordering::Relaxed);
-        let mixed = (next ^ next >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed ^ mixed >> 27
+        hints::client_places().filter(|&place| presence::lives(Some(fd), &self.map, place)).map(row).collect()
     }
 
     /// Add to a client's counter. Not an atomic addition: two threads may lose a count, but no reader ever waits for another.

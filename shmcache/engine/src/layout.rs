@@ -413,12 +413,16 @@ pub mod hints {
     pub const LAYOUT_VERSION: u64 = 8;
     /// `MAGIC_HINTS` once the sample rings have memory.
     pub const SAMPLES_COMMITTED: u64 = 16;
+    /// For tools: what holds up a grace period (a reason above a pid, 0 = nothing), since when, and when the owner looked last.
+    pub const BLOCKER: u64 = 24;
+    pub const BLOCKED_SINCE_MS: u64 = 32;
+    pub const BLOCKER_CONFIRMED_MS: u64 = 40;
     /// Who copies a long value that goes on changing: its bucket plus one, times 8, and how often it is to be spared.
     pub const HURRIED: u64 = 64;
     /// Observers set a bit for the samples that they want, and the owner clears it at its next tick.
     pub const SAMPLES_WANTED: u64 = 128;
-    /// A place outside the client table, which all observers share and nobody adds up.
-    pub const OBSERVERS_PLACE: u64 = 192;
+    /// A place outside the client table, for observers and for clients that find the table full.
+    pub const COMMON_PLACE: u64 = 192;
     /// Hits by the mark that they found, under `allkeys-density` (`hints/density_mark.rs`).
     pub const USED_AT: u64 = 256;
     pub const CLIENTS_AT: u64 = 4096;
@@ -430,11 +434,21 @@ pub mod hints {
     pub const CLIENT_MISSES: u64 = 16;
     pub const CLIENT_RETRIES: u64 = 24;
     pub const CLIENT_ATTACHED_MS: u64 = 32;
-    pub const CLIENT_RANDOM: u64 = 40;
+    /// Two counters of 32 bits (`grace/`). Earlier releases keep the state of a random generator in this word.
+    pub const CLIENT_SERIAL_LOOKUPS: u64 = 40;
+    pub const CLIENT_SHARED_LOOKUPS: u64 = 44;
     /// Hits and misses of the place's former holders. (The word before is `presence::LOCKED`.)
     pub const CLIENT_READS_BEFORE: u64 = 56;
     /// Marks: a byte for each word of the data region from the first bucket on; only those of buckets and overflow buckets have memory.
     pub const MARKS_AT: u64 = CLIENTS_AT + CLIENTS * CLIENT_BYTES;
+
+    pub fn client_places() -> impl Iterator<Item = u64> {
+        (0..CLIENTS).map(|number| CLIENTS_AT + number * CLIENT_BYTES)
+    }
+
+    pub fn all_places() -> impl Iterator<Item = u64> {
+        client_places().chain([COMMON_PLACE])
+    }
 }
 
 // ---------------------------------------------------------------- log region

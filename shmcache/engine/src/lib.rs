@@ -22,6 +22,8 @@ pub mod dispatch;
 pub mod entropy;
 pub mod envelope;
 pub mod failpoint;
+pub mod forks;
+pub mod grace;
 pub mod heap;
 pub mod hints;
 pub mod hub;

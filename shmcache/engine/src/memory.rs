@@ -17,7 +17,7 @@ use crate::sync::Ordering;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::sync::atomic::{AtomicU64, AtomicU8};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicU8};
 
 /// One mapping of one shared memory object, unmapped on drop.
 struct Mapping {
@@ -590,6 +590,15 @@ impl SharedMap {
     #[inline(always)]
     pub fn byte(&self, at: u64) -> &AtomicU8 {
         self.mapping.byte(at)
+    }
+
+    /// Half of a word that is never accessed as a whole.
+    #[inline(always)]
+    pub fn half(&self, at: u64) -> &AtomicU32 {
+        self.mapping.check(at, 4);
+        assert!(at.is_multiple_of(4));
+        // SAFETY: as in `Mapping::word`.
+        unsafe { &*self.mapping.base.add(at as usize).cast::<AtomicU32>() }
     }
 
     #[inline(always)]

@@ -8,6 +8,7 @@ use crate::memory::SharedMap;
 use crate::sync::Ordering;
 use std::fs::OpenOptions;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
@@ -60,23 +61,44 @@ pub fn lives(fd: Option<BorrowedFd>, map: &SharedMap, place: u64) -> bool {
     }
 }
 
+/// Whether the place's holder has marked it as locked. The holder may have ended since.
+pub fn has_locked(map: &SharedMap, place: u64) -> bool {
+    let holder = map.load(place + PID);
+    holder != 0 && map.load(place + LOCKED) as u32 as u64 == holder
+}
+
+/// Whether another open file has a lock of any kind on the byte at `at`. In doubt it has.
+pub fn is_locked(fd: BorrowedFd, at: u64) -> bool {
+    !lock(fd, at, libc::F_WRLCK, libc::F_OFD_GETLK).is_ok_and(|kind| kind == libc::F_UNLCK)
+}
+
+/// The start of some write lock that another open file has on these bytes.
+pub fn write_locked(fd: BorrowedFd, bytes: Range<u64>) -> Option<u64> {
+    let found = lock_range(fd, bytes, libc::F_RDLCK, libc::F_OFD_GETLK).ok()?;
+    (found.l_type as i32 != libc::F_UNLCK).then_some(found.l_start as u64)
+}
+
 /// Set or ask for a lock on the byte at `at`; returns the kind that is there.
 pub fn lock(fd: BorrowedFd, at: u64, kind: i32, command: i32) -> io::Result<i32> {
+    lock_range(fd, at..at + 1, kind, command).map(|found| found.l_type as i32)
+}
+
+fn lock_range(fd: BorrowedFd, bytes: Range<u64>, kind: i32, command: i32) -> io::Result<libc::flock> {
     // SAFETY: `flock` is plain data; zero is right for all that is not set below.
     let mut wanted: libc::flock = unsafe { std::mem::zeroed() };
     wanted.l_type = kind as libc::c_short;
     wanted.l_whence = libc::SEEK_SET as libc::c_short;
-    wanted.l_start = at as libc::off_t;
-    wanted.l_len = 1;
+    wanted.l_start = bytes.start as libc::off_t;
+    wanted.l_len = (bytes.end - bytes.start) as libc::off_t;
     // SAFETY: a borrowed descriptor, and a `flock` that outlives the call.
     match unsafe { libc::fcntl(fd.as_raw_fd(), command, &mut wanted) } {
-        0 => Ok(wanted.l_type as i32),
+        0 => Ok(wanted),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
 /// Whether who left this mark is certainly gone. Its lock may be held all the same, by a forked child that still maps the region.
-fn has_ended(mark: u64) -> bool {
+pub fn has_ended(mark: u64) -> bool {
     let (namespace_then, pid) = (mark >> 32, mark as u32 as u64);
     !process_lives(pid) && namespace_then != 0 && namespace_then == namespace()
 }

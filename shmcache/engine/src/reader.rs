@@ -1,11 +1,12 @@
 //! The readers' side of a shard: a read-only mapping, no lock, no trust.
 //!
-//! A lookup holds a ticket of its bucket (see `bucket.rs`), follows words and lengths only inside the committed heap, copies what it wants, and
+//! A lookup holds a ticket of its bucket (see `bucket.rs`), follows words and lengths only inside the committed heap (`lookup.rs`), copies what it wants, and
 //! throws the copy away unless the ticket, the flush epoch and, for a miss, the key's bucket are still the same.
 
 pub mod copy;
 pub mod digest;
 mod large_keys;
+mod lookup;
 pub mod moment;
 pub mod route;
 pub mod survey;
@@ -14,8 +15,8 @@ pub mod walk;
 
 use crate::bucket;
 use crate::clock::now_ms;
-use crate::hints::{mark_at, Hints, SLOW_TO_READ_BYTES};
-use crate::index::MAX_CHAIN;
+use crate::grace::registration::Registration;
+use crate::hints::{Hints, SLOW_TO_READ_BYTES};
 use crate::intents;
 use crate::layout::*;
 use crate::memory::{object_bytes, ReaderMap};
@@ -24,7 +25,9 @@ use crate::presence;
 use crate::samples::{rings_at, Countdown, Samples};
 use crate::served::ServedSlots;
 use crate::sync::Ordering;
+use lookup::{Lookup, Reading, Region};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::AtomicU64;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Tries at once, then with the processor given up between, before the owner is to be asked.
@@ -55,15 +58,34 @@ pub struct Glimpse {
     pub meta: Meta,
 }
 
+impl Glimpse {
+    #[inline]
+    fn deadline(self, map: &ReaderMap) -> u64 {
+        map.deadline(self.offset, self.meta)
+    }
+
+    #[inline]
+    fn is_live(self, map: &ReaderMap) -> bool {
+        let deadline = self.deadline(map);
+        self.meta.kind_code() != TOMBSTONE_CODE && (deadline == 0 || deadline > now_ms())
+    }
+
+    fn key(self, map: &ReaderMap) -> Vec<u8> {
+        let mut key = vec![0; self.meta.key_bytes() as usize];
+        map.read(self.offset.at() + self.meta.key_at(), &mut key);
+        key
+    }
+}
+
 pub struct ShardReader {
-    map: ReaderMap,
+    map: Region,
     hints: Hints,
     samples: Samples,
     countdown: Countdown,
-    client: u64,
+    registration: Registration,
+    /// The state of `random`.
+    draws: AtomicU64,
     seed: u64,
-    index_base: u64,
-    heap_base: u64,
     /// None outside of a cluster.
     served: Option<ServedSlots>,
     /// STATE_SERVING_MASK if there is `served`, else all bits.
@@ -91,21 +113,14 @@ impl ShardReader {
         let own = presence::reopen(hints).ok();
         let own = own.as_ref().map(AsFd::as_fd);
         let hints = Hints::attach(own.unwrap_or(hints), bytes - map.load(header::INDEX_BASE)).map_err(OwnError::Layout)?;
-        let client = if is_client { hints.register_client(own) } else { hints::OBSERVERS_PLACE };
-        let (seed, index_base, heap_base) = (
-            map.load(header::HASH_SEED),
-            map.load(header::INDEX_BASE),
-            map.load(header::HEAP_BASE),
-        );
         Ok(ShardReader {
-            map,
+            registration: Registration::new(own, hints.map(), is_client),
+            draws: AtomicU64::new(crate::entropy::random_u64()),
+            seed: map.load(header::HASH_SEED),
+            map: Region::new(map),
             hints,
             samples,
             countdown: Countdown::new(crate::entropy::random_u64()),
-            client,
-            seed,
-            index_base,
-            heap_base,
             served: None,
             state_mask: u64::MAX,
         })
@@ -114,6 +129,22 @@ impl ShardReader {
     /// Answer only for these slots.
     pub fn set_served(&mut self, served: ServedSlots) {
         (self.served, self.state_mask) = (Some(served), STATE_SERVING_MASK);
+    }
+
+    /// Promise that the lookups of commands never overlap, which makes them cheaper, or take that back.
+    pub fn set_serial(&self, is_serial: bool) {
+        self.registration.set_serial(self.hints.map(), is_serial);
+    }
+
+    #[inline(always)]
+    fn enter_command(&self) -> Lookup<'_> {
+        self.map.guarded(self.registration.enter_command(self.hints.map()))
+    }
+
+    /// For any thread at any time. A walk enters once for each bucket, so it never holds up a grace period for long.
+    #[inline]
+    fn enter(&self) -> Lookup<'_> {
+        self.map.guarded(self.registration.enter(self.hints.map()))
     }
 
     pub fn header(&self, field: u64) -> u64 {
@@ -144,15 +175,15 @@ impl ShardReader {
     /// Warm the cache for a lookup: first the bucket, later, when that has come, the entry.
     #[inline]
     pub fn prefetch_bucket(&self, hash: u64) {
-        self.map
-            .prefetch(self.index_base + self.state().bucket_of(hash) * BUCKET_BYTES);
+        self.map.prefetch(self.map.bucket_at(self.state().bucket_of(hash)));
     }
 
     #[inline]
     pub fn prefetch_entry(&self, hash: u64) {
-        let at = self.index_base + self.state().bucket_of(hash) * BUCKET_BYTES;
+        let lookup = self.enter_command();
+        let at = self.map.bucket_at(self.state().bucket_of(hash));
         for place in 1..=PLACES as u64 {
-            let word = IndexWord(self.map.load(at + place * WORD));
+            let word = IndexWord(lookup.load(at + place * WORD));
             if word.tag() == tag_of(hash) && !word.is_link() {
                 self.map.prefetch(word.offset().at());
                 self.map.prefetch(word.offset().at() + BUCKET_BYTES);
@@ -175,11 +206,13 @@ impl ShardReader {
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<(Option<T>, Ticket), Unread> {
-        let (found, ticket) = self.find_served(slot, hash, key, copy)?;
+        let lookup = self.enter_command();
+        let (found, ticket) = self.find_served(&lookup, slot, hash, key, copy)?;
         let value = found.map(|(value, place)| {
-            self.touch(place);
+            self.touch(&lookup, place);
             value
         });
+        drop(lookup);
         self.sample(hash, key, value.is_some());
         Ok((value, ticket))
     }
@@ -188,6 +221,7 @@ impl ShardReader {
     #[inline]
     fn find_served<T>(
         &self,
+        lookup: &Lookup,
         slot: Option<u16>,
         hash: u64,
         key: &[u8],
@@ -197,7 +231,7 @@ impl ShardReader {
         if !self.serves(served_serial, slot, key) {
             return Err(self.unserved());
         }
-        let (found, ticket) = self.find::<T, true>(hash, key, copy)?;
+        let (found, ticket) = self.find::<T, true>(lookup, hash, key, copy)?;
         if self.served_serial() != served_serial {
             return Err(Unread::Busy);
         }
@@ -260,15 +294,18 @@ impl ShardReader {
     /// Whether the answer to a lookup would still be the same.
     #[inline]
     fn holds(&self, hash: u64, ticket: Ticket) -> bool {
-        let version = self.map.word(self.index_base + ticket.bucket * BUCKET_BYTES);
-        let holds = bucket::validate(version, ticket.version) && self.served_serial() == ticket.served_serial;
-        let state = self.state();
-        holds && state.flush_epoch() == ticket.flush_epoch && state.bucket_of(hash) == ticket.bucket
+        let is_current = |state: IndexState| state.flush_epoch() == ticket.flush_epoch && state.bucket_of(hash) == ticket.bucket;
+        let lookup = self.enter_command();
+        // A bucket that was merged since the lookup may be a hole by now.
+        is_current(self.state())
+            && bucket::validate(lookup.word(self.map.bucket_at(ticket.bucket)), ticket.version)
+            && self.served_serial() == ticket.served_serial
+            && is_current(self.state())
     }
 
     /// As `read`, but the entry as it is: also past its deadline, also a tombstone; and it counts as no access.
     pub fn read_raw<T>(&self, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
-        let (found, _) = self.find::<T, false>(self.hash(key), key, copy)?;
+        let (found, _) = self.find::<T, false>(&self.enter(), self.hash(key), key, copy)?;
         Ok(found.map(|(value, _)| value))
     }
 
@@ -276,6 +313,7 @@ impl ShardReader {
     #[inline]
     fn find<T, const LIVE: bool>(
         &self,
+        lookup: &Lookup,
         hash: u64,
         key: &[u8],
         mut copy: impl FnMut(&ReaderMap, Glimpse) -> T,
@@ -291,18 +329,20 @@ impl ShardReader {
                 self.look_closer::<LIVE>(hash)?;
             }
             let bucket = state.bucket_of(hash);
-            let version = self.index_base + bucket * BUCKET_BYTES;
-            let Some(begun) = bucket::begin_read(self.map.word(version)) else {
+            let Some(reading) = lookup.begin_reading(state, bucket) else {
                 continue;
             };
-            let Ok(found) = self.search(version, hash, key) else {
+            let has_key = |Glimpse { offset, meta }, _| {
+                meta.key_bytes() == key.len() as u64 && lookup.equals(offset.at() + meta.key_at(), key)
+            };
+            let Ok(found) = reading.search(|word| word.tag() == tag_of(hash), has_key) else {
                 continue;
             };
             let answer = match found {
-                Some((glimpse, place)) if !LIVE || self.is_live(glimpse) => Some((copy(&self.map, glimpse), place)),
+                Some((glimpse, place)) if !LIVE || glimpse.is_live(lookup) => Some((copy(lookup, glimpse), place)),
                 _ => None,
             };
-            if !bucket::validate(self.map.word(version), begun) {
+            if !reading.is_unchanged() {
                 if found.is_some_and(|(glimpse, _)| glimpse.meta.value_bytes() >= SLOW_TO_READ_BYTES) {
                     self.hints.ask_for_time(bucket);
                 }
@@ -314,7 +354,7 @@ impl ShardReader {
             }
             let ticket = Ticket {
                 bucket,
-                version: begun,
+                version: reading.version,
                 flush_epoch: state.flush_epoch(),
                 served_serial: 0,
             };
@@ -323,20 +363,9 @@ impl ShardReader {
         Err(Unread::Busy)
     }
 
-    #[inline]
-    fn deadline_of(&self, glimpse: Glimpse) -> u64 {
-        self.map.deadline(glimpse.offset, glimpse.meta)
-    }
-
-    #[inline]
-    fn is_live(&self, glimpse: Glimpse) -> bool {
-        let deadline = self.deadline_of(glimpse);
-        glimpse.meta.kind_code() != TOMBSTONE_CODE && (deadline == 0 || deadline > now_ms())
-    }
-
     #[cold]
     fn wait(&self, attempt: u32) {
-        self.hints.count(self.client, hints::CLIENT_RETRIES);
+        self.hints.count(self.registration.place(), hints::CLIENT_RETRIES);
         if attempt < SPINS {
             std::hint::spin_loop();
         } else {
@@ -344,78 +373,31 @@ impl ShardReader {
         }
     }
 
-    /// The entry in this chain and the place of its word, by what can be seen just now. Err: what is seen cannot be.
+    /// Marks go back to the system with their buckets, so this is part of the lookup.
     #[inline]
-    fn search(&self, version: u64, hash: u64, key: &[u8]) -> Result<Option<(Glimpse, u64)>, ()> {
-        let tag = tag_of(hash);
-        let mut span = Span::of_bucket(version);
-        for _ in 0..MAX_CHAIN {
-            for word_at in span.places() {
-                let word = IndexWord(self.map.load(word_at));
-                if word.tag() == tag && word.is_entry() {
-                    let offset = word.offset();
-                    let meta = self.meta_at(offset)?;
-                    if meta.key_bytes() == key.len() as u64 && self.map.equals(offset.at() + meta.key_at(), key) {
-                        return Ok(Some((Glimpse { offset, meta }, word_at)));
-                    }
-                }
-            }
-            let Some(next) = self.overflow_after(span)? else { return Ok(None) };
-            span = next;
-        }
-        Err(())
-    }
-
-    /// The next bucket of a chain. Err: it lies outside the heap.
-    #[inline(always)]
-    fn overflow_after(&self, span: Span) -> Result<Option<Span>, ()> {
-        let Some(offset) = IndexWord(self.map.load(span.last_at)).linked() else {
-            return Ok(None);
-        };
-        self.inside(offset, offset.bucket_bytes())?;
-        Ok(Some(Span::of_overflow(offset)))
-    }
-
-    #[inline]
-    fn inside(&self, offset: Offset, bytes: u64) -> Result<(), ()> {
-        let end = self.map.load(header::HEAP_COMMITTED).min(self.map.bytes());
-        if offset.at() >= self.heap_base && offset.at() + bytes <= end {
-            Ok(())
-        } else {
-            Err(())
-        }
-    }
-
-    /// Meta word of an entry that lies, by its own account, inside the heap.
-    #[inline]
-    fn meta_at(&self, offset: Offset) -> Result<Meta, ()> {
-        self.inside(offset, offset.header_bytes())?;
-        let meta = self.map.meta(offset);
-        if meta.value_bytes() > MAX_VALUE_BYTES as u64 {
-            return Err(());
-        }
-        self.inside(offset, meta.entry_bytes())?;
-        Ok(meta)
-    }
-
-    #[inline]
-    fn touch(&self, word_at: u64) {
+    fn touch(&self, _: &Lookup, word_at: u64) {
         let mode = self.map.load(header::MARK_MODE);
         if mode != crate::hints::MARK_NONE {
             let (clock, factor) = (self.map.load(header::MARK_CLOCK), self.map.load(header::LFU_LOG_FACTOR));
             self.hints
-                .touch(mark_at(self.index_base, word_at), self.client, mode, clock, factor, || self.random());
+                .touch(self.map.mark_at(word_at), self.registration.place(), mode, clock, factor, || self.random());
         }
     }
 
     #[inline]
     pub fn count(&self, hit: bool) {
         self.hints
-            .count(self.client, if hit { hints::CLIENT_HITS } else { hints::CLIENT_MISSES });
+            .count(self.registration.place(), if hit { hints::CLIENT_HITS } else { hints::CLIENT_MISSES });
     }
 
+    /// A number that changes from call to call. Threads may get the same one.
     pub fn random(&self) -> u64 {
-        self.hints.random(self.client)
+        // A Weyl sequence, mixed (the finaliser of SplitMix64, Steele et al. 2014). The place sets forked children apart.
+        let next = self.draws.load(Ordering::Relaxed).wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.draws.store(next, Ordering::Relaxed);
+        let next = next ^ self.registration.place() << 40;
+        let mixed = (next ^ next >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed ^ mixed >> 27
     }
 
     pub fn index_state(&self) -> IndexState {
@@ -424,6 +406,7 @@ impl ShardReader {
 
     /// Keys and kinds of one bucket's live entries, consistent. None: the bucket does not exist in the state that is in force.
     pub fn bucket_keys(&self, bucket: u64) -> Result<Vec<(Vec<u8>, u8)>, Unread> {
+        let lookup = self.enter();
         for attempt in 0..SPINS + YIELDS {
             if attempt > 0 {
                 self.wait(attempt);
@@ -435,50 +418,33 @@ impl ShardReader {
             if bucket >= state.buckets() {
                 return Ok(Vec::new());
             }
-            let version = self.index_base + bucket * BUCKET_BYTES;
-            let Some(ticket) = bucket::begin_read(self.map.word(version)) else {
+            let Some(reading) = lookup.begin_reading(state, bucket) else {
                 continue;
             };
-            let Ok(keys) = self.collect(version) else { continue };
-            if bucket::validate(self.map.word(version), ticket) && self.state() == state {
+            let Ok(keys) = live_keys(&lookup, reading) else { continue };
+            if reading.is_unchanged() && self.state() == state {
                 return Ok(keys);
             }
         }
         Err(Unread::Busy)
     }
+}
 
-    fn collect(&self, version: u64) -> Result<Vec<(Vec<u8>, u8)>, ()> {
-        let mut keys = Vec::new();
-        let mut span = Span::of_bucket(version);
-        for _ in 0..MAX_CHAIN {
-            for word_at in span.places() {
-                let word = IndexWord(self.map.load(word_at));
-                if word.is_entry() && !word.is_tombstone() {
-                    let meta = self.meta_at(word.offset())?;
-                    if meta.key_bytes() > MAX_KEY_BYTES as u64 {
-                        return Err(());
-                    }
-                    if !meta.is_part()
-                        && self.is_live(Glimpse {
-                            offset: word.offset(),
-                            meta,
-                        })
-                    {
-                        let mut key = vec![0; meta.key_bytes() as usize];
-                        self.map.read(word.offset().at() + meta.key_at(), &mut key);
-                        keys.push((key, meta.kind_code()));
-                    }
-                }
+fn live_keys(map: &ReaderMap, reading: Reading) -> Result<Vec<(Vec<u8>, u8)>, ()> {
+    let mut keys = Vec::new();
+    reading.visit_all(
+        |word| !word.is_tombstone(),
+        |glimpse, _| {
+            if !glimpse.meta.is_part() && glimpse.is_live(map) {
+                keys.push((glimpse.key(map), glimpse.meta.kind_code()));
             }
-            let Some(next) = self.overflow_after(span)? else { return Ok(keys) };
-            span = next;
-        }
-        Err(())
-    }
+        },
+    )?;
+    Ok(keys)
 }
 
 impl Drop for ShardReader {
     fn drop(&mut self) {
-        self.hints.release_client(self.client);
+        self.registration.end(self.hints.map());
     }
 }

@@ -82,9 +82,12 @@ fn checksum(data: &[u8], so_far: u32) -> u32 {
     crc32c::crc32c_append(so_far, data)
 }
 
-#[pymodule]
+// Pins and the readers' serial counters rely on the GIL.
+#[pymodule(gil_used = true)]
 fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     let py = module.py();
+    // Now rather than at the first attach: it is free while the process has one thread.
+    crate::grace::register_process();
     if cfg!(debug_assertions) {
         let warnings = py.import("warnings")?;
         warnings.call_method1("warn", ("shmcache._engine is a debug build: slow, not for use",))?;

@@ -266,6 +266,7 @@ impl PyPort {
         is_read_only: bool,
         message_bytes: usize,
     ) -> PyResult<()> {
+        reader.get().shards.iter().for_each(|shard| shard.set_serial(false));
         let shards = reader.get().shards.len();
         let slots = SlotMap::new(slot_table(slots, shards)?, shards);
         let memory = Box::new(Instance { reader, guards, lease });

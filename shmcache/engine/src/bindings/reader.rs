@@ -198,6 +198,8 @@ impl PyReader {
             let (data, hints) = pair?.extract()?;
             let mut shard = ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)?;
             served.iter().for_each(|served| shard.set_served(served.clone()));
+            // Commands hold the GIL, except in the threads of the Redis port (`port.rs`).
+            shard.set_serial(true);
             Ok(shard)
         };
         let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;

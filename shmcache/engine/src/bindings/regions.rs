@@ -3,6 +3,8 @@
 use super::convert::borrow_fd;
 use super::errors::{self, EngineError};
 use crate::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
+use crate::grace::period::noted_blocker;
+use crate::layout::hints::{all_places, CLIENT_HITS, CLIENT_MISSES, MARKS_AT};
 use crate::memory::{object_bytes, OwnerMap, ReaderMap};
 use crate::owner::{check_header, figures_in, Policy};
 use crate::pins::table::Pinned;
@@ -77,15 +79,25 @@ fn region_info(py: Python<'_>, data_fd: i32) -> PyResult<Bound<'_, PyDict>> {
 
 #[pyfunction]
 fn local_lookups(hints_fd: i32) -> PyResult<(u64, u64)> {
-    use crate::layout::hints::{CLIENTS, CLIENTS_AT, CLIENT_BYTES, CLIENT_HITS, CLIENT_MISSES, MARKS_AT};
+    let map = map_places(hints_fd)?;
+    let sum = |field| all_places().map(|place| map.load(place + field)).fold(0, u64::wrapping_add);
+    Ok((sum(CLIENT_HITS), sum(CLIENT_MISSES)))
+}
+
+#[pyfunction]
+fn release_blocker(hints_fd: i32) -> PyResult<Option<(&'static str, u32, u64)>> {
+    let map = map_places(hints_fd)?;
+    Ok(noted_blocker(|at| map.load(at)))
+}
+
+/// The hints without their marks, read-only.
+fn map_places(hints_fd: i32) -> PyResult<ReaderMap> {
     let fd = borrow_fd(hints_fd)?;
     let bytes = object_bytes(fd).map_err(|error| EngineError::new_err(error.to_string()))?;
     if bytes < MARKS_AT {
         return Err(errors::LayoutMismatch::new_err(format!("a hints region of {bytes} bytes")));
     }
-    let map = ReaderMap::new(fd, MARKS_AT).map_err(|error| EngineError::new_err(error.to_string()))?;
-    let sum = |field| (0..CLIENTS).map(|at| map.load(CLIENTS_AT + at * CLIENT_BYTES + field)).fold(0, u64::wrapping_add);
-    Ok((sum(CLIENT_HITS), sum(CLIENT_MISSES)))
+    ReaderMap::new(fd, MARKS_AT).map_err(|error| EngineError::new_err(error.to_string()))
 }
 
 /// The header of a data region as a dict.
@@ -137,6 +149,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(retire_region, module)?)?;
     module.add_function(wrap_pyfunction!(release_entries, module)?)?;
     module.add_function(wrap_pyfunction!(local_lookups, module)?)?;
+    module.add_function(wrap_pyfunction!(release_blocker, module)?)?;
     module.add_function(wrap_pyfunction!(give_back, module)?)?;
     module.add_function(wrap_pyfunction!(region_info, module)?)
 }

@@ -19,7 +19,7 @@ pub const MARKS: usize = AGES * USES;
 
 pub const COPIES: usize = 8;
 const COPY_BYTES: u64 = (MARKS - USES) as u64 * WORD / 2;
-const _: () = assert!(hints::OBSERVERS_PLACE + hints::CLIENT_BYTES <= hints::USED_AT);
+const _: () = assert!(hints::COMMON_PLACE + hints::CLIENT_BYTES <= hints::USED_AT);
 const _: () = assert!(hints::USED_AT + COPIES as u64 * COPY_BYTES <= hints::CLIENTS_AT);
 
 /// A mark as an index below `MARKS`: the byte may hold anything.

@@ -144,8 +144,7 @@ impl Table {
             self.swept = self.swept % used + 1;
             let page = self.swept * PAGE_BYTES;
             let pid = self.map.word(page + PID);
-            let lock = || presence::lock(self.object.as_fd(), self.at + page, libc::F_WRLCK, libc::F_OFD_GETLK);
-            if pid.load(Ordering::Acquire) != 0 && lock().is_ok_and(|kind| kind == libc::F_UNLCK) {
+            if pid.load(Ordering::Acquire) != 0 && !presence::is_locked(self.object.as_fd(), self.at + page) {
                 self.map.store(page + USED, 0);
                 pid.store(0, Ordering::Release); // pairs with `Page::claim`
             }

@@ -5,29 +5,16 @@
 
 use super::*;
 use crate::memory::{commit, object_bytes, ReaderMap, SharedMap};
-use crate::presence;
+use crate::{forks, presence};
 use crate::reader::ShardReader;
 use std::fs::OpenOptions;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// After no page was to be had.
 const RETRY: Duration = Duration::from_secs(1);
-static FORKS: AtomicU64 = AtomicU64::new(0);
-
-/// Have the C library count forks, also those that pass Python's hooks by. False if it cannot.
-#[allow(unsafe_code)]
-fn count_forks() -> bool {
-    extern "C" fn count() {
-        FORKS.fetch_add(1, Ordering::SeqCst);
-    }
-    static COUNTS: OnceLock<bool> = OnceLock::new();
-    // SAFETY: the handler only adds to an atomic, and Python never unloads this library.
-    *COUNTS.get_or_init(|| unsafe { libc::pthread_atfork(Some(count), None, None) } == 0)
-}
 
 /// It keeps no descriptor: its mappings hold the lock.
 struct Page {
@@ -40,7 +27,7 @@ struct Page {
 
 impl Page {
     fn claim(path: &PathBuf, shard: &ShardReader) -> Option<Page> {
-        let forks = count_forks().then(|| FORKS.load(Ordering::SeqCst))?;
+        let forks = forks::watch().then(forks::count)?;
         let object = OpenOptions::new().read(true).write(true).open(path).ok()?;
         let (fd, table_at) = (object.as_fd(), table_at(|field| shard.header(field)));
         object_bytes(fd).ok().filter(|&bytes| bytes >= table_at + TABLE_BYTES)?;
@@ -115,7 +102,7 @@ impl Viewer {
 
     /// A page with all held pins that no other process shares.
     fn own_page(&mut self, shard: &ShardReader) -> Option<&Page> {
-        if self.page.as_ref().is_none_or(|page| page.forks != FORKS.load(Ordering::SeqCst)) {
+        if self.page.as_ref().is_none_or(|page| page.forks != forks::count()) {
             if self.failed_at.is_some_and(|at| at.elapsed() < RETRY) {
                 return None;
             }

@@ -9,7 +9,7 @@
 
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
-use crate::layout::{header, Kind, Offset};
+use crate::layout::{header, Kind};
 use crate::log::record::{Effect, Record};
 use crate::owner::collections::root_value;
 use crate::owner::flush::in_scope;
@@ -103,12 +103,8 @@ impl Visitor for Copy<'_> {
         self.records.len() + self.skipped * SKIPPED_BYTES < self.max_bytes
     }
 
-    fn wants(&self, offset: Offset) -> bool {
-        self.within.is_none_or(|(from, to)| (from..to).contains(&offset.at()))
-    }
-
-    fn is_still(&self) -> bool {
-        self.within.is_some()
+    fn within(&self) -> Option<(u64, u64)> {
+        self.within
     }
 }
 

@@ -39,7 +39,7 @@ impl Route<'_> {
     /// As `read_hashed`, of a key that the command has read before: it is no further access.
     #[inline]
     pub fn reread<T>(self, hash: u64, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
-        let (found, _) = self.shard.find_served(self.slot, hash, key, copy)?;
+        let (found, _) = self.shard.find_served(&self.enter_command(), self.slot, hash, key, copy)?;
         Ok(found.map(|(value, _)| value))
     }
 }

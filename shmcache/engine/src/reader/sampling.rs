@@ -39,7 +39,7 @@ impl ShardReader {
             self.samples.trace(hash, Event::Read, None, 0);
         } else if !self.samples.is_recent(hash) {
             // A second lookup here spares all other reads from keeping these fields.
-            if let Ok(entry @ Some(_)) = self.read_raw(key, |_, glimpse| (glimpse.meta, self.deadline_of(glimpse))) {
+            if let Ok(entry @ Some(_)) = self.read_raw(key, |map, glimpse| (glimpse.meta, glimpse.deadline(map))) {
                 self.samples.trace(hash, Event::Read, entry, now_ms());
             }
         }

@@ -5,10 +5,9 @@
 //! under a ticket of its own, because a change of any other key of the bucket would void a copy that takes long. Such a value is
 //! then that of the same moment or newer; its key may be gone, which is newer too.
 
+use super::lookup::{Lookup, Reading};
 use super::{Glimpse, ShardReader, Unread, SPINS, YIELDS};
-use crate::bucket;
 use crate::commands::scan::{is_behind, next_cursor};
-use crate::index::MAX_CHAIN;
 use crate::layout::*;
 use crate::memory::ReaderMap;
 
@@ -24,7 +23,8 @@ pub struct Sight<'a> {
     glimpse: Glimpse,
     pub deadline: u64,
     /// The place of its index word; 0 for a large value that is read by itself.
-    pub word_at: u64,
+    word_at: u64,
+    shard: &'a ShardReader,
 }
 
 impl Sight<'_> {
@@ -34,6 +34,14 @@ impl Sight<'_> {
 
     pub fn stamp(&self) -> u64 {
         self.map.stamp(self.glimpse.offset)
+    }
+
+    /// Its access mark; 0 for a large value that is read by itself.
+    pub fn mark(&self) -> u8 {
+        if self.word_at == 0 {
+            return 0;
+        }
+        self.shard.hints.mark(self.shard.map.mark_at(self.word_at))
     }
 
     pub fn is_tombstone(&self) -> bool {
@@ -74,17 +82,14 @@ pub trait Visitor {
     fn visit(&mut self, sight: &Sight);
     /// A bucket is complete and certain. False: stop behind it.
     fn go_on(&mut self) -> bool;
-    /// Whether an entry that begins there is to be looked at.
-    fn wants(&self, _offset: Offset) -> bool {
-        true
-    }
     /// If not, entries with large values are visited with their bucket.
     fn copies_values(&self) -> bool {
         true
     }
-    /// Whether nobody writes to the region any more: it may be retired, and large values are read like all others.
-    fn is_still(&self) -> bool {
-        false
+    /// Of a region that nobody writes to any more: only the entries that begin between these two places. The region may be
+    /// retired, and large values are read like all others.
+    fn within(&self) -> Option<(u64, u64)> {
+        None
     }
 }
 
@@ -133,25 +138,25 @@ impl ShardReader {
     }
 
     fn visit_small(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut Vec<Vec<u8>>, mark: usize) -> Result<u32, Unread> {
+        let lookup = self.enter();
         for attempt in 0..SPINS + YIELDS {
             if attempt > 0 {
                 self.wait(attempt);
             }
-            if self.is_retired() && !visitor.is_still() {
+            if self.is_retired() && visitor.within().is_none() {
                 return Err(Unread::Retired);
             }
             visitor.rewind(mark);
             large.clear();
             let state = self.state();
             let bucket = state.bucket_of(cursor);
-            let version = self.index_base + bucket * BUCKET_BYTES;
-            self.prefetch_ahead(state, cursor, state.local_level(bucket));
-            let Some(ticket) = bucket::begin_read(self.map.word(version)) else {
+            self.prefetch_ahead(&lookup, state, cursor, state.local_level(bucket));
+            let Some(reading) = lookup.begin_reading(state, bucket) else {
                 continue;
             };
             // Where a bucket was merged the walk is in the middle of the new interval: what lies before has been visited.
             let from = if bucket == cursor { None } else { Some(cursor) };
-            if self.visit_chain(version, from, visitor, large).is_err() || !bucket::validate(self.map.word(version), ticket) {
+            if self.visit_chain(&lookup, reading, from, visitor, large).is_err() || !reading.is_unchanged() {
                 continue;
             }
             // The bucket may have been split between the two looks: then its interval is another.
@@ -166,67 +171,54 @@ impl ShardReader {
 
     fn visit_chain(
         &self,
-        version: u64,
+        map: &ReaderMap,
+        reading: Reading,
         from: Option<u64>,
         visitor: &mut impl Visitor,
         large: &mut Vec<Vec<u8>>,
     ) -> Result<(), ()> {
-        let mut span = Span::of_bucket(version);
-        for _ in 0..MAX_CHAIN {
-            for word_at in span.places() {
-                let word = IndexWord(self.map.load(word_at));
-                if word.is_entry() && visitor.wants(word.offset()) {
-                    let offset = word.offset();
-                    let meta = self.meta_at(offset)?;
-                    if meta.key_bytes() > MAX_KEY_BYTES as u64 {
-                        return Err(());
-                    }
-                    let key = || {
-                        let mut key = vec![0; meta.key_bytes() as usize];
-                        self.map.read(offset.at() + meta.key_at(), &mut key);
-                        key
-                    };
-                    if from.is_some_and(|cursor| is_behind(cursor, self.hash(&key()))) {
-                        continue;
-                    }
-                    if meta.value_bytes() > LARGE_VALUE_BYTES && visitor.copies_values() && !visitor.is_still() {
-                        large.push(key());
-                    } else {
-                        visitor.visit(&self.sight(&self.map, Glimpse { offset, meta }, word_at));
-                    }
+        let within = visitor.within();
+        reading.visit_all(
+            |word| within.is_none_or(|(start, end)| (start..end).contains(&word.offset().at())),
+            |glimpse, word_at| {
+                if from.is_some_and(|cursor| is_behind(cursor, self.hash(&glimpse.key(map)))) {
+                    return;
                 }
-            }
-            let Some(next) = self.overflow_after(span)? else { return Ok(()) };
-            span = next;
-        }
-        Err(())
+                if glimpse.meta.value_bytes() > LARGE_VALUE_BYTES && visitor.copies_values() && within.is_none() {
+                    large.push(glimpse.key(map));
+                } else {
+                    visitor.visit(&self.sight(map, glimpse, word_at));
+                }
+            },
+        )
     }
 
     #[inline]
-    fn sight<'a>(&self, map: &'a ReaderMap, glimpse: Glimpse, word_at: u64) -> Sight<'a> {
+    fn sight<'a>(&'a self, map: &'a ReaderMap, glimpse: Glimpse, word_at: u64) -> Sight<'a> {
         Sight {
             map,
             glimpse,
-            deadline: self.deadline_of(glimpse),
+            deadline: glimpse.deadline(map),
             word_at,
+            shard: self,
         }
     }
 
     /// The cursor jumps about in memory: fetch the lines of a bucket some steps ahead, and the entries of one a step or two ahead.
     #[inline]
-    fn prefetch_ahead(&self, state: IndexState, cursor: u64, bits: u32) {
+    fn prefetch_ahead(&self, lookup: &Lookup, state: IndexState, cursor: u64, bits: u32) {
         let mut ahead = cursor;
         for step in 1..=BUCKETS_AHEAD {
             ahead = next_cursor(ahead, bits);
-            let at = self.index_base + state.bucket_of(ahead) * BUCKET_BYTES;
+            let at = self.map.bucket_at(state.bucket_of(ahead));
             if step == 2 {
                 for place in 1..=PLACES as u64 {
-                    let word = IndexWord(self.map.load(at + place * WORD));
+                    let word = IndexWord(lookup.load(at + place * WORD));
                     self.map.prefetch(word.offset().at());
                     self.map.prefetch(word.offset().at() + BUCKET_BYTES);
                 }
             }
         }
-        self.map.prefetch(self.index_base + state.bucket_of(ahead) * BUCKET_BYTES);
+        self.map.prefetch(self.map.bucket_at(state.bucket_of(ahead)));
     }
 }

@@ -94,7 +94,7 @@ impl Evictor {
     #[inline]
     pub fn touch(&mut self, hints: &Hints, at: u64) {
         let (mode, clock, factor) = (self.mode, self.clock, self.lfu_log_factor);
-        hints.touch(at, hints::OBSERVERS_PLACE, mode, clock, factor, || self.random());
+        hints.touch(at, hints::COMMON_PLACE, mode, clock, factor, || self.random());
     }
 
     /// All entries are gone.

@@ -9,7 +9,6 @@ use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
 use crate::commands::glob;
 use crate::heap::Heap;
-use crate::hints::mark_at;
 use crate::layout::{Meta, WORD};
 use crate::owner::collections::{root_id, FORM_COMPACT, ROOT_BYTES};
 use crate::parts::CollectionId;
@@ -87,7 +86,7 @@ struct Seen {
     meta: Meta,
     stamp: u64,
     deadline: u64,
-    word_at: u64,
+    mark: u8,
     /// The beginning of a collection's value.
     head: [u8; ROOT_BYTES],
 }
@@ -122,7 +121,7 @@ impl Visitor for Bucket {
             meta,
             stamp,
             deadline: sight.deadline,
-            word_at: sight.word_at,
+            mark: sight.mark(),
             head,
         });
     }
@@ -209,10 +208,10 @@ impl Survey {
         }
     }
 
-    fn times(&self, shard: &ShardReader, stamp: u64, deadline: u64, word_at: u64) -> Times {
+    fn times(&self, stamp: u64, deadline: u64, mark: u8) -> Times {
         let mut used = stamp >> 16;
         if self.ticks_ms.len() == 256 {
-            used = used.max(self.ticks_ms[shard.hints.mark(mark_at(shard.index_base, word_at)) as usize]);
+            used = used.max(self.ticks_ms[mark as usize]);
         }
         Times { deadline, used }
     }
@@ -235,7 +234,7 @@ impl Survey {
             for seen in &bucket.entries {
                 let key = &bucket.keys[seen.key.clone()];
                 if !is_last || shard.hash(key).reverse_bits() <= last {
-                    self.count(shard, key, seen);
+                    self.count(key, seen);
                 }
             }
             if is_last {
@@ -248,7 +247,7 @@ impl Survey {
         Ok(Some(at))
     }
 
-    fn count(&mut self, shard: &ShardReader, key: &[u8], seen: &Seen) {
+    fn count(&mut self, key: &[u8], seen: &Seen) {
         self.entries += 1;
         let bytes = footprint(seen.meta);
         if seen.meta.is_tombstone() {
@@ -257,7 +256,7 @@ impl Survey {
             *self.pending.entry(parts::id_in(key)).or_default() += bytes;
         } else if self
             .groups
-            .count(key, 1, bytes, self.times(shard, seen.stamp, seen.deadline, seen.word_at))
+            .count(key, 1, bytes, self.times(seen.stamp, seen.deadline, seen.mark))
         {
             let has_room = self.largest.len() < self.largest_max;
             if (has_room || self.largest.first().is_some_and(|least| least.bytes < bytes)) && root_id(&seen.head).is_none() {
@@ -289,9 +288,10 @@ impl Survey {
 
     /// Count the pending parts of a collection. None: it has no key any more.
     pub fn name(&mut self, shard: &ShardReader, id: CollectionId, key: Option<&[u8]>) {
+        let lookup = shard.enter();
         let root = key.map(|key| {
-            shard.find::<_, false>(shard.hash(key), key, |map, root| {
-                (root.meta, map.stamp(root.offset), shard.deadline_of(root))
+            shard.find::<_, false>(&lookup, shard.hash(key), key, |map, root| {
+                (root.meta, map.stamp(root.offset), root.deadline(map))
             })
         });
         let Ok(root) = root.transpose() else { return };
@@ -300,7 +300,8 @@ impl Survey {
             self.groups.dead_bytes += bytes;
             return;
         };
-        let times = self.times(shard, stamp, deadline, word_at);
+        let times = self.times(stamp, deadline, shard.hints.mark(shard.map.mark_at(word_at)));
+        drop(lookup);
         if self.groups.count(key, 0, bytes, times) {
             self.remember(
                 id,

@@ -1,0 +1,132 @@
+//! The owner's side of a grace period, and its note of what holds one up.
+//!
+//! Readers of earlier releases have no counters, so no period passes while there is a sign of one:
+//! * a write lock on a place (2663ed6), which forked children and other pid namespaces cannot hide;
+//! * a place without a lock whose process lives (fa4f0f5);
+//! * recent reads in a place without a lock: by a client of fa4f0f5 in another pid namespace, or by its orphaned child;
+//! * a recent request for hot keys by an observer of 2663ed6, which has no place (`Hints::take_sample_requests`).
+
+use super::registration::recent_reads;
+use super::{barrier, Busy};
+use crate::clock::now_ms;
+use crate::layout::hints;
+use crate::memory::SharedMap;
+use crate::presence;
+use std::os::fd::BorrowedFd;
+use std::time::{Duration, Instant};
+
+/// A reader that shows only by its activity counts as gone after this long without any.
+const QUIET: Duration = Duration::from_secs(10);
+/// The note of a blocker is out of date unless the owner has confirmed it within this time.
+const NOTE_LIFE_MS: u64 = 5000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reason {
+    InLookup = 1,
+    OlderReader,
+    NoBarrier,
+}
+
+const REASONS: [(Reason, &str); 3] = [
+    (Reason::InLookup, "lookup"),
+    (Reason::OlderReader, "older reader"),
+    (Reason::NoBarrier, "no barrier"),
+];
+
+/// With the reader's pid; 0 if that is not known.
+type Blocker = (Reason, u64);
+
+pub struct Period {
+    /// The places and counters that are still awaited. None: the barrier has failed.
+    awaited: Option<Vec<(u64, Busy)>>,
+}
+
+fn counter_at(place: u64, is_shared: bool) -> u64 {
+    place
+        + if is_shared {
+            hints::CLIENT_SHARED_LOOKUPS
+        } else {
+            hints::CLIENT_SERIAL_LOOKUPS
+        }
+}
+
+impl Period {
+    /// The memory must be unreachable already.
+    pub fn begin(map: &SharedMap) -> Period {
+        let counters = hints::all_places().flat_map(|place| [(place, false), (place, true)]);
+        let note = |(place, is_shared)| Some((place, Busy::note(map.half(counter_at(place, is_shared)), is_shared)?));
+        Period {
+            awaited: barrier().then(|| counters.filter_map(note).collect()),
+        }
+    }
+
+    fn blocker(&mut self, object: BorrowedFd, map: &SharedMap) -> Option<Blocker> {
+        if self.awaited.is_none() {
+            *self = Period::begin(map);
+        }
+        let Some(awaited) = &mut self.awaited else {
+            return Some((Reason::NoBarrier, 0));
+        };
+        awaited.retain(|&(place, busy)| {
+            // Forked children keep the lock of a parent that has ended, but use at most its shared counter.
+            !busy.is_over(map.half(counter_at(place, busy.is_shared)))
+                && presence::is_locked(object, place)
+                && (busy.is_shared || !presence::has_ended(map.load(place + presence::LOCKED)))
+        });
+        awaited
+            .first()
+            .map(|&(place, _)| (Reason::InLookup, map.load(place + hints::CLIENT_PID)))
+    }
+}
+
+/// What the owner remembers of readers without counters.
+#[derive(Default)]
+pub struct Watch {
+    /// The sum of `recent_reads` over the places without a lock.
+    unlocked_reads: u64,
+    active_at: Option<Instant>,
+}
+
+impl Watch {
+    pub fn note_activity(&mut self) {
+        self.active_at = Some(Instant::now());
+    }
+
+    /// The pid of a reader without counters, or 0 if only its activity shows.
+    fn older_reader(&mut self, object: BorrowedFd, map: &SharedMap) -> Option<u64> {
+        let pid = |place| map.load(place + hints::CLIENT_PID);
+        let unlocked = || hints::client_places().filter(|&place| !presence::has_locked(map, place));
+        let reads = unlocked().fold(0, |sum, place| recent_reads(map, place).wrapping_add(sum));
+        if reads > std::mem::replace(&mut self.unlocked_reads, reads) {
+            self.note_activity();
+        }
+        let locked = presence::write_locked(object, hints::CLIENTS_AT..hints::MARKS_AT);
+        let place = locked.and_then(|at| hints::client_places().find(|&place| place == at));
+        let place = place.or_else(|| unlocked().find(|&place| presence::lives(None, map, place)));
+        place.map(pid).or(self.active_at.filter(|at| at.elapsed() < QUIET).map(|_| 0))
+    }
+
+    /// Whether no reader can still be on its way into the period's memory. If one can, the hints say why.
+    pub fn has_passed(&mut self, period: &mut Period, object: BorrowedFd, map: &SharedMap) -> bool {
+        let older = self.older_reader(object, map).map(|pid| (Reason::OlderReader, pid));
+        let blocker = older.or_else(|| period.blocker(object, map));
+        let note = blocker.map_or(0, |(reason, pid)| (reason as u64) << 32 | pid as u32 as u64);
+        if map.load(hints::BLOCKER) != note || !is_confirmed(|at| map.load(at)) {
+            map.store(hints::BLOCKED_SINCE_MS, now_ms());
+            map.store(hints::BLOCKER, note);
+        }
+        map.store(hints::BLOCKER_CONFIRMED_MS, now_ms());
+        blocker.is_none()
+    }
+}
+
+fn is_confirmed(load: impl Fn(u64) -> u64) -> bool {
+    load(hints::BLOCKER_CONFIRMED_MS).abs_diff(now_ms()) < NOTE_LIFE_MS
+}
+
+/// For tools, from the hints' header: the reason why memory waits, the reader's pid, and for how many milliseconds.
+pub fn noted_blocker(load: impl Fn(u64) -> u64) -> Option<(&'static str, u32, u64)> {
+    let note = load(hints::BLOCKER);
+    let &(_, name) = REASONS.iter().find(|&&(reason, _)| reason as u64 == note >> 32)?;
+    is_confirmed(&load).then(|| (name, note as u32, now_ms().saturating_sub(load(hints::BLOCKED_SINCE_MS))))
+}
