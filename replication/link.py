@@ -12,7 +12,6 @@ The link decides; `Wires` (the relay) moves bytes. All times are monotonic secon
 
 import time
 from collections.abc import Callable
-from functools import partial
 from math import inf
 from typing import Any, Literal, Protocol
 
@@ -23,6 +22,7 @@ from shmcache.limits import (
     ACK_PAUSE_MS_MAX,
     AWAY_MS,
     BACKLOG_ATTEMPTS_MAX,
+    COPIES_MAX,
     COPY_SILENCE_MS_MAX,
     FETCH_BYTES_MAX,
     FETCH_BYTES_MIN,
@@ -46,6 +46,7 @@ from .patience import Questions
 from .shard_link import Applying, ShardLink
 from .siblings import CatchUp, PartialSync, partial_syncs
 from .together import Together
+from .walks import Walks
 from .window import Window
 
 State = Literal["resolving", "greeting", "following", "refused", "down"]
@@ -114,6 +115,7 @@ class Link:
         self._relay = ""
         """Where the upstream's router says that its relay is."""
         self.shards: list[ShardLink] = []
+        self._walks = Walks(applier, self.shards, self._copied, merge=merge)
         self.welcome: Welcome | None = None
         self._is_spread = False
         self._together: Together | None = None
@@ -128,6 +130,8 @@ class Link:
         self._ticked_at = self.calm_until = 0.0
         """There is nothing to do in `tick` before then."""
         self._step_asked_at = 0.0
+        self._step_s = FETCH_RETRY_MS / 1000
+        """How long a step of the handshake may take. It doubles after each that took longer."""
         self.acks_due: set[int] = set()
         """Shards of which more is applied than the upstream knows."""
         self._acked_at = 0.0
@@ -148,33 +152,37 @@ class Link:
         """Go on: retries, gaps, silence. To be called from `calm_until` on, at least every few milliseconds, and after anything that came."""
         if self.is_held or self._is_closed:
             return
+        self._excuse_absence(now)
         if self.state in ("down", "refused"):
             if now >= self._retry_at:
                 self._restart()
         elif self.state in ("resolving", "greeting"):
-            if now - self._step_asked_at > FETCH_RETRY_MS / 1000:
+            if not self._step_asked_at:
+                self._begin(now)
+            elif now - self._step_asked_at > self._step_s:
+                self._step_s = min(2 * self._step_s, LINK_SILENCE_MS_MAX / 1000)
                 if self.state == "greeting":
                     self.fail(f"{self.address} does not answer at its relay address {self._relay}: open that port, or choose one with --relay-listen on that instance")
-                elif self._step_asked_at:
-                    self.fail(f"{self.address} does not answer")
                 else:
-                    self._begin(now)
+                    self.fail(f"{self.address} does not answer")
         else:
             if not self._is_heard(now):
                 return
-            for number, shard in enumerate(self.shards):
-                self._drive(number, shard, now)
+            self._ask_missing(now)
             if all(shard.lacks_nothing for shard in self.shards):
                 self.calm_until = now + LINK_LOOK_MS / 1000
             self._send_acks()
 
-    def _is_heard(self, now: float) -> bool:
-        """Connect anew where the upstream is not heard any more; False if the link was given up."""
+    def _excuse_absence(self, now: float) -> None:
         away, self._ticked_at = now - self._ticked_at, now
         if away > AWAY_MS / 1000:
             # What came meanwhile has not been looked at yet.
             self.heard_at = min(now, self.heard_at + away)
+            self._step_asked_at = self._step_asked_at and min(now, self._step_asked_at + away)
             self._questions.excuse(away)
+
+    def _is_heard(self, now: float) -> bool:
+        """Connect anew where the upstream is not heard any more; False if the link was given up."""
         silent_ms = (now - self.heard_at) * 1000
         # A relay that reads a large value for a copy says nothing meanwhile.
         patience_ms = COPY_SILENCE_MS_MAX if self.is_copying else LINK_SILENCE_MS_MAX
@@ -287,6 +295,7 @@ class Link:
         self._failures += 1
         self._retry_at = time.monotonic() + min(self._retry_ms << min(self._failures - 1, 8), LINK_RETRY_MS_MAX) / 1000
         self._questions.forget()
+        self._walks.close()
         self._catch_up = None
         self._wires.close()
 
@@ -377,7 +386,7 @@ class Link:
         self.state = "following"
         self.follows_replica = welcome.role == "replica" and not self.merge
         self.heard_at = self._ticked_at = time.monotonic()
-        self._failures, self._log_renewed = 0, True
+        self._failures, self._log_renewed, self._step_s = 0, True, FETCH_RETRY_MS / 1000
         self._wires.subscribe(welcome.shards)
         known = positions_to_follow(welcome, identity, self._own_heads())
         partly: dict[int, PartialSync] = {}
@@ -387,6 +396,7 @@ class Link:
             partly = {number: sync for number, sync in syncs.items() if number not in known}
         self.last_error = ""
         self.shards = []
+        self._walks = Walks(self._applier, self.shards, self._copied, merge=self.merge)
         self._is_spread = welcome.is_spread
         self._history, self._shards_generation, self.indirect = welcome.history, self._generation, None
         # Peers merge what comes; theirs is no state of one instance anyway.
@@ -399,7 +409,7 @@ class Link:
             shard.partial = partly.get(number)
             self.shards.append(shard)
             if position is None:
-                shard.phase = "copying" if self.merge else "marking"
+                self._begin_copy(number)
             else:
                 # What is here already counts for the upstream as well.
                 self.acks_due.add(number)
@@ -407,8 +417,7 @@ class Link:
         self._on_event("welcome", {"welcome": welcome, "copying": copying})
         if copying:
             self._on_event("copy", {"shards": copying, "slots": sum(sync.count for sync in partly.values())})
-        for number in copying:
-            self._begin_copy(number)
+        self._walks.start()
         for number, head in welcome.heads.items():
             self.shards[number].follower.head = max(self.shards[number].follower.head, head)
 
@@ -417,19 +426,30 @@ class Link:
         self._on_event("refused", {"reason": reason})
 
     # --- following ----------------------------------------------------------------------------------
-    def _drive(self, number: int, shard: ShardLink, now: float) -> None:
+    def _ask_missing(self, now: float) -> None:
+        if self._applier.is_full:
+            return
+        lost_s = self._questions.lost_after_s(now)
+        copies = sum(shard.phase == "copying" and shard.window.has_begun for shard in self.shards)
+        for number, shard in enumerate(self.shards):
+            # A partial sync cannot wait: it needs the log from a fixed position.
+            if shard.phase == "copying" and not shard.window.has_begun and shard.partial is None:
+                if copies >= COPIES_MAX:
+                    continue
+                copies += 1
+            self._drive(number, shard, now, lost_s)
+
+    def _drive(self, number: int, shard: ShardLink, now: float, lost_s: float) -> None:
         if shard.phase == "copying":
-            if self._applier.is_full:
-                return
-            for wanted in shard.window.wants(now, self._questions.patience_s):
-                arguments = {"shard": number, "replica": self._identity().replica_id, "copy": shard.window.token, "number": wanted}
+            for wanted in shard.window.wants(now, lost_s):
+                arguments = {"shard": number, "replica": self._identity().replica_id, "copy": shard.window.token, "number": wanted, "history": self._history}
                 # Only an instance with a node number remembers flushes; to others each would be a walk over the index for nothing.
                 arguments |= {"flushes": bool(self._hello["node"]), "from": shard.window.start(wanted), "next": shard.window.next}
                 if shard.partial is not None:
                     arguments |= {"slots": shard.partial.slots, "position": shard.partial.position}
                 self._questions.asked(self._wires.ask("slice", arguments), "slice", now, number, wanted)
-        elif shard.phase in ("following", "sweeping") and not self._applier.is_full:
-            position = shard.follower.wants(now, self._questions.patience_s)
+        elif shard.phase in ("following", "sweeping"):
+            position = shard.follower.wants(now, lost_s)
             if position is not None:
                 arguments = {"shard": number, "position": position, "most": shard.fetch_bytes, "from": shard.fetched.size}
                 self._questions.asked(self._wires.ask("fetch", arguments), "fetch", now, number)
@@ -469,7 +489,7 @@ class Link:
                 self._apply(other, whole.records, whole.to_position, whole.last_stamp)
         if shard.follower.has_gap:
             self.calm_until = 0.0
-        self._note_current(shard)
+        self._note_current(number)
 
     def _apply(self, number: int, records: bytes, position: int, stamp: int, *, own_too: bool = False) -> None:
         applying = self.shards[number].applying
@@ -500,16 +520,17 @@ class Link:
                 shard.applied_stamp = shard.copied_stamp
             self.acks_due.add(number)
             if shard.heartbeats:
-                self._note_current(shard)
+                self._note_current(number)
 
-    def _note_current(self, shard: ShardLink) -> None:
+    def _note_current(self, number: int) -> None:
+        shard = self.shards[number]
         if shard.phase != "following":
             return
         while shard.heartbeats and shard.heartbeats[0][0] <= shard.applied:
             _, shard.current_as_of_ms, stamp = shard.heartbeats.popleft()
             if stamp > shard.applied_stamp:
                 shard.applied_stamp = stamp
-                self.acks_due.add(self.shards.index(shard))
+                self.acks_due.add(number)
 
     def _send_acks(self) -> None:
         now = time.monotonic()
@@ -533,14 +554,7 @@ class Link:
         asked = self.shards[number]
         asked.fetch_bytes = min(FETCH_BYTES_MAX, 4 * asked.fetch_bytes)
         if isinstance(result, ResponseError) and result.code == "GONE":
-            assert self.welcome is not None
-            if reason := self._objection(self.welcome, True):
-                return self._refuse(reason)
-            shard = self.shards[number]
-            shard.phase = "copying" if self.merge else "marking"
-            shard.window, shard.partial = Window(), None
-            self._on_event("copy", {"shards": [number]})
-            return self._begin_copy(number)
+            return self._sync_again(number, result.message)
         if isinstance(result, Exception):
             return self.fail(str(result))
         if result["frame"] is None:
@@ -556,43 +570,22 @@ class Link:
 
     # --- full copies --------------------------------------------------------------------------------
     def _begin_copy(self, number: int) -> None:
-        self.shards[number].syncs += 1
+        shard = self.shards[number]
+        shard.phase, shard.window = "marking", Window()
+        # A late slice of an earlier copy would be taken for one of this copy.
+        self._questions.cancel(number)
         if self._together is not None:
             self._together.copying(number, True)
-            self._walk(number, "mark")
 
-    def _walk(self, number: int, call: str) -> None:
-        """Mark or sweep the slots of an upstream shard on every own worker. Each worker has its own index, and so its own cursor."""
-        shard = self.shards[number]
-        is_current = self._begin_step(shard)
-        unfinished = set(range(self._applier.shards))
-        slots = shard.slots if shard.partial is None else shard.partial.slots
-
-        def step(worker: int, cursor: int) -> None:
-            self._applier.call(worker, call, {"cursor": cursor, "slots": slots}, partial(stepped, worker))
-
-        def stepped(worker: int, result: Any) -> None:
-            if not is_current():
-                return
-            shard.swept += int(result.get("deleted", 0))
-            if cursor := int(result["cursor"]):
-                return step(worker, cursor)
-            unfinished.remove(worker)
-            if unfinished:
-                return
-            if call == "mark":
-                shard.phase = "copying"
-                shard.window = Window()
-            else:
-                self._copied(number)
-
-        for worker in range(self._applier.shards):
-            step(worker, 0)
-
-    def _begin_step(self, shard: ShardLink) -> Callable[[], bool]:
-        """Tells whether a step of a full sync that starts now still counts: a reconnect or another full sync of the shard cancels it."""
-        generation, syncs = self._generation, shard.syncs
-        return lambda: (generation, syncs) == (self._generation, shard.syncs)
+    def _sync_again(self, number: int, reason: str) -> None:
+        """Only a full sync of this shard helps. The other shards go on."""
+        assert self.welcome is not None
+        if objection := self._objection(self.welcome, True):
+            return self._refuse(objection)
+        self.shards[number].partial = None
+        self._begin_copy(number)
+        self._on_event("copy", {"shards": [number], "reason": reason})
+        self._walks.start()
 
     def _sliced(self, number: int, slice_number: int, result: Any) -> None:
         shard = self.shards[number]
@@ -603,8 +596,10 @@ class Link:
             if result.code == "BUSY":
                 shard.window.again(slice_number)
             return
+        if isinstance(result, ResponseError) and result.code == "GONE":
+            self.last_error = f"full sync of shard {number}: {result}"
+            return self._sync_again(number, result.message)
         if isinstance(result, Exception):
-            # Also GONE: begin again, from the marks on.
             return self.fail(f"full sync of shard {number}: {result}")
         for ready in shard.window.offer(slice_number, result):
             self._take_slice(number, shard, ready)
@@ -620,16 +615,14 @@ class Link:
             if self._together is not None:
                 self._together.copying(number, False)
             shard.phase = "sweeping"
-            if self.merge:
-                is_current = self._begin_step(shard)
-                self._applier.everywhere("nothing", {}, lambda: self._copied(number) if is_current() else None)
-            else:
-                self._walk(number, "sweep")
+            self._walks.start()
 
     def _copied(self, number: int) -> None:
         shard = self.shards[number]
         shard.phase = "following"
         self.copies += 1
+        if not self.is_copying:
+            self.last_error = ""
         self._on_event("copied", {"shard": number, "bytes": shard.copied_bytes, "deleted": shard.swept})
         self._advance(number)
 

@@ -15,6 +15,7 @@ from typing import Any
 from shmcache._engine import EngineError
 from shmcache.errors import ConfigError, ResponseError
 from shmcache.limits import (
+    COPIES_MAX,
     COPY_SILENCE_MS_MAX,
     MESSAGE_BYTES_MAX,
     MOVE_CLOSE_MS,
@@ -136,14 +137,16 @@ class Import(Job):
         self._questions.asked(request_id, self._call, now)
 
     def _request_slices(self, now: float) -> None:
+        lost_s = self._questions.lost_after_s(now)
+        share = max(1, SLICES_IN_FLIGHT * COPIES_MAX // max(COPIES_MAX, len(self._shards)))
         for number, shard in self._shards.items():
             window = shard.window
             while shard.refused and now >= shard.retry_at:
                 window.again(shard.refused.pop())
             if shard.ready or now < shard.idle_until:
                 continue
-            ahead = 1 if 0 <= shard.current == shard.taken - 1 else SLICES_IN_FLIGHT
-            for wanted in window.wants(now, self._questions.patience_s, ahead):
+            ahead = 1 if 0 <= shard.current == shard.taken - 1 else share
+            for wanted in window.wants(now, lost_s, ahead):
                 shard.requested = max(shard.requested, wanted + 1)
                 arguments = {"attempt": self.orders.attempt, "shard": number, "number": wanted}
                 arguments |= {"from": window.start(wanted), "next": window.next}

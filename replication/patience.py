@@ -5,6 +5,7 @@ follows for them. Only silence tells. So a relay that has answered nothing for t
 long follows the time that its answers take, because on a slow wire a new connection only begins the same slow answer once more.
 """
 
+from math import inf, nextafter
 from typing import NamedTuple
 
 from shmcache.limits import ANSWER_S_MAX, ANSWER_S_MIN, ASKED_MAX, RECONNECTS_MAX
@@ -28,6 +29,8 @@ class Questions:
         self._silent_since: float | None = None
         """When the first question since the last answer was asked."""
         self._reconnects = 0
+        self._latest = -inf, -inf
+        """When the latest answer came, and when its question was asked."""
 
     def asked(self, request_id: int, kind: str, now: float, shard: int = -1, number: int = -1) -> None:
         """Note a question."""
@@ -42,8 +45,24 @@ class Questions:
         question, asked_at = self._asked.pop(request_id, (Question(""), now))
         if question.kind:
             self.patience_s = min(ANSWER_S_MAX, max(ANSWER_S_MIN, 2 * (now - asked_at)))
+            self._latest = now, asked_at
             self.heard()
         return question
+
+    def lost_after_s(self, now: float) -> float:
+        """The age at which a question is asked again.
+
+        Answers come in order. While they do, a question that is no older than the last answered one still
+        waits in the queue, and repeating it would only lengthen that.
+        """
+        answered_at, asked_at = self._latest
+        if now - answered_at > self.patience_s:
+            return self.patience_s
+        return max(self.patience_s, nextafter(now - asked_at, inf))
+
+    def cancel(self, shard: int) -> None:
+        """Ignore the answers that are still to come about this shard."""
+        self._asked = {key: asked for key, asked in self._asked.items() if asked[0].shard != shard}
 
     def heard(self) -> None:
         """The relay says something. What else it owes is asked for again, and counts from then on."""

@@ -313,7 +313,7 @@ class Relay:
                 if fields.get("slots"):
                     self._log.info("partial sync started", upstream=link.address, **fields)
                 else:
-                    self._log.info("full sync started", upstream=link.address, shards=fields["shards"])
+                    self._log.info("full sync started", upstream=link.address, shards=fields["shards"], reason=fields.get("reason", "handshake"))
                 # Whoever follows this instance must not take this in-between for a state of anything.
                 self._change(syncing=True, followed={}, history=new_identity().history, fork=None)
             case "copied":

@@ -52,10 +52,9 @@ class ShardLink:
     """To ask for when there is a gap."""
     fetched: Pieces = field(default_factory=Pieces)
     """Of what is missing."""
-    syncs: int = 0
-    """Full syncs that were started."""
     copied_bytes: int = 0
     swept: int = 0
+    """Entries that sweeps have deleted. A sweep for several shards counts for the first."""
     heartbeats: deque[tuple[int, int, int]] = field(default_factory=lambda: deque(maxlen=64))
     """(Log's end, moment in ms, largest stamp): when that is applied, this shard is current as of that moment, and has all up to that stamp."""
 

@@ -25,6 +25,8 @@ from shmcache.limits import (
     SLICES_IN_FLIGHT,
     SLICES_KEPT_BYTES_MAX,
     UNAWAITED_PAUSE_MS,
+    YIELD_BACKOFF,
+    YIELD_MS_MAX,
 )
 from shmcache.protocol.attach import open_reader, open_tailer
 from shmcache.protocol.directory import DirectorySnapshot
@@ -49,6 +51,7 @@ class OwnLogs:
         """Whether somebody follows who does not know strings that change in part: then all get whole values."""
         self.unserved: Callable[[], int] = int
         """In a cluster: the slots that this node does not serve, as the bits of a number."""
+        self._yield_at = 0.0
 
     @property
     def shards(self) -> int:
@@ -57,6 +60,17 @@ class OwnLogs:
     def keys(self) -> list[int]:
         """How many there are in each shard."""
         return [int(self.reader.shard_info(shard)["keys"]) for shard in range(self.shards)]
+
+    def yield_core(self) -> None:
+        """Let a worker on the same core serve its requests.
+
+        On an overloaded host each yield waits for all other processes, and a full sync would hardly advance.
+        """
+        began = time.monotonic()
+        if began >= self._yield_at:
+            os.sched_yield()
+            if (waited_s := time.monotonic() - began) > YIELD_MS_MAX / 1000:
+                self._yield_at = began + waited_s * YIELD_BACKOFF
 
     def tailer(self, shard: int, name: str, position: int | Literal["oldest"] | None) -> LogTailer:
         return open_tailer(self.snapshot.shards[shard].log_name, name, position)
@@ -285,7 +299,7 @@ class Copy:
     def slice(self, number: int, start: int | None = None, first: int = 0) -> dict[str, Any]:
         """A slice by its number, also once more; from the byte `start` of its records on (`pieces.piece`). `first`: all before that one have come.
 
-        Raises ResponseError: GONE if writes overtook it, BUSY to ask again, DONE after the last.
+        Raises ResponseError: GONE if writes overtook it, BUSY to ask again, DONE after the last and for one that has arrived.
         """
         self.used_at = time.monotonic()
         for taken in [kept for kept in self._kept if kept < first]:
@@ -301,7 +315,8 @@ class Copy:
             self._next += 1
             self._kept.pop(self._next - 1 - SLICES_IN_FLIGHT, None)
         if number not in self._kept:
-            raise ResponseError("GONE", f"slice {number} of shard {self.shard} is no longer available")
+            # The replica has it: this request comes late, over an earlier connection.
+            raise ResponseError("DONE", f"slice {number} of shard {self.shard} is no longer available")
         found = self._kept[number]
         return found | piece(found["records"], start)
 
@@ -342,8 +357,7 @@ class Copy:
     def _read_part(self) -> tuple[bytes, list[LogFrame]]:
         """Entries of some buckets, and the log that had been written when they were read. Raises ResponseError."""
         assert self._tailer is not None
-        # A worker on the same core has requests meanwhile.
-        os.sched_yield()
+        self._logs.yield_core()
         try:
             cursor, applied, records = self._logs.reader.sync_slice(self.shard, self._cursor, SLICE_PART_BYTES_MAX, slots=self._slots)
         except Busy:

@@ -22,6 +22,7 @@ class Window:
         self.token = secrets.randbits(48)
         self.next = 0
         """Number of the first slice that is not here."""
+        self.has_begun = False
         self._last: int | None = None
         """Number of the slice that ends the copy, once it is known."""
         self._asked_at: dict[int, float] = {}
@@ -30,6 +31,7 @@ class Window:
 
     def wants(self, now: float, patience_s: float, ahead: int = SLICES_IN_FLIGHT) -> list[int]:
         """Numbers to ask for, in order, of the next `ahead`; what was asked for less than `patience_s` ago is waited for."""
+        self.has_begun = True
         end = self.next + ahead if self._last is None else self._last + 1
         due = [
             number

@@ -314,6 +314,11 @@ FETCH_KEPT_S: Final = 10.0
 """Without a question for it, such a part is dropped after this time."""
 SLICES_IN_FLIGHT: Final = 4
 """Slices that a replica asks for ahead."""
+COPIES_MAX: Final = 8
+"""Shards that a replica copies at a time. With more, a log has longer to be overrun between two slices."""
+YIELD_MS_MAX: Final = 5
+YIELD_BACKOFF: Final = 20
+"""A relay whose yield of the core took longer than that does not yield for so many times as long."""
 BACKLOG_BYTES_MAX: Final = 32 << 20
 """The latest frames of its primary that a cluster node keeps, for its siblings after a failover."""
 BACKLOG_FRAME_BYTES: Final = 200

@@ -56,7 +56,7 @@ class Workers:
 class Following:
     """A link that has been greeted."""
 
-    def __init__(self, followed: dict[int, int], role: str = "primary", workers: Workers | None = None) -> None:
+    def __init__(self, followed: dict[int, int], role: str = "primary", workers: Workers | None = None, shards: int = SHARDS) -> None:
         self.wires = Wires()
         table = {UPSTREAM: Followed(HISTORY, followed)} if followed else {}
         identity = Identity("r", 5, role="replica", upstream=UPSTREAM, followed=table)
@@ -64,11 +64,13 @@ class Following:
         self.now, self.sliced = 100.0, 0
         self.link.tick(self.now)
         self.answer("replication", {"relay": UPSTREAM, "log": UPSTREAM})
+        slots = [[16384 * n // shards, 16384 * (n + 1) // shards - 1, n] for n in range(shards)]
+        heads, oldest = dict.fromkeys(range(shards), 640), dict.fromkeys(range(shards), 0) | {0: 320}
         self.answer(
             "hello",
             {
                 "instance": "up", "replica_id": "u", "history": HISTORY, "epoch": EPOCH, "role": role, "syncing": False,
-                "shards": SHARDS, "slots": [[0, 8191, 0], [8192, 16383, 1]], "heads": {0: 640, 1: 640}, "oldest": {0: 320, 1: 0},
+                "shards": shards, "slots": slots, "heads": heads, "oldest": oldest,
                 "fork": None, "router": UPSTREAM, "node": 0,
             },
         )  # fmt: skip

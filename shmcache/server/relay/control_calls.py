@@ -52,6 +52,8 @@ class RelayCalls:
                 return relay.fetch(self._shard(arguments), int(arguments["position"]), int(arguments["most"]), _start(arguments))
             case "slice":
                 replica, shard, flushes = str(arguments["replica"]), self._shard(arguments), bool(arguments.get("flushes"))
+                if arguments.get("history", relay.identity.history) != relay.identity.history:
+                    raise ResponseError("STRANGER", "the replication history has changed: repeat the handshake")
                 first = int(arguments.get("next", 0))
                 partial = PartialSync(arguments["slots"], int(arguments["position"])) if "slots" in arguments else None
                 return relay.slice(replica, shard, int(arguments["copy"]), int(arguments["number"]), flushes, _start(arguments), first, partial)

@@ -1,0 +1,125 @@
+"""A full sync between instances with many workers, also on an overloaded host."""
+
+import contextlib
+import os
+import subprocess
+import time
+
+import pytest
+
+import shmcache
+from cli.replication import relay_call
+from shmcache.errors import ResponseError
+from shmcache.limits import ANSWER_S_MAX, COPIES_MAX, SLICES_IN_FLIGHT
+from shmcache.replication.patience import Questions
+from shmcache.replication.window import Window
+from tests.replication.pairs import primary, wait_caught_up, wait_equal
+from tests.replication.test_full_sync import SlowWorkers
+from tests.replication.test_own_writes_during_copies import Following
+
+SHARDS = 64
+LAST_SLICE = {"records": b"", "done": True, "position": 640, "last_stamp": 1}
+SYNC_S_MAX = 300
+
+
+def requests(following, shard=None):
+    """The ids and arguments of the requests for slices so far."""
+    following.link.tick(following.now)
+    asked = [(n, fields) for n, (call, fields) in enumerate(following.wires.asked, 1) if call == "slice"]
+    return [(n, fields) for n, fields in asked if shard in (None, fields["shard"])]
+
+
+def test_all_shards_share_two_walks_and_few_are_copied_at_a_time():
+    workers = SlowWorkers()
+    following = Following({}, workers=workers, shards=SHARDS)
+    workers.run()
+    for shard in range(SHARDS):
+        assert len(requests(following)) == min(SHARDS, shard + COPIES_MAX) * SLICES_IN_FLIGHT
+        following.link.answer(requests(following, shard)[0][0], LAST_SLICE)
+        workers.run()
+    assert len(workers.visited) == 2 * sum(workers.BUCKETS)
+    assert following.link.copies == SHARDS
+
+
+def test_an_overrun_restarts_one_shard_whose_late_slices_are_ignored():
+    following = Following({})
+    link, other = following.link, following.link.shards[1].window
+    (late, _), (overrun, before), *_ = requests(following, 0)
+    link.answer(overrun, ResponseError("GONE", "log overrun"))
+    link.answer(late, LAST_SLICE)
+    assert (link.state, link.shards[0].phase, link.shards[1].window) == ("following", "copying", other)
+    assert requests(following, 0)[-1][1]["copy"] != before["copy"]
+
+
+def test_a_request_is_not_repeated_while_it_waits_in_the_queue():
+    questions, window, now = Questions(), Window(), 2 * ANSWER_S_MAX
+    for number in window.wants(0.0, 1.0):
+        questions.asked(number, "slice", 0.0)
+    questions.asked(9, "slice", 1.0)
+    questions.answered(0, now)
+    assert window.wants(now, questions.lost_after_s(now)) == []
+    assert questions.lost_after_s(2 * now) == ANSWER_S_MAX, "the answers have stopped"
+    questions.answered(9, now)
+    assert window.wants(now, questions.lost_after_s(now)) == [0, 1, 2, 3], "a later one is answered"
+
+
+def test_a_slow_handshake_gets_more_time_and_the_own_absence_does_not_count():
+    link = Following({}).link
+
+    def waited_s():
+        link.fail("again")
+        link.tick(time.monotonic() + 100)
+        began = now = time.monotonic()
+        while link.state == "resolving":
+            link.tick(now := now + 0.01)
+        return round(now - began)
+
+    assert [waited_s() for _ in range(4)] == [1, 2, 3, 3]
+    link.tick(time.monotonic() + 100)
+    link.tick(time.monotonic() + 200)
+    link.tick(time.monotonic() + 300)
+    assert link.state == "resolving"
+
+
+@contextlib.contextmanager
+def overloaded(*instances):
+    """All their threads get a twentieth of one core, as beside 20 busy processes."""
+    core = {min(os.sched_getaffinity(0))}
+    for instance in instances:
+        for pid in instance.child_pids():
+            for thread in map(int, os.listdir(f"/proc/{pid}/task")):
+                os.sched_setaffinity(thread, core)
+                os.setpriority(os.PRIO_PROCESS, thread, min(19, os.nice(0) + 13))
+    with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as spinner:
+        try:
+            os.sched_setaffinity(spinner.pid, core)
+            yield
+        finally:
+            spinner.kill()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * SYNC_S_MAX)
+@pytest.mark.parametrize(("theirs", "own"), [(64, 64), (64, 4), (4, 64)])
+def test_the_link_stays_up_on_an_overloaded_host(theirs, own):
+    options, value = {"memory": "512MB", "log_size": "1MB", "log_level": "info"}, bytes(60_000)
+    with (
+        primary(workers=theirs, **options) as one,
+        primary(workers=own, **options) as two,
+        shmcache.connect(one.url, timeout=60) as client,
+    ):
+        for first in range(0, 1600, 100):
+            client.mset({f"k{number}": value for number in range(first, first + 100)})
+        with overloaded(one, two):
+            relay_call(two.name, "replicate", {"primary": one.tcp}, 60)
+            until, number = time.monotonic() + SYNC_S_MAX, 0
+            while two.log().count("full sync of a shard finished") < theirs:
+                assert "link down" not in two.log().partition('"following"')[2]
+                assert time.monotonic() < until
+                # Every fifth write is a cross-shard transaction.
+                number += 1
+                client.mset({f"k{number + n}": value for n in range(1 if number % 5 else 8)})
+                time.sleep(0.05)
+            wait_caught_up(two, SYNC_S_MAX)
+        wait_equal(one, two, seconds=60)
+        assert "link down" not in two.log().partition('"following"')[2]
