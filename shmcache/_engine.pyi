@@ -508,6 +508,9 @@ class Lines:
     Each tick looks, and sets None once it exists.
     """
 
+    def set_waiting(self, sender: tuple[int, int], is_waiting: bool) -> None:
+        """While a sender (`sender_of`) waits, `serve` passes all its frames on. It begins that itself when it passes on a `Suspended` as payload."""
+
     def hold_behind(self, options: bytes) -> int:
         """From now on, execute batches that stand behind these options too. Replies to writes among them wait in a queue of their own, whose number is
         returned; queue 0 is that of batches without options.
@@ -523,7 +526,7 @@ class Lines:
 
     def serve(
         self, owner: Owner, mode: int, epoch: int, durable: int, epoll_fd: int, wait_ms: int
-    ) -> tuple[list[tuple[int, bytes, bytes]], int, list[int]]:
+    ) -> tuple[list[tuple[int, bytes, Any]], int, list[int]]:
         """Execute what has come: batches without control, unknown options or FUNCTION, whose deadline has not passed; all else is passed on.
         The owner ticks meanwhile, unless the shard is locked.
 
@@ -534,6 +537,55 @@ class Lines:
 
         Returns (frames passed on, each with its line's number; how many were answered; descriptors of the epoll that were heard and are none of a line).
         """
+
+SENDER_BITS: Final[int]
+"""The bits of a request id that tell the senders of a shared line apart."""
+
+def sender_of(line: int, request: int) -> tuple[int, int]:
+    """Frames with the same sender take effect in order."""
+
+def allow_suspension(owner: Owner, can_borrow: bool) -> None:
+    """From now on, `Owner.execute_for` and `Lines.serve` suspend a batch that has to wait for room."""
+
+def note_failed_borrow(owner: Owner, refusal: str, pause_ms: int) -> None:
+    """The reason for OOM errors. For `pause_ms`, small writes are refused without being suspended."""
+
+def take_asked_shortage(owner: Owner) -> tuple[int, int]:
+    """As `Suspended.limits`, of the shard's part in another worker's recent transaction."""
+
+def limit_bytes(owner: Owner) -> int:
+    """The memory limit in force."""
+
+@final
+class Suspended:
+    """A batch that has stopped before a unit which lacks memory."""
+
+    def __len__(self) -> int:
+        """The bytes that it holds."""
+    @property
+    def options(self) -> bytes:
+        """What stood before the batch, if `Lines.serve` has suspended it."""
+    @property
+    def lease(self) -> int:
+        """The epoch of the primary lease under which it began; 0 if it needs none."""
+    @property
+    def position(self) -> int:
+        """How many commands have their results."""
+    @property
+    def limits(self) -> tuple[int, int]:
+        """The limit that the unit needs (0: `evict` makes room), and that with which it evicts nothing. Both are 0 if this shard lacks nothing."""
+    @property
+    def shards(self) -> list[int]:
+        """Other shards, one of which has refused the unit."""
+    @property
+    def is_large(self) -> bool:
+        """Whether it ignores the pause of `note_failed_borrow`."""
+    def evict(self, owner: Owner, budget_us: int) -> bool | None:
+        """One slice. None if there is more to do; else whether the unit has room now."""
+    def resume(self, owner: Owner, may_evict: bool, may_borrow: bool) -> bytes | None:
+        """The reply; None if it is suspended again. The flags say what the first unit may be suspended for."""
+    def abandon(self, owner: Owner, text: str) -> bytes:
+        """The reply, with UNAVAILABLE for the remaining commands."""
 
 @final
 class Owner:
@@ -654,7 +706,7 @@ class Owner:
     ) -> None:
         """Carry out commands whose keys lie in several shards, if this one is the lowest of them. `slots`: as in the directory. `open(shard)` gives the
         descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped."""
-    def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int:
+    def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int | Suspended:
         """As `execute`; leases that it gets end with `line` (0: none). With a `ticket` other than 0 its only command may wait.
 
         Then the result is a number: the ticket of the same holder whose place it has taken, or 0.

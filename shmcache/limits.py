@@ -812,6 +812,25 @@ RESP_LEASES_MAX: Final = 1_024
 """The newest leases of a Redis connection end with it; older ones by their time."""
 WAITERS_PER_TURN: Final = 64
 """Waiters that a worker answers before it looks for other requests."""
+ROOM_WAIT_S_MAX: Final = 30.0
+"""How long a write waits for room, unless its deadline is sooner. Then it evicts for itself, or is refused."""
+ROOM_WAIT_MESSAGES_MAX: Final = 65_536
+ROOM_WAIT_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
+"""Writes that wait for room at one worker, with the requests behind them. Above either limit all waits end."""
+ROOM_ATTEMPTS_MAX: Final = 8
+"""How often one write waits for room."""
+ROOM_SLICE_US: Final = 500
+"""How long a worker evicts for a waiting write before it looks for other requests."""
+BORROW_S_MAX: Final = 5.0
+"""How long the supervisor may take to move the memory that a write needs."""
+BORROW_GRACE_S: Final = 0.5
+"""If its answer is later by this much, the worker refuses writes that need to borrow until the answer comes."""
+BORROW_PAUSE_MS_PER_SHARD: Final = 25
+"""After a refusal, small writes do not borrow for this time multiplied by the number of shards."""
+BORROW_FREE_S_MAX: Final = 0.25
+"""How long a large write waits for other shards' free memory before it evicts."""
+BORROW_FREE_PAUSE_S: Final = 1.0
+"""If there was too little, writes do not ask for this long."""
 LEASE_REMOTE_MS: Final = 900
 """A lease whose holder has no line to the worker ends so long after its last renewal."""
 LEASE_RENEW_MS: Final = 250

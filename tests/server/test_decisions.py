@@ -226,7 +226,7 @@ def test_requests_for_a_shard_that_is_down_wait_for_its_worker() -> None:
     assert not bench.forwarded
     assert not bench.replies
     bench.serve(1)
-    assert [frames.request_id_of(message[-2]) for _, message in bench.forwarded] == [1, 2]
+    assert [frames.request_id_of(message[-2]) & ~_engine.SENDER_BITS for _, message in bench.forwarded] == [1, 2]
     bench.serve(1, "down")
     assert bench.routing.outstanding == 0
     bench.request(3)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ..._engine import SENDER_BITS
 from ...errors import ProtocolError, ShmcacheError
 from ...limits import ROUTER_BACKLOG_BYTES_MAX, WAITERS_MAX
 from ...protocol import codec, envelopes, frames, plans
@@ -360,7 +361,9 @@ class Routing:
             if key in lane.pending:
                 # A client that asks again under the same id: one of the two counts.
                 self._settle(key)
-            self._number = number = self._number + 1
+            self._number += 1
+            # While a write waits for room, the worker holds back only the requests with the same bits.
+            number = self._number | hash(message[0]) & SENDER_BITS
             if end := self._forward(shard, [frames.renumbered(message[-2], number), message[-1]]):
                 lane.sent[number] = message[:-2], key, end
                 lane.pending[key] = number

@@ -178,8 +178,11 @@ class Doors:
         """Replies that the engine holds."""
         return self._lines.held
 
+    def set_waiting(self, sender: tuple[int, int], is_waiting: bool) -> None:
+        """See `_engine.Lines`, as the three that follow."""
+        self._lines.set_waiting(sender, is_waiting)
+
     def hold_behind(self, options: bytes) -> int:
-        """See `_engine.Lines`, as the two that follow."""
         return self._lines.hold_behind(options)
 
     def release(self, queue: int, position: int) -> None:

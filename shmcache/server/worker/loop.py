@@ -34,13 +34,16 @@ from ..common.settings import WorkerSettings
 from ..common.stats import worker_stats
 from . import refused_writes
 from .administration import Administration
+from .borrowing import Borrower
 from .held_queues import HeldQueues
 from .library_waits import LibraryWaits
+from .limit import Limit
 from .listener import Doors, Message
 from .peers import PeerCalls, join
 from .prepared_parts import CALLS as TRANSACTION_CALLS
 from .prepared_parts import Aside, Preparing, is_ending
 from .replication import Refusal, Replicating, split_options
+from .room_waits import Handlers, RoomWaits
 from .scripts import enable_scripts
 from .waiters import Waiters
 
@@ -53,6 +56,7 @@ _ENGINE_FLAGS: Final = tuple(
 _PLAIN: Final = frames.TRANSACTION | frames.READ_ONLY | frames.OPTIONS | frames.HOST_CLOCK | frames.SCRIPTS
 """Flags of batches that the engine can execute by itself."""
 _NO_LEASE: Final = ("UNAVAILABLE", "this node has no primary lease; not executed")
+_LATE: Final = ("DEADLINE", "the request timed out before execution")
 _PEERS: Final = bytes([_engine.PEERS_VERSION])
 """First byte of what other workers send."""
 LIVE_OPTIONS: Final = (
@@ -85,6 +89,8 @@ class Service:
         self._aside = Aside()
         self._waiters = Waiters(owner, self._supersede)
         self._peers = PeerCalls(directory, self._doors.watch, self._doors.unwatch)
+        self._borrower = Borrower(owner, Limit())
+        self._room = RoomWaits(owner, settings.shards, self._doors, self._borrower, self._peers, Handlers(self._answer, self._resume, self._abandon))
         self._fenced_writes = 0
 
     def bind(self) -> None:
@@ -96,14 +102,16 @@ class Service:
     def run(self, stop: StopFlag) -> None:
         """Serve until `stop` is set."""
         answer, doors, replicating = self._answer, self._doors, self._replicating
-        now = time.monotonic_ns
+        room, borrower, now = self._room, self._borrower, time.monotonic_ns
         doors.hear_signals()
         due = 0
         while not stop.set:
             was_holding = self._holds
-            polls = was_holding or self._waiters.parked or replicating.paused or not doors.is_accepting
+            awaits_room = bool(room.waits or borrower.requests)
+            polls = was_holding or awaits_room or self._waiters.parked or replicating.paused or not doors.is_accepting
             was_staying = doors.stay_until(None if polls or replicating.watches_writes else replicating.disk.awaited_path)
-            message = self._next(TICK_MS_BUSY if was_holding else TICK_MS_MAX if polls else TICK_MS_QUIET)
+            wait_ms = TICK_MS_BUSY if was_holding or awaits_room else TICK_MS_MAX if polls else TICK_MS_QUIET
+            message = self._next(0 if awaits_room and room.is_due else wait_ms)
             if not doors.is_staying and (was_staying or now() >= due):
                 replicating.look()
             if message is not None:
@@ -111,6 +119,9 @@ class Service:
                 self._owner.received(1, 0)
             if self._waiters.parked:
                 self._waiters.wake(answer)
+            if room.waits or borrower.requests:
+                borrower.review()
+                room.step()
             # Without a standby, `ack="standby"` waits for nothing, so no acknowledgement would ring.
             if replicating.is_rung or (not was_holding and self._holds):
                 self._review()
@@ -125,11 +136,13 @@ class Service:
         self._drain()
 
     def _next(self, wait_ms: int) -> Message | None:
-        """As `Doors.next`; what was laid aside comes first."""
-        if self._aside.messages:
-            return self._aside.take()
+        """As `Doors.next`; what was laid aside comes first, and what waits for room is kept."""
         replicating = self._replicating
-        return self._doors.next(wait_ms, replicating.mode, replicating.disk.durable() if replicating.disk.holds else 0)
+        if self._aside.messages:
+            message: Message | None = self._aside.take()
+        else:
+            message = self._doors.next(wait_ms, replicating.mode, replicating.disk.durable() if replicating.disk.holds else 0)
+        return None if message is None or self._room.takes(message) else message
 
     @property
     def _holds(self) -> bool:
@@ -166,6 +179,7 @@ class Service:
     def _drain(self) -> None:
         """Answer what was sent before the directory said that this worker ends, and let held replies go."""
         _engine.drain_parked(self._owner)
+        self._room.end_all("the worker is stopping")
         now = time.monotonic()
         until, quiet_until = now + WORKER_DRAIN_S_MAX, now + WORKER_DRAIN_QUIET_MS / 1000
         while now < until and (now < quiet_until or self._holds):
@@ -173,6 +187,7 @@ class Service:
             message = self._next(WORKER_DRAIN_QUIET_MS)
             if message is not None:
                 self._answer(message)
+            self._room.end_all("the worker is stopping")
             for waiter in self._waiters.take_all():
                 self._refuse(waiter[:-2], frames.unpack_header(waiter[-2]), "UNAVAILABLE", "the worker is stopping; not executed")
             self._review()
@@ -205,7 +220,7 @@ class Service:
             return self._refuse(message[:-2], None, "PROTOCOL", str(error))
         flags, slot, _, request_id, deadline_us = header
         if deadline_us and frames.is_late(header):
-            return self._refuse(message[:-2], header, "DEADLINE", "the request timed out before execution")
+            return self._refuse(message[:-2], header, *_LATE)
         if flags & frames.CONTROL:
             return self._control(message, header)
         options: dict[str, Any] = {}
@@ -233,35 +248,76 @@ class Service:
         library_changes = self._scripts.library_changes
         self._owner.request = request_id
         try:
-            if (reply := self._waiters.execute(message, payload, _ENGINE_FLAGS[flags], ticket)) is not None:
-                message[-1] = reply
-            else:
-                return None
+            reply = self._waiters.execute(message, payload, _ENGINE_FLAGS[flags], ticket)
         except ProtocolError as error:
             return self._refuse(message[:-2], header, "PROTOCOL", str(error))
         except LimitExceeded as error:
             return self._refuse(message[:-2], header, "LIMIT", str(error))
         except _engine.CommandError as error:
             return self._refuse(message[:-2], header, error.code, error.message)
+        if reply is None:
+            return None
+        message[-1] = asked[: len(asked) - len(payload)]
+        if not isinstance(reply, bytes):
+            return self._room.add(message, reply)
+        changes_libraries = needs_lease and self._scripts.library_changes != library_changes
+        self._conclude(message, header, reply, options, ack, lease, watched and self._owner.log_position != before, changes_libraries)
+
+    def _conclude(
+        self,
+        message: Message,
+        header: frames.Header,
+        reply: bytes,
+        options: dict[str, Any],
+        ack: Ack,
+        lease: int,
+        has_written: bool,
+        changes_libraries: bool = False,
+    ) -> None:
+        """Send or hold the reply to a batch. The message's payload is only its options. `lease`: 0 if it needed none."""
+        replicating, flags, prefix = self._replicating, header.flags, message[-1]
         replicating.ring_tailers()
-        message[-2] = frames.pack_header(0, slot, self._epoch, request_id, self._owner.last_stamp)
+        message[-2:] = frames.pack_header(0, header.slot, self._epoch, header.request_id, self._owner.last_stamp), reply
         rests = self._owner.take_rests()
-        if needs_lease and self._owner.lease_epoch() != lease:
+        if lease and self._owner.lease_epoch() != lease:
             return self._refuse_late(message, header)
-        if needs_lease and self._scripts.library_changes != library_changes:
+        if changes_libraries:
             release = partial(self._release_library_change, message, header, ack, options, rests)
             return self._library_waits.add(options.get("ack_timeout_ms"), release)
         if rests and (ack != 0 or replicating.disk.holds):
             return self._hold_across(message, header, ack, options, rests)
         # Also a write that found nothing to do: why there was nothing to do may still be on its way. (A DEL that is sent again finds
         # its key gone; when the first one is lost after this answer, a promise is broken.)
-        if (ack != 0 or replicating.disk.holds) and (
-            self._owner.log_position != before or not (flags & frames.READ_ONLY or _is_refused(message[-1]))
-        ):
+        if (ack != 0 or replicating.disk.holds) and (has_written or not (flags & frames.READ_ONLY or _is_refused(reply))):
             if options and flags == flags & _PLAIN:
-                self._queues.learn(asked[: len(asked) - len(payload)], options, ack)
+                self._queues.learn(prefix, options, ack)
             return self._hold(message, header, ack, options)
         self._doors.send(message)
+
+    def _resume(self, message: Message, job: _engine.Suspended, may_evict: bool, may_borrow: bool) -> bool:
+        """Go on with a batch that has waited for room, if it would still be admitted. False if it waits again."""
+        header = frames.unpack_header(message[-2])
+        options = split_options(message[-1])[0] if message[-1] else {}
+        refusal = _LATE if header.deadline_us and frames.is_late(header) else self._replicating.refuse(header.flags, header.slot, options)
+        if job.lease and self._owner.lease_epoch() != job.lease:
+            refusal = _NO_LEASE
+        has_begun, before = job.position > 0, self._owner.log_position
+        if refusal is not None:
+            self._abandon(message, job, refusal[1], refusal[0])
+        elif (reply := job.resume(self._owner, may_evict, may_borrow)) is not None:
+            self._conclude(message, header, reply, options, self._replicating.ack_of(options), job.lease, has_begun or self._owner.log_position != before)
+        else:
+            return False
+        return True
+
+    def _abandon(self, message: Message, job: _engine.Suspended | None, text: str, code: str = "UNAVAILABLE") -> None:
+        """Refuse a request. If some of its commands have run, the others get UNAVAILABLE."""
+        with contextlib.suppress(ProtocolError, IndexError):
+            header = frames.unpack_header(message[-2])
+            if job is None or not job.position:
+                return self._refuse(message[:-2], header, code, text)
+            options = split_options(message[-1])[0] if message[-1] else {}
+            self._conclude(message, header, job.abandon(self._owner, text), options, self._replicating.ack_of(options), job.lease, True)
 
     def _release_library_change(
         self, message: Message, header: frames.Header, ack: Ack, options: dict[str, Any], rests: list[int], is_at_standby: bool
@@ -371,6 +427,8 @@ class Service:
                 return self._wait(message, header, arguments)
             if call == "settle":
                 return self._settle(message, header, arguments)
+            if call == "borrow":
+                return self._borrower.borrow(*_engine.take_asked_shortage(self._owner), partial(self._reply, message, header))
             if call == "administer":
                 return self._administer(message, header, arguments)
             if call in TRANSACTION_CALLS:
@@ -386,6 +444,8 @@ class Service:
         self._reply(message, header, result)
 
     def _relay_call(self, call: str, arguments: dict[str, Any]) -> Any:
+        if call == "role":
+            self._room.end_all("the shard's role changes")
         if call in ("role", "nothing") and self._holds:
             # No reply is held from one epoch into the next.
             self._review()
@@ -452,11 +512,7 @@ class Service:
             if is_ending(message):
                 self._answer(message)
             elif not self._aside.add(message):
-                self._refuse_aside(message)
-
-    def _refuse_aside(self, message: Message) -> None:
-        with contextlib.suppress(ProtocolError, IndexError):
-            self._refuse(message[:-2], frames.unpack_header(message[-2]), "UNAVAILABLE", "the shard is locked by a transaction; not executed")
+                self._abandon(message, None, "the shard is locked by a transaction; not executed")
 
     def _wait(self, message: Message, header: frames.Header, arguments: dict[str, Any]) -> None:
         """Answer with the number of replicas that have all that is in the log now, when it is reached or too late."""
@@ -474,6 +530,7 @@ class Service:
             histograms = latency_histograms(self._owner.command_calls())
             more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
             more["blocked_commands"], more["blocked_keys"] = _engine.parked_counts(self._owner)
+            more["waiting_writes"] = len(self._room.waits)
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._fenced_writes
             return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more

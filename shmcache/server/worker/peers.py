@@ -75,16 +75,20 @@ class PeerCalls:
         self._lines: dict[int, WorkerLine] = {}
         self._unsent: dict[int, list[list[bytes]]] = {}
         """By shard: calls that wait until its worker accepts the line."""
-        self._settled: dict[int, tuple[int, Settled]] = {}
+        self._calls: dict[int, tuple[int, Callable[[Any], None]]] = {}
         """By number of the call: its shard, and who hears of it."""
         self._last = 0
 
     def settle(self, shard: int, wishes: dict[str, Any], settled: Settled) -> None:
         """Be told when replicas and the disk have all that the shard has written so far."""
+        self.ask(shard, "settle", wishes, lambda result: settled(*(result or (0, 1, False))))
+
+    def ask(self, shard: int, call: str, arguments: dict[str, Any], answered: Callable[[Any], None]) -> None:
+        """`answered` gets the result; None if the call is refused or the worker is gone."""
         self._last += 1
-        self._settled[self._last] = shard, settled
+        self._calls[self._last] = shard, answered
         header = frames.pack_header(frames.CONTROL, 0, 0, self._last)
-        message = [header, codec.encode_control("settle", wishes)]
+        message = [header, codec.encode_control(call, arguments)]
         line = self._lines.get(shard)
         try:
             if line is not None and not line.is_gone:
@@ -99,7 +103,7 @@ class PeerCalls:
 
     @property
     def is_waiting(self) -> bool:
-        return bool(self._settled)
+        return bool(self._calls)
 
     def _open(self, shard: int, opening: Opening) -> None:
         self._unwatch(opening.fileno())
@@ -121,19 +125,18 @@ class PeerCalls:
             self._lose(shard)
 
     def _take(self, message: list[bytes]) -> None:
-        _, settled = self._settled.pop(frames.request_id_of(message[-2]), (0, None))
-        if settled is None:
+        _, answered = self._calls.pop(frames.request_id_of(message[-2]), (0, None))
+        if answered is None:
             return
         try:
-            have, wanted, is_durable = codec.decode_results(message[-1])[0]
-        except (ProtocolError, TypeError, ValueError):
-            have, wanted, is_durable = 0, 1, False
-        settled(have, wanted, is_durable)
+            result = None if frames.unpack_header(message[-2]).flags & frames.ERROR else codec.decode_results(message[-1])[0]
+        except ProtocolError:
+            result = None
+        answered(result)
 
     def _lose(self, shard: int) -> None:
-        """Nobody will say whether that is safe: whoever waits is told that it may not be."""
-        for number in [number for number, (of, _) in self._settled.items() if of == shard]:
-            self._settled.pop(number)[1](0, 1, False)
+        for number in [number for number, (of, _) in self._calls.items() if of == shard]:
+            self._calls.pop(number)[1](None)
 
 
 def join(parts: int, settled: Settled) -> Settled:

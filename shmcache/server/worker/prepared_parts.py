@@ -157,7 +157,9 @@ class Aside:
     def add(self, message: list[bytes]) -> bool:
         """False if there is no room for it."""
         size = len(message[-1])
-        if len(self.messages) >= TRANSACTION_ASIDE_MESSAGES_MAX or self._bytes + size > TRANSACTION_ASIDE_BYTES_MAX:
+        is_full = len(self.messages) >= TRANSACTION_ASIDE_MESSAGES_MAX or self._bytes + size > TRANSACTION_ASIDE_BYTES_MAX
+        # A suspended batch may have run in part, so it cannot be refused as a whole.
+        if is_full and not isinstance(message[-1], _engine.Suspended):
             return False
         self._bytes += size
         self.messages.append(message)

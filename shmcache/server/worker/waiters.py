@@ -19,14 +19,14 @@ class Waiters:
         self.parked: dict[int, Message] = {}
         """By ticket."""
 
-    def execute(self, message: Message, batch: bytes, flags: int, ticket: int = 0) -> bytes | None:
-        """The reply to the message's batch; None if it is parked. `ticket`: the one that it has waited under."""
+    def execute(self, message: Message, batch: bytes, flags: int, ticket: int = 0) -> bytes | _engine.Suspended | None:
+        """The reply to the message's batch, or the batch if it waits for room; None if it is parked. `ticket`: the one that it has waited under."""
         if type(message[0]) is int and _engine.is_park(batch):
             return _engine.park(self._owner, message[0], message[-2], message[-1][: -len(batch)], batch)
         if not ticket and len(self.parked) < WAITERS_MAX and self._bytes + len(message[-1]) <= WAITERS_BYTES_MAX:
             ticket = next(self._tickets)
         outcome = self._owner.execute_for(batch, flags, message[0] if type(message[0]) is int else 0, ticket)
-        if isinstance(outcome, bytes):
+        if not isinstance(outcome, int):
             return outcome
         self.parked[ticket] = message
         self._bytes += len(message[-1])

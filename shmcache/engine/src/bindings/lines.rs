@@ -3,6 +3,7 @@
 use super::convert::{borrow_fd, owned_fd};
 use super::errors::{EngineError, LineGone};
 use super::owner::{damaged, PyOwner};
+use super::suspended::PySuspended;
 use crate::commands::latencies::Latencies;
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use crate::lines::{self, Bell, Gone, Header, Line, Lines, Link, Mode, Rule, Wire};
@@ -188,9 +189,17 @@ const HOLDS: u8 = 1;
 const PASSES: u8 = 2;
 const HELD: u8 = 3;
 
-type Passed<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
-/// Position of the log, and what `Passed` has.
+type Passed<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyAny>);
+/// Position of the log, line, header and payload.
 type Overdue<'py> = (u64, u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+
+fn passed(py: Python<'_>, frame: lines::Passed) -> PyResult<Passed<'_>> {
+    let payload = match frame.suspended {
+        Some(job) => PySuspended::object(py, job, frame.payload)?,
+        None => PyBytes::new(py, &frame.payload).into_any(),
+    };
+    Ok((frame.line, PyBytes::new(py, &frame.header), payload))
+}
 
 impl PyLines {
     /// Returns whether the path `stays_until` has appeared.
@@ -255,6 +264,10 @@ impl PyLines {
     #[getter]
     fn held(&self) -> usize {
         self.lines.held()
+    }
+
+    fn set_waiting(&mut self, sender: (u64, u64), is_waiting: bool) {
+        self.lines.waiting.set(sender, is_waiting);
     }
 
     fn hold_behind(&mut self, options: &[u8]) -> usize {
@@ -352,9 +365,8 @@ impl PyLines {
                 is_over |= !others.is_empty() || events.is_empty() && self.listened >= *until;
             }
             if is_over {
-                let passed = turn.passed.iter();
-                let passed = passed.map(|p| (p.line, PyBytes::new(py, &p.header), PyBytes::new(py, &p.payload)));
-                return Ok((passed.collect(), served, others));
+                let passed = turn.passed.into_iter().map(|frame| passed(py, frame));
+                return Ok((passed.collect::<PyResult<_>>()?, served, others));
             }
         }
     }

@@ -30,6 +30,7 @@ mod rows;
 mod samples;
 mod scripts;
 mod survey;
+mod suspended;
 mod unpacking;
 mod value_packer;
 mod views;
@@ -135,6 +136,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     port::register(module)?;
     pages::register(module)?;
     parked::register(module)?;
+    suspended::register(module)?;
     reader::register(module)?;
     results::register(module)?;
     rows::register(module)?;

@@ -3,12 +3,14 @@
 use super::calls::{calls_dict, told};
 use super::convert::{borrow_fd, served_slots, slot_bitmap, to_bytes, PySink};
 use super::errors::{self, EngineError};
+use super::suspended::PySuspended;
 use super::workers::PyWorkers;
 use crate::commands::batch::Unfit;
 use crate::commands::latencies::Latencies;
 use crate::commands::resolve;
 use crate::commands::slow::{shortened, MAX_ENTRIES};
 use crate::commands::spikes::{Spikes, EVENTS};
+use crate::commands::suspended::Outcome;
 use crate::cross::Peers;
 use crate::layout::SLOT_COUNT;
 use crate::log::mark::Mark;
@@ -208,7 +210,8 @@ impl PyOwner {
     ) -> PyResult<Bound<'py, PyAny>> {
         let (owner, latencies) = self.parts()?;
         match owner.execute_for(Caller { line, ticket }, payload, flags, latencies) {
-            Ok(reply) => Ok(PyBytes::new(py, &reply).into_any()),
+            Ok(Outcome::Reply(reply)) => Ok(PyBytes::new(py, &reply).into_any()),
+            Ok(Outcome::Suspended(job)) => PySuspended::object(py, job, Vec::new()),
             Err(Unfit::Parked(former)) => Ok(former.into_pyobject(py)?.into_any()),
             Err(unfit) => Err(errors::unfit(py, unfit)),
         }

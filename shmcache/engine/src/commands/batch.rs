@@ -3,6 +3,7 @@
 use super::decode::Batch;
 use super::latencies::Latencies;
 use super::reply::{Sink, ERROR_EXTENSION};
+use super::suspended::Lack;
 use super::table::{self, Spec};
 use super::timing::Watch;
 use super::{resolve, Args, Fail};
@@ -61,6 +62,11 @@ pub struct Job<'a> {
     pub is_confined: bool,
     /// The first command that has no result yet.
     pub(crate) next: usize,
+    /// Units from these commands on may wait for room (`suspended.rs`).
+    pub(super) defers_from: usize,
+    pub(super) borrows_from: usize,
+    /// Set while it is suspended.
+    pub(crate) lack: Option<Box<Lack>>,
     /// The reply so far.
     pub out: Vec<u8>,
 }
@@ -79,12 +85,32 @@ impl<'a> Job<'a> {
         let batch = Batch::parse(payload, flags & FLAG_TRANSACTION != 0)?;
         let mut out = Vec::with_capacity(64 + batch.count() * 16);
         out.array(batch.count());
-        Ok(Job { batch, flags, request: 0, caller: Caller::default(), is_mixed: false, alone_until: 0, view_number: 0, stopped: None, is_confined: true, next: 0, out })
+        Ok(Job {
+            batch,
+            flags,
+            request: 0,
+            caller: Caller::default(),
+            is_mixed: false,
+            alone_until: 0,
+            view_number: 0,
+            stopped: None,
+            is_confined: true,
+            next: 0,
+            defers_from: usize::MAX,
+            borrows_from: usize::MAX,
+            lack: None,
+            out,
+        })
     }
 
     /// The same job with a copy of its payload.
     pub fn into_owned(self) -> Job<'static> {
         Job { batch: self.batch.into_owned(), ..self }
+    }
+
+    /// See `Batch::detached`.
+    pub fn detached(self) -> Job<'static> {
+        Job { batch: self.batch.detached(), ..self }
     }
 
     /// Whether it may change the function libraries.
@@ -171,20 +197,21 @@ pub fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mu
 impl Owner {
     /// Run a batch. The reply's array has one result per command, in order.
     pub fn execute(&mut self, payload: &[u8], flags: u32, latencies: &mut Latencies) -> Result<Vec<u8>, Unfit> {
-        self.execute_for(Caller::default(), payload, flags, latencies)
-    }
-
-    /// As `execute`, for a caller that may hold leases by its line, and wait.
-    pub fn execute_for(&mut self, caller: Caller, payload: &[u8], flags: u32, latencies: &mut Latencies) -> Result<Vec<u8>, Unfit> {
         let mut job = Job::new(payload, flags)?;
-        (job.caller, job.request) = (caller, latencies.slow.request);
-        if !self.start(&mut job, latencies)? {
-            self.resume(std::slice::from_mut(&mut job), latencies);
-        }
+        self.run_job(&mut job, latencies)?;
         Ok(job.out)
     }
 
-    /// Run a job up to its first unit that needs a round. True if there is none; else `resume` has to follow.
+    /// Run a job until it is done or suspended.
+    pub(super) fn run_job(&mut self, job: &mut Job, latencies: &mut Latencies) -> Result<(), Unfit> {
+        job.request = latencies.slow.request;
+        if !self.start(job, latencies)? {
+            self.resume(std::slice::from_mut(job), latencies);
+        }
+        Ok(())
+    }
+
+    /// Run a job up to its first unit that needs a round or room. True if there is none; else `resume` has to follow.
     #[inline]
     pub fn start(&mut self, job: &mut Job, latencies: &mut Latencies) -> Result<bool, Unfit> {
         if job.flags & FLAG_TRANSACTION != 0 || job.batch.count() > 1 {
@@ -204,10 +231,10 @@ impl Owner {
         Ok(job.is_done())
     }
 
-    /// Run jobs in order, in common rounds, until the first is done. Returns how many are done.
+    /// Run jobs in order, in common rounds, until the first is done or suspended. Returns how many are done.
     pub fn resume(&mut self, jobs: &mut [Job], latencies: &mut Latencies) -> usize {
         jobs[0].caller.ticket = 0;
-        while !jobs[0].is_done() {
+        while !jobs[0].is_done() && jobs[0].lack.is_none() {
             self.set_time();
             self.refresh_served();
             if self.is_sharded() {
@@ -215,10 +242,15 @@ impl Owner {
             }
             let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
             self.advance(&mut jobs[0], &mut watch);
-            if !jobs[0].is_done() {
+            if !jobs[0].is_done() && jobs[0].lack.is_none() {
+                let (start, before) = (jobs[0].next, jobs[0].out.len());
                 self.leases.caller = jobs[0].caller;
+                self.begin_unit(jobs[0].may_wait_for_room());
                 self.run_round(jobs, &mut watch);
-                self.leases.caller = Caller::default();
+                if self.shortages.has_refusal() {
+                    self.suspends(&mut jobs[0], start, before);
+                }
+                (self.leases.caller, self.shortages.may_wait) = Default::default();
                 self.serve_ready();
             }
         }
@@ -247,7 +279,7 @@ impl Owner {
         Ok(job.out)
     }
 
-    fn count_batch(&mut self, job: &Job) {
+    pub(super) fn count_batch(&mut self, job: &Job) {
         self.send_script_messages();
         self.counters.commands += job.batch.count() as u64;
         self.counters.batches += 1;
@@ -262,7 +294,7 @@ impl Owner {
         }
     }
 
-    /// Run a job's units until one needs other shards.
+    /// Run a job's units until one needs other shards or room.
     #[inline]
     fn advance(&mut self, job: &mut Job, watch: &mut Watch) {
         let count = job.batch.count();
@@ -274,7 +306,8 @@ impl Owner {
                 job.fail_up_to(count, &Fail::new("MOVED", NOT_EXECUTED));
                 break;
             }
-            let unit = job.unit_at(job.next);
+            let (start, unit) = (job.next, job.unit_at(job.next));
+            self.begin_unit(job.may_wait_for_room());
             if unit.is_transaction {
                 self.time_up_to(job, watch);
                 let round = Round::of(self, job, unit);
@@ -294,17 +327,22 @@ impl Owner {
                         job.next = unit.results.start;
                         break;
                     }
+                    // The command is counted when it runs again.
+                    Some(_) if self.shortages.must_wait => watch.count = watch.count.saturating_sub(1),
                     Some(_) => {
                         self.time_up_to(job, watch);
                         job.keep_order(before);
                     }
                 }
             }
+            if self.shortages.has_refusal() && self.suspends(job, start, before) {
+                break;
+            }
             self.serve_ready();
         }
-        job.is_mixed |= !job.is_done();
+        job.is_mixed |= !job.is_done() && job.lack.is_none();
         self.time_up_to(job, watch);
-        self.leases.caller = Caller::default();
+        (self.leases.caller, self.shortages.may_wait) = Default::default();
     }
 
     fn is_for_higher_shard(&self, args: &Args) -> bool {
@@ -333,6 +371,9 @@ impl Owner {
         if let Some(entry) = (*flags & FLAG_SCRIPTS != 0).then(|| Entry::of(args[0])).flatten() {
             if let Some(slow) = watch.before(None, self.counters.errors) {
                 self.counters.slow += watch.note_slow(&slow, number, batch);
+            }
+            if !entry.runs_script() {
+                self.shortages.note_effects();
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
             let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false };
@@ -434,9 +475,12 @@ impl Owner {
     }
 
     pub(crate) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {
-        self.counters.errors += 1;
-        self.counters.out_of_memory += u64::from(fail.is_for_memory());
+        if !self.waits_instead(&fail, self.in_group()) {
+            self.counters.errors += 1;
+            self.counters.out_of_memory += u64::from(fail.is_for_memory());
+        }
         self.note_failure(&fail);
+        let fail = self.explained(fail);
         out.error(fail.code, &fail.message);
     }
 }

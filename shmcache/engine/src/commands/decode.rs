@@ -258,6 +258,32 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// The same batch without a payload, until `adopt`.
+    pub fn detached(self) -> Batch<'static> {
+        Batch {
+            payload: Cow::Borrowed(&[]),
+            ..self
+        }
+    }
+
+    /// Take a buffer in which the payload begins at `start`.
+    pub fn adopt(&mut self, buffer: Vec<u8>, start: usize) {
+        for argument in &mut self.arguments {
+            if let Argument::Payload(from, to) = argument {
+                (*from, *to) = (*from + start, *to + start);
+            }
+        }
+        self.maps
+            .iter_mut()
+            .for_each(|(_, map)| *map = map.start + start..map.end + start);
+        self.payload = Cow::Owned(buffer);
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.payload.len()
+    }
+
     #[inline]
     pub fn count(&self) -> usize {
         self.ends.len()

@@ -134,7 +134,8 @@ pub fn restore(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<()
             .filter(|&at| at <= i64::MAX as u64)
             .ok_or_else(|| invalid_expire("restore"))?,
     };
-    let payload = Payload::open(args[3], owner.granted_bytes() as usize)?;
+    // The shard may borrow the other shards' memory.
+    let payload = Payload::open(args[3], owner.granted_bytes().saturating_mul(owner.shard().1) as usize)?;
     let is_gone = deadline != 0 && deadline <= owner.now_ms;
     if payload.kind == Kind::String {
         let value = payload.string()?;

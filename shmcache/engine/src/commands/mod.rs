@@ -49,6 +49,7 @@ mod stream_info;
 mod stream_progress;
 pub(crate) mod streams;
 mod subcommand;
+pub mod suspended;
 pub mod sweep;
 pub mod table;
 pub mod timing;
@@ -275,7 +276,7 @@ impl Owner {
     #[inline]
     pub(crate) fn try_run(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         self.admit(spec, args)?;
-        let result = self.run_admitted(spec, args, out);
+        let result = self.run_admitted(spec, args, out).inspect_err(|fail| self.note_shortage(fail));
         self.sample_command(spec, args);
         result
     }

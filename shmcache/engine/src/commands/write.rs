@@ -7,7 +7,7 @@ use super::sweep::Sweep;
 use super::table::Command;
 use super::{assign, bitfield, bits, conditions, expect_string, hyperloglog, Args, Fail};
 use crate::layout::{Kind, MAX_VALUE_BYTES};
-use crate::owner::{Entry, Owner, Refused};
+use crate::owner::{Entry, Owner};
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -192,12 +192,9 @@ pub(super) fn check_length(bytes: usize) -> Result<(), Fail> {
 }
 
 /// A copy of the value, with zeros behind it up to `bytes` if it is shorter.
-pub(super) fn grown_value(owner: &Owner, entry: Option<Entry>, bytes: usize) -> Result<Vec<u8>, Fail> {
+pub(super) fn grown_value(owner: &mut Owner, entry: Option<Entry>, bytes: usize) -> Result<Vec<u8>, Fail> {
     check_length(bytes)?;
-    // Before memory is filled for a value that cannot be stored.
-    if bytes as u64 > owner.granted_bytes() {
-        return Err(Refused::LargerThanMemory.into());
-    }
+    owner.expect_value(bytes as u64)?;
     let old = entry.map_or(&b""[..], |entry| owner.value(&entry));
     let mut value = Vec::with_capacity(old.len().max(bytes));
     value.extend_from_slice(old);

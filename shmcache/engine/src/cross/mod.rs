@@ -397,6 +397,13 @@ impl Owner {
             .map_or(Vec::new(), |peers| std::mem::take(&mut peers.rests))
     }
 
+    /// For the next `take_rests`.
+    pub(crate) fn put_rests(&mut self, rests: Vec<u16>) {
+        if let Some(peers) = &mut self.peers {
+            peers.rests = rests;
+        }
+    }
+
     /// From here on another worker's transaction has this shard. `now_us`: when all of it happens.
     pub(crate) fn begin_asked(&mut self, now_us: u64) {
         (self.now_us, self.now_ms) = (now_us, now_us / 1000);

@@ -258,7 +258,10 @@ impl Owner {
         }
         let involved = &mut jobs[..=round.units[round.units.len() - 1].0];
         let before: Vec<(usize, usize)> = involved.iter().map(|job| (job.next, job.out.len())).collect();
-        if self.try_round(involved, &mut round, watch, &Owner::commit_group).is_err() {
+        let ended = self.try_round(involved, &mut round, watch, &Owner::commit_group);
+        // A unit waits for room only when it runs alone.
+        self.shortages.end_unit();
+        if ended.is_err() {
             for (job, (next, bytes)) in involved.iter_mut().zip(before) {
                 job.next = next;
                 job.out.truncate(bytes);
@@ -286,6 +289,9 @@ impl Owner {
         while let Err(fail) = self.try_round(std::slice::from_mut(job), &mut round, watch, &end) {
             job.out.truncate(before);
             job.next = results.start;
+            if self.waits_instead(&fail, true) {
+                return;
+            }
             if fail.code != WIDER || self.own_shard() != 0 || !self.reaches() || std::mem::replace(&mut round.locks_all, true) {
                 self.counters.out_of_memory += u64::from(fail.is_for_memory());
                 if let [Step {
@@ -296,7 +302,7 @@ impl Owner {
                     self.counters.errors += 1;
                     watch.latencies.record(spec, 1, round.deferred_ns, 1);
                 }
-                job.fail_up_to(results.end, &fail);
+                job.fail_up_to(results.end, &if round.is_remote { fail } else { self.explained(fail) });
                 return job.keep_order(before);
             }
         }
@@ -478,6 +484,7 @@ impl Owner {
                 Ok(()) if job.out.len() > MAX_REPLY_BYTES => return Err(Fail::err(REPLY_TOO_LARGE)),
                 Ok(()) => {}
                 Err(failed) if failed.is_partial || step.in_transaction && failed.fail.is_for_memory() => return Err(failed.fail),
+                Err(failed) if self.waits_instead(&failed.fail, true) => return Err(failed.fail),
                 Err(failed) => job.out.error(failed.fail.code, &failed.fail.message),
             }
         }

@@ -16,6 +16,7 @@ use crate::owner::{Owner, Refused};
 impl Owner {
     /// Carry a sweep out in all shards.
     pub fn sweep(&mut self, sweep: Sweep) -> Result<(), Fail> {
+        self.shortages.note_effects();
         if !self.has_peers() {
             return self.sweep_here(sweep);
         }

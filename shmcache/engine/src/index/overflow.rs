@@ -26,7 +26,13 @@ impl Index {
     }
 
     /// An overflow bucket of `bytes`, with memory for its marks.
-    pub(super) fn allocate_overflow(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints, bytes: u64) -> Result<Offset, Full> {
+    pub(super) fn allocate_overflow(
+        &self,
+        map: &mut OwnerMap,
+        heap: &mut Heap,
+        hints: &mut Hints,
+        bytes: u64,
+    ) -> Result<Offset, Full> {
         let overflow = heap.allocate_bucket(map, bytes)?;
         if hints.commit_marks(self.mark_at(overflow.at()), bytes / WORD).is_err() {
             heap.free_bucket(map, overflow);
@@ -67,17 +73,24 @@ impl Index {
         let entry = places.map(|at| IndexWord(map.load(at))).find(|word| word.is_entry())?;
         let bucket = self.state.bucket_of(self.hash_of(map, entry.offset()));
         let span = self.chain(map, bucket).find(|&span| map.link_of(span) == Some(overflow))?;
-        Some(Place { bucket, at: span.last_at })
+        Some(Place {
+            bucket,
+            at: span.last_at,
+        })
     }
 
     /// While the last overflow bucket of a chain holds at most one word, put that in place of the link.
     pub fn trim(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &Hints, bucket: u64) {
         loop {
-            let links = self.chain(map, bucket).filter_map(|span| Some((span.last_at, map.link_of(span)?)));
+            let links = self
+                .chain(map, bucket)
+                .filter_map(|span| Some((span.last_at, map.link_of(span)?)));
             let Some((link_at, overflow)) = links.last() else { return };
             let span = Span::of_overflow(overflow);
             let mut held = span.places().filter(|&at| map.load(at) != IndexWord::EMPTY.0);
-            let (word_at, None) = (held.next().unwrap_or(span.first_at), held.next()) else { return };
+            let (word_at, None) = (held.next().unwrap_or(span.first_at), held.next()) else {
+                return;
+            };
             drop(held);
             self.begin_change(map, bucket);
             self.copy_word(map, hints, word_at, link_at);

@@ -65,6 +65,10 @@ impl HeldReplies {
         queues.find_map(|(number, queue)| Some((number, payload.strip_prefix(&queue.options[..])?)))
     }
 
+    pub fn options(&self, queue: usize) -> &[u8] {
+        &self.queues[queue].options
+    }
+
     pub fn push(&mut self, queue: usize, held: Held) {
         self.queues[queue].held.push_back(held);
         self.count += 1;

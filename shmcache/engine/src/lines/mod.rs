@@ -13,6 +13,7 @@ mod parked;
 mod patience;
 mod relayed;
 pub mod ring;
+pub mod senders;
 mod serving;
 mod wire;
 
@@ -275,6 +276,12 @@ impl Line {
     /// Have `next_frame` find the frame that it has just found once more.
     fn unread(&mut self, payload: Range<usize>) {
         self.parsed = payload.start - PREFIX_BYTES;
+    }
+
+    /// The buffer that has the frame which `next_frame` has just found, at the same place. Only what follows the frame is copied.
+    fn take_buffer(&mut self) -> Vec<u8> {
+        let rest = self.inbox.split_off(std::mem::take(&mut self.parsed));
+        std::mem::replace(&mut self.inbox, rest)
     }
 
     /// Header and payload of what `next_frame` found. Good until it is called again.

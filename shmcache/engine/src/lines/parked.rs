@@ -65,7 +65,7 @@ impl Lines {
             let mut header = cross::resting(&header);
             header[1] = SERVED;
             let payload = cross::rests_on(options.len() as u16, &reply.rests, &[options, payload].concat());
-            return Some(Passed { line, header, payload });
+            return Some(Passed::new(line, header, payload));
         }
         None
     }

@@ -5,11 +5,13 @@
 
 use super::held::{Held, HeldReplies};
 use super::patience::Patience;
+use super::senders::{sender_of, Sender, WaitingSenders};
 use super::{header, relayed, Gone, Header, Line};
 use crate::clock::{is_to_come, monotonic_us};
 use crate::commands::batch::{Job, Unfit, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::commands::reply::{is_refused, Sink};
+use crate::commands::suspended::Suspended;
 use crate::cross;
 use crate::owner::collections::IdHasher;
 use crate::owner::lease_table::{Caller, TICKET_LATER};
@@ -54,7 +56,15 @@ pub struct Rule {
 pub struct Passed {
     pub line: u64,
     pub header: Header,
+    /// Of a suspended frame, only its options.
     pub payload: Vec<u8>,
+    pub suspended: Option<Box<Suspended>>,
+}
+
+impl Passed {
+    pub(super) fn new(line: u64, header: Header, payload: Vec<u8>) -> Passed {
+        Passed { line, header, payload, suspended: None }
+    }
 }
 
 /// What a turn came to.
@@ -77,6 +87,7 @@ pub struct Lines {
     /// Lines that `owner.parked` does not know yet.
     pub(super) added: Vec<(u64, std::sync::Arc<crate::memory::SharedMap>)>,
     pub(super) held: HeldReplies,
+    pub waiting: WaitingSenders,
     patience: Patience,
     /// Empty between two looks.
     queue: Queue,
@@ -94,6 +105,12 @@ struct Admitted {
     before: u64,
     /// Its reply says that its scripts are confined.
     is_confined: bool,
+}
+
+impl Admitted {
+    fn sender(&self) -> Sender {
+        sender_of(self.line, request_id(&self.header))
+    }
 }
 
 /// Frames that have come to a unit that needs other shards, and later frames of their lines.
@@ -206,7 +223,7 @@ impl Lines {
         for at in 0..self.awake.len() {
             let number = self.awake[at];
             while let Some(line) = self.lines.get_mut(&number) {
-                match answer(number, line, owner, latencies, rule, &self.held, &mut self.queue) {
+                match answer(number, line, owner, latencies, rule, (&self.held, &self.waiting), &mut self.queue) {
                     Ok(Answered::Queued) if !self.queue.is_full() => continue,
                     Ok(Answered::Queued) => self.run_queue(owner, latencies, rule, turn),
                     Ok(Answered::Blocked) => {
@@ -215,9 +232,9 @@ impl Lines {
                     }
                     Ok(Answered::Orphaned(header, payload)) => {
                         // Nothing may run beside a prepared part: the caller ends it before all else.
-                        let line = number;
-                        return turn.passed.insert(0, Passed { line, header, payload });
+                        return turn.passed.insert(0, Passed::new(number, header, payload));
                     }
+                    Ok(Answered::Suspended(suspended)) => self.suspend(&suspended.0, suspended.1, owner.take_rests(), turn),
                     Ok(Answered::Nothing) => {}
                     Ok(Answered::Done) => turn.served += 1,
                     answered => self.note(number, answered, owner, turn),
@@ -247,7 +264,27 @@ impl Lines {
                 let answered = conclude(frame, std::mem::take(&mut job.out), &queue.rests, line, owner, rule);
                 self.note(frame.line, answered, owner, turn);
             }
+            if queue.jobs.get(first).is_some_and(|job| job.lack.is_some()) {
+                // Later frames of its sender have not begun, and wait behind it.
+                let sender = queue.frames[first].sender();
+                for (frame, job) in queue.frames.split_off(first).into_iter().zip(queue.jobs.split_off(first)) {
+                    if frame.sender() == sender {
+                        self.suspend(&frame, job, queue.rests.clone(), turn);
+                    } else {
+                        queue.frames.push(frame);
+                        queue.jobs.push(job);
+                    }
+                }
+            }
         }
+    }
+
+    /// Pass on a frame that waits for room. Its sender's later frames are passed on, too, until the caller ends that.
+    #[cold]
+    fn suspend(&mut self, frame: &Admitted, job: Job<'static>, rests: Vec<u16>, turn: &mut Turn) {
+        self.waiting.set(frame.sender(), true);
+        let suspended = Some(Suspended::new(job, frame.lease.unwrap_or(0), rests));
+        turn.passed.push(Passed { line: frame.line, header: frame.header, payload: self.held.options(frame.queue).to_vec(), suspended });
     }
 
     #[inline]
@@ -259,7 +296,7 @@ impl Lines {
                 let held = Held { position: owner.log_position(), since_us: monotonic_us(), line, header, payload };
                 self.held.push(queue, held);
             }
-            Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed { line, header, payload }),
+            Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed::new(line, header, payload)),
             Ok(_) => {}
             Err(Gone) => {
                 self.lines.remove(&line);
@@ -323,6 +360,7 @@ enum Answered {
     /// A coordinator is gone, and has left this shard's part prepared.
     Orphaned(Header, Vec<u8>),
     Queued,
+    Suspended(Box<(Admitted, Job<'static>)>),
     /// The frame is still unread: the queue has to run first.
     Blocked,
 }
@@ -333,7 +371,7 @@ fn answer(
     owner: &mut Owner,
     latencies: &mut Latencies,
     rule: &Rule,
-    held: &HeldReplies,
+    (held, waiting): (&HeldReplies, &WaitingSenders),
     queued: &mut Queue,
 ) -> Result<Answered, Gone> {
     line.push()?;
@@ -346,11 +384,12 @@ fn answer(
     };
     let (header, payload) = line.frame(place.clone());
     let is_peer = header[0] == cross::peers::VERSION;
-    let admitted = admit(number, header, payload, owner, rule, held);
+    let is_behind = waiting.has(number, request_id(header));
+    let admitted = if is_behind { None } else { admit(number, header, payload, owner, rule, held) };
     if queued.frames.last().is_some_and(|last| last.line == number || is_peer) {
         // No frame overtakes an earlier one of its line, and no queued frame may be left when another worker locks this shard.
         let batch = admitted.filter(|(_, batch)| parked::command_of(batch).is_none());
-        let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch).ok()?, frame)));
+        let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch, owner).ok()?, frame)));
         let Some((job, frame)) = job.filter(|(job, _)| !job.may_wait()) else {
             line.unread(place);
             return Ok(Answered::Blocked);
@@ -377,11 +416,17 @@ fn answer(
             executed.ok()
         } else {
             // A job is large, so it is not moved unless it has to wait.
-            let mut job = job_of(&frame, batch);
+            let mut job = job_of(&frame, batch, owner);
             match job.as_mut().map(|job| (owner.start(job, latencies), job)) {
                 Ok((Ok(true), job)) => {
                     frame.is_confined = job.is_confined && header[1] & header::ASKS_CONFINED != 0;
                     Some(std::mem::take(&mut job.out))
+                }
+                Ok((Ok(false), stopped)) if stopped.lack.is_some() => {
+                    // A large value is not copied.
+                    let (start, mut job) = (place.end - batch.len(), job.map(Job::detached).expect("it has begun"));
+                    job.batch.adopt(line.take_buffer(), start);
+                    return Ok(Answered::Suspended(Box::new((frame, job))));
                 }
                 Ok((Ok(false), _)) => {
                     queued.jobs.extend(job.map(Job::into_owned));
@@ -395,7 +440,7 @@ fn answer(
         if let Some(reply) = reply {
             return conclude(&frame, reply, &owner.take_rests(), line, owner, rule);
         }
-    } else if header[..2] == [header::VERSION, header::CONTROL] && !matches!(rule.mode, Mode::Passes | Mode::Held) {
+    } else if header[..2] == [header::VERSION, header::CONTROL] && !is_behind && !matches!(rule.mode, Mode::Passes | Mode::Held) {
         latencies.begun.get_or_insert_with(Instant::now);
         let applied = relayed::apply(payload, owner);
         latencies.ended = Instant::now();
@@ -422,13 +467,14 @@ fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, r
 }
 
 #[inline(always)]
-fn job_of<'a>(frame: &Admitted, batch: &'a [u8]) -> Result<Job<'a>, Unfit> {
+fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a>, Unfit> {
     let flag = |bit: u8, flag: u32| if frame.header[1] & bit != 0 { flag } else { 0 };
     let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS))?;
     if job.has_function_command() {
         // In a cluster, Python holds the reply until the standby has the libraries.
         return Err(Unfit::Malformed("FUNCTION is passed on"));
     }
+    job.allow_waits(owner);
     job.request = request_id(&frame.header);
     job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
     Ok(job)

@@ -164,9 +164,9 @@ impl Owner {
         let Some(group) = self.group.as_mut().map(|group| &mut group.admission) else {
             return;
         };
-        if fail.is_for_memory() && (group.is_transaction || group.has_written) {
+        if fail.is_for_memory() && (group.is_transaction || group.has_written || self.shortages.must_wait) {
             let mut reasons = [Refused::NoSpace, Refused::LargerThanMemory].into_iter();
-            let reason = reasons.find(|&reason| Fail::from(reason) == *fail);
+            let reason = reasons.find(|&reason| fail.message.starts_with(&*Fail::from(reason).message));
             group.refused.get_or_insert(reason.unwrap_or(Refused::OutOfMemory));
         }
     }

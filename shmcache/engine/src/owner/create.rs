@@ -225,6 +225,7 @@ impl Owner {
             memory_bytes: map.load(header::MEMORY_BYTES),
             ceiling_bytes: 0,
             admission: Default::default(),
+            shortages: Default::default(),
             walked_until_ms: 0,
             pins_reviewed_ms: 0,
             epoch: map.load(header::EPOCH) as u32,

@@ -84,6 +84,8 @@ impl Owner {
 
     pub fn open_group(&mut self) {
         debug_assert!(self.group.is_none());
+        // A unit that starts over may succeed.
+        self.shortages.must_wait = false;
         let overlay = std::mem::take(&mut self.spare_overlay);
         self.group = Some(Group { overlay, ..Group::default() });
     }
@@ -441,7 +443,10 @@ impl Owner {
 
     /// See that nothing can refuse the open group's commit any more; else it is abandoned.
     pub(super) fn check_group(&mut self) -> Result<(), Refused> {
-        self.reserve_for_group().inspect_err(|_| self.abandon_group())
+        self.reserve_for_group().inspect_err(|&refused| {
+            self.note_shortage(&refused.into());
+            self.abandon_group();
+        })
     }
 
     pub(super) fn reserve_for_group(&mut self) -> Result<(), Refused> {

@@ -438,9 +438,11 @@ impl Owner {
         self.expire_if_due(key);
         self.make_room_for(key, bytes)?;
         let large = self.new_large(key, kind, deadline);
-        let result = self.within(|owner| {
-            fill(owner, &large)?;
-            Ok(owner.put_root(key, &large)?)
+        let result = self.tentatively(|owner| {
+            owner.within(|owner| {
+                fill(owner, &large)?;
+                Ok(owner.put_root(key, &large)?)
+            })
         });
         if let Err(error) = result {
             self.collections.condemn(large.collection());

@@ -15,6 +15,7 @@ mod apply;
 mod aside;
 mod census;
 mod chunk;
+pub mod clearance;
 mod collection_tombstones;
 pub mod collections;
 #[cfg(test)]
@@ -60,6 +61,7 @@ pub mod scan_places;
 mod sampling;
 pub(crate) mod serving;
 mod short_headers;
+pub mod shortage;
 mod stale;
 mod stats;
 #[cfg(test)]
@@ -243,6 +245,7 @@ pub struct Owner {
     /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
     ceiling_bytes: u64,
     pub(crate) admission: admission::Admission,
+    pub shortages: shortage::Shortages,
     /// Until then a walk over the buckets in several steps may be under way, unix ms.
     walked_until_ms: u64,
     pins_reviewed_ms: u64,

@@ -34,10 +34,7 @@ impl Owner {
     pub fn patch(&mut self, key: &[u8], old: Option<&Entry>, at: usize, bytes: &[u8]) -> Result<usize, Refused> {
         let old_bytes = old.map_or(0, |old| old.meta.value_bytes() as usize);
         let length = old_bytes.max(at + bytes.len());
-        // Before memory is filled for a value that cannot be stored.
-        if length as u64 > self.granted_bytes() {
-            return Err(Refused::LargerThanMemory);
-        }
+        self.expect_value(length as u64)?;
         // Among several writers a change travels with its value: another node may have an older or newer one. (See also `set_deadline`.)
         let short =
             old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.node == 0 && !old.meta.is_stale());
@@ -47,7 +44,7 @@ impl Owner {
             Some(old) if self.used_bytes() <= self.memory_limit() => {
                 match self.patch_linked(key, old, at, bytes, None) {
                     // The usual way needs less, for the old value goes first.
-                    Err(Refused::OutOfMemory | Refused::LargerThanMemory | Refused::NoSpace) => false,
+                    Err(Refused::OutOfMemory | Refused::LargerThanMemory | Refused::NoSpace) if !self.shortages.is_deferred() => false,
                     result => result.map(|()| true)?,
                 }
             }
@@ -180,7 +177,10 @@ impl Owner {
             self.allocate(needed, None)
         } else {
             // It begins where all of it does: the room is behind it.
-            self.allocate(needed + room, None).or_else(|_| self.allocate(needed, None))
+            match self.allocate(needed + room, None) {
+                Err(_) if !self.shortages.is_deferred() => self.allocate(needed, None),
+                roomy => roomy,
+            }
         };
         self.kept.truncate(kept);
         let offset = offset?;

@@ -8,6 +8,7 @@ use super::admission::Reserve;
 use super::collections::rooted_at;
 use super::group::MANY;
 use super::large::{Large, PART_BYTES};
+use super::shortage::Shape;
 use super::{Owner, Policy, Refused};
 use crate::commands::events::is_move;
 use crate::failpoint::{pass, FailPoint};
@@ -31,6 +32,12 @@ pub(super) struct Replaced<'a> {
     pub key: &'a [u8],
     /// Of the deletion, if it has to go first; None: a new one.
     pub deletion: Option<Origin>,
+}
+
+/// What evicting everything would free in the buckets seen so far, and what would stay.
+pub(super) struct Survey {
+    pub evictable_bytes: u64,
+    pub staying_bytes: u64,
 }
 
 impl Owner {
@@ -76,7 +83,7 @@ impl Owner {
         let result = if !is_large {
             // For the moment it is beside the old value, whatever the limit.
             self.evict_until(needed, limit).and_then(|()| self.allocate_small(bytes))
-        } else if self.can_make_room(needed, limit) {
+        } else if self.may_allocate(needed, Shape::Run, limit) {
             self.evict_until(needed, limit)
                 .and_then(|()| self.allocate_large(bytes, replaced))
         } else {
@@ -96,8 +103,8 @@ impl Owner {
     }
 
     /// See at once whether entries of `bytes` in all, which a command is about to write, can fit.
-    pub(super) fn expect_room(&self, bytes: u64) -> Result<(), Refused> {
-        if bytes <= MAX_SLAB_ENTRY_BYTES || self.can_make_room(bytes, self.limit_with(self.granted_reserve())) {
+    pub(super) fn expect_room(&mut self, bytes: u64) -> Result<(), Refused> {
+        if bytes <= MAX_SLAB_ENTRY_BYTES || self.may_allocate(bytes, Shape::Entries, self.limit_with(self.granted_reserve())) {
             Ok(())
         } else {
             Err(self.lack(bytes))
@@ -123,7 +130,7 @@ impl Owner {
     }
 
     /// As `expect_room`, of names and lengths of values that a large collection gets. What it has already takes no more.
-    pub fn expect_parts<'a>(&self, large: &Large, parts: impl Iterator<Item = (&'a [u8], usize)> + Clone) -> Result<(), Refused> {
+    pub fn expect_parts<'a>(&mut self, large: &Large, parts: impl Iterator<Item = (&'a [u8], usize)> + Clone) -> Result<(), Refused> {
         let sizes = parts.clone().map(|(name, length)| name.len() + length);
         let (count, bytes) = sizes.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes as u64));
         // Up to MANY parts are one group, which a refusal undoes.
@@ -140,7 +147,7 @@ impl Owner {
         };
         let growth = parts.map(growth).sum();
         // Also without any growth: a shard that is over its limit refuses the write.
-        if self.can_make_room(growth, self.limit_with(self.granted_reserve())) {
+        if self.may_allocate(growth, Shape::Entries, self.limit_with(self.granted_reserve())) {
             Ok(())
         } else {
             Err(self.lack(growth))
@@ -158,7 +165,7 @@ impl Owner {
             .filter(|_| !self.in_group());
         let old_bytes = old.map_or(0, |old| self.bytes_of(&old));
         self.keep(key);
-        if !self.can_make_room(bytes, self.memory_limit().saturating_add(old_bytes)) {
+        if !self.may_allocate(bytes, Shape::Entries, self.memory_limit().saturating_add(old_bytes)) {
             if self.open_reserve() {
                 return self.make_room_for(key, bytes);
             }
@@ -173,7 +180,7 @@ impl Owner {
         Ok(())
     }
 
-    fn evict_until(&mut self, needed: u64, limit: u64) -> Result<(), Refused> {
+    pub(super) fn evict_until(&mut self, needed: u64, limit: u64) -> Result<(), Refused> {
         while self.used_bytes().saturating_add(needed) > limit {
             if !self.shrink_index(1) && !self.evict_one() && !self.heap.reclaim() {
                 return Err(Refused::OutOfMemory);
@@ -292,8 +299,8 @@ impl Owner {
 
     /// Whether `needed` bytes fit into `limit` after evicting all that may go. The look at the index costs at most as much as filling the memory
     /// that is wanted; if it does not come to an end by then, the answer is yes.
-    fn can_make_room(&self, needed: u64, limit: u64) -> bool {
-        let mut missing = self.used_bytes().saturating_add(needed).saturating_sub(limit);
+    pub(super) fn can_make_room(&self, needed: u64, limit: u64) -> bool {
+        let missing = self.used_bytes().saturating_add(needed).saturating_sub(limit);
         if missing == 0 {
             return true;
         }
@@ -302,27 +309,35 @@ impl Owner {
         }
         let buckets = self.index.state.buckets();
         let seen = buckets.min(needed / 8);
-        // What stays whatever is evicted. The index shrinks with its entries.
-        let mut staying = match self.may_shrink() {
-            true => (BUCKET_BYTES + WORD) << FIRST_LEVEL,
-            false => self.used_bytes() - self.heap.used_bytes(),
-        };
-        staying += self.heap.aside_bytes();
+        let mut survey = self.begin_survey();
         for bucket in 0..seen {
-            self.index.expect_bucket(&self.map, (bucket + 1).min(buckets - 1));
-            self.index.for_each(&self.map, bucket, |_, word| {
-                let bytes = Heap::footprint(self.meta_of(word.offset()).entry_bytes());
-                if self.may_go(word) {
-                    missing = missing.saturating_sub(bytes);
-                } else {
-                    staying += bytes + BUCKET_SHARE_BYTES;
-                }
-            });
-            if missing == 0 {
+            self.survey_bucket(bucket, &mut survey);
+            if survey.evictable_bytes >= missing {
                 return true;
             }
         }
-        seen < buckets || staying + needed <= limit
+        seen < buckets || survey.staying_bytes + needed <= limit
+    }
+
+    pub(super) fn begin_survey(&self) -> Survey {
+        // The index shrinks with its entries.
+        let index_bytes = match self.may_shrink() {
+            true => (BUCKET_BYTES + WORD) << FIRST_LEVEL,
+            false => self.used_bytes() - self.heap.used_bytes(),
+        };
+        Survey { evictable_bytes: 0, staying_bytes: index_bytes + self.heap.aside_bytes() }
+    }
+
+    pub(super) fn survey_bucket(&self, bucket: u64, survey: &mut Survey) {
+        self.index.expect_bucket(&self.map, (bucket + 1).min(self.index.state.buckets() - 1));
+        self.index.for_each(&self.map, bucket, |_, word| {
+            let bytes = Heap::footprint(self.meta_of(word.offset()).entry_bytes());
+            if self.may_go(word) {
+                survey.evictable_bytes += bytes;
+            } else {
+                survey.staying_bytes += bytes + BUCKET_SHARE_BYTES;
+            }
+        });
     }
 
     /// Whether this owner evicts living keys.

@@ -189,7 +189,9 @@ impl Io {
         };
         self.epoll.add(line.bell(), SHARDS_FROM + shard as u64)?;
         self.lines_opened += 1;
-        let first_number = 1 << 62 | (self.number as u64) << 56 | (self.lines_opened & 0xffff) << 40;
+        // A connection has one frame in flight at a shard.
+        let first_number =
+            1 << 62 | crate::lines::senders::UNORDERED | (self.number as u64) << 56 | (self.lines_opened & 0xffff) << 40;
         let bytes_max = FRAME_BYTES.min(topology.message_bytes / 2);
         *place = Some(Shard::new(
             line,

@@ -407,6 +407,10 @@ impl Owner {
                 locks_all = true;
             } else if is_aborted && has_guessed {
                 may_guess = false;
+            } else if is_aborted && self.waits_instead(&fail, true) {
+                // It is counted when it runs again.
+                out.error(fail.code, &fail.message);
+                return Instant::now();
             } else {
                 out.error(fail.code, &fail.message);
                 break;

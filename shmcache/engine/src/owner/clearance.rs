@@ -1,0 +1,92 @@
+//! Making room for a waiting write in slices, between other requests.
+
+use super::room::Survey;
+use super::shortage::Shortage;
+use super::Owner;
+use std::time::{Duration, Instant};
+
+/// One step looks at so many buckets, or evicts so many bytes.
+const STEP_BUCKETS: u64 = 32;
+const STEP_BYTES: u64 = 4 << 10;
+/// Slices end if other writes have taken all that they freed for this long.
+const STALL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Progress {
+    Unfinished,
+    Done,
+    /// The write has to evict for itself, or be refused.
+    Failed,
+}
+
+pub struct Clearance {
+    shortage: Shortage,
+    /// What the write adds to the memory in use.
+    growth_bytes: u64,
+    /// Nothing is evicted before enough is known to be evictable. The next bucket to look at; None from then on.
+    survey: Option<(u64, Survey)>,
+    /// The fewest bytes that were missing, and when.
+    best: Option<(u64, Instant)>,
+}
+
+impl Owner {
+    /// To be called when the write has just been undone.
+    pub(crate) fn begin_clearance(&self, shortage: Shortage) -> Clearance {
+        let growth_bytes = shortage.wanted_bytes.saturating_sub(self.used_bytes());
+        Clearance {
+            shortage,
+            growth_bytes,
+            survey: Some((0, self.begin_survey())),
+            best: None,
+        }
+    }
+
+    /// Work for about `budget`.
+    pub fn clear(&mut self, clearance: &mut Clearance, budget: Duration) -> Progress {
+        self.set_time();
+        self.refresh_served();
+        self.lease_epoch();
+        if !self.evicts() || !self.removes_keys() {
+            return Progress::Failed;
+        }
+        (self.kept, self.pinned) = (clearance.shortage.kept.clone(), clearance.shortage.pinned.clone());
+        let mut progress = self.clear_step(clearance);
+        while progress == Progress::Unfinished && self.time().elapsed() < budget {
+            progress = self.clear_step(clearance);
+        }
+        self.unpin();
+        self.publish_gauges();
+        progress
+    }
+
+    fn clear_step(&mut self, clearance: &mut Clearance) -> Progress {
+        let used = self.used_bytes();
+        let missing = (used + clearance.growth_bytes).saturating_sub(self.memory_bytes);
+        if missing == 0 {
+            return Progress::Done;
+        }
+        if let Some((next, survey)) = &mut clearance.survey {
+            let buckets = self.index.state.buckets();
+            (*next..buckets.min(*next + STEP_BUCKETS)).for_each(|bucket| self.survey_bucket(bucket, survey));
+            *next += STEP_BUCKETS;
+            let is_complete = *next >= buckets;
+            if survey.evictable_bytes >= missing
+                || is_complete && survey.staying_bytes + clearance.growth_bytes <= self.memory_bytes
+            {
+                clearance.survey = None;
+            } else if is_complete {
+                return Progress::Failed;
+            }
+            return Progress::Unfinished;
+        }
+        let best = clearance
+            .best
+            .filter(|(least, _)| *least <= missing)
+            .unwrap_or((missing, self.time()));
+        clearance.best = Some(best);
+        match self.time() - best.1 < STALL && self.evict_until(missing.min(STEP_BYTES), used).is_ok() {
+            true => Progress::Unfinished,
+            false => Progress::Failed,
+        }
+    }
+}

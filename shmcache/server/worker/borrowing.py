@@ -1,0 +1,71 @@
+"""Requests for a higher memory limit. The supervisor takes one at a time from each worker."""
+
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from ... import _engine
+from ...limits import BORROW_GRACE_S, BORROW_S_MAX
+from .limit import Limit
+
+Done = Callable[[str], None]
+"""Gets the reason of a refusal, or "". It may be called inside `borrow`."""
+
+_SILENT: Final = "the supervisor does not answer"
+
+
+@dataclass(eq=False, slots=True)
+class _Request:
+    needed_bytes: int
+    wanted_bytes: int
+    done: Done
+
+
+class Borrower:
+    def __init__(self, owner: _engine.Owner, limit: Limit) -> None:
+        self._owner, self._limit = owner, limit
+        self.requests: deque[_Request] = deque()
+        """The supervisor may have the first."""
+        self._answer_due = 0.0
+
+    @property
+    def can_borrow(self) -> bool:
+        return self._limit.can_borrow
+
+    def borrow(self, needed_bytes: int, wanted_bytes: int, done: Done) -> None:
+        """Raise the limit to `needed_bytes`, and from free memory to `wanted_bytes`."""
+        self.requests.append(_Request(needed_bytes, wanted_bytes, done))
+        self.review()
+
+    def review(self) -> None:
+        """Send the next request, or give up on the supervisor. To be called often."""
+        while self.requests:
+            request, limit_bytes, now = self.requests[0], _engine.limit_bytes(self._owner), time.monotonic()
+            if limit_bytes >= (request.needed_bytes or request.wanted_bytes):
+                self.requests.popleft().done("")
+            elif not self.can_borrow or (self._limit.is_borrowing and now >= self._answer_due):
+                self.requests.popleft().done(_SILENT)
+            elif self._limit.is_borrowing:
+                return
+            else:
+                self._answer_due = now + BORROW_S_MAX + BORROW_GRACE_S
+                self._limit.borrow(
+                    max(request.needed_bytes, limit_bytes),
+                    request.wanted_bytes,
+                    BORROW_S_MAX,
+                    partial(self._answered, request),
+                )
+
+    def _answered(self, asked: _Request, refusal: str, _most_bytes: int) -> None:
+        """A refusal also holds for the requests that need as much."""
+        answered = [
+            each
+            for each in self.requests
+            if each is asked or (refusal and each.needed_bytes >= asked.needed_bytes > 0)
+        ]
+        self.requests = deque(each for each in self.requests if each not in answered)
+        for request in answered:
+            request.done(refusal)

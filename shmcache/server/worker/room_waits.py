@@ -1,0 +1,231 @@
+"""Writes that wait for room, and the later requests of their senders (docs/internals/memory.md)."""
+
+import time
+from collections import deque
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from ... import _engine
+from ...limits import (
+    BORROW_FREE_PAUSE_S,
+    BORROW_FREE_S_MAX,
+    BORROW_PAUSE_MS_PER_SHARD,
+    ROOM_ATTEMPTS_MAX,
+    ROOM_SLICE_US,
+    ROOM_WAIT_BYTES_MAX,
+    ROOM_WAIT_MESSAGES_MAX,
+    ROOM_WAIT_S_MAX,
+)
+from ...protocol import frames
+from .borrowing import Borrower
+from .listener import Doors, Message
+from .peers import PeerCalls
+
+_PEERS: Final = bytes([_engine.PEERS_VERSION])
+_DEADLINE_SHARE: Final = 0.9
+"""A write waits for this part of the time to its deadline. Slices may take the first half of that."""
+
+
+@dataclass(frozen=True, slots=True)
+class Handlers:
+    answer: Callable[[Message], None]
+    resume: Callable[[Message, _engine.Suspended, bool, bool], bool]
+    """Gets the flags of `Suspended.resume`. False if the job is suspended again; else it has answered."""
+    abandon: Callable[[Message, _engine.Suspended | None, str], None]
+    """Refuses what has not run yet with UNAVAILABLE and this text."""
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """What is done for a unit before it runs again. Times are monotonic seconds."""
+
+    blocked_until: float = 0.0
+    answers_missing: int = 0
+    may_evict: bool = True
+    may_borrow: bool = True
+
+
+@dataclass(slots=True)
+class _Wait:
+    message: Message
+    """Its payload is only the options."""
+    job: _engine.Suspended
+    held_bytes: int
+    behind: deque[Message] = field(default_factory=deque)
+    position: int = -1
+    """Of the unit that the following fields describe."""
+    slices_until: float = 0.0
+    until: float = 0.0
+    attempts: int = 0
+    attempt: _Attempt = field(default_factory=_Attempt)
+
+    @property
+    def evicts(self) -> bool:
+        needed_bytes, wanted_bytes = self.job.limits
+        return wanted_bytes > 0 and needed_bytes == 0
+
+
+def _sender(message: Message) -> Any:
+    if type(message[0]) is int:
+        return _engine.sender_of(message[0], frames.request_id_of(message[-2]))
+    return tuple(message[:-2])
+
+
+class RoomWaits:
+    def __init__(
+        self,
+        owner: _engine.Owner,
+        shards: int,
+        doors: Doors,
+        borrower: Borrower,
+        peers: PeerCalls,
+        handlers: Handlers,
+    ) -> None:
+        self._owner, self._doors, self._borrower, self._peers, self._handlers = (
+            owner,
+            doors,
+            borrower,
+            peers,
+            handlers,
+        )
+        self._pause_ms = BORROW_PAUSE_MS_PER_SHARD * shards
+        self.waits: dict[Hashable, _Wait] = {}
+        """By sender, in order of arrival."""
+        self._messages = self._bytes = 0
+        self._asks_for_free_at = 0.0
+        _engine.allow_suspension(owner, borrower.can_borrow)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether `step` has work at once."""
+        return any(wait.attempt.blocked_until == 0 for wait in self.waits.values())
+
+    def takes(self, message: Message) -> bool:
+        """Keep a message that the engine has suspended, or whose sender has a waiting write."""
+        if (
+            self.waits
+            and len(message) >= 3
+            and message[-2][:1] != _PEERS
+            and (wait := self.waits.get(_sender(message)))
+        ):
+            wait.behind.append(message)
+            self._hold(wait, len(message[-1]))
+        elif type(job := message[-1]) is _engine.Suspended:
+            self.add([*message[:-1], job.options], job)
+        else:
+            return False
+        return True
+
+    def add(self, message: Message, job: _engine.Suspended) -> None:
+        sender = _sender(message)
+        wait = self.waits[sender] = _Wait(message, job, 0)
+        self._hold(wait, len(job))
+        if type(message[0]) is int:
+            self._doors.set_waiting(sender, True)
+        self._begin_attempt(wait)
+
+    def _hold(self, wait: _Wait, size: int) -> None:
+        wait.held_bytes += size
+        self._messages, self._bytes = self._messages + 1, self._bytes + size
+
+    def _begin_attempt(self, wait: _Wait) -> None:
+        job, now = wait.job, time.monotonic()
+        if wait.position != job.position:
+            deadline_us = frames.to_host_clock(frames.unpack_header(wait.message[-2])).deadline_us
+            wait_s = (
+                min(ROOM_WAIT_S_MAX, (deadline_us / 1e6 - now) * _DEADLINE_SHARE)
+                if deadline_us
+                else ROOM_WAIT_S_MAX
+            )
+            wait.position, wait.attempts, wait.slices_until, wait.until = (
+                job.position,
+                0,
+                now + wait_s / 2,
+                now + wait_s,
+            )
+        wait.attempts += 1
+        attempt = wait.attempt = _Attempt()
+        needed_bytes, wanted_bytes = job.limits
+        answered = partial(self._answered, attempt, job.is_large)
+        # Without a known shortage, it has waited behind another write, or its script's key is undeclared.
+        if wait.attempts > (ROOM_ATTEMPTS_MAX if wanted_bytes or job.shards else 1):
+            attempt.may_evict = False
+            answered("" if wait.evicts else f"{wait.attempts - 1} attempts did not make room")
+        elif job.shards:
+            attempt.blocked_until, attempt.answers_missing = wait.until, len(job.shards)
+            for shard in job.shards:
+                self._peers.ask(
+                    shard,
+                    "borrow",
+                    {},
+                    lambda refusal: answered("a worker does not answer" if refusal is None else refusal),
+                )
+        elif needed_bytes:
+            attempt.blocked_until = wait.until
+            self._borrower.borrow(needed_bytes, wanted_bytes, answered)
+        elif wait.evicts and self._borrower.can_borrow and now >= self._asks_for_free_at:
+            attempt.blocked_until = min(wait.slices_until, now + BORROW_FREE_S_MAX)
+            self._borrower.borrow(0, wanted_bytes, partial(self._offered, attempt, wanted_bytes))
+
+    def _answered(self, attempt: _Attempt, is_large: bool, refusal: str) -> None:
+        attempt.answers_missing -= 1
+        if refusal:
+            attempt.may_borrow = False
+            # The refusal of a large write says nothing about small ones.
+            _engine.note_failed_borrow(self._owner, refusal, 0 if is_large else self._pause_ms)
+        if refusal or attempt.answers_missing <= 0:
+            attempt.blocked_until = 0
+
+    def _offered(self, attempt: _Attempt, wanted_bytes: int, _refusal: str) -> None:
+        attempt.blocked_until = 0
+        if _engine.limit_bytes(self._owner) < wanted_bytes:
+            self._asks_for_free_at = time.monotonic() + BORROW_FREE_PAUSE_S
+
+    def step(self) -> None:
+        """Evict one slice for the oldest write that needs it, and run the writes that need wait no longer."""
+        if self._messages > ROOM_WAIT_MESSAGES_MAX or self._bytes > ROOM_WAIT_BYTES_MAX:
+            return self.end_all("too many requests wait for memory")
+        now, has_evicted = time.monotonic(), False
+        for sender, wait in list(self.waits.items()):
+            attempt = wait.attempt
+            if now < attempt.blocked_until or self.waits.get(sender) is not wait:
+                continue
+            attempt.blocked_until = 0
+            attempt.may_evict &= now < wait.slices_until
+            attempt.may_borrow &= now < wait.until
+            if wait.evicts and attempt.may_evict:
+                has_room = None if has_evicted else wait.job.evict(self._owner, ROOM_SLICE_US)
+                has_evicted = True
+                if has_room is None:
+                    continue
+                attempt.may_evict = has_room
+            if self._handlers.resume(wait.message, wait.job, attempt.may_evict, attempt.may_borrow):
+                self._release(sender)
+            else:
+                self._begin_attempt(wait)
+
+    def end_all(self, reason: str) -> None:
+        """Let each write evict for itself. One that has to borrow is refused, with all that follows it."""
+        while self.waits:
+            sender, wait = next(iter(self.waits.items()))
+            if self._handlers.resume(wait.message, wait.job, False, True):
+                self._release(sender)
+            elif not wait.evicts:
+                text = f"{reason}; not executed"
+                self._handlers.abandon(wait.message, wait.job, text)
+                for message in self._remove(sender).behind:
+                    self._handlers.abandon(message, None, text)
+
+    def _remove(self, sender: Any) -> _Wait:
+        wait = self.waits.pop(sender)
+        self._messages, self._bytes = self._messages - 1 - len(wait.behind), self._bytes - wait.held_bytes
+        if type(wait.message[0]) is int:
+            self._doors.set_waiting(sender, False)
+        return wait
+
+    def _release(self, sender: Any) -> None:
+        for message in self._remove(sender).behind:
+            if not self.takes(message):
+                self._handlers.answer(message)

@@ -1,0 +1,104 @@
+"""Batches that stop before a write which lacks memory, and go on when there is room."""
+
+import msgpack
+import pytest
+
+from shmcache import _engine
+from shmcache.protocol import codec
+from tests.engine.damage import Regions
+
+MB = 1 << 20
+KEYS = 30_000
+
+
+@pytest.fixture
+def shard():
+    """Makes a shard of 4 MB that may suspend batches."""
+    regions = Regions.anonymous()
+
+    def create(policy, keys=KEYS):
+        owner = regions.create(4 * MB, policy=policy)
+        for start in range(0, keys, 1000):
+            owner.execute(msgpack.packb([["SET", n, bytes(80)] for n in range(start, start + 1000)]))
+        _engine.allow_suspension(owner, True)
+        return owner
+
+    yield create
+    regions.close()
+
+
+def start(owner, *commands):
+    outcome = owner.execute_for(codec.encode_commands(commands), 0, 0, 0)
+    return codec.decode_results(outcome) if isinstance(outcome, bytes) else outcome
+
+
+def evict(owner, job):
+    while (has_room := job.evict(owner, 100)) is None:
+        pass
+    return has_room
+
+
+def finish(owner, job, *, may_evict=True, may_borrow=True):
+    return codec.decode_results(job.resume(owner, may_evict, may_borrow))
+
+
+def test_slices_spare_the_key_that_grows(shard):
+    owner = shard("allkeys-random")
+    owner.command("SET", "text", bytes(MB))
+    job = start(owner, ("INCR", "count"), ("APPEND", "text", bytes(MB // 4)))
+    assert (job.position, job.limits[0]) == (1, 0)
+    assert evict(owner, job)
+    evicted = owner.stats()["evicted"]
+    assert finish(owner, job) == [1, MB + MB // 4]
+    assert owner.stats()["evicted"] == evicted
+    owner.verify()
+
+
+def test_slices_evict_nothing_for_a_value_that_cannot_fit(shard):
+    owner = shard("volatile-lru")
+    owner.execute(msgpack.packb([["EXPIRE", n, 1000] for n in range(5000)]))
+    job = start(owner, ("SET", "large", bytes(3 * MB)))
+    assert not evict(owner, job)
+    assert job.resume(owner, False, True) is None
+    assert job.limits[0] > 4 * MB
+    assert finish(owner, job, may_evict=False, may_borrow=False)[0].code == "OOM"
+    assert (owner.stats()["evicted"], owner.stats()["errors"]) == (0, 1)
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+@pytest.mark.parametrize(
+    "write",
+    [
+        ("SET", "large", bytes(5 * MB)),
+        ("SETRANGE", "large", 5 * MB, "x"),
+        ("MSET", "one", bytes(3 * MB), "other", bytes(2 * MB)),
+        ("RPUSH", "large", *[bytes(1000)] * 4500),
+        ("HSET", "large", "field", bytes(5 * MB)),
+    ],
+    ids=lambda write: write[0],
+)
+def test_the_limit_that_a_write_asks_for_is_enough(shard, policy, write):
+    owner = shard(policy, keys=0)
+    job = start(owner, ("MULTI", 1), ("INCR", "count"), write, ("INCR", "count"))
+    assert 4 * MB < job.limits[0] < 7 * MB
+    owner.configure(memory_bytes=job.limits[policy == "noeviction"])
+    assert finish(owner, job)[1::2] == [1, 2]
+    assert owner.stats()["errors"] == 0
+
+
+def test_only_large_writes_ask_again_during_the_pause(shard):
+    owner = shard("noeviction", keys=40_000)
+    assert isinstance(start(owner, ("SET", "small", bytes(1000))), _engine.Suspended)
+    _engine.note_failed_borrow(owner, "all is in use", 60_000)
+    assert start(owner, ("SET", "small", bytes(1000)))[0].code == "OOM"
+    (error,) = finish(owner, start(owner, ("SET", "large", bytes(5 * MB))), may_borrow=False)
+    assert "limit is 4.0MB, and it cannot borrow enough: all is in use" in str(error)
+
+
+def test_an_abandoned_batch_keeps_its_earlier_results(shard):
+    owner = shard("noeviction", keys=0)
+    job = start(owner, ("INCR", "count"), ("SET", "large", bytes(5 * MB)), ("INCR", "count"))
+    first, *rest = msgpack.unpackb(
+        job.abandon(owner, "stopping"), ext_hook=lambda _, data: msgpack.unpackb(data)[0]
+    )
+    assert (first, rest, owner.command("GET", "count")) == (1, ["UNAVAILABLE"] * 2, b"1")
