@@ -678,6 +678,15 @@ class Owner:
         entry (0 to 65536 elements; 0 to 65522 bytes of each field, value or member). A collection changes its form with its next write, and large ones
         stay large. Raises `EngineError`.
         """
+    @property
+    def memory(self) -> tuple[int, int, int]:
+        """Bytes in use, the limit in force, and the share (`memory_bytes`). A new share scales the limit."""
+    def set_limit(self, limit_bytes: int) -> None:
+        """Change the limit in force, within the region's capacity. The region keeps it."""
+    def lower_limit(self, limit_bytes: int, victim_bytes_max: int, is_forced: bool) -> None:
+        """Have the next ticks lower the limit, evicting keys below `victim_bytes_max`. Unless forced, it stops at the memory in use."""
+    def signal_shortage(self, eventfd: int) -> None:
+        """Have ticks write to this descriptor each time the free memory halves, from 1/4 of the limit to 1/32."""
     def use_short_headers(self) -> None:
         """Change the regions to layout 2 for good. Server processes of earlier releases cannot use them afterwards."""
     def set_cluster(self, fd: int | None) -> None:
@@ -800,6 +809,9 @@ def local_lookups(hints_fd: int) -> tuple[int, int]:
 
 def release_blocker(hints_fd: int) -> tuple[Literal[lookup, "older reader", "no barrier"], int, int] | None:
     """Why the shard's free memory does not go back to the system, the reader's pid (0: unknown), and for how many ms."""
+
+def default_capacity_bytes(memory_bytes: int) -> int:
+    """Of `Owner.create`."""
 
 def region_info(data_fd: int) -> dict[str, Any]:
     """Header of a data region without owning it: layout_version, shard, shards, generation, owner_pid, heartbeat_ms, state, keys, memory_bytes, ...,

@@ -203,6 +203,40 @@ DEFAULT_SHARD_BYTES_MIN: Final = 128 << 20
 DEFAULT_LOG_SHARE_MAX: Final = 0.25
 DEFAULT_LOG_BYTES_MIN: Final = 1 << 20
 """Without `--log-size`, a new write log has at most this share of its shard's memory, but at least this size."""
+SHARE_MINIMUM_DIVISOR: Final = 16
+"""A shard keeps at least this part of its share as its limit."""
+SHARE_FLOOR_DIVISOR: Final = 4
+"""The pressure of other shards makes it evict down to this part at most."""
+SHARDS_CAPACITY_BYTES_MAX: Final = 2 << 40
+"""Capacity of all regions together, unless four shares each are more. Every client maps about twice as much address space."""
+BALANCE_LOOK_S: Final = 1.0
+BALANCE_IDLE_LOOK_S: Final = 5.0
+"""How often the supervisor compares the shards' pressure, and how often while their memory does not change."""
+BALANCE_POLL_S: Final = 0.004
+"""How often it reads their headers during a move."""
+BALANCE_PAUSE_S_PER_SHARD: Final = 0.0003
+"""The shortest time between two readings."""
+BALANCE_MEMORY_S: Final = 4.0
+"""Time constant of the pressure's moving average."""
+BALANCE_PRESSURE_RATIO: Final = 1.5
+BALANCE_EVENTS_MIN: Final = 64
+"""A shard evicts for another whose pressure is so much higher, and was measured from so many events."""
+BALANCE_STEP_DIVISOR: Final = 64
+BALANCE_STEPS_MAX: Final = 4
+"""It gives this part of its limit at each comparison, and up to so many times more if the ratio is higher."""
+BALANCE_STALL_S: Final = 2.0
+"""A move is given up after so long without progress."""
+BALANCE_REST_S: Final = 30.0
+"""A shard that could not give what it was asked to is not asked again for so long, except for a borrowing write."""
+BORROW_PROMISE_S: Final = 1.0
+BORROW_PROMISE_BYTES_MIN: Final = 256 << 10
+"""Borrowed memory is not taken back for so long, if so much of it is still unused."""
+BORROW_BLOCKING_S_MAX: Final = 0.5
+"""How long a worker waits for memory for the records of a peer or a slot move."""
+RECORDS_GROWTH_MAX: Final = 2
+"""Entries are expected to take at most so many times the bytes of their records."""
+RESTORE_PEAKS_MAX: Final = 2
+"""Shards that may not evict can take so many times `--memory` while they load: their peaks may coincide only now."""
 RUNTIME_TOUCH_S: Final = 3_600.0
 """How often the files in the runtime folder are made young again; systemd's cleaner removes what is ten days old."""
 SAME_SIGNAL_S: Final = 1.0

@@ -103,6 +103,7 @@ class MemoryConfig(Group):
         json_schema_extra={"unit": "bytes"},
     )
     policy: Policy = Field(default="allkeys-density", description="Eviction policy: which keys are removed when the memory is full.")
+    fixed_shares: bool = Field(default=False, description="Keep each shard at an equal share of `--memory`, instead of moving memory to the shards that need it.")
     samples: int = Field(default=10, ge=1, le=64, description="Entries compared for each eviction.")
     lfu_log_factor: int = Field(
         default=10, ge=0, le=1000, description="How slowly the LFU frequency counter grows."

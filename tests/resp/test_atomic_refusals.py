@@ -25,7 +25,9 @@ LIBRARY = f"#!lua name=both\nredis.register_function('both', function(KEYS, ARGV
 @pytest.fixture(scope="module", params=[1, 3], ids=["1 worker", "3 workers"])
 def server(request):
     options = {"memory": f"{4 * request.param}MB", "policy": "noeviction", "notify": "Ex", "channels": True}
-    with running_instance(workers=request.param, resp="127.0.0.1:0", **options) as instance:
+    with running_instance(
+        workers=request.param, fixed_shares=True, resp="127.0.0.1:0", **options
+    ) as instance:
         yield instance
 
 

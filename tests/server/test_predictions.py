@@ -18,7 +18,7 @@ NUMBERS = itertools.count()
 @pytest.fixture(scope="module")
 def instance():
     with running_instance(
-        workers=3, memory="48MB", policy="noeviction", channels=True, worker_timeout=0
+        workers=3, memory="48MB", policy="noeviction", fixed_shares=True, channels=True, worker_timeout=0
     ) as found:
         yield found
 

@@ -9,6 +9,7 @@ import json
 import os
 import resource
 import signal
+import socket
 from typing import Any, Final
 
 import setproctitle
@@ -19,6 +20,9 @@ from .settings import Settings
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 """They reach the whole instance at once, from a terminal or from systemd: the supervisor orders the stop."""
+STOP_ORDER: Final = b"!"
+"""No other order contains this byte."""
+_ORDERS_BYTES_MAX: Final = 4_096
 _PR_SET_PDEATHSIG: Final = 1
 
 
@@ -33,9 +37,15 @@ class StopFlag:
             signal.signal(number, signal.SIG_IGN)
 
     def look(self, *_: object) -> None:
-        """At SIGTERM."""
+        """At SIGTERM. It only peeks, because a worker reads other orders from the same socket."""
         try:
-            os.read(self._orders_fd, 1)
+            orders = socket.socket(fileno=self._orders_fd)
+            try:
+                waiting = orders.recv(_ORDERS_BYTES_MAX, socket.MSG_PEEK)
+            finally:
+                orders.detach()
+            if waiting and STOP_ORDER not in waiting:
+                return
         except BlockingIOError:
             return
         except OSError:
@@ -80,7 +90,7 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
 
 
 def report(settings: Settings, **fields: Any) -> None:
-    """Tell the supervisor, in one line, that this process is ready, or why it cannot be."""
+    """Tell the supervisor, in one line, that this process is ready, why it cannot be, or about its memory."""
     try:
         os.write(settings.report_fd, json.dumps(fields).encode() + b"\n")
     except BrokenPipeError:

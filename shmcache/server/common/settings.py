@@ -80,6 +80,10 @@ class WorkerSettings(Settings):
     """Options of the engine that it does not keep."""
     short_headers: bool = False
     """Whether all processes of the instance can read them. Under a supervisor of an earlier release, some may not."""
+    moves_memory: bool = False
+    """Whether the supervisor moves memory between the shards."""
+    capacity_bytes: int = 0
+    """Of a new region, if that is more than its default."""
     log_bytes: int
     message_bytes: int
     core: int | None

@@ -54,6 +54,7 @@ def own(settings: WorkerSettings, fds: list[int], log: Any) -> _engine.Owner:
             is_spread=settings.is_spread,
             log_bytes=settings.log_bytes,
             policy=memory["policy"],
+            capacity_bytes=max(settings.capacity_bytes, _engine.default_capacity_bytes(memory["memory_bytes"])),
             short_headers=False,
         )
     else:
@@ -62,6 +63,12 @@ def own(settings: WorkerSettings, fds: list[int], log: Any) -> _engine.Owner:
         owner.use_short_headers()
     if settings.apply_options:
         owner.configure(**memory)
+    used, limit, share = owner.memory
+    if not settings.moves_memory:
+        owner.set_limit(share)
+    elif settings.apply_options and used > limit:
+        # Evict nothing until the supervisor has divided the memory by use.
+        owner.set_limit(used)
     # The region does not keep these.
     owner.configure(**settings.compact)
     if settings.node:

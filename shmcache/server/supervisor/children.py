@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from ..common.role import STOP_ORDER
 from ..common.settings import Settings
 from ..common.spawn import fork, may_fork, spawn
 from .ports import KeptPorts
@@ -111,8 +112,13 @@ class Child:
         """Tell it to end in order. A SIGTERM without the byte is somebody else's, and changes nothing."""
         if self.pid:
             with contextlib.suppress(BrokenPipeError):
-                os.write(self.report_fd, b"!")
+                os.write(self.report_fd, STOP_ORDER)
             self.signal(signal.SIGTERM)
+
+    def tell(self, **order: Any) -> None:
+        """Send a worker an order. At most a few are unread, so the socket has room."""
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+            os.write(self.report_fd, json.dumps(order).encode() + b"\n")
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal, if there is a process. Its pid cannot be reused before `reap`."""

@@ -27,7 +27,7 @@ from ..common.settings import (
     WorkerSettings,
 )
 from .node_names import archive_url
-from .sizing import Sizes, choose_sizes
+from .sizing import Sizes, choose_capacity, choose_sizes
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +113,8 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         },
         compact=config.collections.model_dump(),
         short_headers=True,
+        moves_memory=plan.workers > 1 and not config.memory.fixed_shares,
+        capacity_bytes=choose_capacity(config.memory.memory, plan.workers),
         log_bytes=plan.log_bytes,
         message_bytes=config.limits.message_size,
         endpoint=ipc_endpoint(plan.folder, plan.instance, f"w{shard}"),

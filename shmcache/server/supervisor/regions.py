@@ -173,9 +173,7 @@ def fits(item: Leftover, table: SlotTable, memory_bytes: int) -> bool:
     info = item.info
     if info is None:
         return True
-    # As the engine's `set_memory`.
-    most = (info["region_bytes"] - info["heap_base"]) // 9 * 8
-    return item.shard < SHARDS_MAX and (info["shards"], info["is_spread"]) == table and memory_bytes <= most
+    return item.shard < SHARDS_MAX and (info["shards"], info["is_spread"]) == table and memory_bytes <= info["capacity_bytes"]
 
 
 def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | None:

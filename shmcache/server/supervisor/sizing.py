@@ -1,4 +1,4 @@
-"""The worker count and the size of the write logs, where the configuration leaves them open."""
+"""The worker count and the sizes of regions and write logs, where the configuration leaves them open."""
 
 import contextlib
 import os
@@ -8,7 +8,13 @@ from typing import Final, NamedTuple
 from ... import _engine
 from ...config import Config
 from ...errors import ShmcacheError
-from ...limits import DEFAULT_LOG_BYTES_MIN, DEFAULT_LOG_SHARE_MAX, DEFAULT_SHARD_BYTES_MIN, PAGE_BYTES
+from ...limits import (
+    DEFAULT_LOG_BYTES_MIN,
+    DEFAULT_LOG_SHARE_MAX,
+    DEFAULT_SHARD_BYTES_MIN,
+    PAGE_BYTES,
+    SHARDS_CAPACITY_BYTES_MAX,
+)
 from ...protocol.directory import SHARDS_MAX
 from ...protocol.names import region_name
 from ...protocol.regions import opened
@@ -40,11 +46,16 @@ def existing_sizes(instance: str) -> Sizes | None:
     return Sizes(first.info["shards"], log_bytes)
 
 
+def choose_capacity(memory_bytes: int, workers: int) -> int:
+    """The largest limit that a new shard needs in order to borrow."""
+    return min(memory_bytes, SHARDS_CAPACITY_BYTES_MAX // workers)
+
+
 def choose_sizes(config: Config, cores: int, existing: Sizes | None) -> Sizes:
     """Options come first, then the existing regions, then defaults that follow the memory.
 
-    A value must fit into one shard and each log takes its whole size at once, so a small cache on a large
-    host gets fewer workers than cores.
+    Each worker takes memory of its own and each log its whole size at once, so a small cache on a large host
+    gets fewer workers than cores.
     """
     memory, workers = config.memory.memory, config.instance.workers
     if not workers and existing is not None and memory // existing.workers >= _engine.MIN_MEMORY_BYTES:

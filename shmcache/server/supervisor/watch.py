@@ -26,6 +26,7 @@ from ..common.systemd import extend_timeout
 from ..common.thread_state import read_main_thread
 from ..layouts import check_installed
 from . import unsaved
+from .balancer import Balancer
 from .children import Child, reap_orphans
 from .control_socket import RequestServer
 from .lifetime import Lifetime
@@ -75,6 +76,7 @@ class Supervisor:
         self._directory, self._children, self._log = directory, children, log
         self._workers = [child for child in children if child.kind is WORKER]
         self._watchdog = Watchdog(self._workers, worker_timeout_s)
+        self._balancer = Balancer(directory.current.instance, self._workers, log)
         self._on_demand, self._config = on_demand, config
         self._on_ready = on_ready
         self._files, self._lifetime, self._privacy = files, lifetime, privacy
@@ -116,7 +118,8 @@ class Supervisor:
                 else:
                     self._start(child)
             while not self._signals:
-                self._step(min(_LOOP_S_MAX, self._watchdog.wait_s()))
+                self._step(min(_LOOP_S_MAX, self._watchdog.wait_s(), self._balancer.wait_s()))
+                self._balancer.look()
                 self._kill_stalled_workers()
                 self._mark_sharded()
                 reap_orphans(self._children)
@@ -362,6 +365,8 @@ class Supervisor:
         for report in reports:
             if report.get("ready"):
                 self._on_child_ready(child, report)
+            elif "memory" in report:
+                self._balancer.hear(self._workers.index(child), report)
             elif not self._serving and not child.was_ready:
                 raise StartFailed(report["error"])
             else:
@@ -397,6 +402,8 @@ class Supervisor:
             shard = self._workers.index(child)
             # From here on the region is formatted, and holds the options in force with their live changes.
             child.change(create=False, apply_options=False)
+            if report.get("moves_memory"):
+                self._balancer.note_ready(shard)
             endpoint = child.settings.endpoints[0]
             self._keys[shard] = report["recovery"].get("keys", 0)
             self._directory.update_shard(
@@ -428,6 +435,8 @@ class Supervisor:
         if child.report_fd in self._selector.get_map():
             self._selector.unregister(child.report_fd)
         code = child.reap()
+        if child.kind is WORKER:
+            self._balancer.note_death(self._workers.index(child))
         if self._rolling is not None and self._rolling.expects(child):
             self._on_planned_death(child)
             return

@@ -2,17 +2,13 @@
 
 import time
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from ... import _engine
 from ...limits import BORROW_GRACE_S, BORROW_S_MAX
-from .limit import Limit
-
-Done = Callable[[str], None]
-"""Gets the reason of a refusal, or "". It may be called inside `borrow`."""
+from .limit import Done, Limit
 
 _SILENT: Final = "the supervisor does not answer"
 
@@ -43,7 +39,7 @@ class Borrower:
     def review(self) -> None:
         """Send the next request, or give up on the supervisor. To be called often."""
         while self.requests:
-            request, limit_bytes, now = self.requests[0], _engine.limit_bytes(self._owner), time.monotonic()
+            request, limit_bytes, now = self.requests[0], self._owner.memory[1], time.monotonic()
             if limit_bytes >= (request.needed_bytes or request.wanted_bytes):
                 self.requests.popleft().done("")
             elif not self.can_borrow or (self._limit.is_borrowing and now >= self._answer_due):
@@ -59,7 +55,7 @@ class Borrower:
                     partial(self._answered, request),
                 )
 
-    def _answered(self, asked: _Request, refusal: str, _most_bytes: int) -> None:
+    def _answered(self, asked: _Request, refusal: str) -> None:
         """A refusal also holds for the requests that need as much."""
         answered = [
             each

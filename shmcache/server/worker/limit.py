@@ -1,13 +1,107 @@
-"""The worker's end of the channel by which the supervisor moves memory between shards."""
+"""The worker's part in moving memory (supervisor/balancer.py). Orders and reports are lines of JSON."""
 
+import contextlib
+import json
+import os
+import select
+import time
 from collections.abc import Callable
+from typing import Any, Final
+
+from ... import _engine
+from ...limits import BALANCE_LOOK_S, BORROW_BLOCKING_S_MAX, RECORDS_GROWTH_MAX
+from ..common.role import STOP_ORDER, StopFlag, report
+from ..common.settings import WorkerSettings
+
+Done = Callable[[str], None]
+"""Gets the reason of a refusal, or "" after a grant."""
+_READ_BYTES: Final = 4_096
 
 
 class Limit:
-    can_borrow = False
-    is_borrowing = False
+    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, stop: StopFlag) -> None:
+        self._owner, self._settings, self._stop = owner, settings, stop
+        self.can_borrow = settings.moves_memory
+        self._done: Done | None = None
+        self._needed_bytes = 0
+        self._unread = b""
+        self._refused_until = 0.0
 
-    def borrow(
-        self, needed_bytes: int, wanted_bytes: int, wait_s: float, done: Callable[[str, int], None]
-    ) -> None:
-        done("the shards' limits are fixed", 0)
+    def listen(self, watch: Callable[[int, Callable[[], None]], None]) -> None:
+        """`watch`: has the worker's loop call something when a descriptor becomes readable."""
+        if not self.can_borrow:
+            return
+        signal = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._owner.signal_shortage(signal)
+        watch(signal, lambda: self._report_shortage(signal))
+        watch(self._settings.report_fd, self._hear)
+
+    @property
+    def is_borrowing(self) -> bool:
+        return self._done is not None
+
+    def borrow(self, needed_bytes: int, wanted_bytes: int, wait_s: float, done: Done) -> None:
+        """Ask for a limit of `wanted_bytes` from free memory, and of `needed_bytes` even if others evict.
+
+        One request at a time. The worker's loop calls `done`, within `wait_s` if the supervisor runs.
+        """
+        assert self.can_borrow and not self.is_borrowing
+        self._done, self._needed_bytes = done, needed_bytes
+        report(
+            self._settings,
+            memory="borrow",
+            needed_bytes=needed_bytes,
+            wanted_bytes=max(needed_bytes, wanted_bytes),
+            wait_s=wait_s,
+        )
+
+    def expect_records(self, records_bytes: int) -> None:
+        """Borrow free memory for records of a peer or a slot move. They cannot be parked, so this waits."""
+        if not self.can_borrow or self.is_borrowing or self._owner.is_replica:
+            return
+        used, limit, _ = self._owner.memory
+        wanted = used + records_bytes * RECORDS_GROWTH_MAX
+        if wanted <= limit or time.monotonic() < self._refused_until:
+            return
+        self.borrow(0, wanted, BORROW_BLOCKING_S_MAX, lambda _refusal: None)
+        until = time.monotonic() + BORROW_BLOCKING_S_MAX
+        while self.is_borrowing and self._is_ready(select.POLLIN, until - time.monotonic()):
+            self._hear()
+        if self._owner.memory[1] < wanted:
+            self._refused_until = time.monotonic() + BALANCE_LOOK_S
+
+    def _is_ready(self, event: int, wait_s: float = 0.0) -> bool:
+        poller = select.poll()
+        poller.register(self._settings.report_fd, event)
+        return wait_s >= 0 and bool(poller.poll(wait_s * 1000))
+
+    def _report_shortage(self, signal: int) -> None:
+        os.eventfd_read(signal)
+        # A stopped supervisor must not fill the socket: acknowledgements and requests need the room.
+        if self._is_ready(select.POLLOUT):
+            report(self._settings, memory="short")
+
+    def _hear(self) -> None:
+        data = b""
+        with contextlib.suppress(BlockingIOError, ConnectionResetError):
+            data = os.read(self._settings.report_fd, _READ_BYTES)
+        if STOP_ORDER in data:
+            self._stop.set = True
+        *lines, self._unread = (self._unread + data.replace(STOP_ORDER, b"")).split(b"\n")
+        for line in lines:
+            self._obey(json.loads(line))
+
+    def _obey(self, order: dict[str, Any]) -> None:
+        _, limit, share = self._owner.memory
+        if order["order"] == "answer":
+            done, self._done = self._done, None
+            assert done is not None
+            # CONFIG SET may have overtaken the grant.
+            return done(order["refusal"] or ("maxmemory has changed" if limit < self._needed_bytes else ""))
+        # An order from before CONFIG SET is void.
+        if order["share_bytes"] == share:
+            if order["order"] == "raise":
+                self._owner.set_limit(order["limit_bytes"])
+            else:
+                self._owner.lower_limit(order["limit_bytes"], order["victim_bytes_max"], order["is_forced"])
+        return report(self._settings, memory="acknowledged")

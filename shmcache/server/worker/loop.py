@@ -75,7 +75,7 @@ class Service:
     """Serves one shard's owner on a ROUTER socket."""
 
     def __init__(
-        self, owner: _engine.Owner, directory: Directory, settings: WorkerSettings, log: Any
+        self, owner: _engine.Owner, directory: Directory, settings: WorkerSettings, limit: Limit, log: Any
     ) -> None:
         self._owner, self._directory, self._settings, self._log = owner, directory, settings, log
         self._epoch: int = settings.epoch
@@ -86,10 +86,12 @@ class Service:
         self._library_waits = LibraryWaits(settings, self._replicating)
         self._preparing = Preparing(owner, self._scripts, self._replicating, settings, log)
         self._administration = Administration(settings, self._doors.watch, log)
+        self._limit = limit
+        limit.listen(self._doors.watch)
         self._aside = Aside()
         self._waiters = Waiters(owner, self._supersede)
         self._peers = PeerCalls(directory, self._doors.watch, self._doors.unwatch)
-        self._borrower = Borrower(owner, Limit())
+        self._borrower = Borrower(owner, limit)
         self._room = RoomWaits(owner, settings.shards, self._doors, self._borrower, self._peers, Handlers(self._answer, self._resume, self._abandon))
         self._fenced_writes = 0
 
@@ -449,6 +451,8 @@ class Service:
         if call in ("role", "nothing") and self._holds:
             # No reply is held from one epoch into the next.
             self._review()
+        if call in ("apply", "import"):
+            self._limit.expect_records(len(arguments["records"]))
         result = self._replicating.call(call, arguments)
         return result | {"holds": self._holds or self._peers.is_waiting} if call == "nothing" else result
 

@@ -15,6 +15,7 @@ from ..common.logs import configure_logs, logger
 from ..common.role import StopFlag, report
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import open_regions, own
+from .limit import Limit
 from .loop import Service
 from .peers import PeerLines
 from .restore import begin_restoring, restore_shard
@@ -54,7 +55,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
             owner.set_cluster(fd)
     else:
         owner.set_cluster(None)
-    service = Service(owner, directory, settings, log)
+    service = Service(owner, directory, settings, Limit(owner, settings, stop), log)
     service.bind()
     if settings.core is not None:
         # After the sockets: the I/O thread of ZeroMQ shall be free to run beside this one.
@@ -62,7 +63,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
     recovery = owner.recovery
     if loaded is not None:
         recovery |= {"keys": owner.stats()["keys"]}
-    report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True)
+    report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, moves_memory=settings.moves_memory)
     log.debug("worker ready", **recovery)
     service.run(stop)
     service.close()

@@ -1,16 +1,20 @@
 """A worker reads its shard from disk."""
 
+import contextlib
 import time
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 from ... import _engine
-from ...limits import SYNC_MS
+from ...errors import ShmcacheError
+from ...limits import RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX, SYNC_MS
 from ...persistence.blocks import open_cipher
 from ...persistence.recovery import Loaded, Restore, load
 from ...persistence.snapshots import read_manifest
+from ...protocol.names import region_name
 from ...protocol.persistence import PersistenceRegion, Row
+from ...protocol.regions import opened
 from ...protocol.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
@@ -52,6 +56,21 @@ def begin_restoring(settings: WorkerSettings) -> None:
         region.close()
 
 
+def _make_room(owner: _engine.Owner, settings: WorkerSettings, more_bytes: int) -> None:
+    """Take memory that the other shards do not use. The supervisor divides it by use when all have loaded."""
+    used, limit, share = owner.memory
+    if used + more_bytes <= limit:
+        return
+    others = 0
+    for shard in set(range(settings.shards)) - {settings.shard}:
+        # Its worker may not have made it yet.
+        with contextlib.suppress(OSError, ShmcacheError, _engine.EngineError), opened(region_name(settings.instance, shard, "data")) as fd:
+            others += _engine.region_info(fd)["used_bytes"]
+    total = share * settings.shards
+    budget = total if settings.memory["policy"].startswith("allkeys-") else total * RESTORE_PEAKS_MAX
+    owner.set_limit(max(share, min(used + more_bytes + share // 8, budget - others, total)))
+
+
 def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any) -> Loaded:
     folder = Path(settings.data_dir)
     found = settings.restore
@@ -66,8 +85,13 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
             said = now
             log.info("reading from disk", seconds=round(now - began, 1), **asdict(loaded))
 
+    def apply(records: bytes) -> int:
+        if settings.moves_memory:
+            _make_room(owner, settings, len(records) * RECORDS_GROWTH_MAX)
+        return owner.apply(records)
+
     cipher = open_cipher(settings.data_key_file)
-    loaded = load(restore, settings.shard, settings.shards, slots, owner.apply, cipher, say)
+    loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
     if settings.in_cluster and snapshot is not None:
         # The node with the newest stamp becomes the primary, and a deletion leaves no entry with its stamp.
         owner.raise_stamp(max((shard.last_stamp for shard in snapshot.shards), default=0))

@@ -180,7 +180,7 @@ class RoomWaits:
 
     def _offered(self, attempt: _Attempt, wanted_bytes: int, _refusal: str) -> None:
         attempt.blocked_until = 0
-        if _engine.limit_bytes(self._owner) < wanted_bytes:
+        if self._owner.memory[1] < wanted_bytes:
             self._asks_for_free_at = time.monotonic() + BORROW_FREE_PAUSE_S
 
     def step(self) -> None:

@@ -15,7 +15,8 @@ use crate::cross::Peers;
 use crate::layout::SLOT_COUNT;
 use crate::log::mark::Mark;
 use crate::owner::lease_table::Caller;
-use crate::owner::{Options, Owner, Policy, MIN_CAPACITY_BYTES};
+use crate::owner::limit::Goal;
+use crate::owner::{Options, Owner, Policy};
 use crate::slots::SlotSet;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
@@ -138,7 +139,7 @@ impl PyOwner {
         short_headers: bool,
     ) -> PyResult<PyOwner> {
         let policy = self::policy(policy)?;
-        let capacity_bytes = capacity_bytes.unwrap_or(memory_bytes.saturating_mul(4).max(MIN_CAPACITY_BYTES));
+        let capacity_bytes = capacity_bytes.unwrap_or(super::regions::default_capacity_bytes(memory_bytes));
         let options = Options {
             memory_bytes,
             capacity_bytes,
@@ -399,6 +400,27 @@ impl PyOwner {
             .map_err(EngineError::new_err)
     }
 
+    #[getter]
+    fn memory(&mut self) -> PyResult<(u64, u64, u64)> {
+        let owner = self.get()?;
+        Ok((owner.used_bytes(), owner.memory_bytes(), owner.share_bytes()))
+    }
+
+    fn set_limit(&mut self, limit_bytes: u64) -> PyResult<()> {
+        self.get()?.set_limit(limit_bytes);
+        Ok(())
+    }
+
+    fn lower_limit(&mut self, limit_bytes: u64, victim_bytes_max: u64, is_forced: bool) -> PyResult<()> {
+        self.get()?.lower_limit(Goal { limit_bytes, victim_bytes_max, is_forced });
+        Ok(())
+    }
+
+    fn signal_shortage(&mut self, eventfd: i32) -> PyResult<()> {
+        self.get()?.signal_shortage(borrow_fd(eventfd)?.try_clone_to_owned()?.into());
+        Ok(())
+    }
+
     fn use_short_headers(&mut self) -> PyResult<()> {
         self.get()?.use_short_headers();
         Ok(())
@@ -542,6 +564,7 @@ impl PyOwner {
             ("flush_marks_dropped", counters.flush_marks_dropped),
             ("used_bytes", stats.used_bytes),
             ("memory_bytes", stats.memory_bytes),
+            ("limit_bytes", owner.memory_bytes()),
             ("heap_used_bytes", stats.heap_used_bytes),
             ("heap_committed_bytes", stats.heap_committed_bytes),
             ("heap_free_page_bytes", stats.heap_free_page_bytes),

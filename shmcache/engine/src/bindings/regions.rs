@@ -6,7 +6,7 @@ use crate::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STA
 use crate::grace::period::noted_blocker;
 use crate::layout::hints::{all_places, CLIENT_HITS, CLIENT_MISSES, MARKS_AT};
 use crate::memory::{object_bytes, OwnerMap, ReaderMap};
-use crate::owner::{check_header, figures_in, Policy};
+use crate::owner::{check_header, figures_in, limit, Policy, MIN_CAPACITY_BYTES};
 use crate::pins::table::Pinned;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -100,9 +100,19 @@ fn map_places(hints_fd: i32) -> PyResult<ReaderMap> {
     ReaderMap::new(fd, MARKS_AT).map_err(|error| EngineError::new_err(error.to_string()))
 }
 
+#[pyfunction]
+pub fn default_capacity_bytes(memory_bytes: u64) -> u64 {
+    memory_bytes.saturating_mul(4).max(MIN_CAPACITY_BYTES)
+}
+
 /// The header of a data region as a dict.
 pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<'_, PyDict>> {
     let dict = PyDict::new(py);
+    // In the reverse order of `Owner::publish_limit`.
+    dict.set_item("goal_bytes", load(header::GOAL_BYTES))?;
+    dict.set_item("limit_bytes", limit::limit_in(&load))?;
+    crate::sync::fence(crate::sync::Ordering::Acquire);
+    dict.set_item("capacity_bytes", limit::capacity_in(&load))?;
     for (name, field) in [
         ("layout_version", header::LAYOUT_VERSION),
         ("region_bytes", header::REGION_BYTES),
@@ -118,6 +128,7 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
         ("parts", header::PARTS),
         ("used_bytes", header::USED_BYTES),
         ("memory_bytes", header::MEMORY_BYTES),
+        ("viewed_bytes", header::VIEWED_BYTES),
         ("epoch", header::EPOCH),
         ("last_stamp", header::LAST_STAMP),
         ("samples", header::SAMPLES),
@@ -150,6 +161,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(release_entries, module)?)?;
     module.add_function(wrap_pyfunction!(local_lookups, module)?)?;
     module.add_function(wrap_pyfunction!(release_blocker, module)?)?;
+    module.add_function(wrap_pyfunction!(default_capacity_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(give_back, module)?)?;
     module.add_function(wrap_pyfunction!(region_info, module)?)
 }

@@ -100,6 +100,11 @@ pub const PREPARED_TOKEN: u64 = 1536;
 pub const PREPARED_DECIDER: u64 = 1544;
 pub const PREPARED_FROM: u64 = 1552;
 pub const PREPARED_TO: u64 = 1560;
+/// The limit in force minus MEMORY_BYTES, signed; and the lower limit that the owner works towards, 0 = none (`owner/limit.rs`).
+pub const LOAN_BYTES: u64 = 1568;
+pub const GOAL_BYTES: u64 = 1584;
+/// Bytes that views have pinned.
+pub const VIEWED_BYTES: u64 = 1576;
 /// A token for each shard: of the last transaction with that shard that was decided here.
 pub const DECISIONS: u64 = 1600;
 pub const DECISION_COUNT: u64 = 256;

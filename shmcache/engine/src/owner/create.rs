@@ -222,7 +222,8 @@ impl Owner {
             },
             tombstone_bucket: 0,
             flush_marks: FlushMarks::load(&map),
-            memory_bytes: map.load(header::MEMORY_BYTES),
+            memory_bytes: super::limit::limit_in(|at| map.load(at)),
+            lending: Default::default(),
             ceiling_bytes: 0,
             admission: Default::default(),
             shortages: Default::default(),
@@ -284,19 +285,6 @@ impl Owner {
         self.publish_figures();
         self.map.publish(header::CLEAN, 1);
         self.map.publish(header::OWNER_PID, 0);
-    }
-
-    /// Any limit up to what the region can hold: with less than there is, all goes that may be evicted, and what needs memory is refused.
-    pub fn set_memory(&mut self, memory_bytes: u64) -> Result<(), String> {
-        let most = (self.map.bytes() - self.map.load(header::HEAP_BASE)) / 9 * 8;
-        if memory_bytes > most {
-            return Err(format!("memory_bytes is {memory_bytes}, this region allows {most}"));
-        }
-        self.memory_bytes = memory_bytes;
-        self.evict_excess_gradually();
-        self.limit_pages();
-        self.map.store(header::MEMORY_BYTES, memory_bytes);
-        Ok(())
     }
 
     pub fn set_sampling(

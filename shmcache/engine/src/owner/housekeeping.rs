@@ -28,6 +28,12 @@ impl Owner {
                 break;
             }
         }
+        while self.approach_goal() {
+            if begun.elapsed() > budget {
+                more = true;
+                break;
+            }
+        }
         while self.evictor.shrinks && (self.replica || self.removes_keys()) {
             self.evictor.shrinks = self.used_bytes() > self.memory_bytes && self.evict_one();
             self.ceiling_bytes = if self.evictor.shrinks { self.used_bytes() } else { 0 };
@@ -52,6 +58,8 @@ impl Owner {
         self.find_rootless();
         self.review_ghosts();
         self.log.tidy();
+        self.publish_limit();
+        self.review_shortage();
         Ok(more | self.decay_counters(4096))
     }
 

@@ -42,6 +42,7 @@ mod leases;
 pub mod list;
 #[cfg(test)]
 mod list_tests;
+pub mod limit;
 pub mod marks;
 mod moving;
 pub mod order;
@@ -241,7 +242,9 @@ pub struct Owner {
     /// Where the search for tombstones to drop goes on.
     tombstone_bucket: u64,
     flush_marks: FlushMarks,
+    /// The limit in force. See `limit.rs`.
     memory_bytes: u64,
+    lending: limit::Lending,
     /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
     ceiling_bytes: u64,
     pub(crate) admission: admission::Admission,

@@ -222,7 +222,7 @@ impl Owner {
             parts: self.parts,
             flush_marks: self.flush_marks.count(),
             used_bytes: self.used_bytes(),
-            memory_bytes: self.memory_bytes,
+            memory_bytes: self.share_bytes(),
             heap_used_bytes: self.heap.used_bytes(),
             heap_committed_bytes: self.heap.committed_bytes(),
             heap_free_page_bytes: self.heap.free_page_bytes(),

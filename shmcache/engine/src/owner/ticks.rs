@@ -42,7 +42,10 @@ impl Ticks {
 
     /// The time until the next tick, unless requests come.
     pub fn due_in(&self, owner: &Owner, now: Instant) -> Duration {
-        let pause = match (self.is_unfinished, owner.counters.messages != self.messages) {
+        let pause = match (
+            self.is_unfinished || owner.has_goal(),
+            owner.counters.messages != self.messages,
+        ) {
             (false, false) => self.dormant_pause.unwrap_or(IDLE_PAUSE),
             (false, true) => BUSY_PAUSE,
             (true, false) if !self.was_busy => Duration::ZERO,

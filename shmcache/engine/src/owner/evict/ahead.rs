@@ -44,7 +44,7 @@ impl Owner {
     }
 
     /// Held locks and larger victims go only for a write that needs their memory.
-    fn evict_smaller_than(&mut self, bytes: u64) -> bool {
+    pub(in crate::owner) fn evict_smaller_than(&mut self, bytes: u64) -> bool {
         let Some(victim) = self.next_victim() else { return false };
         let is_smaller = self.bytes_of(&victim) < bytes;
         if is_smaller {
