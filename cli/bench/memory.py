@@ -1,4 +1,4 @@
-"""Bytes per key, memory taken against the limit, and what eviction costs. All run on one shard's engine."""
+"""Bytes per key of an instance. On one shard's engine: memory taken, and what expiry and eviction cost."""
 
 import itertools
 import mmap
@@ -9,12 +9,15 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from shmcache import Client
 from shmcache._engine import MIN_MEMORY_BYTES, Owner
 from shmcache.protocol.codec import encode_commands
+from shmcache.server.supervisor.regions import list_objects
 
 from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
 from .region import BATCH, DENSITY, VALUE, allocated_bytes, engine, fill, key_of, memory_for
 from .suite import MEMORY_ROWS, Row, missing
+from .temporary import instance
 from .timing import per_call_us
 
 _KEY_BYTES: Final = len(key_of(0))
@@ -55,11 +58,12 @@ def _overhead(keys: int) -> Iterator[Row]:
         ratio = theirs / ours if min(ours, theirs) > 0 else None
         return Row(f"overhead by {work}", ours, "bytes/key", target, peer, theirs if peer else None, ratio)
 
-    with engine(memory_for(keys)) as (owner, _, (data, hints, _log)):
-        empty = allocated_bytes((data, hints))
-        fill(owner, keys)
-        used, committed = owner.stats()["used_bytes"], allocated_bytes((data, hints)) - empty
     batches = [range(start, min(keys, start + BATCH)) for start in range(0, keys, BATCH)]
+    with instance(memory=memory_for(keys), workers=2, pin="false") as name, Client(f"shm://{name}") as client:
+        empty = _instance_bytes(name)
+        for batch in batches:
+            client.mset({key_of(n): VALUE for n in batch})
+        used, committed = client.info()["used_memory"], _instance_bytes(name) - empty
     try:
         with redis_server() as (redis, _):
             before = redis.info()
@@ -85,6 +89,11 @@ def _overhead(keys: int) -> Iterator[Row]:
         yield row("committed pages", "", committed, "Memcached", resident)
     except PeerMissing as reason:
         yield missing("memory", "Memcached", str(reason))
+
+
+def _instance_bytes(name: str) -> int:
+    """The blocks of all its objects in /dev/shm."""
+    return sum(item.allocated_bytes for item in list_objects(name))
 
 
 def _resident_bytes(pid: int) -> int:

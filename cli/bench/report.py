@@ -59,7 +59,7 @@ SECTIONS: Final = {
     ),
     "memory": Section(
         "Memory per key",
-        "Overhead in addition to key and value, in one shard.",
+        "Overhead in addition to key and value.",
         "--keys 10000000 --rows keys",
         "--keys 50000 --rows keys",
     ),

@@ -1,9 +1,12 @@
 """Damaged, foreign and full regions: a typed error, never a signal, never a hang. Each probe is a child."""
 
+import contextlib
 import os
 import random
+import struct
 import subprocess
 import time
+from collections.abc import Callable
 
 import pytest
 
@@ -184,6 +187,58 @@ def test_readers_survive_chains_without_end(crashed):
         return look(regions.reader(), rng, 20)
 
     assert in_child(probe)["result"] >= 0
+
+
+def short_word(at: int, size_bytes: int, flags: int = 0) -> int:
+    """An index word of layout 2, without its tag. Flags: 1 link, 2 deadline, 4 tombstone, 1 << 47 subkey."""
+    return 1 << 46 | (size_bytes // WORD_BYTES - 1) << 40 | at | flags
+
+
+def with_word(crashed: Regions, form: Callable[[int, int], tuple[int, list[int]]]) -> Regions:
+    """A copy in which each bucket has only this word, in its last place. `form(heap_base, heap_end)` also gives the heap's last words."""
+    regions = crashed.copy()
+    info = _engine.region_info(regions.data)
+    word, last_words = form(info["heap_base"], info["heap_end"])
+    index_base = int.from_bytes(os.pread(regions.data, WORD_BYTES, 32), "little")
+    os.pwrite(regions.data, struct.pack("<8Q", *[0] * 7, word) * 1024, index_base)
+    packed = struct.pack(f"<{len(last_words)}Q", *last_words)
+    os.pwrite(regions.data, packed, info["heap_end"] - len(packed))
+    return regions
+
+
+OUTSIDE_THE_HEAP = {
+    "entry before it": lambda base, end: (short_word(base - 8, 16), []),
+    "entry across its end": lambda base, end: (short_word(end - 8, 512), [0]),
+    "entry at the largest position": lambda base, end: (short_word((1 << 40) - 8, 8), []),
+    "deadline behind its end": lambda base, end: (short_word(end - 8, 8, 2), [0]),
+    "key behind its end": lambda base, end: (short_word(end - 16, 16), [127, 0]),
+    "small bucket before it": lambda base, end: (short_word(base - 32, 32, 1), []),
+    "small bucket across its end": lambda base, end: (short_word(end - 24, 32, 1), [0] * 3),
+    "small bucket that claims 8 bytes": lambda base, end: (short_word(end - 8, 8, 1), [0]),
+    "small bucket in a circle": lambda base, end: (short_word(end - 32, 32, 1), [0, 0, 0, short_word(end - 32, 32, 1)]),
+}
+CONTRADICTORY = {
+    "padding beyond the entry": lambda base, end: (short_word(end - 16, 16), [7 << 8 | 5, 0]),
+    "short subkey": lambda base, end: (short_word(end - 16, 16, 1 << 47), [1 << 11 | 5, 0]),
+    "short tombstone": lambda base, end: (short_word(end - 16, 16, 4), [1 << 11 | 5, 0]),
+    "size of another class": lambda base, end: (short_word(base, 512), []),
+    "small bucket among entries": lambda base, end: (short_word(base + 8, 32, 1), []),
+}
+
+
+@pytest.mark.parametrize("name", OUTSIDE_THE_HEAP | CONTRADICTORY)
+def test_readers_and_owners_survive_damaged_words_of_layout_2(crashed, name):
+    """A walk does not follow a word out of the heap."""
+
+    def probe() -> str:
+        regions = with_word(crashed, (OUTSIDE_THE_HEAP | CONTRADICTORY)[name])
+        with pytest.raises(_engine.Busy) if name in OUTSIDE_THE_HEAP else contextlib.suppress(_engine.Busy):
+            regions.reader().sync_slice(0, 0, 1)
+        with contextlib.suppress(_engine.Busy):
+            assert regions.reader().get(KEYS[0]) is None
+        return use(regions, random.Random(1))
+
+    assert in_child(probe) in {"attached", "stopped", "EngineError"}
 
 
 @pytest.mark.parametrize("words", [1, 30, 3000])

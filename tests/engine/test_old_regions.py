@@ -1,11 +1,30 @@
 """Regions that older releases left in /dev/shm open whole, and take all that new ones take."""
 
+import json
+import os
+import random
+import signal
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.engine.regions import settle
-from tests.support.region_fixture import FAR_MS, LARGE, SMALL_KEYS, load
+import tests.engine.model_commands  # noqa: F401  (registers the handlers)
+from shmcache import _engine
+from tests.engine.model import Model
+from tests.engine.regions import execute, settle
+from tests.support.region_fixture import (
+    CHAINED_KEYS,
+    ELEMENTS,
+    FAR_MS,
+    LARGE,
+    SMALL_KEYS,
+    TOKEN,
+    TOMBSTONES,
+    load,
+)
+from tests.support.releases import RELEASES
 
 FIXTURES = Path(__file__).parent.parent / "fixtures/regions"
 
@@ -48,4 +67,92 @@ def test_a_region_of_each_layout_opens_and_works_on(layout: int):
     assert owner.stats()["evicted"] == 0
     owner.close()
     regions.attach().verify()
+    regions.close()
+
+
+def collections_of(owner: _engine.Owner) -> list[Any]:
+    reads = ("HGETALL", "hash"), ("LRANGE", "list", 0, -1), ("ZRANGE", "zset", 0, -1), ("XRANGE", "stream", "-", "+")
+    sizes = ("compact", "large")
+    found = [owner.command(name, f"{size} {kind}", *rest) for size in sizes for name, kind, *rest in reads]
+    return [*found, *(sorted(owner.command("SMEMBERS", f"{size} set")) for size in sizes)]
+
+
+@pytest.mark.parametrize("outcome", ["aborted", "committed"])
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_region_of_each_release_opens_with_its_digest(release: str, outcome: str):
+    regions, commits = load(FIXTURES / f"{release}.zlib"), outcome == "committed"
+    owner = _engine.Owner.attach(*regions.descriptors(), commits)
+    owner.use_short_headers()
+    assert owner.resolved == (TOKEN, commits)
+    assert owner.digest() == json.loads((FIXTURES / f"{release}.json").read_text())[outcome]
+    owner.verify()
+    assert owner.stats()["tombstones"] >= TOMBSTONES
+    assert regions.reader().mget(["key:1", "key:2"]) == ([b"prepared", None] if commits else [b"value 1", b"value 2"])
+    for words in (("LRANGE", "large list"), ("LRANGE", "list of node 1"), ("ZRANGE", "large zset")):
+        assert owner.command(*words, 0, -1) == ELEMENTS
+    assert owner.command("XPENDING", "large stream", "group")[0] == 5
+    owner.close()
+    regions.close()
+
+
+def random_writes(count: int) -> Iterator[list[list[bytes]]]:
+    """Batches of the same writes at each call. The old keys are a third of the keys, so the index grows."""
+    chance = random.Random(count)
+
+    def key() -> bytes:
+        return b"key:%d" % chance.randrange(3 * CHAINED_KEYS)
+
+    def value() -> bytes:
+        return chance.randbytes(chance.choice((7, 7, chance.randrange(40), chance.randrange(480, 520))))
+
+    def deadline() -> bytes:
+        return b"%d" % (FAR_MS + chance.randrange(1000))
+
+    writes = (
+        lambda: [b"SET", key(), value()],
+        lambda: [b"SET", key(), value(), b"PXAT", deadline()],
+        lambda: [b"MSET", key(), value(), key(), value()],
+        lambda: [b"APPEND", key(), value()],
+        lambda: [b"PEXPIREAT", key(), deadline()],
+        lambda: [b"PERSIST", key()],
+        lambda: [b"RENAME", key(), key()],
+        lambda: [b"DEL", key()],
+    )
+    for _ in range(count // 100):
+        yield [write() for write in chance.choices(writes, k=100)]
+
+
+@pytest.mark.parametrize("count", [4000, pytest.param(1_000_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_region_of_each_release_follows_the_model_through_writes_and_a_kill(release: str, count: int):
+    regions, model = load(FIXTURES / f"{release}.zlib"), Model()
+    owner = regions.attach()
+    owner.configure(node=0)
+    collections = collections_of(owner)
+    owner.close()
+    if not (child := os.fork()):
+        try:
+            owner = regions.attach()
+            owner.use_short_headers()
+            for batch in random_writes(count):
+                execute(owner, batch)
+                owner.tick()
+            owner.verify()
+            _engine.arm_fail_point("BucketOdd")
+            owner.command("SET", "key:0", "logged")
+        finally:
+            os._exit(1)
+    for number in range(CHAINED_KEYS):
+        model.put(b"key:%d" % number, b"value %d" % number, 0 if number % 5 else FAR_MS)
+    for batch in random_writes(count):
+        model.batch(batch)
+    model.put(b"key:0", b"logged")
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGKILL
+    owner, reader = regions.attach(), regions.reader()
+    owner.verify()
+    found = {key: (reader.get(key), reader.command("PEXPIRETIME", key)) for key in owner.command("KEYS", "key:*")}
+    assert found == {key: (entry.value, entry.deadline or -1) for key, entry in model.live().items()}
+    assert collections_of(owner) == collections
+    assert owner.command("MEMORY", "USAGE", "key:0") == 32
+    owner.close()
     regions.close()

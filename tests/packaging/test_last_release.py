@@ -1,7 +1,6 @@
 """Each earlier release, built from git, beside this one: its programs, its clients and its data keep working."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 
@@ -10,11 +9,10 @@ import pytest
 import redis
 
 import shmcache
-from shmcache import _engine
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
-from tests.support.releases import BUILD_S_MAX, RELEASES, release_python, served_by
+from tests.support.releases import BUILD_S_MAX, output, served_by
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
@@ -51,18 +49,6 @@ print(json.dumps(sorted(found)))
 """
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def old(request: pytest.FixtureRequest) -> str:
-    """A Python that has the release."""
-    python = release_python(request.param)
-    assert request.param in output(python, "import shmcache._engine as engine; print(engine.__file__)")
-    return python
-
-
-def output(python: str, program: str, *words: str) -> str:
-    return subprocess.run([python, "-P", "-c", program, *words], check=True, stdout=subprocess.PIPE, text=True).stdout
-
-
 def test_public_names_and_arguments_stay(old: str):
     before, now = (set(json.loads(output(python, NAMES))) for python in (old, sys.executable))
     assert "shmcache.Client.set(ex)" in before
@@ -75,60 +61,6 @@ def test_each_client_works_with_each_server(old: str):
         with running_instance(workers=2, prefix=served_by(server)) as instance:
             outputs += [output(client, PROGRAM, url) for client in (old, sys.executable) for url in (instance.url, instance.tcp)]
     assert outputs == [outputs[0]] * 8
-
-
-def test_an_old_client_reads_short_headers_through_the_worker(old: str):
-    """Half of the strings are too large for a short header, so it can read those by itself."""
-    program = """
-import sys, shmcache
-with shmcache.connect(sys.argv[1], timeout=30) as c:
-    values = {b"k%d" % n: b"%d" % n * (600 if n % 2 else 1) for n in range(200)}
-    c.mset(values)
-    assert [c.get(key) for key in values] == c.mget(list(values)) == list(values.values())
-    assert set(c.scan_iter(count=7)) == set(c.keys()) == set(values)
-    assert (c.exists(*values), c.strlen("k10"), c.ttl("k10"), c.get("none")) == (200, 2, -1, None)
-    assert c.randomkey() in values
-"""
-    with running_instance(workers=2) as instance:
-        output(old, program, instance.url)
-
-
-@pytest.mark.long
-def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, tmp_path: Path):
-    """Afterwards the old server refuses the regions and leaves them as they are."""
-    python = tmp_path / "python"
-
-    def install(target: str) -> None:
-        python.write_text(f'#!/bin/sh\nexec {target} "$@"\n')
-        python.chmod(0o755)
-
-    def usage_of_new(key: str) -> int:
-        with shmcache.connect(instance.url, timeout=30) as client:
-            client.set(key, "value")
-            return client.memory_usage(key)
-
-    # The old supervisor starts its children by that script.
-    main = f"import runpy, sys; sys.executable = {str(python)!r}; runpy.run_module('shmcache.server', run_name='__main__')"
-    prefix = ["sh", "-c", f'shift 4; exec {old} -P -c "$0" "$@"', main]
-    install(old)
-    with instance_folder(workers=1, prefix=prefix, ephemeral=False) as instance:
-        instance.start()
-        long = usage_of_new("old")
-        install(sys.executable)
-        subprocess.run([sys.executable, "-m", "shmcache.cli", "restart", "--rolling", instance.name], check=True)
-        assert _engine.__file__ in Path(f"/proc/{instance.worker_pid()}/maps").read_text()
-        assert usage_of_new("rolled") == long
-        assert instance.stop() == 0
-        instance.prefix = []
-        instance.start()
-        assert usage_of_new("new") == long - 8
-        assert instance.stop() == 0
-        instance.prefix = served_by(old)
-        with pytest.raises(AssertionError, match="layout version 2"):
-            instance.start()
-        instance.prefix = []
-        with shmcache.connect(instance.start().url) as client:
-            assert client.mget("old", "rolled", "new") == [b"value"] * 3
 
 
 @pytest.mark.parametrize("old_is_primary", [True, False])

@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+import shmcache
 from shmcache.errors import ConfigError
 from shmcache.server.layouts import PROCESS_INTERFACE, check_installed, layouts
+from tests.support.instance import instance_folder
 
 OF_THE_FIRST_RELEASE = {"data", "directory", "persistence", "replication"}
 """The supervisor of 0.1.0 compares these, whatever else the answer says."""
@@ -49,3 +51,20 @@ def test_not_back_to_the_first_release(tmp_path: Path, monkeypatch: pytest.Monke
     install({name: version for name, version in layouts().items() if name in OF_THE_FIRST_RELEASE}, tmp_path, monkeypatch)
     with pytest.raises(ConfigError, match=f"processes {PROCESS_INTERFACE} -> 1"):
         check_installed()
+
+
+def test_a_start_with_layout_1_converts_the_data_once() -> None:
+    """A start without the option changes to layout 2 again, and moves nothing."""
+
+    def restart(layout: int) -> tuple[int | None, int]:
+        assert instance.stop() == 0
+        with shmcache.connect(instance.start(layout=layout).url, timeout=60) as client:
+            assert client.mget(list(values)) == list(values.values())
+            client.set(f"new {layout}", "x")
+            return client.memory_usage(f"new {layout}"), instance.log().count("data moved")
+
+    values = {b"key:%d" % number: b"%d" % number for number in range(3000)}
+    with instance_folder(ephemeral=False) as instance:
+        with shmcache.connect(instance.start().url, timeout=60) as client:
+            client.mset(values)
+        assert [restart(1), restart(2)] == [(40, 1), (24, 1)]

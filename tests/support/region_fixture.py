@@ -1,8 +1,9 @@
-"""Regions of a layout version that are kept for ever: `python -m tests.support.region_fixture FILE` writes what a killed owner left.
+"""Regions that are kept for ever: `python -m tests.support.region_fixture layout|release FILE` writes what a killed owner left.
 
-`tests/engine/test_old_regions.py` opens them. Only ever run with a released engine.
+`tests/engine/test_old_regions.py` opens them. Run it only with the engine of the release that the file stands for.
 """
 
+import json
 import os
 import sys
 import zlib
@@ -17,6 +18,11 @@ FAR_MS = 4_000_000_000_000
 LARGE = bytes(range(251)) * 4000
 """About 1 MB: pages of its own, and a reference in the log."""
 SMALL_KEYS = 300
+CHAINED_KEYS = 2000
+"""Enough for splits and for many overflow buckets."""
+TOMBSTONES = 50
+ELEMENTS = [b"element %d" % number for number in range(600)]
+TOKEN = 0x1234_5678
 
 
 def load(path: Path) -> Regions:
@@ -38,8 +44,8 @@ def _save(regions: Regions, path: Path) -> None:
     path.write_bytes(zlib.compress(msgpack.packb(objects), 9))
 
 
-def main(path: Path) -> None:
-    """Every kind of entry, then a kill between the log and the index."""
+def write_layout(path: Path) -> None:
+    """Small and large entries, then a kill between the log and the index."""
     regions = Regions.anonymous()
     if os.fork() == 0:
         owner = regions.create(4 << 20, log_bytes=64 << 10)
@@ -60,5 +66,42 @@ def main(path: Path) -> None:
     _save(regions, path)
 
 
+def _write_every_kind(owner: _engine.Owner) -> None:
+    for number in range(CHAINED_KEYS):
+        owner.command("SET", f"key:{number}", f"value {number}", *("PXAT", FAR_MS) * (number % 5 == 0))
+    owner.command("SET", "large", LARGE[:100_000])
+    for size, elements in (("compact", ELEMENTS[:3]), ("large", ELEMENTS)):
+        for number, element in enumerate(elements):
+            owner.command("HSET", f"{size} hash", element, number)
+            owner.command("RPUSH", f"{size} list", element)
+            owner.command("SADD", f"{size} set", element)
+            owner.command("ZADD", f"{size} zset", number, element)
+            owner.command("XADD", f"{size} stream", f"1-{number + 1}", "field", element)
+    owner.command("XGROUP", "CREATE", "large stream", "group", "0")
+    owner.command("XREADGROUP", "GROUP", "group", "consumer", "COUNT", 5, "STREAMS", "large stream", ">")
+    # Only active-active nodes leave tombstones, and their lists have no chunks.
+    owner.configure(node=1)
+    owner.command("RPUSH", "list of node 1", *ELEMENTS)
+    for number in range(TOMBSTONES):
+        owner.command("SET", f"deleted:{number}", "value")
+        owner.command("DEL", f"deleted:{number}")
+
+
+def write_release(path: Path) -> None:
+    """Every kind of entry, then a kill with a prepared transaction. A JSON file has the release's digests for both outcomes."""
+    regions = Regions.anonymous()
+    if os.fork() == 0:
+        owner = regions.create(8 << 20, log_bytes=64 << 10, shards=2)
+        _write_every_kind(owner)
+        owner.prepare(msgpack.packb([["SET", "key:1", "prepared"], ["DEL", "key:2"]]), TOKEN, 1)
+        os._exit(0)
+    os.wait()
+    _save(regions, path)
+    digests = {}
+    for outcome in ("aborted", "committed"):
+        digests[outcome] = _engine.Owner.attach(*regions.copy().descriptors(), outcome == "committed").digest()
+    path.with_suffix(".json").write_text(json.dumps(digests) + "\n")
+
+
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    {"layout": write_layout, "release": write_release}[sys.argv[1]](Path(sys.argv[2]))

@@ -33,6 +33,13 @@ def release_python(commit: str) -> str:
     return str(folder / "env/bin/python")
 
 
+def output(python: str, program: str, *words: str) -> str:
+    """What the program prints under this Python."""
+    return subprocess.run(
+        [python, "-P", "-c", program, *words], check=True, stdout=subprocess.PIPE, text=True
+    ).stdout
+
+
 def served_by(python: str) -> list[str]:
     """The `prefix` of a test instance that this Python runs."""
     return ["sh", "-c", 'shift; exec "$0" "$@"', python]

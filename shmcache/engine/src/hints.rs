@@ -34,10 +34,9 @@ pub const SLOW_TO_READ_BYTES: u64 = 16 << 10;
 /// So many changes give a reader time before it has to ask again.
 const SPARED: u64 = 7;
 
-/// Bits of `hints::SAMPLES_WANTED`. An observer with a counter (`grace/`) asks for draws by the first, if the owner offers
-/// that by the second. So `samples::DRAWS_BIT` itself shows an observer without one.
+/// In layout 2, an observer of this release asks for draws by this bit of `hints::SAMPLES_WANTED`. So `samples::DRAWS_BIT` itself
+/// shows an observer of an earlier release, which has no counter (`grace/`).
 const COUNTED_DRAWS_BIT: usize = 32;
-const OFFERS_COUNTED_DRAWS: u64 = 1 << 33;
 
 pub struct Hints {
     map: SharedMap,
@@ -129,18 +128,18 @@ impl Hints {
         self.map.load(hints::SAMPLES_COMMITTED) == MAGIC_HINTS
     }
 
-    pub fn request_samples(&self, bit: usize) {
-        let wanted = self.map.word(hints::SAMPLES_WANTED);
-        let is_counted = bit == samples::DRAWS_BIT && wanted.load(Ordering::Relaxed) & OFFERS_COUNTED_DRAWS != 0;
-        wanted.fetch_or(1 << if is_counted { COUNTED_DRAWS_BIT } else { bit }, Ordering::Relaxed);
+    pub fn request_samples(&self, bit: usize, is_layout_2: bool) {
+        let bit = if bit == samples::DRAWS_BIT && is_layout_2 { COUNTED_DRAWS_BIT } else { bit };
+        self.map.word(hints::SAMPLES_WANTED).fetch_or(1 << bit, Ordering::Relaxed);
     }
 
-    pub fn take_sample_requests(&mut self) -> u64 {
-        let wanted = self.map.word(hints::SAMPLES_WANTED).swap(OFFERS_COUNTED_DRAWS, Ordering::Relaxed);
+    /// Observers of earlier releases get no draws in layout 2. So they fail, instead of reporting its hot keys as missing.
+    pub fn take_sample_requests(&mut self, is_layout_2: bool) -> u64 {
+        let wanted = self.map.word(hints::SAMPLES_WANTED).swap(0, Ordering::Relaxed);
         if wanted >> samples::DRAWS_BIT & 1 == 1 {
             self.watch.note_activity();
         }
-        wanted & u32::MAX as u64 | (wanted >> COUNTED_DRAWS_BIT & 1) << samples::DRAWS_BIT
+        wanted & u32::MAX as u64 & !(u64::from(is_layout_2) << samples::DRAWS_BIT) | (wanted >> COUNTED_DRAWS_BIT & 1) << samples::DRAWS_BIT
     }
 
     /// For the owner, after it has made some memory unreachable.

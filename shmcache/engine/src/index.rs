@@ -174,35 +174,10 @@ impl Index {
         chain_from(map, self.span_of(bucket))
     }
 
-    /// Which of `COUNT` words have this hash's tag, as bits. It has no branch that depends on a word's position, which the processor could
-    /// not predict.
-    #[inline(always)]
-    fn scan<const COUNT: usize>(map: &OwnerMap, first_at: u64, hash: u64) -> u32 {
-        let words = map.slice(first_at, WORD * COUNT as u64);
-        let word = |number: usize| IndexWord(u64::from_le_bytes(*words[8 * number..].first_chunk().expect("a word")));
-        (0..COUNT).fold(0, |bits, number| bits | u32::from(word(number).tag() == tag_of(hash)) << number)
-    }
-
-    /// The entries of one bucket that have this hash's tag, and their places. Empty words and links have the tag 0.
-    #[inline(always)]
-    fn tagged(map: &OwnerMap, span: Span, hash: u64) -> impl Iterator<Item = (u64, IndexWord)> + '_ {
-        let mut bits = if span.place_count() == PLACES as u64 {
-            Self::scan::<PLACES>(map, span.first_at, hash)
-        } else {
-            Self::scan::<{ (SMALL_BUCKET_BYTES / WORD) as usize }>(map, span.first_at, hash)
-        };
-        let places = std::iter::from_fn(move || {
-            let word_at = (bits != 0).then(|| span.first_at + WORD * bits.trailing_zeros() as u64)?;
-            bits &= bits - 1;
-            Some((word_at, IndexWord(map.load(word_at))))
-        });
-        places.filter(|(_, word)| word.is_entry())
-    }
-
     /// Prefetch what one bucket of a chain has for this hash. Returns the next bucket.
     #[inline(always)]
     fn expect_in(map: &OwnerMap, span: Span, hash: u64) -> Option<Span> {
-        for (_, word) in Self::tagged(map, span, hash) {
+        for (_, word) in map.entries_in(span, |word| word.tag() == tag_of(hash)) {
             // Entries are not aligned to cache lines.
             map.prefetch(word.offset().at());
             map.prefetch(word.offset().at() + 7 * WORD);
@@ -218,7 +193,7 @@ impl Index {
         let (mut span, mut steps) = (self.span_of(bucket), 0);
         loop {
             bounded(&mut steps);
-            for (word_at, word) in Self::tagged(map, span, hash) {
+            for (word_at, word) in map.entries_in(span, |word| word.tag() == tag_of(hash)) {
                 let offset = word.offset();
                 let meta = map.meta(offset);
                 if meta.key_bytes() == key.len() as u64 && map.equals(offset.at() + meta.key_at(), key) {

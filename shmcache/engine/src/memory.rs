@@ -81,6 +81,14 @@ impl Mapping {
         unsafe { &*self.base.add(at as usize).cast::<AtomicU64>() }
     }
 
+    /// `COUNT` relaxed loads with one bounds check.
+    #[inline(always)]
+    fn words<const COUNT: usize>(&self, at: u64) -> [u64; COUNT] {
+        self.check(at, COUNT as u64 * WORD);
+        assert!(at.is_multiple_of(WORD));
+        std::array::from_fn(|number| self.word_unchecked(at + number as u64 * WORD).load(Ordering::Relaxed))
+    }
+
     #[inline(always)]
     fn byte(&self, at: u64) -> &AtomicU8 {
         self.check(at, 1);
@@ -417,6 +425,11 @@ impl OwnerMap {
     }
 
     #[inline(always)]
+    pub fn words<const COUNT: usize>(&self, at: u64) -> [u64; COUNT] {
+        self.mapping.words(at)
+    }
+
+    #[inline(always)]
     pub fn equals(&self, at: u64, data: &[u8]) -> bool {
         self.mapping.equals(at, data)
     }
@@ -506,6 +519,11 @@ impl ReaderMap {
     #[inline(always)]
     pub fn load(&self, at: u64) -> u64 {
         self.mapping.word(at).load(Ordering::Relaxed)
+    }
+
+    #[inline(always)]
+    pub fn words<const COUNT: usize>(&self, at: u64) -> [u64; COUNT] {
+        self.mapping.words(at)
     }
 
     #[inline(always)]

@@ -79,7 +79,7 @@ class WorkerSettings(Settings):
     compact: dict[str, Any]
     """Options of the engine that it does not keep."""
     short_headers: bool = False
-    """Whether all processes of the instance can read them. Under a supervisor of an earlier release, some may not."""
+    """Whether the shard changes to layout 2. A supervisor of an earlier release does not ask for it."""
     moves_memory: bool = False
     """Whether the supervisor moves memory between the shards."""
     capacity_bytes: int = 0

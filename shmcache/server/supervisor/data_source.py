@@ -233,6 +233,8 @@ def _fitted(
             refuse_foreign_keys(plan.instance, shard, forbidden, "/dev/shm")
         # A client that still maps these regions would report the keys of other sets as missing.
         reshard(config, plan, left, log, moves_all=True)
+    elif config.memory.layout == 1 and any(item.info and item.info["has_short_headers"] for item in left):
+        reshard(config, plan, left, log, moves_all=True)
     elif all(fits(item, plan.table, plan.shard_memory_bytes) for item in left):
         return warm
     else:

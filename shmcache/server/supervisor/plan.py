@@ -112,7 +112,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
             "lfu_decay_ms": config.memory.lfu_decay,
         },
         compact=config.collections.model_dump(),
-        short_headers=True,
+        short_headers=config.memory.layout == 2,
         moves_memory=plan.workers > 1 and not config.memory.fixed_shares,
         capacity_bytes=choose_capacity(config.memory.memory, plan.workers),
         log_bytes=plan.log_bytes,

@@ -10,10 +10,11 @@
 //! A link to a small one has the [`Offset`] of a short entry of 32 bytes (`entry.rs`). Readers of earlier releases find that outside
 //! the heap, and ask the owner.
 
-use super::{header, IndexWord, Offset, BUCKET_BYTES, WORD};
-use crate::memory::OwnerMap;
+use super::{header, IndexWord, Offset, BUCKET_BYTES, PLACES, WORD};
+use crate::memory::{OwnerMap, ReaderMap};
 
 pub const SMALL_BUCKET_BYTES: u64 = 32;
+const SMALL_PLACES: usize = (SMALL_BUCKET_BYTES / WORD) as usize;
 
 /// The index words of one bucket in a chain, by their positions in the region.
 #[derive(Clone, Copy, Debug)]
@@ -57,12 +58,6 @@ impl IndexWord {
     pub fn is_entry(self) -> bool {
         !self.is_empty() && !self.is_link()
     }
-
-    /// The overflow bucket that a bucket's last word leads to.
-    #[inline(always)]
-    pub fn linked(self) -> Option<Offset> {
-        self.is_link().then(|| self.offset())
-    }
 }
 
 impl Offset {
@@ -95,10 +90,46 @@ impl OwnerMap {
             SMALL_BUCKET_BYTES
         }
     }
-
-    /// The overflow bucket behind this one.
-    #[inline(always)]
-    pub fn link_of(&self, span: Span) -> Option<Offset> {
-        IndexWord(self.load(span.last_at)).linked()
-    }
 }
+
+/// The wanted words, as bits. No branch depends on a word's position, which the processor could not predict.
+#[inline(always)]
+fn wanted_bits<const COUNT: usize>(words: [u64; COUNT], wants: impl Fn(IndexWord) -> bool) -> u32 {
+    (0..COUNT).fold(0, |bits, number| bits | u32::from(wants(IndexWord(words[number]))) << number)
+}
+
+macro_rules! bucket_loads {
+    ($map:ty) => {
+        impl $map {
+            /// The overflow bucket behind this one.
+            #[inline(always)]
+            pub fn link_of(&self, span: Span) -> Option<Offset> {
+                let last = IndexWord(self.load(span.last_at));
+                last.is_link().then(|| last.offset())
+            }
+
+            /// The wanted entries of one bucket, with their places. `wants` also sees empty words and links.
+            #[inline(always)]
+            pub fn entries_in(
+                &self,
+                span: Span,
+                wants: impl Fn(IndexWord) -> bool,
+            ) -> impl Iterator<Item = (u64, IndexWord)> + '_ {
+                let mut bits = if span.place_count() == PLACES as u64 {
+                    wanted_bits(self.words::<PLACES>(span.first_at), wants)
+                } else {
+                    wanted_bits(self.words::<SMALL_PLACES>(span.first_at), wants)
+                };
+                let wanted = std::iter::from_fn(move || {
+                    let at = (bits != 0).then(|| span.first_at + WORD * u64::from(bits.trailing_zeros()))?;
+                    bits &= bits - 1;
+                    Some((at, IndexWord(self.load(at))))
+                });
+                wanted.filter(|(_, word)| word.is_entry())
+            }
+        }
+    };
+}
+
+bucket_loads!(OwnerMap);
+bucket_loads!(ReaderMap);

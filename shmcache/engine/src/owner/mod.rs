@@ -14,6 +14,8 @@ pub mod admission;
 mod apply;
 mod aside;
 mod census;
+#[cfg(test)]
+mod chain_tests;
 mod chunk;
 pub mod clearance;
 mod collection_tombstones;

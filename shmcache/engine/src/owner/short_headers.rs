@@ -1,4 +1,5 @@
-//! The change from layout 1 to layout 2, in which small strings have short headers (`layout/entry.rs`). Existing entries keep their form.
+//! The change from layout 1 to layout 2, which has short headers (`layout/entry.rs`) and small overflow buckets (`layout/chain.rs`).
+//! Existing entries and buckets keep their form.
 
 use super::Owner;
 use crate::layout::*;

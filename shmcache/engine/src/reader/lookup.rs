@@ -158,16 +158,13 @@ impl Reading<'_> {
         let map = &self.region.map;
         let mut span = Span::of_bucket(self.at);
         for _ in 0..MAX_CHAIN {
-            for word_at in span.places() {
-                let word = IndexWord(map.load(word_at));
-                if wants(word) && word.is_entry() {
-                    let glimpse = self.glimpse(word_at, word.offset())?;
-                    if visit(glimpse, word_at) {
-                        return Ok(Some((glimpse, word_at)));
-                    }
+            for (word_at, word) in map.entries_in(span, &wants) {
+                let glimpse = self.glimpse(word_at, word.offset())?;
+                if visit(glimpse, word_at) {
+                    return Ok(Some((glimpse, word_at)));
                 }
             }
-            let Some(offset) = IndexWord(map.load(span.last_at)).linked() else {
+            let Some(offset) = map.link_of(span) else {
                 return Ok(None);
             };
             self.follow(span.last_at, offset, offset.bucket_bytes())?;
