@@ -7,7 +7,7 @@ all sizes bytes, unless a name says otherwise. Keys are `bytes` of 0..=MAX_KEY_B
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, Literal, NamedTuple, final
+from typing import Any, Final, NamedTuple, final
 
 LAYOUT_VERSION: Final[int]
 SHORT_LAYOUT_VERSION: Final[int]
@@ -807,8 +807,11 @@ def give_back(fd: int, hints_fd: int | None = None) -> None:
 def local_lookups(hints_fd: int) -> tuple[int, int]:
     """Hits and misses of all processes that have mapped the shard. The caller does not become a client."""
 
-def release_blocker(hints_fd: int) -> tuple[Literal[lookup, "older reader", "no barrier"], int, int] | None:
-    """Why the shard's free memory does not go back to the system, the reader's pid (0: unknown), and for how many ms."""
+def release_blocker(hints_fd: int) -> tuple[str, int, int] | None:
+    """What keeps the shard's free memory from going back to the system, a pid (0: unknown), and for how many ms.
+
+    The reasons are "lookup", "older reader" and "no barrier".
+    """
 
 def default_capacity_bytes(memory_bytes: int) -> int:
     """Of `Owner.create`."""

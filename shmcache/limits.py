@@ -778,6 +778,8 @@ HISTORY_QUIET_S: Final = 60
 """Evictions or refusals have ended when there were none for so long."""
 HISTORY_CLOCK_STEP_S: Final = 1.0
 HISTORY_STALL_S: Final = 5.0
+LOOKUP_STALL_S: Final = 2.0
+"""Doctor reports a reader whose lookup has kept free memory from going back to the system for longer."""
 REPLICA_BEHIND_S: Final = 5.0
 """History and doctor report a replica that is further behind."""
 

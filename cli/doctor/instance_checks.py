@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from shmcache.limits import HISTORY_STALL_S, REPLICA_BEHIND_S
+from shmcache.limits import HISTORY_STALL_S, LOOKUP_STALL_S, REPLICA_BEHIND_S
 
 from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
 
@@ -132,6 +132,26 @@ def check_heartbeats(instance: str, silent_s: Sequence[float]) -> Check:
         finding = f"no heartbeat for {max(silent_s):.0f} s from worker {', '.join(silent)}"
         return Check(name, "warn", finding, "the worker is dead, stopped or executing a long command", command_for(instance, "history"))
     return Check(name, "ok", "all workers are running")
+
+
+def check_free_memory(instance: str, blockers: Sequence[tuple[str, int, int] | None]) -> Check:
+    """`blockers`: by shard, `_engine.release_blocker`."""
+    name = f"free memory of {instance}"
+    lasting = [each for each in blockers if each and (each[0] != "lookup" or each[2] > 1000 * LOOKUP_STALL_S)]
+    if not lasting:
+        return Check(name, "ok", "no reader keeps it from going back to the system")
+    reason, pid, waited_ms = max(lasting, key=lambda blocker: blocker[2])
+    reader, command = f"process {pid}" if pid else "a process", command_for(instance, "stats clients")
+    if reason == "lookup":
+        cause, advice = f"{reader} is stopped in the middle of a lookup", "continue or end that process"
+    elif reason == "older reader":
+        cause = f"{reader} reads with an earlier release of shmcache, or without /proc"
+        advice = "upgrade and restart that process"
+    else:
+        cause, advice = "the kernel refuses membarrier", "allow that system call in the server's seccomp filter"
+        command = command_for(instance, "status")
+    finding = f"{len(lasting)} shard(s) cannot give memory back to the system, for {waited_ms // 1000} s now: {cause}"
+    return Check(name, "warn", finding, advice, command)
 
 
 def check_disk(instance: str, keeper: Mapping[str, Any], free_bytes: int, used_bytes: int) -> Check:

@@ -11,10 +11,13 @@ from typing import Any, Final
 
 import psutil
 
+from shmcache._engine import release_blocker
 from shmcache.errors import ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.cluster_text import with_node_names
 from shmcache.observation.vitals import read_vitals
+from shmcache.protocol.names import region_name
+from shmcache.protocol.regions import opened
 from shmcache.server.supervisor import cgroups
 from shmcache.server.supervisor.regions import ShmObject
 from shmcache.server.supervisor.stop import holds_directory
@@ -93,6 +96,11 @@ def _sync_times_ms(folder: str) -> list[float]:
     return times
 
 
+def _release_blocker(instance: str, shard: int) -> tuple[str, int, int] | None:
+    with opened(region_name(instance, shard, "hints")) as hints:
+        return release_blocker(hints)
+
+
 class Running:
     """An instance that serves. `status`: as `shmcache status` has it."""
 
@@ -100,6 +108,7 @@ class Running:
         """Raises OSError, EngineError, ShmcacheError, psutil.Error."""
         self.name, self._pid, workers = status["instance"], status["pid"], len(status["shards"])
         self._vitals = read_vitals(self.name, workers)
+        self._blockers = [_release_blocker(self.name, shard) for shard in range(workers)]
         # In another pid namespace the same number is another process.
         self._processes = list(_processes(self._pid)) if holds_directory(self._pid, self.name) else []
         self._cgroup = _read(self._pid, "cgroup") if self._processes else ""
@@ -124,6 +133,7 @@ class Running:
     def checks(self, all_running: Sequence["Running"], times_disk: bool) -> Iterator[Check]:
         vitals = self._vitals
         yield checks.check_heartbeats(self.name, [vitals.time - shard["heartbeat_ms"] / 1000 for shard in vitals.shards])
+        yield checks.check_free_memory(self.name, self._blockers)
         yield from self._unanswered
         if self._relay:
             yield checks.check_replication(self.name, with_node_names(self._relay, vitals.cluster))

@@ -73,6 +73,8 @@ NEW, OLD = Process("worker 0", 1, 79, 100, "2", False), Process("hub", 2, 80, 10
         (instance_checks.check_releases("x", [OLD, NEW, OLD]), "warn"),
         (instance_checks.check_swap("x", 4096, ""), "warn"),
         (instance_checks.check_heartbeats("x", [0.1, 9]), "warn"),
+        (instance_checks.check_free_memory("x", [None, ("lookup", 7, 100)]), "ok"),
+        (instance_checks.check_free_memory("x", [None, ("lookup", 7, 9000)]), "warn"),
         (instance_checks.check_file_system("x", "/d", "nfs4"), "warn"),
         (instance_checks.check_sync("x", "/d", "always", [1] * 99 + [50]), "ok"),
         (instance_checks.check_sync("x", "/d", "always", [1] * 98 + [50] * 2), "warn"),

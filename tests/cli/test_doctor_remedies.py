@@ -42,6 +42,7 @@ FINDINGS = [
     own.check_swap("x", 1, ""),
     own.check_releases("x", [PROCESS, PROCESS]),
     own.check_heartbeats("x", [99]),
+    *(own.check_free_memory("x", [(reason, 0, 0)]) for reason in ("older reader", "no barrier")),
     own.check_disk("x", KEEPER, 0, 1),
     *(own.check_file_system("x", "/it's", kind) for kind in ("tmpfs", "nfs", "overlay")),
     *(own.check_sync("x", "/d", "always", [ms]) for ms in (50, 5000)),

@@ -186,3 +186,23 @@ impl Reading<'_> {
         damaged.map_or(Ok(()), |_| Err(()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::owner::testing::{run, Regions};
+    use crate::owner::Policy;
+
+    #[test]
+    fn a_length_is_not_returned_once_its_entry_may_have_been_freed() {
+        let _turn = crate::owner::crash_tests::take_turn();
+        let regions = Regions::new();
+        let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
+        run(&mut owner, &[b"SET", b"key", b"value"]);
+        let reader = regions.reader();
+        let (lookup, state) = (reader.enter(), reader.state());
+        let reading = lookup.begin_reading(state, state.bucket_of(reader.hash(b"key"))).unwrap();
+        let (glimpse, word_at) = reading.search(|_| true, |_, _| true).unwrap().unwrap();
+        run(&mut owner, &[b"DEL", b"key"]);
+        assert!(reading.glimpse(word_at, glimpse.offset).is_err());
+    }
+}
