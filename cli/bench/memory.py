@@ -14,6 +14,7 @@ from shmcache._engine import MIN_MEMORY_BYTES, Owner
 from shmcache.protocol.codec import encode_commands
 from shmcache.server.supervisor.regions import list_objects
 
+from . import memory_peers
 from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
 from .region import BATCH, DENSITY, VALUE, allocated_bytes, engine, fill, key_of, memory_for
 from .suite import MEMORY_ROWS, Row, missing
@@ -108,11 +109,24 @@ def _housekeep(owner: Owner) -> None:
 def _changing_sizes(keys: int) -> Iterator[Row]:
     """Each phase writes new keys of 1.5 times the limit. LRU evicts the previous phase, whatever its size."""
     limit = max(MIN_MEMORY_BYTES, keys * 128)
+    phases = [(sizes, _batches(limit, sizes) * BATCH) for _, sizes, _ in _PHASES]
+    yield from memory_peers.beside(
+        _own_changing_sizes(limit),
+        lambda start: memory_peers.changing_sizes(start, limit, phases),
+        len(phases),
+    )
+
+
+def _batches(limit: int, sizes: range) -> int:
+    return 1 + int(1.5 * limit / (statistics.mean(sizes) + 48)) // BATCH
+
+
+def _own_changing_sizes(limit: int) -> Iterator[Row]:
     numbers, chance, peak = itertools.count(), random.Random(0), 0
     with engine(limit, policy="allkeys-lru") as (owner, reader, (data, hints, _log)):
         for phase, sizes, target in _PHASES:
             values = [bytes(size) for size in sizes]
-            for _ in range(1 + int(1.5 * limit / (statistics.mean(sizes) + 48)) // BATCH):
+            for _ in range(_batches(limit, sizes)):
                 chosen = chance.choices(values, k=BATCH)
                 owner.execute(encode_commands([(b"SET", key_of(next(numbers)), value) for value in chosen]))
                 _housekeep(owner)
@@ -128,8 +142,8 @@ def _changing_sizes(keys: int) -> Iterator[Row]:
 
 
 def _expiry(keys: int) -> Iterator[Row]:
-    yield from _spread_expiry(keys)
-    yield from _after_expiry(keys)
+    rows = [*_spread_expiry(keys), *_after_expiry(keys)]
+    yield from memory_peers.beside(rows, lambda start: memory_peers.expiry(start, keys, SPREAD_S, SETTLE_S))
 
 
 def _spread_expiry(keys: int) -> Iterator[Row]:
@@ -185,16 +199,22 @@ def _after_expiry(keys: int) -> Iterator[Row]:
 
 
 def _full_sets(keys: int) -> Iterator[Row]:
-    """The two shards alternate. Housekeeping runs between the batches, and is timed separately."""
     limit = max(MIN_MEMORY_BYTES, keys * 112)
-    filled = limit // 112 * 5 // 4
+    sizes = limit, limit // 112 * 5 // 4, keys // 5
+    yield from memory_peers.beside(
+        _own_full_sets(*sizes), lambda start: memory_peers.full_sets(start, *sizes)
+    )
+
+
+def _own_full_sets(limit: int, filled: int, keys: int) -> Iterator[Row]:
+    """The two shards alternate. Housekeeping runs between the batches, and is timed separately."""
     clock = time.thread_time_ns
     for policy in _POLICIES:
         with engine(limit, policy=policy) as (full, _, _), engine(4 * limit, policy=policy) as (roomy, _, _):
             set_ns, all_ns = {full: 0, roomy: 0}, {full: 0, roomy: 0}
             for owner in set_ns:
                 fill(owner, filled)
-            starts = range(filled, filled + keys // 5, _SET_BATCH)
+            starts = range(filled, filled + keys, _SET_BATCH)
             for start in starts:
                 batch = encode_commands([(b"SET", key_of(start + n), VALUE) for n in range(_SET_BATCH)])
                 for owner in set_ns:

@@ -11,7 +11,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from shmcache.cli.bench import command, eviction, eviction_models, eviction_peers, memory
+from shmcache.cli.bench import command, eviction, eviction_models, eviction_peers, memory, memory_peers
 from shmcache.cli.bench.replay import key_of
 
 
@@ -94,6 +94,7 @@ def test_bad_options_are_refused(loop: Path, option: str) -> None:
 def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "SETTLE_S", 0)
     monkeypatch.setattr(memory, "SPREAD_S", 0.2)
+    monkeypatch.setattr(memory_peers, "PEERS", ())
     cpu, delay, row = json.loads(bench("memory", "--keys", 500, "--rows", "expiry", "--json").stdout)["rows"]
     assert "core" in cpu["work"] and cpu["value"] >= 0 and delay["value"] > 0.05
     assert "expired" in row["work"] and 0 < row["value"] < 1.5
@@ -101,8 +102,12 @@ def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
-def test_the_other_memory_rows_are_measured(redis_server_program: str, memcached_program: str) -> None:
-    rows = memory.run(500, ("keys", "sizes", "set", "get"))
+@pytest.mark.usefixtures("redis_server_program", "memcached_program")
+def test_the_other_memory_rows_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory, "SETTLE_S", 1)
+    monkeypatch.setattr(memory, "SPREAD_S", 0.5)
+    rows = memory.run(500, ("keys", "sizes", "expiry", "set", "get"))
+    assert all(row.peer_value is not None for row in rows if not row.work.startswith("local GET"))
     assert {row.peer for row in rows} == {"", "Redis", "Memcached"}
     assert all(row.value > 0 for row in rows)
     assert all(row.value < 1 for row in rows if row.work.startswith("keys and values"))
