@@ -10,6 +10,7 @@ def register(app: typer.Typer) -> None:
     from .control_plane import control_plane
     from .eviction_command import eviction
     from .failover import failover
+    from .host_command import host
     from .moves import moves
     from .observing import observing
     from .replay_command import replay
@@ -25,6 +26,7 @@ def register(app: typer.Typer) -> None:
     group.command("control-plane")(control_plane)
     group.command("eviction")(eviction)
     group.command("failover")(failover)
+    group.command("host")(host)
     group.command("moves")(moves)
     group.command("observing")(observing)
     group.command("replay")(replay)

@@ -30,7 +30,7 @@ class Generator(abc.ABC):
     def write(self, number: int) -> None:
         """Write batch `number`, of the keys from number * BATCH on (all over again after the last); returns when at most IN_FLIGHT are not answered."""
         number %= self._batches
-        self._send(self._payloads[number] if number < len(self._payloads) else self._payload(number))
+        self.send(self._payloads[number] if number < len(self._payloads) else self._payload(number))
 
     def fill(self) -> None:
         """Write each key once."""
@@ -42,7 +42,7 @@ class Generator(abc.ABC):
     @abc.abstractmethod
     def _payload(number: int) -> bytes: ...
     @abc.abstractmethod
-    def _send(self, payload: bytes) -> None: ...
+    def send(self, payload: bytes) -> None: ...
     @abc.abstractmethod
     def settle(self) -> None:
         """Until all is answered."""
@@ -74,7 +74,7 @@ class OurGenerator(Generator):
     def _payload(number: int) -> bytes:
         return codec.encode_commands([(b"SET", key, VALUE) for key in _keys(number)])
 
-    def _send(self, payload: bytes) -> None:
+    def send(self, payload: bytes) -> None:
         self._line.send(self._head, payload)
         self._flying += 1
         self._receive(IN_FLIGHT)
@@ -112,7 +112,7 @@ class RedisGenerator(Generator):
         words = b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n"
         return b"".join(words % (len(key), key, len(VALUE), VALUE) for key in _keys(number))
 
-    def _send(self, payload: bytes) -> None:
+    def send(self, payload: bytes) -> None:
         self._socket.sendall(payload)
         self._missing_bytes += _REPLY_BYTES
         self._receive(IN_FLIGHT * _REPLY_BYTES)

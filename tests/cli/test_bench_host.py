@@ -1,0 +1,28 @@
+"""`shmcache bench host`, scaled down."""
+
+import json
+
+import pytest
+
+from shmcache.cli.bench import idle, projection
+from tests.cli.test_bench_eviction import bench
+
+
+def test_the_projection_follows_the_line_and_never_falls():
+    assert projection.project((1, 5), (10, 23)) == 3 + 2 * 256
+    assert projection.project((1, 0.6), (10, 0.5)) == 0.5
+
+
+def test_the_sizes_must_differ():
+    assert bench("host", "--small-gb", 2, "--large-gb", 2).exit_code == 2
+
+
+@pytest.mark.long
+def test_every_row_is_measured(monkeypatch):
+    monkeypatch.setattr(idle, "SETTLE_S", 0)
+    monkeypatch.setattr(idle, "SECONDS", 1)
+    done = bench("host", "--workers", 2, "--small-gb", 0.001, "--large-gb", 0.01, "--json")
+    rows = {row["work"]: row for row in json.loads(done.stdout)["rows"]}
+    assert len(rows) == 4 + 5 * 3
+    assert all(row["value"] > 0 for work, row in rows.items() if "0.001 GB" not in work)
+    assert "keeper" in rows["idle, 2 workers, aof"]["note"]
