@@ -10,6 +10,7 @@ import pytest
 from tests.cluster.move_faults import MovePoints
 from tests.lifecycles.cluster_lifecycle import CLUSTER_EVENTS, ClusterLifecycle
 from tests.lifecycles.lifecycle import EVENTS, OPTIONS, Lifecycle
+from tests.lifecycles.pressure import MEMORY_BYTES, POLICIES, PressureLifecycle, events_under
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder
 from tests.support.ports import free_port
@@ -21,15 +22,15 @@ LONG_EVENTS = 15
 CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "2s", "resp_cluster": True, "policy": "noeviction"}
 
 
-def live(seed: int, events: list[str], redis_server_program: str) -> Counter:
+def live(seed: int, events: list[str], redis_server_program: str, kind=Lifecycle, **options) -> Counter:
     with ExitStack() as stack:
         redis = stack.enter_context(
             closing(Client(stack.enter_context(real_redis(redis_server_program)).port))
         )
-        nodes = [stack.enter_context(instance_folder(**OPTIONS)) for _ in range(2)]
+        nodes = [stack.enter_context(instance_folder(**OPTIONS | options)) for _ in range(2)]
         for node in nodes:
             node.options["data_dir"] = node.folder / "data"
-        lifecycle = Lifecycle(seed, *nodes, redis)
+        lifecycle = kind(seed, *nodes, redis)
         try:
             for name in events:
                 lifecycle.step(name)
@@ -53,6 +54,20 @@ def test_random_events(number, redis_server_program):
     """LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
     seed = int(os.environ.get("LIFECYCLE_SEED", random.randrange(1 << 32))) + number
     print(seed, dict(live(seed, random.Random(seed).choices(EVENTS, k=LONG_EVENTS), redis_server_program)))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 12))))
+def test_under_memory_pressure(number, redis_server_program):
+    """Each event occurs once. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
+    seed = int(os.environ.get("LIFECYCLE_SEED", random.randrange(1 << 32))) + number
+    policy = POLICIES[seed % len(POLICIES)]
+    events = events_under(policy)
+    random.Random(seed).shuffle(events)
+    counts = live(seed, events, redis_server_program, PressureLifecycle, policy=policy, memory=MEMORY_BYTES)
+    print(seed, policy, dict(counts))
+    assert all(counts[name] for name in ("seen evicting", "ballast compared", "keys compared"))
 
 
 def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_program):

@@ -68,7 +68,7 @@ def _shrink(pick: random.Random, kind: str, key: str) -> list[str]:
     }[kind]
 
 
-def _commands(pick: random.Random, draw: Callable = command) -> list[list[str]]:
+def _commands(pick: random.Random, draw: Callable) -> list[list[str]]:
     kind = pick.choice(_KINDS)
     keys = pick.sample(KEYS[kind], pick.randint(1, 4))
     match pick.choices(["small", "create", "grow", "shrink", "bulk"], [10, 4, 2, 2, 1])[0]:
@@ -90,10 +90,10 @@ def bulk(pick: random.Random, name: str, count: int) -> list[str]:
     return [name, *(word for key in keys for word in (key, *value))]
 
 
-def packets(pick: random.Random, count: int) -> Iterator[list[list[str]]]:
+def packets(pick: random.Random, count: int, draw: Callable = command) -> Iterator[list[list[str]]]:
     """Pipelines, transactions and scripts, each in a database of its choice."""
     for _ in range(count):
-        commands = _commands(pick)
+        commands = _commands(pick, draw)
         match pick.choice(["pipeline", "transaction", "script"]):
             case "transaction":
                 commands = [["MULTI"], *commands, ["EXEC"]]
