@@ -5,7 +5,7 @@ import tempfile
 import time
 from collections import Counter
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import psutil
 
@@ -21,10 +21,14 @@ _WORKER_MEMORY_BYTES: Final = 16 << 20
 
 
 def run(workers: int, folder: Path | None) -> list[Row]:
-    options = {"workers": workers, "memory": workers * _WORKER_MEMORY_BYTES, "log_size": "1MB"}
+    options: dict[str, Any] = {
+        "workers": workers,
+        "memory": workers * _WORKER_MEMORY_BYTES,
+        "log_size": "1MB",
+    }
     with contextlib.ExitStack() as stack:
         data = stack.enter_context(tempfile.TemporaryDirectory(dir=folder))
-        variants = {
+        variants: dict[str, dict[str, Any]] = {
             "plain": {},
             "aof": {"aof": "everysec", "data_dir": data},
             "primary": {"listen": "tcp://127.0.0.1:0", "relay_listen": "tcp://127.0.0.1:0"},

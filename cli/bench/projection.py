@@ -7,7 +7,7 @@ import tempfile
 import time
 from contextlib import closing
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import psutil
@@ -59,7 +59,7 @@ def project(small: tuple[float, float], large: tuple[float, float]) -> float:
 
 def _measure(data_bytes: int, parent: Path | None) -> tuple[int, dict[str, float]]:
     """Returns the number of keys, and the results."""
-    options = {"memory": data_bytes * 9 // 8 + (64 << 20), "log_size": "16MB"}
+    options: dict[str, Any] = {"memory": data_bytes * 9 // 8 + (64 << 20), "log_size": "16MB"}
     with (
         tempfile.TemporaryDirectory(dir=parent) as folder,
         OurServer(Path(folder, "data"), 0, aof="off", relay_listen="tcp://127.0.0.1:0", **options) as server,
