@@ -1,4 +1,4 @@
-"""Bytes per key of an instance. On one shard's engine: memory taken, and what expiry and eviction cost."""
+"""Bytes per key, memory taken against the limit, and what expiry and eviction cost."""
 
 import itertools
 import mmap
@@ -14,7 +14,7 @@ from shmcache._engine import MIN_MEMORY_BYTES, Owner
 from shmcache.protocol.codec import encode_commands
 from shmcache.server.supervisor.regions import list_objects
 
-from . import memory_peers
+from . import eviction_stalls, memory_peers
 from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
 from .region import BATCH, DENSITY, VALUE, allocated_bytes, engine, fill, key_of, memory_for
 from .suite import MEMORY_ROWS, Row, missing
@@ -48,6 +48,9 @@ def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
         "expiry": (_expiry, 2_000_000),
         "set": (_full_sets, 700_000),  # large enough for the shard to evict ahead
         "get": (_gets, 100_000),
+        "large": (eviction_stalls.large_value, 1_345_000),  # a value of 100 MB
+        "flood": (eviction_stalls.flood, 700_000),
+        "promotion": (eviction_stalls.promotion, 1_200_000),
     }
     return [row for measure, keys_max in map(parts.__getitem__, rows) for row in measure(min(keys, keys_max))]
 

@@ -102,6 +102,12 @@ def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
+def test_stalls_by_eviction_are_measured() -> None:
+    rows = memory.run(50_000, ("large", "flood", "promotion"))
+    assert len(rows) == 4 and all(row.value > 0 for row in rows)
+
+
+@pytest.mark.long
 @pytest.mark.usefixtures("redis_server_program", "memcached_program")
 def test_the_other_memory_rows_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "SETTLE_S", 1)
