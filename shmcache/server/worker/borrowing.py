@@ -1,13 +1,12 @@
 """Requests for a higher memory limit. The supervisor takes one at a time from each worker."""
 
-import time
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from ... import _engine
-from ...limits import BORROW_GRACE_S, BORROW_S_MAX
+from ...limits import BORROW_S_MAX
 from .limit import Done, Limit
 
 _SILENT: Final = "the supervisor does not answer"
@@ -25,7 +24,6 @@ class Borrower:
         self._owner, self._limit = owner, limit
         self.requests: deque[_Request] = deque()
         """The supervisor may have the first."""
-        self._answer_due = 0.0
 
     @property
     def can_borrow(self) -> bool:
@@ -39,15 +37,14 @@ class Borrower:
     def review(self) -> None:
         """Send the next request, or give up on the supervisor. To be called often."""
         while self.requests:
-            request, limit_bytes, now = self.requests[0], self._owner.memory[1], time.monotonic()
+            request, limit_bytes = self.requests[0], self._owner.memory[1]
             if limit_bytes >= (request.needed_bytes or request.wanted_bytes):
                 self.requests.popleft().done("")
-            elif not self.can_borrow or (self._limit.is_borrowing and now >= self._answer_due):
+            elif not self.can_borrow or self._limit.is_overdue:
                 self.requests.popleft().done(_SILENT)
             elif self._limit.is_borrowing:
                 return
             else:
-                self._answer_due = now + BORROW_S_MAX + BORROW_GRACE_S
                 self._limit.borrow(
                     max(request.needed_bytes, limit_bytes),
                     request.wanted_bytes,

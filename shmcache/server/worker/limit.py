@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ... import _engine
-from ...limits import BALANCE_LOOK_S, BORROW_BLOCKING_S_MAX, RECORDS_GROWTH_MAX
+from ...limits import BALANCE_LOOK_S, BORROW_BLOCKING_S_MAX, BORROW_GRACE_S, RECORDS_GROWTH_MAX
 from ..common.role import STOP_ORDER, StopFlag, report
 from ..common.settings import WorkerSettings
 
@@ -24,6 +24,7 @@ class Limit:
         self.can_borrow = settings.moves_memory
         self._done: Done | None = None
         self._needed_bytes = 0
+        self._answer_due = 0.0
         self._unread = b""
         self._refused_until = 0.0
 
@@ -40,6 +41,10 @@ class Limit:
     def is_borrowing(self) -> bool:
         return self._done is not None
 
+    @property
+    def is_overdue(self) -> bool:
+        return self.is_borrowing and time.monotonic() >= self._answer_due
+
     def borrow(self, needed_bytes: int, wanted_bytes: int, wait_s: float, done: Done) -> None:
         """Ask for a limit of `wanted_bytes` from free memory, and of `needed_bytes` even if others evict.
 
@@ -47,6 +52,7 @@ class Limit:
         """
         assert self.can_borrow and not self.is_borrowing
         self._done, self._needed_bytes = done, needed_bytes
+        self._answer_due = time.monotonic() + wait_s + BORROW_GRACE_S
         report(
             self._settings,
             memory="borrow",

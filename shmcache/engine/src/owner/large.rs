@@ -438,13 +438,13 @@ impl Owner {
         self.expire_if_due(key);
         self.make_room_for(key, bytes)?;
         let large = self.new_large(key, kind, deadline);
-        let result = self.tentatively(|owner| {
-            owner.within(|owner| {
-                fill(owner, &large)?;
-                Ok(owner.put_root(key, &large)?)
-            })
+        let could_repeat = self.can_repeat();
+        let result = self.within(|owner| {
+            fill(owner, &large)?;
+            Ok(owner.put_root(key, &large)?)
         });
         if let Err(error) = result {
+            self.disregard_records(could_repeat);
             self.collections.condemn(large.collection());
             return Err(error);
         }
@@ -504,7 +504,8 @@ impl Owner {
     pub fn enlarge(&mut self, key: &[u8], kind: Kind, entry: &Entry) -> Result<Large, Refused> {
         let deadline = self.deadline(entry);
         let elements = decode(kind, self.small(entry));
-        self.store_large(key, kind, &elements, deadline)
+        let could_repeat = self.can_repeat();
+        self.store_large(key, kind, &elements, deadline).inspect(|_| self.disregard_records(could_repeat))
     }
 
     /// All elements of a collection, in order (a hash's and a set's in none that means anything).

@@ -133,14 +133,16 @@ impl Owner {
             .wrapping_sub(self.counters.expired)
     }
 
-    /// Run `writes`, whose records no client can see if they fail.
-    pub(super) fn tentatively<T, E>(&mut self, writes: impl FnOnce(&mut Owner) -> Result<T, E>) -> Result<T, E> {
-        let had_no_effects = self.shortages.effects == self.effects();
-        let result = writes(self);
-        if result.is_err() && had_no_effects {
+    /// Whether the running unit has changed nothing so far.
+    pub(super) fn can_repeat(&self) -> bool {
+        self.shortages.effects == self.effects()
+    }
+
+    /// The records since `can_repeat` gave this answer have changed no key's content.
+    pub(super) fn disregard_records(&mut self, could_repeat: bool) {
+        if could_repeat {
             self.shortages.effects = self.effects();
         }
-        result
     }
 
     /// Whether a write may now evict until `bytes` more fit into `limit`. If not, it must fail.
@@ -165,8 +167,8 @@ impl Owner {
 
     /// Running a script twice may take longer than evicting. A command with a reserve would use that instead of failing.
     fn may_defer(&self) -> bool {
-        let can_repeat = self.shortages.may_wait.to_evict && self.shortages.effects == self.effects();
-        can_repeat && !self.in_script && self.granted_reserve() == Reserve::None && self.evicts() && self.walk.is_none()
+        let may_wait = self.shortages.may_wait.to_evict && self.can_repeat();
+        may_wait && !self.in_script && self.granted_reserve() == Reserve::None && self.evicts() && self.walk.is_none()
     }
 
     /// Before memory is filled for a value: refuse one that the shard cannot hold.
@@ -240,7 +242,7 @@ impl Owner {
             .largest
             .as_ref()
             .is_some_and(|largest| largest.needed_bytes == 0);
-        if can_wait && (is_undone || is_deferred || self.shortages.effects == self.effects()) {
+        if can_wait && (is_undone || is_deferred || self.can_repeat()) {
             (self.shortages.verdict, self.shortages.must_wait) = (Some(true), true);
         }
         self.shortages.must_wait
