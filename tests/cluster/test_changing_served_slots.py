@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from shmcache import _engine
-from shmcache.errors import NotReached, WrongSet
+from shmcache.errors import NotReached, OutcomeUnknown, WrongSet
 from shmcache.protocol import control, frames
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.cluster import FOREVER_US, ClusterRegion, Word
@@ -19,6 +19,7 @@ from tests.cluster.test_foreign_keys import send
 from tests.support.instance import wait_until
 from tests.support.releases import BUILD_S_MAX, RELEASES, release_python
 from tests.support.replica_set import SETTLE_S
+from tests.support.room import waiting
 from tests.support.sharded import sharded_cluster
 
 pytestmark = pytest.mark.long
@@ -38,7 +39,7 @@ def one(etcd):
             try:
                 region.store_lease(region.word(Word.LEASE_EPOCH), FOREVER_US)
                 yield SimpleNamespace(
-                    node=node, serve=lambda mask: region.store_served_slots(bitmap_of(mask))
+                    node=node, region=region, serve=lambda mask: region.store_served_slots(bitmap_of(mask))
                 )
             finally:
                 os.kill(agent, signal.SIGCONT)
@@ -99,6 +100,22 @@ def test_blocked_commands_end_with_their_slot(one):
         assert [type(waiter.result()[1]) for waiter in refused] == [WrongSet] * 2
         send(one.node, ("RPUSH", LOW, "element"), flags=frames.SCRIPTS)
         assert kept.result()[1] == [LOW.encode(), b"element"]
+
+
+@pytest.mark.parametrize("loss", ["slot", "lease"])
+def test_a_write_that_waits_for_room_is_checked_again(one, loss):
+    grow = ("SETRANGE", LOW, ask_workers(one.node, "stats")[0]["limit_bytes"], "x")
+    with waiting(one.node, ("INCR", LOW + "n"), grow) as (sender, number):
+        if loss == "slot":
+            one.serve(ALL_SLOTS & ~(1 << _engine.key_slot(LOW)))
+        else:
+            one.region.store_lease(one.region.word(Word.LEASE_EPOCH) + 1, FOREVER_US)
+    reply = sender.reply(number)
+    assert (
+        (reply[0], reply[1].code) == (1, "UNAVAILABLE") if loss == "slot" else type(reply) is OutcomeUnknown
+    )
+    one.serve(ALL_SLOTS)
+    assert send(one.node, ("EXISTS", LOW)) == [0]
 
 
 _OLD_CLIENT = """

@@ -59,3 +59,13 @@ def stopped(pid):
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def waiting(instance, *commands, for_pid=None, **header):
+    """A frame that waits to borrow, because a process is stopped. Gives its sender and its number."""
+    sender = Sender(instance)
+    with stopped(for_pid or instance.pid):
+        number = sender.send(*commands, **header)
+        wait_until(lambda: stats(instance)["waiting_writes"], PATIENCE_S, "the write waits")
+        yield sender, number
