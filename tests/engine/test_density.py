@@ -14,7 +14,7 @@ LIMIT_BYTES = 1 << 20
 VALUE = b"v" * 960
 CAPACITY = 950
 """About so many such values fit."""
-POLICY_AT, MARK_MODE_AT = 328, 152
+POLICY_AT, MARK_MODE_AT, MARK_CLOCK_AT = 328, 152, 160
 COUNTERS_AT, CLIENTS_AT, MARKS_AT = 256, 4096, 4096 + 1024 * 64
 
 
@@ -84,6 +84,21 @@ def test_a_large_collection_counts_whole_unless_it_is_in_use(owner):
     assert not owner.command("EXISTS", "idle")
 
 
+def test_a_value_in_use_outlives_smaller_keys_that_are_used_less(made, owner):
+    """Its mark counts one hit a tick: ten times a small key's hits, for a hundred times its size."""
+    rng, reader, small = random.Random(1), made.reader(), names("small", 16_000)
+    write(owner, [b"hot"], VALUE * 10)
+    for _ in range(200):
+        keys = rng.sample(small, 200)
+        write(
+            owner,
+            [key for key, value in zip(keys, reader.mget(keys), strict=True) if value is None],
+            b"v" * 64,
+        )
+        assert reader.get(b"hot")
+    assert owner.stats()["evicted"] > 5000
+
+
 def test_a_large_value_stays_while_it_is_new(owner):
     write(owner, names("old", 2 * CAPACITY))
     kept = 0
@@ -130,10 +145,12 @@ def test_marks_of_another_policy_are_cleared(made):
 
 
 def test_an_earlier_release_finds_lru_in_the_header(made, owner):
-    """It would take an unknown policy for `noeviction`. It stores LRU's mark mode, which then stands."""
-    assert os.pread(made.data, 8, POLICY_AT) == (1).to_bytes(8, "little")
+    """It would take an unknown policy for `noeviction`. It stores the clock's low byte, which means LRU."""
+    assert (
+        os.pread(made.data, 8, POLICY_AT) == os.pread(made.data, 8, MARK_MODE_AT) == (1).to_bytes(8, "little")
+    )
     assert made.attach().stats()["policy"] == "allkeys-density"
-    os.pwrite(made.data, (1).to_bytes(8, "little"), MARK_MODE_AT)
+    os.pwrite(made.data, bytes(7), MARK_CLOCK_AT + 1)
     assert made.attach().stats()["policy"] == "allkeys-lru"
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from shmcache import _engine
-from tests.engine.regions import Regions, execute, regions
+from tests.engine.regions import Regions, execute, regions, settle
 
 MB = 1 << 20
 EVICTING = [policy for policy in _engine.POLICIES if policy != "noeviction"]
@@ -16,6 +16,8 @@ LOCKS = {
     "endless": [("SET", "endless", TOKEN, "NX")],
     "awaited": [("SET", "awaited", "holder", "NX", "PX", 600_000, "WAIT", 0)],
     "extended": [("SET", "extended", TOKEN, "NX", "PX", 600_000), ("PEXPIRE", "extended", 700_000)],
+    "classic": [("SETNX", "classic", TOKEN), ("EXPIRE", "classic", 600)],
+    "again": [("SET", "again", TOKEN, "NX", "PX", 600_000), ("SET", "again", TOKEN, "PX", 700_000)],
     "renewed": [("SET", "renewed", TOKEN), ("SET", "renewed", TOKEN, "IFEQ", TOKEN, "PX", 600_000)],
 }
 
@@ -48,6 +50,36 @@ def test_a_flood_evicts_no_held_lock(made, policy, limit_bytes, count):
     flood(owner, count)
     assert owner.stats()["evicted"] > count // 2
     assert owner.command("EXISTS", *LOCKS) == len(LOCKS)
+
+
+@pytest.mark.parametrize("is_walked", [False, True])
+def test_locks_stay_protected_after_a_restart(made, is_walked):
+    owner = made.create(MB, policy="volatile-ttl")
+    take_locks(owner)
+    flood(owner, 900)
+    del owner
+    owner = made.attach()
+    if is_walked:
+        settle(owner)
+    flood(owner, 2500)
+    assert owner.command("EXISTS", *LOCKS) == len(LOCKS)
+
+
+def test_locks_stay_protected_after_a_promotion(writers):
+    primary, replica = writers(), writers(memory_bytes=MB, policy="volatile-ttl", replica=True).owner
+    take_locks(primary.owner)
+    replica.apply(primary.news())
+    replica.configure(replica=False)
+    flood(replica, 2500)
+    assert replica.command("EXISTS", *LOCKS) == len(LOCKS)
+
+
+def test_no_ordinary_write_is_taken_for_a_lock(made):
+    """A batch's stamps are consecutive, but for those that locks have."""
+    owner, keys = made.create(MB, policy="volatile-ttl"), [f"short:{number}" for number in range(200)]
+    execute(owner, [("SET", key, TOKEN, "EX", 600) for key in keys])
+    flood(owner, 2500)
+    assert owner.command("EXISTS", *keys) == 0
 
 
 def test_many_locks_do_not_hide_a_few_values(made):

@@ -252,6 +252,16 @@ def test_an_import_evicts_nothing(nodes: Nodes):
     assert target.owner.stats()["used_bytes"] <= 2 << 20
 
 
+def test_an_imported_lock_is_evicted_last(nodes: Nodes):
+    source, target = nodes(), nodes(KEPT, memory_bytes=1 << 20, policy="allkeys-lru")
+    source.command("SET", MOVER, "holder", "NX", "EX", 600)
+    source.command("SET", MOVER2, "value", "EX", 600)
+    target.owner.import_records(source.writer.news(), SLOTS)
+    target.serve(ALL_SLOTS)
+    target.fill(keys_in(KEPT, 1000), bytes(5000))
+    assert target.command("MGET", MOVER, MOVER2) == [b"holder", None]
+
+
 def subkeys_and_roots(records: bytes) -> tuple[bytes, dict[bytes, bytes]]:
     subkeys, roots = b"", {}
     while records:

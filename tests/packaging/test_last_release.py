@@ -63,6 +63,22 @@ def test_each_client_works_with_each_server(old: str):
     assert outputs == [outputs[0]] * 8
 
 
+def test_local_reads_of_an_old_client_keep_keys_from_eviction(old: str):
+    """The values are too large for a short header, and the worker sees none of the reads."""
+    program = """
+import sys, shmcache
+with shmcache.connect(sys.argv[1], timeout=30) as c:
+    hot, value = [f"hot{n}" for n in range(30)], bytes(4000)
+    c.mset(dict.fromkeys(hot, value))
+    for round in range(40):
+        c.mset({f"cold{round}:{n}": value for n in range(30)})
+        kept = sum(c.get(key) is not None for key in hot)
+    print(kept)
+"""
+    with running_instance(workers=1, memory="2MB") as instance:
+        assert int(output(old, program, instance.url)) >= 28
+
+
 @pytest.mark.parametrize("old_is_primary", [True, False])
 def test_replication_between_the_releases(old: str, old_is_primary: bool):
     first, second = (served_by(old), []) if old_is_primary else ([], served_by(old))

@@ -110,7 +110,23 @@ impl Clock {
 /// (the counter then carries into the next one). The microsecond comes in steps of 64: by it, writes of several shards can be told apart.
 #[inline]
 pub fn next_stamp(last: u64, now_us: u64) -> u64 {
-    (last + 1).max(((now_us / 1000) << 16) + (now_us % 1000) * 64)
+    let stamp = (last + 1).max(((now_us / 1000) << 16) + (now_us % 1000) * 64);
+    stamp + u64::from(is_lock_stamp(stamp))
+}
+
+/// Stamps that end in these bits are reserved for locks (`owner/evict/locks.rs`). Earlier releases also gave them to
+/// other writes, at most to one in 32.
+const LOCK_BITS: u64 = 31;
+
+/// The first lock stamp from this stamp on.
+#[inline]
+pub fn lock_stamp(stamp: u64) -> u64 {
+    stamp | LOCK_BITS
+}
+
+#[inline]
+pub fn is_lock_stamp(stamp: u64) -> bool {
+    stamp == lock_stamp(stamp)
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 pub const MARK_NONE: u64 = 0;
 pub const MARK_CLOCK: u64 = 1;
 pub const MARK_COUNTER: u64 = 2;
+/// Known only to the owner: the header says MARK_CLOCK and `density_mark::DENSITY_CLOCK`.
 pub const MARK_DENSITY: u64 = 3;
 
 /// A new key's counter, so that it is not the first to go (Redis: LFU_INIT_VAL).
@@ -186,9 +187,9 @@ impl Hints {
     #[inline(always)]
     pub fn touch(&self, at: u64, place: u64, mode: u64, clock: u64, lfu_log_factor: u64, random: impl FnOnce() -> u64) {
         match mode {
+            MARK_CLOCK if clock == density_mark::DENSITY_CLOCK => self.touch_density(at, place),
             // Storing only what changes keeps the cache line shared among readers.
             MARK_CLOCK if self.mark(at) != clock as u8 => self.set_mark(at, clock as u8),
-            MARK_DENSITY => self.touch_density(at, place),
             MARK_COUNTER => {
                 let count = self.mark(at);
                 if count < u8::MAX {

@@ -183,11 +183,11 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     };
     if met {
         let keeps = matches!(lifetime, Lifetime::Word);
-        assign(owner, args[1], args[2], entry, (!keeps).then(|| deadline.unwrap_or(0)))?;
         let is_renewal = matches!(condition, Condition::Compared(comparison) if comparison.if_equal) && deadline.is_some();
-        if !get && (condition == Condition::Absent || is_renewal) {
-            owner.note_lock(args[1], args[2], deadline.unwrap_or(0));
-        }
+        let is_lock = !get && (condition == Condition::Absent || is_renewal)
+            || entry.is_some_and(|old| owner.is_lock(&old) && owner.value(&old) == args[2]);
+        let deadline = (!keeps).then(|| deadline.unwrap_or(0));
+        owner.write_as_lock(is_lock, |owner| assign(owner, args[1], args[2], entry, deadline))?;
     }
     match (get, met) {
         (true, _) => write_option(old.as_deref(), out),

@@ -241,8 +241,7 @@ pub fn lock(owner: &mut Owner, args: &Args, deadline: u64, wait: &[u8]) -> Resul
     }
     let expires = match owner.lookup(claim.key) {
         None if owner.leases.is_next(claim) => {
-            owner.put(claim.key, Kind::String, claim.holder, deadline)?;
-            owner.note_lock(claim.key, claim.holder, deadline);
+            owner.write_as_lock(true, |owner| owner.put(claim.key, Kind::String, claim.holder, deadline))?;
             return Ok(true);
         }
         // A repetition of the request that has set it.

@@ -15,7 +15,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Command::Setnx => {
             let absent = owner.lookup(args[1]).is_none();
             if absent {
-                owner.put(args[1], Kind::String, args[2], 0)?;
+                owner.write_as_lock(true, |owner| owner.put(args[1], Kind::String, args[2], 0))?;
             }
             out.flag(absent);
             Ok(())

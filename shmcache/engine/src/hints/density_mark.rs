@@ -3,8 +3,8 @@
 //! ```text
 //!   7  6      3 2      0
 //! +---+--------+--------+     age:  steps since the last use
-//! | 0 | age    | uses   |     uses: ticks in which the key was used again, 7 = 7 or more
-//! +---+--------+--------+
+//! | u | age    | uses   |     uses: ticks in which the key was used again, 7 = 7 or more
+//! +---+--------+--------+     u:    a reader of an earlier release has replaced the mark, and not counted its hit
 //! ```
 //! A hit on a mark of age 0 stores nothing. Each other mark has a counter of 32 bits, two in a word. There are eight
 //! copies of the counters, so that readers seldom share a cache line. They fill the rest of the hints' header page,
@@ -16,6 +16,11 @@ use crate::layout::{hints, WORD};
 pub const AGES: usize = 16;
 pub const USES: usize = 8;
 pub const MARKS: usize = AGES * USES;
+
+const UNCOUNTED: u8 = MARKS as u8;
+/// The value of `header::MARK_CLOCK` under this policy. No LRU clock has bit 8. Readers of earlier releases store the
+/// low byte at each hit: an uncounted mark of age 0 and one use.
+pub const DENSITY_CLOCK: u64 = 1 << 8 | UNCOUNTED as u64 | 1;
 
 pub const COPIES: usize = 8;
 const COPY_BYTES: u64 = (MARKS - USES) as u64 * WORD / 2;
@@ -55,7 +60,7 @@ fn counter_at(copy: usize, mark: usize) -> (u64, usize) {
 
 impl Hints {
     #[inline(always)]
-    pub(super) fn touch_density(&self, at: u64, place: u64) {
+    pub fn touch_density(&self, at: u64, place: u64) {
         let mark = self.mark(at);
         if age(mark) != 0 {
             // No atomic addition: a lost count costs less than a locked instruction.
@@ -76,10 +81,15 @@ impl Hints {
         })
     }
 
-    /// Replace `count` marks by what the table has for them. A reader's mark may be lost meanwhile.
-    pub fn translate_marks(&self, first_at: u64, count: u64, table: &[u8; MARKS]) {
+    /// Replace `count` marks by what the table has for them, and return how many were uncounted. A reader's mark may be
+    /// lost meanwhile.
+    pub fn translate_marks(&self, first_at: u64, count: u64, table: &[u8; MARKS]) -> u64 {
+        let mut uncounted = 0;
         for at in first_at..first_at + count {
-            self.set_mark(at, table[index(self.mark(at))]);
+            let mark = self.mark(at);
+            uncounted += u64::from(mark >= UNCOUNTED);
+            self.set_mark(at, table[index(mark)]);
         }
+        uncounted
     }
 }

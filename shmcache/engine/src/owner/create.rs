@@ -65,7 +65,7 @@ pub struct Options {
 pub const MIN_CAPACITY_BYTES: u64 = 64 << 20;
 pub const MAX_CAPACITY_BYTES: u64 = 16 << 40;
 pub const MAX_LOG_BYTES: u64 = 1 << 30;
-pub const DEFAULT_SAMPLES: u64 = 5;
+pub const DEFAULT_SAMPLES: u64 = 10;
 pub const DEFAULT_LFU_LOG_FACTOR: u64 = 10;
 pub const DEFAULT_LFU_DECAY_MS: u64 = 60_000;
 /// Least bytes that a key costs: entry, its share of a bucket. Bounds the index by the heap.
@@ -131,14 +131,13 @@ impl Owner {
             (header::INDEX_STATE, state.0),
             (header::HEAP_COMMITTED, heap_base),
             (header::MEMORY_BYTES, options.memory_bytes),
-            (header::POLICY, options.policy.code()),
-            (header::MARK_MODE, options.policy.mark_mode()),
             (header::SAMPLES, DEFAULT_SAMPLES),
             (header::LFU_LOG_FACTOR, DEFAULT_LFU_LOG_FACTOR),
             (header::LFU_DECAY_MS, DEFAULT_LFU_DECAY_MS),
         ] {
             map.store(field, value);
         }
+        options.policy.store(&mut map, 0);
         let mut index = Index::new(&map, buckets);
         let hints_fd = hints;
         let mut hints = Hints::create(hints, region_bytes - index_base)?;

@@ -26,7 +26,7 @@ impl Owner {
             return None;
         }
         let place = self.place_over(old, key, kind, value, deadline, self.coming_origin())?;
-        let origin = self.next_origin();
+        let origin = self.next_entry_origin();
         self.write_over(old, place, key, value, deadline, origin);
         Some(origin.stamp)
     }

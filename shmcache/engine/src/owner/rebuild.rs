@@ -162,6 +162,7 @@ impl Owner {
             }
             self.heap.see(word.offset(), || meta.entry_bytes());
             self.collection_seen(word.offset(), meta);
+            self.note_lock(word.offset());
         }
         Ok([keys, tombstones, parts, expires])
     }

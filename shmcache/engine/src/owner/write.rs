@@ -77,7 +77,7 @@ impl Owner {
     fn put_anew(&mut self, key: &[u8], kind: Kind, value: &[u8], deadline: u64, replaces: bool) -> Result<u64, Refused> {
         let replaces = (replaces && self.group.is_none()).then_some(None);
         let offset = self.new_entry(key, kind, value, deadline, self.coming_origin(), replaces)?;
-        let origin = self.next_origin();
+        let origin = self.next_entry_origin();
         self.map.set_stamp(offset, origin.stamp);
         if self.group.is_some() {
             self.pend(key, Some(offset), origin, Effect::Set);
@@ -251,6 +251,7 @@ impl Owner {
         self.collection_linked(place.bucket, old.map(|old| (old.offset, old.meta)), offset, meta);
         match old {
             Some(old) => {
+                self.forget_lock(old.offset);
                 self.heap.free(&mut self.map, old.offset, old.meta.entry_bytes());
                 pass(FailPoint::EntryFreed);
                 let is_same = old.meta.is_tombstone() == meta.is_tombstone() && old.meta.is_part() == meta.is_part();
@@ -273,6 +274,7 @@ impl Owner {
                 }
             }
         }
+        self.note_lock(offset);
         self.turn_clock();
     }
 
@@ -386,7 +388,7 @@ impl Owner {
     /// The accounts of an entry that is out of the index, and its memory.
     pub(super) fn forget_entry(&mut self, found: &Found) {
         self.collection_unlinked(found.place.bucket, found.offset, found.meta);
-        self.forget_lock(found);
+        self.forget_lock(found.offset);
         let home = self.home_at(found.offset);
         self.heap.free(&mut self.map, found.offset, found.meta.entry_bytes());
         pass(FailPoint::EntryFreed);
@@ -398,7 +400,10 @@ impl Owner {
         if deadline == 0 && !entry.meta.has_deadline() {
             return Ok(());
         }
-        self.renew_lock(key, deadline);
+        self.write_as_lock(self.is_lock(entry), |owner| owner.write_deadline(key, entry, deadline))
+    }
+
+    fn write_deadline(&mut self, key: &[u8], entry: &Entry, deadline: u64) -> Result<(), Refused> {
         // Among several writers a deadline travels with its value: another node may have the deadline's record but an older or newer value.
         // (A stale entry is replaced as well, for it is no longer what the full sync will find or miss.)
         let in_place =
@@ -409,7 +414,7 @@ impl Owner {
             self.leases.keeps_value = false;
             return written;
         }
-        let origin = self.next_origin();
+        let origin = self.next_entry_origin();
         let place = entry.place.expect("no group is open");
         self.change_deadline(key, place, entry.offset, deadline, origin);
         Ok(())
@@ -466,6 +471,7 @@ impl Owner {
 
     /// Step 3 of what changes an entry in place.
     pub(super) fn store_stamp(&mut self, place: Place, offset: Offset, deadline: Option<u64>, origin: Origin) {
+        self.forget_lock(offset);
         self.index.begin_change(&mut self.map, place.bucket);
         if let Some(deadline) = deadline {
             self.map.set_deadline(offset, deadline);
@@ -477,6 +483,7 @@ impl Owner {
         self.map.set_stamp(offset, origin.stamp);
         pass(FailPoint::StampStored);
         self.index.end_change(&mut self.map, place.bucket);
+        self.note_lock(offset);
         if let Some(deadline) = deadline {
             self.deadlines.note(place.bucket, deadline);
         }

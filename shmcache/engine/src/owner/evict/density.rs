@@ -30,6 +30,8 @@ pub struct Density {
     ranks: Ranks,
     /// The readers' counters at the last update of the ranks.
     hits_seen: [[u32; COPIES]; MARKS],
+    /// The uncounted marks that the sweep has met since then.
+    uncounted: u64,
     tick: u64,
     tick_began_ms: u64,
     progress: u64,
@@ -61,6 +63,7 @@ impl Density {
             ghosts: Ghosts::default(),
             ranks: Ranks::new(),
             hits_seen: std::array::from_fn(|mark| hints.hits_on(mark)),
+            uncounted: 0,
             tick: 1,
             tick_began_ms: 0,
             progress: 0,
@@ -99,7 +102,8 @@ impl Density {
             self.ranks.used[mark] += growth.sum::<u64>().min(keys) as f64;
             *seen = now;
         }
-        self.ranks.update();
+        let uncounted = std::mem::take(&mut self.uncounted) as f64;
+        self.ranks.update(uncounted / (keys.max(1) * TICKS_PER_UPDATE) as f64);
     }
 }
 
@@ -178,7 +182,7 @@ impl Owner {
             }
         }
         density.next_stride = density.progress + (tick_keys / NEWEST_PARTS).clamp(1, STRIDE_KEYS_MAX) * NEW_KEY_PROGRESS;
-        self.translate_marks(buckets, slabs, &older);
+        self.evictor.density.uncounted += self.translate_marks(buckets, slabs, &older);
     }
 
     /// The marks of another policy mean nothing to this one.
@@ -186,18 +190,20 @@ impl Owner {
         self.translate_marks(0..self.index.state.buckets(), 0..self.heap.slab_numbers(), &[0; MARKS]);
     }
 
-    /// Change the marks of these buckets, and of the overflow buckets in these slabs.
-    fn translate_marks(&mut self, buckets: Range<u64>, slabs: Range<u64>, table: &[u8; MARKS]) {
+    /// Change the marks of these buckets, and of the overflow buckets in these slabs. Returns how many were uncounted.
+    fn translate_marks(&mut self, buckets: Range<u64>, slabs: Range<u64>, table: &[u8; MARKS]) -> u64 {
         let first_at = self.index.mark_at(self.index.bucket_at(buckets.start));
-        self.hints
+        let mut uncounted = self
+            .hints
             .translate_marks(first_at, (buckets.end - buckets.start) * BUCKET_BYTES / WORD, table);
         for slab in slabs.filter_map(|number| self.heap.bucket_slab(number)) {
             let first_at = self.index.mark_at(slab.0);
             // The marks of places that were never used may have no memory yet.
             if self.hints.commit_marks(first_at, SLAB_BYTES / WORD).is_ok() {
-                self.hints.translate_marks(first_at, SLAB_BYTES / WORD, table);
+                uncounted += self.hints.translate_marks(first_at, SLAB_BYTES / WORD, table);
             }
         }
+        uncounted
     }
 
     /// Bytes times ticks that keeping this entry costs for each hit, as a number that sorts alike.
@@ -216,18 +222,15 @@ impl Owner {
         let subkeys = root
             .and_then(|id| self.collections.get(id))
             .map_or(0, |collection| collection.order.len() as u64);
-        let mut bytes = own_bytes;
-        if subkeys > 0 || own_bytes > MAX_SLAB_ENTRY_BYTES {
-            let mean_bytes = self.heap.used_bytes() / (self.keys + self.parts).max(1);
-            // A mark counts one hit a tick, however many there are. That would never pay for a large entry, so one
-            // that is in use counts as an average one.
-            let is_in_use = density_mark::age(mark) <= 1 && (subkeys > 0 || density_mark::uses(mark) > 0);
-            bytes = if is_in_use {
-                own_bytes.min(mean_bytes)
-            } else {
-                own_bytes + subkeys * mean_bytes
-            };
-        }
+        let mean_bytes = || self.heap.used_bytes() / (self.keys + self.parts).max(1);
+        // A mark counts one hit a tick, however many there are. That would never pay for a large entry, so one that
+        // is in use counts at most as an average one.
+        let is_in_use = density_mark::age(mark) <= 1 && (subkeys > 0 || density_mark::uses(mark) > 1);
+        let bytes = match subkeys {
+            _ if is_in_use => own_bytes.min(mean_bytes()),
+            0 => own_bytes,
+            _ => own_bytes + subkeys * mean_bytes(),
+        };
         (bytes as f32 * self.evictor.density.ranks.ticks_per_hit(density_mark::index(mark)))
             .to_bits()
             .into()

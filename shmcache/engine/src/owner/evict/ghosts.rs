@@ -9,7 +9,7 @@ use std::ops::Range;
 const WAYS: usize = 8;
 const SET_BYTES: u64 = size_of::<[u16; WAYS]>() as u64;
 const GHOSTS_PER_KEY: u64 = 4;
-/// The table takes at most the memory limit divided by this.
+/// A new table takes at most the memory limit divided by this. It stays until the limit has halved.
 const LIMIT_DIVISOR: u64 = 32;
 const MARK_MASK: u16 = MARKS as u16 - 1;
 
@@ -54,7 +54,7 @@ impl Ghosts {
     }
 
     pub fn is_too_large(&self, keys: u64, limit_bytes: u64) -> bool {
-        self.sets() > Self::sets_for(2 * keys, limit_bytes)
+        self.sets() > Self::sets_for(2 * keys, limit_bytes.saturating_mul(2))
     }
 
     /// Begin with an empty table if there is none, or if its size is off by more than a factor of two.

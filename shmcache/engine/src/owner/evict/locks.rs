@@ -1,113 +1,124 @@
 //! Keys that are probably held locks, which every policy evicts last.
 //!
-//! A lock is written once and then idle, like a key that is never used again. So the owner remembers the small
-//! strings that were set with NX, or renewed with IFEQ and a TTL, for as long as they keep their value. The table is
-//! private and bounded: ordinary data that is written with NX must neither fill the memory nor slow eviction down.
+//! A lock is written once and then idle, like a key that is never used again. So the write that takes or renews it
+//! gets a lock stamp (`clock.rs`). Stamps travel with their entries, so the next owner, a replica and the target of a
+//! slot move all recognize the lock, and no format has to change.
+//!
+//! Only the locks in a private, bounded table are protected: ordinary data that is written with NX must neither fill
+//! the memory nor slow eviction down.
 
+use crate::clock::{is_lock_stamp, lock_stamp};
 use crate::index::Found;
-use crate::layout::Kind;
-use crate::owner::collections::IdHasher;
+use crate::layout::*;
 use crate::owner::{Entry, Owner};
-use std::collections::{BTreeSet, HashMap};
-use std::hash::BuildHasherDefault;
-use xxhash_rust::xxh3::xxh3_64;
+use std::collections::BTreeSet;
 
 /// Key and value of a lock together.
-const LOCK_BYTES_MAX: usize = 1024;
+const LOCK_BYTES_MAX: u64 = 1024;
 /// The table has one place for so many bytes of the memory limit, up to `LOCKS_MAX`.
 const LIMIT_BYTES_PER_LOCK: u64 = 8 << 10;
 const LOCKS_MAX: u64 = 1 << 16;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lock {
-    value_hash: u64,
     /// The deadline, unix ms. Locks without one come after all others, the oldest last.
     end: u64,
+    stamp: u64,
 }
 
 #[derive(Default)]
 pub struct Locks {
-    by_key_hash: HashMap<u64, Lock, BuildHasherDefault<IdHasher>>,
-    /// (end, key hash)
-    by_end: BTreeSet<(u64, u64)>,
-    inserted: u64,
+    table: BTreeSet<Lock>,
+    /// The write under way takes or renews a lock.
+    is_writing: bool,
 }
 
 impl Locks {
-    fn insert(&mut self, key_hash: u64, value_hash: u64, deadline: u64) {
-        self.inserted += 1;
-        let end = if deadline == 0 { u64::MAX - self.inserted } else { deadline };
-        self.by_key_hash.insert(key_hash, Lock { value_hash, end });
-        self.by_end.insert((end, key_hash));
-    }
-
-    fn remove(&mut self, key_hash: u64) -> Option<Lock> {
-        let lock = self.by_key_hash.remove(&key_hash)?;
-        self.by_end.remove(&(lock.end, key_hash));
-        Some(lock)
-    }
-
-    /// Forget a lock that has expired, else the one that ends last: locks have shorter TTLs than cached values.
-    fn drop_one(&mut self, now_ms: u64) {
-        let expired = self.by_end.first().filter(|(end, _)| *end <= now_ms);
-        if let Some(&(_, key_hash)) = expired.or(self.by_end.last()) {
-            self.remove(key_hash);
-        }
-    }
-
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.by_key_hash.is_empty()
+        self.table.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.table.clear();
+    }
+
+    /// A full table forgets an expired lock, else the one that ends last: locks have shorter TTLs than cached values.
+    fn insert(&mut self, lock: Lock, limit_bytes: u64, now_ms: u64) {
+        self.table.insert(lock);
+        while self.table.len() as u64 > (limit_bytes / LIMIT_BYTES_PER_LOCK).clamp(1, LOCKS_MAX) {
+            match self.table.first() {
+                Some(first) if first.end <= now_ms => self.table.pop_first(),
+                _ => self.table.pop_last(),
+            };
+        }
     }
 }
 
 impl Owner {
-    /// This key was set the way a lock is taken or renewed. `deadline`: unix ms, 0 = none.
-    pub fn note_lock(&mut self, key: &[u8], value: &[u8], deadline: u64) {
-        if key.len() + value.len() > LOCK_BYTES_MAX {
-            return;
-        }
-        let (locks, key_hash) = (&mut self.evictor.locks, self.index.hash(key));
-        locks.remove(key_hash);
-        let places = (self.memory_bytes / LIMIT_BYTES_PER_LOCK).clamp(1, LOCKS_MAX);
-        while locks.by_end.len() as u64 >= places {
-            locks.drop_one(self.now_ms);
-        }
-        locks.insert(key_hash, xxh3_64(value), deadline);
+    /// Run the write of one key. `is_lock`: it takes or renews a lock.
+    #[inline]
+    pub fn write_as_lock<T>(&mut self, is_lock: bool, write: impl FnOnce(&mut Owner) -> T) -> T {
+        self.evictor.locks.is_writing = is_lock;
+        let result = write(self);
+        self.evictor.locks.is_writing = false;
+        result
     }
 
-    /// This key gets another deadline.
+    /// As `next_origin`, for the entry of the key that is being written.
     #[inline]
-    pub(in crate::owner) fn renew_lock(&mut self, key: &[u8], deadline: u64) {
+    pub(in crate::owner) fn next_entry_origin(&mut self) -> Origin {
+        let mut origin = self.next_origin();
+        if self.evictor.locks.is_writing {
+            origin.stamp = lock_stamp(origin.stamp);
+            self.note_stamp(origin.stamp);
+        }
+        origin
+    }
+
+    /// Whether the entry was written as a lock.
+    #[inline]
+    pub fn is_lock(&self, entry: &Entry) -> bool {
+        self.lock_at(entry.offset).is_some()
+    }
+
+    #[inline]
+    fn lock_at(&self, offset: Offset) -> Option<Lock> {
+        let stamp = self.map.stamp(offset);
+        if !is_lock_stamp(stamp) {
+            return None;
+        }
+        let meta = self.map.meta(offset);
+        if meta.kind_code() != Kind::String as u8 || meta.key_bytes() + meta.value_bytes() > LOCK_BYTES_MAX {
+            return None;
+        }
+        let end = match self.map.deadline(offset, meta) {
+            0 => u64::MAX - stamp,
+            deadline => deadline,
+        };
+        Some(Lock { end, stamp })
+    }
+
+    /// This entry is in the index, with its final stamp and deadline.
+    #[inline]
+    pub(in crate::owner) fn note_lock(&mut self, offset: Offset) {
+        if let Some(lock) = self.lock_at(offset) {
+            self.evictor.locks.insert(lock, self.memory_bytes, self.now_ms);
+        }
+    }
+
+    /// This entry is about to be freed, or to get another stamp.
+    #[inline]
+    pub(in crate::owner) fn forget_lock(&mut self, offset: Offset) {
         if !self.evictor.locks.is_empty() {
-            let key_hash = self.index.hash(key);
-            if let Some(lock) = self.evictor.locks.remove(key_hash) {
-                self.evictor.locks.insert(key_hash, lock.value_hash, deadline);
+            if let Some(lock) = self.lock_at(offset) {
+                self.evictor.locks.table.remove(&lock);
             }
         }
     }
 
-    /// This entry is deleted.
-    #[inline]
-    pub(in crate::owner) fn forget_lock(&mut self, found: &Found) {
-        if let Some(key_hash) = self.possible_lock(found) {
-            self.evictor.locks.remove(key_hash);
-        }
-    }
-
     pub(super) fn is_held_lock(&self, found: &Found) -> bool {
-        let entry = Entry::from(*found);
-        let lock = self
-            .possible_lock(found)
-            .and_then(|key_hash| self.evictor.locks.by_key_hash.get(&key_hash));
-        lock.is_some_and(|lock| lock.value_hash == xxh3_64(self.value(&entry)) && !self.is_expired(&entry))
-    }
-
-    /// The hash of the entry's key, unless it cannot be a lock.
-    #[inline]
-    fn possible_lock(&self, found: &Found) -> Option<u64> {
-        let is_small = found.meta.key_bytes() + found.meta.value_bytes() <= LOCK_BYTES_MAX as u64;
-        let is_possible = !self.evictor.locks.is_empty() && is_small && found.meta.kind_code() == Kind::String as u8;
-        is_possible.then(|| self.index.hash_of(&self.map, found.offset))
+        let lock = self.lock_at(found.offset);
+        lock.is_some_and(|lock| lock.end > self.now_ms && self.evictor.locks.table.contains(&lock))
     }
 }

@@ -74,12 +74,10 @@ impl Evictor {
     pub fn publish(&mut self, map: &mut OwnerMap) {
         self.mode = self.policy.mark_mode();
         self.pool.clear();
-        map.store(header::POLICY, self.policy.code());
         map.store(header::SAMPLES, self.samples);
         map.store(header::LFU_LOG_FACTOR, self.lfu_log_factor);
         map.store(header::LFU_DECAY_MS, self.lfu_decay_ms);
-        map.store(header::MARK_CLOCK, self.clock);
-        map.publish(header::MARK_MODE, self.mode);
+        self.policy.store(map, self.clock);
     }
 
     /// xorshift64 (Marsaglia 2003): sampling needs speed, not secrecy.
@@ -93,6 +91,9 @@ impl Evictor {
 
     #[inline]
     pub fn touch(&mut self, hints: &Hints, at: u64) {
+        if self.mode == MARK_DENSITY {
+            return hints.touch_density(at, hints::COMMON_PLACE);
+        }
         let (mode, clock, factor) = (self.mode, self.clock, self.lfu_log_factor);
         hints.touch(at, hints::COMMON_PLACE, mode, clock, factor, || self.random());
     }
@@ -100,7 +101,7 @@ impl Evictor {
     /// All entries are gone.
     pub fn forget(&mut self) {
         self.pool.clear();
-        self.locks = Locks::default();
+        self.locks.clear();
         self.density.ghosts.clear();
     }
 

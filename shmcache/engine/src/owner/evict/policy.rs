@@ -1,7 +1,9 @@
 //! The eviction policies: their names, and how a region's header stores them.
 
+use crate::hints::density_mark::DENSITY_CLOCK;
 use crate::hints::{MARK_CLOCK, MARK_COUNTER, MARK_DENSITY, MARK_NONE};
 use crate::layout::header;
+use crate::memory::OwnerMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u64)]
@@ -38,19 +40,22 @@ impl Policy {
     pub fn stored(load: impl Fn(u64) -> u64) -> Policy {
         let code = load(header::POLICY);
         match Self::ALL.iter().find(|&&(_, policy)| policy as u64 == code) {
-            Some((_, Policy::AllKeysLru)) if load(header::MARK_MODE) == MARK_DENSITY => Policy::AllKeysDensity,
+            Some((_, Policy::AllKeysLru)) if load(header::MARK_CLOCK) == DENSITY_CLOCK => Policy::AllKeysDensity,
             Some(&(_, policy)) => policy,
             None => Policy::NoEviction,
         }
     }
 
-    /// The value of `header::POLICY`. Earlier releases take an unknown code for `noeviction`, so density is stored as
-    /// `allkeys-lru` with a mark mode of its own.
-    pub(in crate::owner) fn code(self) -> u64 {
-        match self {
-            Policy::AllKeysDensity => Policy::AllKeysLru as u64,
-            other => other as u64,
-        }
+    /// Put the policy into a header. Owners of earlier releases take an unknown code for `noeviction`, and their readers
+    /// leave no marks in an unknown mode. So density is stored as `allkeys-lru` with a clock that stands still.
+    pub(in crate::owner) fn store(self, map: &mut OwnerMap, clock: u64) {
+        let (policy, clock) = match self {
+            Policy::AllKeysDensity => (Policy::AllKeysLru, DENSITY_CLOCK),
+            other => (other, clock),
+        };
+        map.store(header::MARK_CLOCK, clock);
+        map.store(header::POLICY, policy as u64);
+        map.publish(header::MARK_MODE, policy.mark_mode());
     }
 
     pub fn name(self) -> &'static str {
@@ -68,7 +73,7 @@ impl Policy {
         )
     }
 
-    pub(in crate::owner) fn mark_mode(self) -> u64 {
+    pub(super) fn mark_mode(self) -> u64 {
         match self {
             Policy::AllKeysLru | Policy::VolatileLru => MARK_CLOCK,
             Policy::AllKeysLfu | Policy::VolatileLfu => MARK_COUNTER,

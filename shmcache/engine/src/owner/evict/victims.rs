@@ -106,12 +106,14 @@ impl Owner {
         let (mut newest, mut passed) = (None, 0);
         self.evictor.pool.due = self.evictor.pool.due.saturating_sub(1);
         while let Some(candidate) = self.evictor.pool.candidates.pop() {
-            let Some(found) = self
-                .revisit(&candidate)
-                .filter(|found| fallback == Fallback::Locks || !self.is_held_lock(found))
-            else {
+            let Some(found) = self.revisit(&candidate) else { continue };
+            if self.walk.is_some() {
+                // The walk after an attach may not have reached this entry yet.
+                self.note_lock(found.offset);
+            }
+            if fallback != Fallback::Locks && self.is_held_lock(&found) {
                 continue;
-            };
+            }
             // Density may rank new keys lowest, but the waiters of a load lease must find the value just written.
             if self.evictor.policy != Policy::AllKeysDensity || !self.evictor.density.is_newest(self.map.stamp(found.offset)) {
                 return Some(found);
