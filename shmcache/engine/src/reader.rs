@@ -206,6 +206,10 @@ impl ShardReader {
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<(Option<T>, Ticket), Unread> {
+        if self.map.load(header::MARK_MODE) != crate::hints::MARK_NONE {
+            // The marks are a cache miss of their own, which can overlap with the bucket's.
+            self.hints.prefetch(crate::hints::mark_at(0, self.state().bucket_of(hash) * BUCKET_BYTES));
+        }
         let lookup = self.enter_command();
         let (found, ticket) = self.find_served(&lookup, slot, hash, key, copy)?;
         let value = found.map(|(value, place)| {

@@ -270,6 +270,15 @@ impl Heap {
         Some(class_bytes(self.slabs[number as usize].class))
     }
 
+    /// Load what freeing this entry will read. A loop over several entries overlaps their cache misses.
+    #[inline]
+    pub fn prefetch_place(&self, offset: Offset) {
+        let at = offset.at() - self.base;
+        if let Some(number) = self.slab_of_page[(at / PAGE_BYTES) as usize].checked_sub(1) {
+            std::hint::black_box(self.slabs[number as usize].word_of(at));
+        }
+    }
+
     /// All slabs have numbers below this.
     pub fn slab_numbers(&self) -> u64 {
         self.slabs.len() as u64

@@ -116,6 +116,12 @@ impl Slab {
         }
     }
 
+    /// The word of the map that has this place's bit.
+    #[inline]
+    pub fn word_of(&self, heap_at: u64) -> u64 {
+        self.map[(self.place_of(heap_at) / 64) as usize]
+    }
+
     /// The index points at this place.
     #[inline]
     pub fn see(&mut self, heap_at: u64) {

@@ -1,13 +1,22 @@
 //! Deleting expired entries in housekeeping. `deadlines.rs` says which buckets are due.
 //!
 //! Due buckets and their entries are scattered, so cache misses are the main cost. A group of buckets is therefore
-//! prefetched in stages: the buckets, their overflow buckets, and the entries that have a deadline.
+//! prefetched in stages: the buckets, their overflow buckets, the deadlines of their entries, and what the deletions
+//! will read.
 
 use super::Owner;
 use crate::index::{Found, EXPECTED};
 use crate::layout::*;
 use crate::log::Effect;
 use smallvec::SmallVec;
+
+/// With so many deadlines, entries are not in the processor's cache, and each visit to a bucket is expensive.
+const MANY_DEADLINES: u64 = 1 << 17;
+/// Then a visit waits up to so long for other entries of the bucket to expire as well.
+const GATHER_MS: u64 = 512;
+
+/// Buckets and index words.
+type Expired = SmallVec<[(u64, IndexWord); 2 * EXPECTED]>;
 
 impl Owner {
     /// Visit one group of due buckets. False if none is due.
@@ -30,8 +39,17 @@ impl Owner {
             }
         }
         group.iter().for_each(|&bucket| self.prefetch_overflow(bucket));
-        group.iter().for_each(|&bucket| self.prefetch_expiring(bucket));
-        group.iter().for_each(|&bucket| self.expire_bucket(bucket));
+        group.iter().for_each(|&bucket| self.prefetch_deadlines(bucket));
+        let mut expired = Expired::new();
+        group.iter().for_each(|&bucket| self.find_expired(bucket, &mut expired));
+        expired.iter().for_each(|(_, word)| self.prefetch_deletion(word.offset()));
+        for &(bucket, word) in &expired {
+            // A deletion moves words within the chain, and can move, delete or write other entries.
+            match self.found_word(bucket, word) {
+                Some(found) if self.is_expired(&found.into()) => self.expire_entry(&found),
+                _ => self.deadlines.note(bucket, self.now_ms),
+            }
+        }
         // Deleting a collection can write entries. A bucket that was split for them may have had no bound to pass on.
         for bucket in buckets..self.index.state.buckets() {
             self.deadlines.note(bucket, self.now_ms);
@@ -39,41 +57,40 @@ impl Owner {
         taken > 0
     }
 
-    fn prefetch_expiring(&self, bucket: u64) {
+    fn prefetch_deadlines(&self, bucket: u64) {
         self.index.for_each(&self.map, bucket, |_, word| {
             if word.has_deadline() {
-                // The header and a short key may span two cache lines.
-                self.map.prefetch(word.offset().at());
-                self.map.prefetch(word.offset().at() + BUCKET_BYTES / 2);
+                self.map.prefetch(word.offset().at() + word.offset().header_bytes());
             }
         });
     }
 
-    /// Delete the expired entries of a bucket and note the earliest deadline of the others.
-    fn expire_bucket(&mut self, bucket: u64) {
-        let mut expired = SmallVec::<[IndexWord; 8]>::new();
-        let mut earliest = None;
+    fn prefetch_deletion(&self, offset: Offset) {
+        // The header and a short key may span two cache lines.
+        self.map.prefetch(offset.at());
+        self.map.prefetch(offset.at() + BUCKET_BYTES / 2);
+        self.heap.prefetch_place(offset);
+    }
+
+    /// Add the expired entries of a bucket, and note when the bucket is due for the others.
+    fn find_expired(&mut self, bucket: u64, expired: &mut Expired) {
+        let mut later = SmallVec::<[u64; 16]>::new();
         self.index.for_each(&self.map, bucket, |_, word| {
             if !word.has_deadline() {
                 return;
             }
             let deadline = self.map.stored_deadline(word.offset());
             if deadline > self.now_ms {
-                earliest = Some(deadline.min(earliest.unwrap_or(u64::MAX)));
+                later.push(deadline);
             } else if deadline != 0 && !self.is_foreign(word.offset()) {
                 // Foreign entries need no bound: all buckets are due when a slot is gained.
-                expired.push(word);
+                expired.push((bucket, word));
             }
         });
-        if let Some(deadline) = earliest {
-            self.deadlines.note(bucket, deadline);
-        }
-        for word in expired {
-            // A deletion moves words within the chain, and can move or delete other entries.
-            match self.found_word(bucket, word) {
-                Some(found) => self.expire_entry(&found),
-                None => self.deadlines.note(bucket, self.now_ms),
-            }
+        if let Some(&earliest) = later.iter().min() {
+            let wait_ms = if self.expires >= MANY_DEADLINES { GATHER_MS } else { 0 };
+            let gathered = later.iter().filter(|&deadline| deadline - earliest <= wait_ms);
+            self.deadlines.note(bucket, gathered.copied().fold(earliest, u64::max));
         }
     }
 
