@@ -52,5 +52,10 @@ def lines(found: dict[str, Any]) -> Iterator[str]:
         if point["high"] - point["low"] > _DOUBT_SHOWN:
             note, has_doubt = f"  between {point['low'] * 100:.1f} and {point['high'] * 100:.1f} %", True
         yield f"{point['percent']:4} %  {format_size(point['memory_bytes']):>10}  {point['hit_ratio'] * 100:5.1f} %{note}"
-    if has_doubt:
+    if (lead := found["lead_over_lru"]) > _DOUBT_SHOWN:
+        yield (
+            f"{found['policy']} hits {lead * 100:.1f} points more than LRU would. The other rows are LRU's curve through "
+            "the measured point, and their ranges allow for that lead to change."
+        )
+    elif has_doubt:
         yield "A range means that too few keys were used to fill that size. Sample for longer to include keys that are reused less often."

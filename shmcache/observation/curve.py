@@ -110,9 +110,12 @@ class Curve:
         models = [shard.model for shard in self._shards]
         misses = self._increase("misses") + self._increase("client_misses")
         reads = misses + self._increase("hits") + self._increase("client_hits")
-        reason = self._objection(models, reads, misses)
-        rows = [] if reason else points(models, reads, misses)
         infos = [shard.last for shard in self._shards]
+        error = model_error(models, reads) if reads else 0.0
+        # Density is expected to beat LRU. With any other policy, that means that the model does not fit.
+        lead = max(0.0, -error) if infos[0]["policy"] == "allkeys-density" else 0.0
+        reason = self._objection(models, reads, misses, abs(error + lead))
+        rows = [] if reason else points(models, reads, misses, lead)
         for row in rows:
             row["memory_bytes"] = sum(info["memory_bytes"] for info in infos) * row["percent"] // 100
             # While the data fit with room to spare, the size changes nothing.
@@ -125,7 +128,8 @@ class Curve:
             "seconds": time.monotonic() - self._began,
             "reads": reads,
             "hit_ratio": 1 - misses / reads if reads else None,
-            "model_error": model_error(models, reads) if reads else None,
+            "model_error": error if reads else None,
+            "lead_over_lru": lead,
             "sampled_reads": sum(model.sampled_reads for model in models),
             "sampled_keys": counts_at(models, 100).keys,
             "policy": infos[0]["policy"],
@@ -134,7 +138,7 @@ class Curve:
     def _increase(self, counter: str) -> int:
         return sum(max(0, shard.last[counter] - shard.first[counter]) for shard in self._shards)
 
-    def _objection(self, models: list[ShardModel], reads: int, misses: int) -> str | None:
+    def _objection(self, models: list[ShardModel], reads: int, misses: int, error: float) -> str | None:
         if reads < _READS_MIN:
             return f"there were only {reads} reads; measure for longer, or under load"
         if any(shard.last["is_replica"] for shard in self._shards):
@@ -146,10 +150,10 @@ class Curve:
             return "the sample has too few keys"
         if misses / 2 - sum(model.real_misses for model in models) > _ERROR_MAX * reads:
             return "most misses are not in the sample: they are on a few keys, or from clients of an older release"
-        if (error := abs(model_error(models, reads))) > _ERROR_MAX:
+        if error > _ERROR_MAX:
             return (
                 f"an LRU model is {error * 100:.1f} points off the measured hit ratio "
-                "(usual causes: another eviction policy, large collections)"
+                "(usual causes: an LFU or random policy, large collections)"
             )
         return None
 

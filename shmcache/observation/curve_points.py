@@ -25,11 +25,14 @@ def model_error(models: list[ShardModel], reads: int) -> float:
     return (sum(model.real_misses for model in models) - counts_at(models, 100).misses) / reads
 
 
-def points(models: list[ShardModel], reads: int, misses: int) -> list[dict[str, Any]]:
+def points(models: list[ShardModel], reads: int, misses: int, lead: float = 0.0) -> list[dict[str, Any]]:
     """The curve through the measured point: `misses` of `reads`, of all keys.
 
     Only differences between the sizes come from the sample, so it does not matter which hot keys it has. `low` and
     `high` differ where a cache was not warm: a larger one may have had the unknown keys, a smaller one may not.
+
+    `lead` is how far the policy's hit ratio is above LRU's. At other sizes it is not known, so the range allows for it
+    to grow or shrink in proportion to the memory.
     """
     present = counts_at(models, 100).misses
 
@@ -42,5 +45,10 @@ def points(models: list[ShardModel], reads: int, misses: int) -> list[dict[str, 
         _, modelled, assumed_misses, assumed_hits = counts_at(models, percent)
         most = modelled + (percent < 100) * assumed_hits
         least = modelled - (percent > 100) * assumed_misses
-        rows.append({"percent": percent, "hit_ratio": hit_ratio(modelled), "low": hit_ratio(most), "high": hit_ratio(least)})
+        low, high = hit_ratio(most), hit_ratio(least)
+        if lead:
+            doubt, measured = lead * abs(percent / 100 - 1), hit_ratio(present)
+            low = max(low - doubt, min(low, measured) if percent > 100 else 0.0)
+            high = min(high + doubt, max(high, measured) if percent < 100 else 1.0)
+        rows.append({"percent": percent, "hit_ratio": hit_ratio(modelled), "low": low, "high": high})
     return rows

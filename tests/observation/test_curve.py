@@ -1,4 +1,4 @@
-"""The hit ratio curve against exact LRU."""
+"""The hit ratio curve against exact LRU, and against the engine with `allkeys-density`."""
 
 import functools
 import itertools
@@ -11,7 +11,9 @@ import pytest
 
 import shmcache
 from shmcache._engine import MODEL_PERCENTS, ShardModel
+from shmcache.cli.bench.region import DENSITY, engine
 from shmcache.cli.stats.curve import lines
+from shmcache.limits import CURVE_KEYS_MAX
 from shmcache.observation.curve import Curve
 from shmcache.observation.curve_points import model_error, points
 from shmcache.observation.samples import await_sampling
@@ -78,6 +80,43 @@ def test_curve_of_recorded_traces(name: str, keys_max: int, percent: int):
     assert found.max() < 0.02
 
 
+def density_hits(trace: list[int], sizes: list[int], memory_bytes: int) -> np.ndarray:
+    hits = np.ones(len(trace), bool)
+    with engine(memory_bytes, policy=DENSITY) as (owner, reader, _):
+        for at, number in enumerate(trace):
+            if reader.get(key := b"%08d" % number) is None:
+                hits[at] = False
+                owner.command("SET", key, bytes(sizes[number]))
+    return hits
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("percent", [5, 10, 25])
+@pytest.mark.parametrize("is_mixed", [False, True])
+@pytest.mark.parametrize("name", ["oltp", "web12"])
+def test_curve_of_recorded_traces_under_density(name: str, is_mixed: bool, percent: int):
+    trace, rng = recorded(name), np.random.default_rng(0)
+    keys, half = max(trace) + 1, len(trace) // 2
+    sizes = (2 ** rng.uniform(6, 13.5, keys)).astype(int).tolist() if is_mixed else [2000] * keys
+    memory_bytes = sum(sizes) * percent // 100
+    real = {size: density_hits(trace, sizes, memory_bytes * size // 100) for size in MODEL_PERCENTS}
+    hashes, model = rng.integers(0, 1 << 64, keys, np.uint64).tolist(), ShardModel(memory_bytes, CURVE_KEYS_MAX)
+    for part in (slice(half), slice(half, None)):
+        model.restart_counts()
+        for number, hit in zip(trace[part], real[100][part].tolist(), strict=True):
+            # Entries take about a sixteenth more than their values.
+            key, size = hashes[number], sizes[number] * 17 // 16 + 24
+            model.feed([(key, False, size, 0)] if hit else [(key, False, 0, 0), (key, True, size, 0)], 0)
+    reads = len(trace) - half
+    lead = max(0.0, -model_error([model], reads))
+    rows = points([model], reads, int((~real[100][half:]).sum()), lead)
+    wanted = np.array([real[size][half:].mean() for size in MODEL_PERCENTS])
+    predicted, low, high = (np.array([row[field] for row in rows]) for field in ("hit_ratio", "low", "high"))
+    beyond = np.maximum(low - wanted, wanted - high).max()
+    print(f"{name} at {percent} %: lead {lead:.4f}, errors {(predicted - wanted).round(4)}, beyond the ranges {beyond:.4f}")
+    assert beyond < 0.01
+
+
 @pytest.mark.parametrize(("ttl_ms", "deletes", "hit_ratio"), [(0, False, 1), (500, False, 0), (1500, False, 0.5), (0, True, 0)])
 def test_memory_does_not_help_keys_that_expire_or_are_deleted(ttl_ms: int, deletes: bool, hit_ratio: float):
     """A loop over 130 % of the memory, once a second."""
@@ -140,6 +179,16 @@ def test_curve_of_a_real_instance(name: str, value_bytes: int):
     print(*lines(found), f"{name}, {keys} keys: errors {np.subtract(predicted, exact).round(4)}", sep="\n")
     assert exact[-1] - exact[0] > 0.05
     assert predicted == pytest.approx(exact, abs=0.02)
+
+
+def test_the_default_policy_gets_a_curve_where_it_beats_lru():
+    """Density keeps a part of a loop, in proportion to its memory. LRU gains nothing until the whole loop fits."""
+    found, _ = replay(list(range(1400)) * 8, 2000, workers=1, memory="2MB")
+    _, now, more, _, double = found["points"]
+    assert found["lead_over_lru"] > 0.1
+    assert now["hit_ratio"] <= more["low"] <= more["high"] > now["hit_ratio"] + 0.02
+    assert double["hit_ratio"] > 0.9
+    assert "points more than LRU" in list(lines(found))[-1]
 
 
 def test_no_curve_where_the_model_is_wrong():

@@ -305,8 +305,8 @@ function forecast(curve, role) {
   if (!curve) return role === "replica" ? "see the primary's page" : "no gain while nothing is evicted";
   const [now, then] = [100, 120].map((wanted) => curve.points.find((row) => row.percent === wanted));
   if (!then) return curve.reason ? `unknown: ${curve.reason}` : "measuring…";
-  const hits = then.high - then.low > 0.005 ? `between ${percent(then.low)} and ${percent(then.high)}` : percent(then.hit_ratio);
-  return `hits ${percent(now.hit_ratio)} → ${hits} (measured over ${duration(Math.round(curve.seconds))})`;
+  const range = then.high - then.low > 0.005 ? `, between ${percent(then.low)} and ${percent(then.high)}` : "";
+  return `hits ${percent(now.hit_ratio)} → ${percent(then.hit_ratio)}${range} (LRU's curve, measured over ${duration(Math.round(curve.seconds))})`;
 }
 
 function drawStorage({ memory, curve, role, replication, disk }) {
