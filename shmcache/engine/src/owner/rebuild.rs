@@ -259,7 +259,7 @@ mod tests {
         let regions = Regions::new();
         drop(filled(&regions));
         let mut random = Random(7);
-        for begun in [0, 1, 5_000] {
+        for begun in [0, 1, 4_000] {
             let mut owner = regions.attach().expect("a sound region");
             owner.walk_slice(begun).expect("a sound region");
             assert_eq!(
