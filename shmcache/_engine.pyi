@@ -798,6 +798,9 @@ def release_entries(data_fd: int, hints_fd: int, start: int, end: int) -> None:
 def slow_words(command: list[Any]) -> list[bytes]:
     """A command as the slow log has it: at most 32 words of 128 bytes, keys without their database."""
 
+def taken_bytes_max(limit_bytes: int, uses_reserve: bool = False) -> int:
+    """What a shard with this limit takes from /dev/shm at most, without its log. `uses_reserve`: it cannot evict when it is full."""
+
 def give_back(fd: int, hints_fd: int | None = None) -> None:
     """Free the memory of a region that is no longer used, also where somebody still maps it. What it says of itself stays.
 

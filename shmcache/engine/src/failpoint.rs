@@ -30,6 +30,7 @@ fail_points! {
     RunForAnother, PreparedForAnother, CommittedForAnother,
     OthersAsked, OthersPrepared, DecidedForOthers, SomeOthersTold,
     RunUnlinked, RunSetAside, PinsAdopted,
+    EntryCopied, SlabDropped, HoleMarked, HolePunched, HoleFilled, IndexPunched,
 }
 
 const NONE: u32 = u32::MAX;

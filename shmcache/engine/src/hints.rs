@@ -43,6 +43,8 @@ pub struct Hints {
     map: SharedMap,
     /// Pages of marks that the owner knows to have memory.
     committed_pages: HashSet<u64>,
+    /// Where the marks of overflow buckets begin.
+    heap_marks_at: u64,
     /// The owner asks by it which clients live.
     object: Option<OwnedFd>,
     watch: Watch,
@@ -62,6 +64,7 @@ impl Hints {
         let hints = Hints {
             map: SharedMap::new(fd, bytes)?,
             committed_pages: HashSet::new(),
+            heap_marks_at: u64::MAX,
             object: fd.try_clone_to_owned().ok(),
             watch: Watch::default(),
         };
@@ -81,6 +84,7 @@ impl Hints {
         Ok(Hints {
             map,
             committed_pages: HashSet::new(),
+            heap_marks_at: u64::MAX,
             object: None,
             watch: Watch::default(),
         })
@@ -106,9 +110,39 @@ impl Hints {
             return Ok(());
         }
         let end = ((last + 1) * PAGE_BYTES).min(self.map.bytes());
+        if at >= self.heap_marks_at {
+            (first..=last).for_each(|page| self.map.request_small_page(page * PAGE_BYTES));
+        }
         self.map.commit(first * PAGE_BYTES, end - first * PAGE_BYTES)?;
         self.committed_pages.extend(first..=last);
         Ok(())
+    }
+
+    /// Marks from `at` on belong to overflow buckets, which are scattered: in huge pages they would take an eighth of the heap.
+    pub fn place_heap_marks(&mut self, at: u64) {
+        self.heap_marks_at = at;
+        self.map.avoid_huge_pages(at.min(self.map.bytes()));
+    }
+
+    /// For the owner: give back this page of the overflow buckets' marks.
+    pub fn release_heap_marks(&mut self, page: u64) -> io::Result<()> {
+        self.release_marks(self.heap_marks_at + page * PAGE_BYTES, PAGE_BYTES)
+    }
+
+    /// For the owner: give back pages of marks that no reader can reach.
+    pub fn release_marks(&mut self, at: u64, bytes: u64) -> io::Result<()> {
+        for page in at / PAGE_BYTES..(at + bytes).div_ceil(PAGE_BYTES) {
+            self.committed_pages.remove(&page);
+        }
+        self.map.release(at, bytes)
+    }
+
+    /// For an owner that attaches: the pages of the overflow buckets' marks that a former owner has written.
+    pub fn find_heap_marks(&mut self) -> Vec<u64> {
+        let runs = std::iter::successors(self.map.next_data(self.heap_marks_at), |run| self.map.next_data(run.end));
+        let pages: Vec<u64> = runs.flat_map(|run| run.start / PAGE_BYTES..run.end / PAGE_BYTES).collect();
+        self.committed_pages.extend(&pages);
+        pages.into_iter().map(|page| page - self.heap_marks_at / PAGE_BYTES).collect()
     }
 
     /// For the owner: the sample rings at `at`, with memory.

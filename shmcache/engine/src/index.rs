@@ -5,11 +5,11 @@
 
 mod merge;
 mod overflow;
+mod pages;
 mod split;
 
 use crate::bucket;
 use crate::failpoint::{pass, FailPoint};
-use crate::heap::Full;
 use crate::hints::{mark_at, Hints};
 use crate::layout::*;
 use crate::memory::OwnerMap;
@@ -70,8 +70,7 @@ pub struct Index {
     base: u64,
     seed: u64,
     pub state: IndexState,
-    max_buckets: u64,
-    committed_buckets: u64,
+    pages: pages::Pages,
     pub tripwire: Tripwire,
 }
 
@@ -81,8 +80,7 @@ impl Index {
             base: map.load(header::INDEX_BASE),
             seed: map.load(header::HASH_SEED),
             state: IndexState(map.load(header::INDEX_STATE)),
-            max_buckets,
-            committed_buckets: 0,
+            pages: pages::Pages::new(max_buckets),
             tripwire: Tripwire::default(),
         }
     }
@@ -112,33 +110,6 @@ impl Index {
     /// Bytes that the buckets take (chained ones are in the heap).
     pub fn used_bytes(&self) -> u64 {
         self.state.buckets() * BUCKET_BYTES
-    }
-
-    /// A former owner took memory for the buckets that exist, and for their marks.
-    pub fn assume_committed(&mut self, hints: &mut Hints) {
-        self.committed_buckets = self.state.buckets();
-        hints.assume_committed(self.mark_at(self.base), self.committed_buckets * WORD);
-    }
-
-    /// Memory for the first `buckets` buckets and their marks.
-    pub fn commit_buckets(&mut self, map: &OwnerMap, hints: &mut Hints, buckets: u64) -> Result<(), Full> {
-        if buckets <= self.committed_buckets {
-            return Ok(());
-        }
-        if buckets > self.max_buckets {
-            return Err(Full::Limit);
-        }
-        let step = 4096; // buckets: 256 KiB at a time
-        let wanted = buckets.next_multiple_of(step).min(self.max_buckets);
-        let from = self.bucket_at(self.committed_buckets);
-        hints
-            .commit_marks(self.mark_at(from), (wanted - self.committed_buckets) * WORD)
-            .map_err(|_| Full::System)?;
-        map.commit(from, (wanted - self.committed_buckets) * BUCKET_BYTES)
-            .map_err(|_| Full::System)?;
-        self.committed_buckets = wanted;
-        pass(FailPoint::IndexGrown);
-        Ok(())
     }
 
     #[inline]

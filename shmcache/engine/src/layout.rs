@@ -2,7 +2,7 @@
 //!
 //! Every number in shared memory is a little-endian integer of fixed width; every reference is an
 //! [`Offset`]: bytes from the start of the data region, a multiple of 8. All access goes by aligned
-//! 64-bit words (see `memory.rs`), so that a racing reader sees old or new words, never halves.
+//! 64-bit words (see `memory/`), so that a racing reader sees old or new words, never halves.
 //!
 //! # Data region
 //! ```text
@@ -400,10 +400,15 @@ pub const SLAB_BYTES: u64 = SLAB_PAGES * PAGE_BYTES;
 pub const MAX_SLAB_ENTRY_BYTES: u64 = 16384;
 /// Memory is taken from the system in pieces of this size.
 pub const EXTENT_BYTES: u64 = 2 << 20;
+pub const EXTENT_PAGES: u64 = EXTENT_BYTES / PAGE_BYTES;
 
 /// Page table: one byte per heap page, the size class plus one at the first page of a slab, 0 elsewhere. Pages of large entries and free
 /// pages need no mark: the walk of the index finds the former, the rest is the latter.
 pub const NO_SLAB: u8 = 0;
+/// Layout 2: the page has no memory (`heap/pool.rs`). Owners of earlier releases refuse a page table with this mark.
+pub const HOLE: u8 = 255;
+/// The page is becoming a hole, or ceasing to be one. After a kill, the next owner punches it.
+pub const HOLE_CHANGING: u8 = 254;
 
 // ---------------------------------------------------------------- hints region
 

@@ -112,7 +112,8 @@ impl ShardReader {
         let samples = Samples::map(hints, rings_at(|field| map.load(field)))?;
         let own = presence::reopen(hints).ok();
         let own = own.as_ref().map(AsFd::as_fd);
-        let hints = Hints::attach(own.unwrap_or(hints), bytes - map.load(header::INDEX_BASE)).map_err(OwnError::Layout)?;
+        let mut hints = Hints::attach(own.unwrap_or(hints), bytes - map.load(header::INDEX_BASE)).map_err(OwnError::Layout)?;
+        hints.place_heap_marks(crate::hints::mark_at(map.load(header::INDEX_BASE), map.load(header::HEAP_BASE)));
         Ok(ShardReader {
             registration: Registration::new(own, hints.map(), is_client),
             draws: AtomicU64::new(crate::entropy::random_u64()),

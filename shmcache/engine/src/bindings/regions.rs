@@ -105,6 +105,12 @@ pub fn default_capacity_bytes(memory_bytes: u64) -> u64 {
     memory_bytes.saturating_mul(4).max(MIN_CAPACITY_BYTES)
 }
 
+#[pyfunction]
+#[pyo3(signature = (limit_bytes, uses_reserve = false))]
+fn taken_bytes_max(limit_bytes: u64, uses_reserve: bool) -> u64 {
+    crate::owner::taken_bytes_max(limit_bytes, uses_reserve)
+}
+
 /// The header of a data region as a dict.
 pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<'_, PyDict>> {
     let dict = PyDict::new(py);
@@ -162,6 +168,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(local_lookups, module)?)?;
     module.add_function(wrap_pyfunction!(release_blocker, module)?)?;
     module.add_function(wrap_pyfunction!(default_capacity_bytes, module)?)?;
+    module.add_function(wrap_pyfunction!(taken_bytes_max, module)?)?;
     module.add_function(wrap_pyfunction!(give_back, module)?)?;
     module.add_function(wrap_pyfunction!(region_info, module)?)
 }

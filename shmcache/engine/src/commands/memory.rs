@@ -77,6 +77,6 @@ impl Owner {
     /// Bytes that an entry takes in the heap and in the index.
     fn footprint(&self, offset: Offset) -> u64 {
         let meta: Meta = self.meta_of(offset);
-        self.taken_bytes(offset, meta) + WORD
+        self.entry_taken_bytes(offset, meta) + WORD
     }
 }

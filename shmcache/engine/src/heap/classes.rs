@@ -1,4 +1,4 @@
-//! Size classes: every 8 bytes up to 512, then eight to each doubling up to 16 KiB (so at most 1/9 is lost to rounding).
+//! Size classes: every 8 bytes up to 512, then eight to each doubling up to 16 KiB.
 
 use crate::layout::{BUCKET_BYTES, MAX_SLAB_ENTRY_BYTES, SLAB_BYTES, SMALL_BUCKET_BYTES};
 
@@ -6,13 +6,13 @@ const FINE_BYTES: u64 = 512;
 const FINE_CLASSES: usize = 64;
 /// Classes of entries.
 pub const ENTRY_CLASSES: usize = FINE_CLASSES + 40;
-/// Overflow buckets have classes of their own: other pages can be emptied by moving entries, theirs not.
+/// Overflow buckets have classes of their own, because they have marks and are moved in another way.
 pub const BUCKET_CLASS: usize = ENTRY_CLASSES;
 pub const SMALL_BUCKET_CLASS: usize = ENTRY_CLASSES + 1;
 pub const CLASSES: usize = ENTRY_CLASSES + 2;
 
 #[inline]
-pub fn is_bucket_class(class: usize) -> bool {
+pub const fn is_bucket_class(class: usize) -> bool {
     class >= ENTRY_CLASSES
 }
 
@@ -39,7 +39,7 @@ pub fn class_of(bytes: u64) -> usize {
 
 /// Bytes of a class' places.
 #[inline]
-pub fn class_bytes(class: usize) -> u64 {
+pub const fn class_bytes(class: usize) -> u64 {
     if is_bucket_class(class) {
         return if class == SMALL_BUCKET_CLASS { SMALL_BUCKET_BYTES } else { BUCKET_BYTES };
     }
@@ -51,10 +51,27 @@ pub fn class_bytes(class: usize) -> u64 {
     base + (coarse % 8 + 1) * (base / 8)
 }
 
+/// Places and footprint of each class, so that no write has to divide.
+static SHAPES: [(u16, u16); CLASSES] = {
+    let (mut shapes, mut class) = ([(0, 0); CLASSES], 0);
+    while class < CLASSES {
+        let (bytes, places) = (class_bytes(class), SLAB_BYTES / class_bytes(class));
+        shapes[class] = (places as u16, if bytes <= FINE_BYTES { bytes } else { SLAB_BYTES / places } as u16);
+        class += 1;
+    }
+    shapes
+};
+
 /// Places in a slab of this class.
 #[inline]
 pub fn class_places(class: usize) -> u64 {
-    SLAB_BYTES / class_bytes(class)
+    SHAPES[class].0.into()
+}
+
+/// What a place counts against the limit. Above 512 bytes that includes its share of the slab's unused end, which can be a fifth of it.
+#[inline]
+pub fn class_footprint(class: usize) -> u64 {
+    SHAPES[class].1.into()
 }
 
 #[cfg(test)]

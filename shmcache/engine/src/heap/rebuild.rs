@@ -5,31 +5,34 @@
 //! entries go into fresh pages. Each old slab keeps a map of the places known to hold an entry: the walk adds what it meets, writing adds
 //! what it takes, and freeing removes. So when the walk has passed every bucket, exactly the linked entries are in it.
 
+use super::classes::{class_footprint, CLASSES};
+use super::large::Large;
 use super::slab::Slab;
-use super::{Heap, Large};
+use super::Heap;
 use crate::failpoint::{pass, FailPoint};
-use crate::heap::classes::{class_bytes, CLASSES};
-use crate::heap::runs::Runs;
 use crate::layout::*;
 use crate::memory::OwnerMap;
 
 impl Heap {
     /// The heap of a region that somebody owned before; `used_bytes` is an estimate. None if its page table is damaged.
-    pub fn unknown(map: &OwnerMap, used_bytes: u64) -> Option<Heap> {
+    pub fn unknown(map: &mut OwnerMap, used_bytes: u64) -> Option<Heap> {
         let mut heap = Heap::new(map);
-        let mut page = 0;
-        while page < heap.committed_pages {
-            let mark = map.byte(heap.page_table + page);
-            if mark == NO_SLAB {
-                page += 1;
-                continue;
+        let (mut page, end) = (0, heap.pool.end);
+        while page < end {
+            let (first, mark) = (page, heap.pool.mark_of(map, page));
+            if matches!(mark, NO_SLAB | HOLE | HOLE_CHANGING) {
+                page = (first..end).find(|&other| heap.pool.mark_of(map, other) != mark).unwrap_or(end);
+            } else {
+                page += SLAB_PAGES;
             }
-            let class = mark as usize - 1;
-            if class >= CLASSES || page + SLAB_PAGES > heap.committed_pages {
-                return None;
+            match mark {
+                NO_SLAB => {}
+                HOLE => heap.pool.holes.give(first, page - first),
+                // After an error the pages stay, and are free when the walk ends.
+                HOLE_CHANGING => drop(heap.pool.punch(map, first..page)),
+                _ if mark as usize > CLASSES || page > end => return None,
+                _ => heap.slabs.add(Slab::unknown(first, mark as usize - 1)),
             }
-            heap.register(Slab::unknown(page, class));
-            page += SLAB_PAGES;
         }
         heap.used_bytes = used_bytes;
         heap.unsure = true;
@@ -39,19 +42,19 @@ impl Heap {
     /// True if the offset lies in the committed heap.
     #[inline]
     pub fn contains(&self, offset: Offset) -> bool {
-        offset.at() >= self.base && offset.at() < self.base + self.committed_bytes()
+        offset.at() >= self.base && offset.at() < self.base + self.pool.end * PAGE_BYTES
     }
 
     /// The index (or a chain) points at this entry. `bytes` is asked only for what lies in no slab.
     #[inline]
     pub fn see(&mut self, offset: Offset, bytes: impl FnOnce() -> u64) {
         let at = offset.at() - self.base;
-        match self.slab_of_page[(at / PAGE_BYTES) as usize] {
-            0 => {
+        match self.slabs.at(at / PAGE_BYTES) {
+            Some(number) => self.slabs.see(number, at),
+            None => {
                 let (first, pages) = self.pages_of(offset, bytes());
                 self.large.insert(first, Large { pages, offset });
             }
-            number => self.slabs[number as usize - 1].see(at),
         }
     }
 
@@ -62,9 +65,9 @@ impl Heap {
             let (first, pages) = self.pages_of(offset, bytes);
             self.free_aside();
             for page in first..first + pages {
-                self.runs.claim(page, 1);
+                self.pool.free.claim(page, 1);
             }
-            self.set_aside(0, self.committed_pages);
+            self.set_aside(0, self.pool.end);
         }
         self.see(offset, || bytes);
         self.used_bytes += self.taken(offset, bytes);
@@ -75,45 +78,23 @@ impl Heap {
         if !std::mem::take(&mut self.unsure) {
             return;
         }
-        let alive: Vec<u32> = (0..self.slabs.len() as u32).filter(|&number| self.is_alive(number)).collect();
-        let mut taken: Vec<(u64, u64)> = self.large.iter().map(|(&first, large)| (first, large.pages)).collect();
-        self.used_bytes = taken.iter().map(|(_, pages)| pages * PAGE_BYTES).sum();
+        let alive: Vec<u32> = self.slabs.alive().collect();
+        let mut used: Vec<_> = self.large.iter().map(|(&first, large)| first..first + large.pages).collect();
+        self.used_bytes = self.large.values().map(|large| large.pages * PAGE_BYTES).sum();
         for &number in &alive {
-            self.unlist(number);
-            let slab = &mut self.slabs[number as usize];
-            slab.become_known();
-            taken.push((slab.first_page, SLAB_PAGES));
-            self.used_bytes += slab.used() * class_bytes(slab.class);
-            if slab.free() > 0 {
-                slab.listed_at = self.listed[slab.class].len() as u32;
-                self.listed[slab.class].push(number);
-            }
+            self.slabs.change(number, Slab::become_known);
+            let slab = &self.slabs[number];
+            used.push(slab.pages());
+            self.used_bytes += slab.used() * class_footprint(slab.class);
         }
-        taken.sort_unstable();
-        self.runs = Runs::default();
-        let mut next = 0;
-        for (first, pages) in taken {
-            if first > next {
-                self.runs.give(next, first - next);
-            }
-            next = first + pages;
-        }
-        if next < self.committed_pages {
-            self.runs.give(next, self.committed_pages - next);
-        }
+        self.pool.free_all_but(used);
         self.aside.clear();
-        self.set_aside(0, self.committed_pages);
+        self.set_aside(0, self.pool.end);
         pass(FailPoint::PinsAdopted);
         for number in alive {
-            if self.slabs[number as usize].used() == 0 {
+            if self.slabs[number].used() == 0 {
                 self.drop_slab(map, number);
             }
         }
-    }
-
-    /// False for a place of `slabs` that waits for its next use.
-    pub(super) fn is_alive(&self, number: u32) -> bool {
-        let first = self.slabs[number as usize].first_page as usize;
-        self.slab_of_page.get(first) == Some(&(number + 1))
     }
 }

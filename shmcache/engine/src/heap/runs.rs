@@ -1,6 +1,7 @@
-//! Free runs of heap pages: best fit, neighbours joined. Private to the owner and rebuilt after an unclean stop.
+//! A set of heap pages, as runs: best fit, neighbours joined.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 #[derive(Default)]
 pub struct Runs {
@@ -10,23 +11,43 @@ pub struct Runs {
 }
 
 impl Runs {
-    /// Free pages in all.
+    /// Pages in all.
     pub fn pages(&self) -> u64 {
         self.pages
     }
 
+    /// The smallest run that has so many pages.
+    pub fn best_fit(&self, pages: u64) -> Option<Range<u64>> {
+        self.by_length.range((pages, 0)..).next().map(|&(length, start)| start..start + length)
+    }
+
+    /// All runs, the longest first.
+    pub fn longest(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.by_length.iter().rev().map(|&(length, start)| start..start + length)
+    }
+
     /// Take `pages` pages from the smallest run that has them.
     pub fn take(&mut self, pages: u64) -> Option<u64> {
-        let &(length, start) = self.by_length.range((pages, 0)..).next()?;
-        self.remove(start, length);
-        if length > pages {
-            self.insert(start + pages, length - pages);
+        let Range { start, end } = self.best_fit(pages)?;
+        self.remove(start, end - start);
+        if end > start + pages {
+            self.insert(start + pages, end - start - pages);
         }
         Some(start)
     }
 
+    /// Take over all pages of another set.
+    pub fn append(&mut self, other: &mut Runs) {
+        for (start, pages) in std::mem::take(other).by_start {
+            self.give(start, pages);
+        }
+    }
+
     /// Give `pages` pages back.
     pub fn give(&mut self, mut start: u64, mut pages: u64) {
+        if pages == 0 {
+            return;
+        }
         if let Some((&before, &length)) = self.by_start.range(..start).next_back() {
             debug_assert!(before + length <= start, "page given back twice");
             if before + length == start {
@@ -42,24 +63,20 @@ impl Runs {
         self.insert(start, pages);
     }
 
-    /// Length of the free run that begins, or ends, at this page; 0: there is none.
-    pub fn beginning_at(&self, page: u64) -> u64 {
-        self.by_start.get(&page).copied().unwrap_or(0)
-    }
-
+    /// Length of the run that ends at this page; 0: there is none.
     pub fn ending_at(&self, page: u64) -> u64 {
         let before = self.by_start.range(..page).next_back();
         before.map_or(0, |(&start, &length)| if start + length == page { length } else { 0 })
     }
 
-    /// The run that has all these pages: its start and length.
-    fn around(&self, start: u64, pages: u64) -> Option<(u64, u64)> {
-        let (&first, &length) = self.by_start.range(..=start).next_back()?;
-        (start + pages <= first + length).then_some((first, length))
+    /// The run that has this page.
+    pub fn around(&self, page: u64) -> Option<Range<u64>> {
+        let (&first, &length) = self.by_start.range(..=page).next_back()?;
+        (page < first + length).then_some(first..first + length)
     }
 
     /// The free ones of these pages, as starts and lengths.
-    pub fn within(&self, pages: std::ops::Range<u64>) -> Vec<(u64, u64)> {
+    pub fn within(&self, pages: Range<u64>) -> Vec<(u64, u64)> {
         let runs = self.by_start.range(..pages.end).rev();
         runs.map(|(&start, &length)| (start.max(pages.start), (start + length).min(pages.end)))
             .map_while(|(start, end)| (start < end).then(|| (start, end - start)))
@@ -67,20 +84,20 @@ impl Runs {
     }
 
     pub fn are_free(&self, start: u64, pages: u64) -> bool {
-        self.around(start, pages).is_some()
+        self.around(start).is_some_and(|run| start + pages <= run.end)
     }
 
     /// Take just these pages. False if they are not all free.
     pub fn claim(&mut self, start: u64, pages: u64) -> bool {
-        let Some((first, length)) = self.around(start, pages) else {
+        let Some(run) = self.around(start).filter(|run| start + pages <= run.end) else {
             return false;
         };
-        self.remove(first, length);
-        if start > first {
-            self.insert(first, start - first);
+        self.remove(run.start, run.end - run.start);
+        if start > run.start {
+            self.insert(run.start, start - run.start);
         }
-        if first + length > start + pages {
-            self.insert(start + pages, first + length - start - pages);
+        if run.end > start + pages {
+            self.insert(start + pages, run.end - start - pages);
         }
         true
     }
@@ -124,7 +141,7 @@ mod tests {
         runs.give(2, 8);
         assert!(!runs.claim(1, 2) && !runs.claim(9, 2) && !runs.claim(0, 1));
         assert!(runs.claim(4, 3));
-        assert_eq!((runs.beginning_at(2), runs.beginning_at(7), runs.beginning_at(4)), (2, 3, 0));
+        assert_eq!((runs.around(2), runs.around(9), runs.around(4)), (Some(2..4), Some(7..10), None));
         assert_eq!((runs.ending_at(4), runs.ending_at(10), runs.ending_at(9)), (2, 3, 0));
         assert!(runs.claim(2, 2) && runs.claim(7, 3));
         assert_eq!(runs.pages(), 0);

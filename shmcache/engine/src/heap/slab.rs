@@ -1,13 +1,19 @@
 //! A slab: sixteen pages of equal places and the owner's private map of the free ones.
 
-use super::classes::{class_bytes, class_places};
-use crate::layout::PAGE_BYTES;
+use super::classes::{class_bytes, class_footprint, class_places};
+use crate::layout::{PAGE_BYTES, SLAB_BYTES, SLAB_PAGES};
+use std::ops::Range;
 
 pub struct Slab {
     pub first_page: u64,
     pub class: usize,
-    /// Position in its class' list of slabs with free places; NOT_LISTED while full.
+    /// Which of its class' lists it is in (`slabs.rs`), and where.
+    pub list: u8,
     pub listed_at: u32,
+    /// It is being emptied, and gets no new entries.
+    pub is_held: bool,
+    /// One of its entries could not be moved. Until it loses one, compaction tries other slabs first.
+    pub is_stuck: bool,
     free: u32,
     /// Bit set = place free.
     map: Box<[u64]>,
@@ -18,7 +24,8 @@ pub struct Slab {
     seen: Option<Box<[u64]>>,
 }
 
-pub const NOT_LISTED: u32 = u32::MAX;
+pub const LISTS: usize = 8;
+pub const NOT_LISTED: u8 = u8::MAX;
 
 impl Slab {
     pub fn new(first_page: u64, class: usize) -> Slab {
@@ -30,7 +37,10 @@ impl Slab {
         Slab {
             first_page,
             class,
-            listed_at: NOT_LISTED,
+            list: NOT_LISTED,
+            listed_at: 0,
+            is_held: false,
+            is_stuck: false,
             free: places as u32,
             map,
             hint: 0,
@@ -43,33 +53,48 @@ impl Slab {
         let words = class_places(class).div_ceil(64) as usize;
         let nothing = || vec![0u64; words].into_boxed_slice();
         Slab {
-            first_page,
-            class,
-            listed_at: NOT_LISTED,
             free: 0,
             map: nothing(),
-            hint: 0,
             seen: Some(nothing()),
+            ..Slab::new(first_page, class)
         }
     }
 
     /// The index has been walked: what was not seen is free.
     pub fn become_known(&mut self) {
         let Some(seen) = self.seen.take() else { return };
-        *self = Slab {
-            listed_at: self.listed_at,
-            ..Slab::new(self.first_page, self.class)
-        };
+        *self = Slab::new(self.first_page, self.class);
         for (free, seen) in self.map.iter_mut().zip(seen) {
             *free &= !seen;
         }
         self.free = self.map.iter().map(|word| word.count_ones()).sum();
     }
 
+    /// Its pages are free again.
+    pub fn discard(&mut self) {
+        (self.free, self.map, self.seen) = Default::default();
+    }
+
+    pub fn pages(&self) -> Range<u64> {
+        self.first_page..self.first_page + SLAB_PAGES
+    }
+
+    /// The list where it belongs: how many eighths of it are free.
+    #[inline]
+    pub fn due_list(&self) -> u8 {
+        match () {
+            _ if self.free == 0 || self.is_held => NOT_LISTED,
+            _ if self.is_stuck => 0,
+            _ => ((self.free() * class_footprint(self.class) - 1) * LISTS as u64 / SLAB_BYTES) as u8,
+        }
+    }
+
+    #[inline]
     pub fn free(&self) -> u64 {
         self.free as u64
     }
 
+    #[inline]
     pub fn used(&self) -> u64 {
         class_places(self.class) - self.free()
     }
@@ -111,6 +136,7 @@ impl Slab {
         self.map[word] |= 1 << bit;
         self.hint = self.hint.min(word as u32);
         self.free += 1;
+        self.is_stuck = false;
         if let Some(seen) = &mut self.seen {
             seen[word] &= !(1 << bit);
         }
@@ -132,10 +158,9 @@ impl Slab {
     }
 
     /// Byte positions of the used places.
-    pub fn used_places(&self) -> Vec<u64> {
-        (0..class_places(self.class))
-            .filter(|place| self.map[(place / 64) as usize] >> (place % 64) & 1 == 0)
-            .map(|place| self.place_at(place))
-            .collect()
+    pub fn used_places(&self) -> impl Iterator<Item = u64> + '_ {
+        let words = (0..).zip(&self.map).filter(|&(_, &free)| free != u64::MAX);
+        let places = words.flat_map(|(word, free)| (0..64).filter(move |bit| free >> bit & 1 == 0).map(move |bit| word * 64 + bit));
+        places.take(self.used() as usize).map(|place| self.place_at(place))
     }
 }

@@ -1,173 +1,149 @@
-//! Room for a large entry where there are enough free pages, but not side by side: a stretch of pages is chosen, held against new entries, emptied by the
-//! owner (`owner/moving.rs`) and given back as one free run.
+//! Choosing consecutive pages to empty: a stretch for a large entry, or an extent that is to go back to the system.
+//!
+//! Each search goes on where the last one stopped, and takes the best of a few candidates.
 
-use super::classes::is_bucket_class;
+use super::classes::class_bytes;
+use super::emptying::{Emptying, Part};
 use super::Heap;
 use crate::layout::*;
 use crate::memory::OwnerMap;
+use crate::pins::table::Pinned;
 use std::collections::VecDeque;
+use std::ops::Range;
 
-/// What stands at a page.
-#[derive(Clone, Copy)]
-enum Part {
-    Free,
-    Slab(u32),
-    Large(Offset),
-}
+/// Parts that are looked at after the first possible stretch, or eight stretches' worth if that is more.
+const PARTS_COMPARED: usize = 256;
+/// Extents that are compared, and those that are looked at in all.
+const EXTENTS_COMPARED: usize = 16;
+const EXTENTS_SEEN_MAX: usize = 256;
+/// A larger entry is not moved to empty an extent: the copy would take longer than a slice may.
+const EVACUATED_PAGES_MAX: u64 = EXTENT_PAGES / 2;
 
-/// Consecutive pages that are being emptied.
-pub struct Stretch {
-    /// First page, number of pages, and what is there.
-    parts: Vec<(u64, u64, Part)>,
-}
-
-/// What has to be moved out of a stretch.
-pub enum Obstacle {
-    Entry(Offset),
-    Overflow(Offset),
+/// What a stretch has to offer.
+pub struct Wanted<'a> {
+    pub pages: u64,
+    /// An entry that will be gone by then.
+    pub spare: Option<Offset>,
+    /// First pages of parts that cannot be moved.
+    pub fixed: &'a [u64],
+    /// New memory may be taken up to so many pages in all.
+    pub taken_max: u64,
 }
 
 impl Heap {
-    /// The stretch of `pages` pages that takes the least moving, and needs no more room elsewhere than there is. `spare`: an entry that will be gone by then.
-    /// No stretch goes over the pages in `fixed`, where something cannot be moved, nor over viewed ones.
-    pub fn choose_stretch(&self, pages: u64, spare: Option<Offset>, fixed: &[u64]) -> Option<Stretch> {
-        let end = self.committed_pages + self.room();
-        let free_pages = self.runs.pages() + self.room();
-        if free_pages + spare.map_or(0, |offset| self.large_pages(offset)) < pages {
+    /// Bytes to copy in order to empty a part. None if it has to stay.
+    fn cost_of(&self, part: Part, pages: &Range<u64>, moved_pages_max: u64, pinned: &Pinned) -> Option<u64> {
+        let count = pages.end - pages.start;
+        match part {
+            Part::Free | Part::Hole | Part::Retired => Some(0),
+            Part::Slab(number) => Some(self.slabs[number].used() * class_bytes(self.slabs[number].class)),
+            Part::Large(_) if count <= moved_pages_max && !pinned.overlaps(self.in_region(pages.start, count)) => {
+                Some(count * PAGE_BYTES)
+            }
+            Part::Large(_) | Part::Fixed => None,
+        }
+    }
+
+    /// Begin to empty a stretch that takes little moving. An error is the first page of a hole for which the system has no memory.
+    pub fn hold_stretch(&mut self, map: &mut OwnerMap, wanted: &Wanted) -> Option<Result<Emptying, u64>> {
+        self.recall(map);
+        let spare_pages = wanted.spare.map_or(0, |offset| self.large_pages(offset));
+        let available = self.spare_pages() + self.room(wanted.taken_max) + spare_pages;
+        if available < wanted.pages {
             return None;
         }
-        let mut window = VecDeque::new();
-        // Of the window: all pages, free ones, and those that what is to be moved takes elsewhere.
-        let (mut length, mut free, mut cost) = (0, 0, 0);
-        let mut best: Option<(u64, Stretch)> = None;
-        let mut page = 0;
-        let pinned = self.pinned();
-        while page < end {
-            let (part, taken, moved) = self.part_at(page, end, spare);
-            let aside = self.aside.get(&page).copied();
-            let is_viewed = matches!(part, Part::Large(_)) && pinned.overlaps(self.in_region(page, taken));
-            if fixed.contains(&page) || aside.is_some() || is_viewed {
+        let search = |from| self.choose_stretch(wanted, from, available);
+        let pages = search(self.hand).or_else(|| search(0))?;
+        self.hand = pages.end % self.pool.reserved_pages;
+        for (first, count) in self.pool.holes.within(pages.clone()) {
+            if self.pool.fill(map, first..first + count).is_err() {
+                return Some(Err(first));
+            }
+        }
+        let mut job = self.hold(pages);
+        (job.spare, job.taken_max) = (wanted.spare, wanted.taken_max);
+        Some(Ok(job))
+    }
+
+    /// `available`: the pages that can be had in all. A longer stretch leaves no room for what is moved out of it.
+    fn choose_stretch(&self, wanted: &Wanted, from: u64, available: u64) -> Option<Range<u64>> {
+        let (room, pinned) = (self.room(wanted.taken_max), self.pinned());
+        let longest = self.pool.free.longest().next().map_or(0, |run| run.end - run.start) + room;
+        let mut window = VecDeque::<(Part, Range<u64>, u64)>::new();
+        // Of the window: bytes to move, and pages of holes.
+        let (mut cost, mut holes) = (0, 0);
+        let holes_in = |part: Part, pages: u64| if part == Part::Hole { pages } else { 0 };
+        let mut best: Option<(u64, Range<u64>)> = None;
+        let (mut page, mut compared) = (self.part_at(from).1.start, 0);
+        while page < self.pool.reserved_pages && compared <= PARTS_COMPARED.max(8 * window.len()) {
+            let (part, mut pages) = self.part_at(page);
+            page = pages.end;
+            compared += usize::from(best.is_some());
+            if part == Part::Hole {
+                pages.end = pages.end.min(pages.start + room);
+            }
+            let is_spare = wanted.spare.map(Part::Large) == Some(part);
+            let moved = self.cost_of(part, &pages, if is_spare { u64::MAX } else { longest }, &pinned);
+            let moved = moved.filter(|_| !wanted.fixed.contains(&pages.start)).map(|bytes| if is_spare { 0 } else { bytes });
+            if moved.is_none() || window.back().is_some_and(|(_, last, _)| last.end != pages.start) {
                 window.clear();
-                (length, free, cost) = (0, 0, 0);
-                page += aside.unwrap_or(taken);
-                continue;
+                (cost, holes) = (0, 0);
             }
-            window.push_back((page, taken, part, moved));
-            length += taken;
-            cost += moved;
-            free += if matches!(part, Part::Free) { taken } else { 0 };
-            page += taken;
-            while let Some(&(_, taken, part, moved)) = window.front() {
-                if length - taken < pages {
-                    break;
-                }
-                window.pop_front();
-                length -= taken;
-                cost -= moved;
-                free -= if matches!(part, Part::Free) { taken } else { 0 };
+            let Some(moved) = moved else { continue };
+            let end = pages.end;
+            (cost, holes) = (cost + moved, holes + holes_in(part, end - pages.start));
+            window.push_back((part, pages, moved));
+            while end - window[0].1.end >= wanted.pages {
+                let (part, pages, moved) = window.pop_front().expect("the window has a part");
+                (cost, holes) = (cost - moved, holes - holes_in(part, pages.end - pages.start));
             }
-            if length < pages {
-                continue;
-            }
-            // Of free pages at either end only what is needed.
-            let excess = length - pages;
-            let behind = match window.back() {
-                Some(&(_, taken, Part::Free, _)) => taken.min(excess),
-                _ => 0,
-            };
-            let before = match window.front() {
-                Some(&(_, taken, Part::Free, _)) if window.len() > 1 => taken.min(excess - behind),
-                _ => 0,
-            };
-            if cost <= free_pages - free + behind + before && best.as_ref().is_none_or(|(least, _)| cost < *least) {
-                let mut parts: Vec<_> = window.iter().map(|&(page, taken, part, _)| (page, taken, part)).collect();
-                parts[0].0 += before;
-                parts[0].1 -= before;
-                parts[window.len() - 1].1 -= behind;
-                parts.retain(|&(_, taken, _)| taken > 0);
-                best = Some((cost, Stretch { parts }));
+            let (front, first, _) = window[0].clone();
+            let Some(excess) = (end - first.start).checked_sub(wanted.pages) else { continue };
+            // Of empty parts at either end, only what is needed.
+            let cut = |part, pages: u64, most: u64| if matches!(part, Part::Free | Part::Hole) { pages.min(most) } else { 0 };
+            let behind = cut(part, end - window[window.len() - 1].1.start, excess);
+            let before = cut(front, first.end - first.start, excess - behind);
+            let stretch = first.start + before..end - behind;
+            let fits = holes - holes_in(part, behind) - holes_in(front, before) <= room && stretch.end - stretch.start <= available;
+            if fits && best.as_ref().is_none_or(|(least, _)| cost < *least) {
+                best = Some((cost, stretch));
             }
         }
         best.map(|(_, stretch)| stretch)
     }
 
-    fn large_pages(&self, offset: Offset) -> u64 {
-        let first = (offset.at() - self.base) / PAGE_BYTES;
-        self.large.get(&first).map_or(0, |large| large.pages)
-    }
-
-    /// What begins at this page, how many pages it has, and how many it would take elsewhere.
-    fn part_at(&self, page: u64, end: u64, spare: Option<Offset>) -> (Part, u64, u64) {
-        if page >= self.committed_pages {
-            return (Part::Free, end - page, 0);
-        }
-        match self.slab_of_page[page as usize] {
-            0 => {}
-            number => {
-                let slab = &self.slabs[number as usize - 1];
-                let used_bytes = slab.used() * super::class_bytes(slab.class);
-                return (Part::Slab(number - 1), SLAB_PAGES, used_bytes.div_ceil(PAGE_BYTES));
-            }
-        }
-        if let Some(large) = self.large.get(&page) {
-            let moved = if spare == Some(large.offset) { 0 } else { large.pages };
-            return (Part::Large(large.offset), large.pages, moved);
-        }
-        (Part::Free, self.runs.beginning_at(page).max(1), 0)
-    }
-
-    /// Keep new entries out of a stretch. An error is the page from which on the system has no memory.
-    pub fn hold_stretch(&mut self, map: &mut OwnerMap, stretch: &Stretch) -> Result<(), u64> {
-        let end = stretch.parts.last().map_or(0, |&(page, pages, _)| page + pages);
-        if end > self.committed_pages {
-            let from = self.committed_pages;
-            self.grow(map, end - from + self.runs.ending_at(from)).map_err(|_| from)?;
-        }
-        for &(page, pages, part) in &stretch.parts {
-            match part {
-                Part::Free => assert!(self.runs.claim(page, pages), "free pages"),
-                Part::Slab(number) => self.unlist(number),
-                Part::Large(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// What is in the way, and the first page of the part of the stretch that has it.
-    pub fn obstacles(&self, stretch: &Stretch, spare: Option<Offset>) -> Vec<(u64, Obstacle)> {
-        let mut obstacles = Vec::new();
-        for &(page, _, part) in &stretch.parts {
-            match part {
-                Part::Large(offset) if spare != Some(offset) => obstacles.push((page, Obstacle::Entry(offset))),
-                Part::Slab(number) => {
-                    let slab = &self.slabs[number as usize];
-                    let places = slab.used_places().into_iter().map(|at| Offset(self.base + at));
-                    if is_bucket_class(slab.class) {
-                        obstacles.extend(places.map(|offset| (page, Obstacle::Overflow(offset))));
-                    } else {
-                        obstacles.extend(places.map(|offset| (page, Obstacle::Entry(offset))));
-                    }
+    /// Begin to empty a sparse extent, which is then retired.
+    pub fn hold_sparse_extent(&mut self) -> Option<Emptying> {
+        let pinned = self.pinned();
+        let mut best: Option<(u64, Range<u64>, Range<u64>)> = None;
+        let mut compared = 0;
+        for _ in 0..EXTENTS_SEEN_MAX {
+            let first = if self.hand < self.pool.end { self.hand / EXTENT_PAGES * EXTENT_PAGES } else { 0 };
+            let extent = first..self.pool.reserved_pages.min(first + EXTENT_PAGES);
+            // With the slabs and large entries that reach into it.
+            let (mut pages, mut cost, mut has_memory) = (extent.clone(), Some(0), false);
+            self.hand = first;
+            while self.hand < extent.end {
+                let (part, of_part) = self.part_at(self.hand);
+                cost = cost.zip(self.cost_of(part, &of_part, EVACUATED_PAGES_MAX, &pinned)).map(|(sum, bytes)| sum + bytes);
+                has_memory |= !matches!(part, Part::Hole | Part::Retired);
+                if matches!(part, Part::Slab(_) | Part::Large(_)) {
+                    pages = pages.start.min(of_part.start)..pages.end.max(of_part.end);
                 }
-                _ => {}
+                self.hand = if part == Part::Free { of_part.end.min(extent.end) } else { of_part.end };
+            }
+            let Some(cost) = cost.filter(|_| has_memory) else { continue };
+            if best.as_ref().is_none_or(|(least, ..)| cost < *least) {
+                best = Some((cost, pages, extent));
+            }
+            compared += 1;
+            if compared == EXTENTS_COMPARED {
+                break;
             }
         }
-        obstacles
-    }
-
-    /// Let new entries into what is free of a stretch.
-    pub fn release_stretch(&mut self, map: &mut OwnerMap, stretch: &Stretch) {
-        for &(page, pages, part) in &stretch.parts {
-            match part {
-                Part::Free => self.runs.give(page, pages),
-                Part::Slab(number) if self.slab_of_page[page as usize] == number + 1 => {
-                    if self.slabs[number as usize].used() == 0 {
-                        self.drop_slab(map, number);
-                    } else {
-                        self.admit(Offset(self.base + page * PAGE_BYTES));
-                    }
-                }
-                Part::Slab(_) | Part::Large(_) => {}
-            }
-        }
+        let (_, pages, extent) = best?;
+        let mut job = self.hold(pages);
+        job.to_retire = extent;
+        Some(job)
     }
 }

@@ -17,7 +17,7 @@ impl Heap {
     }
 
     pub fn pinned(&self) -> Pinned {
-        self.pinned_among(0, self.committed_pages)
+        self.pinned_among(0, self.pool.end)
     }
 
     #[inline]
@@ -42,8 +42,8 @@ impl Heap {
     pub(super) fn set_aside(&mut self, first: u64, pages: u64) {
         let base = self.base / PAGE_BYTES;
         for pinned in self.pinned_among(first, pages).0 {
-            for (start, length) in self.runs.within(pinned.start - base..pinned.end - base) {
-                self.runs.claim(start, length);
+            for (start, length) in self.pool.free.within(pinned.start - base..pinned.end - base) {
+                self.pool.free.claim(start, length);
                 self.aside.insert(start, length);
                 self.used_bytes += length * PAGE_BYTES;
                 pass(FailPoint::RunSetAside);
@@ -55,7 +55,7 @@ impl Heap {
     pub(super) fn free_aside(&mut self) {
         self.used_bytes = self.used_bytes.saturating_sub(self.aside_bytes());
         for (first, pages) in std::mem::take(&mut self.aside) {
-            self.runs.give(first, pages);
+            self.pool.free.give(first, pages);
         }
     }
 
@@ -64,7 +64,7 @@ impl Heap {
         let before = self.used_bytes;
         if !self.aside.is_empty() {
             self.free_aside();
-            self.set_aside(0, self.committed_pages);
+            self.set_aside(0, self.pool.end);
         }
         self.used_bytes < before
     }

@@ -67,6 +67,7 @@ impl Index {
                 }
             }
         }
+        self.renew_version(map, new);
         self.begin_change(map, old);
         // Nobody looks into the new bucket before the state says so, except a reader that was interrupted before
         // a flush: the odd version and the flush epoch stop that one.

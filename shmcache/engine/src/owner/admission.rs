@@ -1,8 +1,7 @@
 //! Memory admission: which commands may exceed the memory limit, and what a refusal does to the open group.
 //!
 //! The limit refuses only what Redis refuses at `maxmemory`: commands flagged `denyoom`. All others may use the
-//! *reserve* once eviction frees nothing more. The reserve lies within the pages that the heap may commit anyway
-//! (`create::page_limit`), so it takes no further memory from the host.
+//! *reserve* once eviction frees nothing more. The reserve ends where the heap's pages do (`create::page_limit`).
 //!
 //! A write that is refused for memory discards the whole transaction, or a script that has written before.
 

@@ -14,6 +14,7 @@ impl Owner {
             Err(())
         });
         self.memory_bytes = limit;
+        self.heap.page_bound = self.page_bound(0);
         result.expect("the work is done")
     }
 

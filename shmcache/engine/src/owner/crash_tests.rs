@@ -307,6 +307,12 @@ fn nothing_acknowledged_is_lost_at_any_fail_point() {
         "RunUnlinked",
         "RunSetAside",
         "PinsAdopted",
+        "EntryCopied",
+        "SlabDropped",
+        "HoleMarked",
+        "HolePunched",
+        "HoleFilled",
+        "IndexPunched",
     ]);
     for (name, _) in FAIL_POINTS.iter().filter(|(name, _)| !elsewhere.contains(name)) {
         assert!(fired.contains_key(name), "{name} was never reached");

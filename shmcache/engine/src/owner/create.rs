@@ -71,10 +71,10 @@ pub const DEFAULT_LFU_DECAY_MS: u64 = 60_000;
 /// Least bytes that a key costs: entry, its share of a bucket. Bounds the index by the heap.
 const LEAST_KEY_BYTES: u64 = 32;
 
-/// Pages that may be committed for a memory limit: the limit counts what entries take, and slabs of many classes are never all
-/// full. Compaction keeps the rest within an eighth plus one slab per class.
+/// The most pages that the heap takes for a memory limit, with the reserve (`admission.rs`) and a partly filled slab of each class.
+/// Otherwise it keeps to a lower bound (`release.rs`).
 pub fn page_limit(memory_bytes: u64) -> u64 {
-    (memory_bytes + memory_bytes / 8) / PAGE_BYTES + CLASSES as u64 * SLAB_PAGES + EXTENT_BYTES / PAGE_BYTES
+    (memory_bytes + memory_bytes / 8) / PAGE_BYTES + CLASSES as u64 * SLAB_PAGES + EXTENT_PAGES
 }
 
 fn max_buckets(capacity_bytes: u64) -> u64 {
@@ -226,6 +226,7 @@ impl Owner {
             ceiling_bytes: 0,
             admission: Default::default(),
             shortages: Default::default(),
+            release: Default::default(),
             walked_until_ms: 0,
             pins_reviewed_ms: 0,
             epoch: map.load(header::EPOCH) as u32,
@@ -252,6 +253,7 @@ impl Owner {
             // A full sync may have begun under a former owner.
             owner.walked_until_ms = owner.now_ms + super::stale::STEP_WAIT_MS;
         }
+        owner.hints.place_heap_marks(owner.index.mark_at(owner.map.load(header::HEAP_BASE)));
         owner.limit_pages();
         owner.map.store(header::CLEAN, 0);
         owner.map.store(header::OWNER_PID, std::process::id() as u64);

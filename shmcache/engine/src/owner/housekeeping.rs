@@ -1,4 +1,4 @@
-//! What the owner does between batches, in bounded slices: heartbeat, expiry, eviction, decay of counters.
+//! What the owner does between batches, in bounded slices: heartbeat, expiry, eviction, compaction, release of memory, decay of counters.
 
 use super::{Entry, Owner};
 use crate::layout::*;
@@ -13,7 +13,6 @@ impl Owner {
         self.map.store(header::HEARTBEAT_MS, self.now_ms);
         self.review_pins();
         self.review_sampling(begun);
-        self.publish_figures();
         let mut more = false;
         while self.walk_slice(super::rebuild::SLICE_BUCKETS)? {
             if begun.elapsed() > budget {
@@ -55,9 +54,17 @@ impl Owner {
                 break;
             }
         }
+        self.review_release();
+        while self.tidy_heap() {
+            if begun.elapsed() > budget {
+                more = true;
+                break;
+            }
+        }
         self.find_rootless();
         self.review_ghosts();
         self.log.tidy();
+        self.publish_figures();
         self.publish_limit();
         self.review_shortage();
         Ok(more | self.decay_counters(4096))

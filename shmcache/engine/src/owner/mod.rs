@@ -56,6 +56,9 @@ mod prepared;
 mod rebuild;
 mod recover;
 mod redo;
+mod release;
+#[cfg(test)]
+mod release_tests;
 mod replica;
 mod room;
 #[cfg(test)]
@@ -88,6 +91,7 @@ pub use create::{Options, OwnError, MIN_CAPACITY_BYTES};
 pub use evict::Policy;
 pub use prepared::Decisions;
 pub use recover::{check_header, Recovery};
+pub use release::taken_bytes_max;
 pub use stats::figures_in;
 
 use crate::clock::Clock;
@@ -251,6 +255,7 @@ pub struct Owner {
     ceiling_bytes: u64,
     pub(crate) admission: admission::Admission,
     pub shortages: shortage::Shortages,
+    release: release::Release,
     /// Until then a walk over the buckets in several steps may be under way, unix ms.
     walked_until_ms: u64,
     pins_reviewed_ms: u64,

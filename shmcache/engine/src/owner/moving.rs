@@ -1,119 +1,176 @@
-//! Moving entries and overflow buckets, so that pages come free side by side.
+//! Moving entries and overflow buckets out of pages that are being emptied (`heap/emptying.rs`).
 
 use super::Owner;
 use crate::failpoint::{pass, FailPoint};
-use crate::heap::Obstacle;
+use crate::heap::classes::is_bucket_class;
+use crate::heap::{Emptying, Heap, Wanted};
 use crate::index::Found;
 use crate::layout::*;
 use smallvec::SmallVec;
 
-/// Stretches that are tried: each but the last had something in it that could not be moved.
-const STRETCHES_MAX: usize = 8;
+/// Slabs or stretches that are tried: each but the last had something in it that could not be moved.
+const TRIES_MAX: usize = 8;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Progress {
+    Going,
+    Emptied,
+    /// Something cannot be moved.
+    Stuck,
+}
+
+enum Unmoved {
+    /// It belongs to the write under way, or is an overflow bucket without entries.
+    Unlinked,
+    NoRoom,
+}
 
 impl Owner {
-    /// Empty the sparsest slab by moving its entries into others of its class. False if nothing can be gained.
-    pub(super) fn compact(&mut self) -> bool {
-        // A slab without entries gains its pages at no cost.
-        if self.heap.drop_empty_slab(&mut self.map) {
-            return true;
-        }
-        let Some(sparse) = self.heap.sparsest() else { return false };
-        let Some(&first) = sparse.entries.first() else { return false };
-        self.heap.avoid(first);
-        let mut moved = Vec::with_capacity(sparse.entries.len());
-        for from in sparse.entries {
-            match self.move_entry(from) {
-                Moved::Done(bytes) => moved.push((from, bytes)),
-                Moved::Unlinked => {}
-                Moved::NoRoom => break,
-            }
-        }
-        let gained = !moved.is_empty();
-        if !gained {
-            self.heap.admit(first);
-        }
-        for (from, bytes) in moved {
-            self.heap.free(&mut self.map, from, bytes);
-        }
-        self.counters.compactions += gained as u64;
-        gained
-    }
-
-    /// Have `pages` free pages side by side, but for those of the entry at `spare`. False if moving does not do it.
-    pub(super) fn clear_stretch(&mut self, pages: u64, spare: Option<Offset>) -> bool {
-        if self.walk.is_some() {
-            return false;
-        }
-        let mut fixed = SmallVec::<[u64; STRETCHES_MAX]>::new();
-        while fixed.len() < STRETCHES_MAX {
-            let Some(stretch) = self.heap.choose_stretch(pages, spare, &fixed) else {
-                return false;
-            };
-            if let Err(page) = self.heap.hold_stretch(&mut self.map, &stretch) {
-                fixed.push(page);
-                continue;
-            }
-            let mut moved = Vec::new();
-            let mut stuck = None;
-            for (page, obstacle) in self.heap.obstacles(&stretch, spare) {
-                let is_moved = match obstacle {
-                    Obstacle::Entry(from) => match self.move_entry(from) {
-                        Moved::Done(bytes) => Some((from, bytes)),
-                        _ => None,
-                    },
-                    Obstacle::Overflow(from) => self
-                        .index
-                        .move_overflow(&mut self.map, &mut self.heap, &mut self.hints, from)
-                        .then_some((from, BUCKET_BYTES)),
-                };
-                match is_moved {
-                    Some(entry) => moved.push(entry),
-                    None => {
-                        stuck = Some(page);
-                        break;
-                    }
-                }
-            }
-            for (from, bytes) in moved {
-                self.heap.free(&mut self.map, from, bytes);
-            }
-            self.heap.release_stretch(&mut self.map, &stretch);
-            self.counters.compactions += 1;
-            match stuck {
-                None => return true,
-                Some(page) => fixed.push(page),
+    /// Empty one sparse slab at once. False if nothing can be gained. A write that needs overflow buckets must leave their slabs alone.
+    pub(super) fn compact(&mut self, with_buckets: bool) -> bool {
+        for _ in 0..TRIES_MAX {
+            let Some(job) = self.heap.hold_sparse_slab(with_buckets) else { break };
+            if self.empty_now(job).is_ok() {
+                return true;
             }
         }
         false
     }
 
-    /// Copy an entry elsewhere and have the index point there; the caller frees the old place.
-    fn move_entry(&mut self, from: Offset) -> Moved {
-        // An entry that nothing points at belongs to the write under way: it stays.
-        let Some(found) = self.found_in_place(from) else {
-            return Moved::Unlinked;
+    /// Have `pages` free pages side by side, but for those of the entry at `spare`. False if moving does not do it within `taken_max` pages.
+    pub(super) fn clear_stretch(&mut self, pages: u64, spare: Option<Offset>, taken_max: u64) -> bool {
+        let mut fixed = SmallVec::<[u64; TRIES_MAX]>::new();
+        while self.walk.is_none() && fixed.len() < TRIES_MAX {
+            let Some(job) = self.heap.hold_stretch(&mut self.map, &Wanted { pages, spare, fixed: &fixed, taken_max }) else {
+                break;
+            };
+            match job.and_then(|job| self.empty_now(job)) {
+                Ok(()) => return true,
+                Err(page) => fixed.push(page),
+            }
+        }
+        false
+    }
+
+    /// Whether an entry of `bytes` gets its pages without moving others.
+    pub(super) fn has_run(&self, bytes: u64) -> bool {
+        let taken_max = self.page_bound(Heap::footprint(bytes) + BUCKET_BYTES).min(self.heap.page_limit);
+        bytes <= MAX_SLAB_ENTRY_BYTES || self.heap.pool.has(bytes.div_ceil(PAGE_BYTES), taken_max)
+    }
+
+    /// One slice of work towards `has_run`, between requests. False if that is reached, or if moving does not help.
+    pub(super) fn prepare_run(&mut self, bytes: u64) -> bool {
+        if self.has_run(bytes) || self.prepared.is_some() {
+            return false;
+        }
+        if self.walk.is_some() {
+            return self.walk_slice(super::rebuild::SLICE_BUCKETS).is_ok();
+        }
+        if let Some(progress) = self.continue_emptying() {
+            return progress != Progress::Stuck;
+        }
+        let wanted = Wanted {
+            pages: bytes.div_ceil(PAGE_BYTES),
+            spare: None,
+            fixed: &[],
+            taken_max: self.page_bound(bytes),
         };
+        self.heap.emptying = self.heap.hold_stretch(&mut self.map, &wanted).and_then(Result::ok);
+        self.heap.emptying.is_some()
+    }
+
+    /// One slice of what housekeeping is emptying; None if there is nothing.
+    pub(super) fn continue_emptying(&mut self) -> Option<Progress> {
+        let mut job = self.heap.emptying.take()?;
+        let progress = self.move_slice(&mut job);
+        match progress {
+            Progress::Going => self.heap.emptying = Some(job),
+            _ => self.end_emptying(job, progress),
+        }
+        Some(progress)
+    }
+
+    /// An error is the first page of what could not be moved.
+    fn empty_now(&mut self, mut job: Emptying) -> Result<(), u64> {
+        let mut progress = Progress::Going;
+        while progress == Progress::Going {
+            progress = self.move_slice(&mut job);
+        }
+        let page = job.page();
+        self.end_emptying(job, progress);
+        if progress == Progress::Emptied { Ok(()) } else { Err(page) }
+    }
+
+    fn end_emptying(&mut self, job: Emptying, progress: Progress) {
+        self.counters.compactions += u64::from(job.has_moved);
+        self.heap.end_emptying(&mut self.map, job, progress == Progress::Stuck);
+    }
+
+    /// Move up to 32 small entries, or a large one.
+    fn move_slice(&mut self, job: &mut Emptying) -> Progress {
+        if let Some(mut helper) = job.helper.take() {
+            let progress = self.move_slice(&mut helper);
+            match progress {
+                Progress::Going => job.helper = Some(helper),
+                _ => self.end_emptying(*helper, progress),
+            }
+            return if progress == Progress::Stuck { Progress::Stuck } else { Progress::Going };
+        }
+        let Some((class, places)) = self.heap.obstacles(job) else { return Progress::Emptied };
+        let bucket_class = class.filter(|&class| is_bucket_class(class));
+        if bucket_class.is_none() {
+            for offset in places.iter().flat_map(|&place| self.forms_of(place)) {
+                self.index.prefetch(&self.map, self.index.hash_of(&self.map, offset));
+            }
+        }
+        for place in places {
+            let moved = match bucket_class {
+                Some(class) => self.move_bucket(place, class, job.taken_max),
+                None => self.move_entry(place, job.taken_max),
+            };
+            match moved {
+                Ok(()) => job.has_moved = true,
+                Err(Unmoved::NoRoom) if class.is_some() && !job.is_one_slab() => {
+                    job.helper = self.heap.hold_sparse_slab(true).map(Box::new);
+                    return if job.helper.is_some() { Progress::Going } else { Progress::Stuck };
+                }
+                Err(_) => return Progress::Stuck,
+            }
+        }
+        Progress::Going
+    }
+
+    fn move_bucket(&mut self, from: Offset, class: usize, taken_max: u64) -> Result<(), Unmoved> {
+        self.heap.reserve_places(&mut self.map, class, 1, taken_max).map_err(|_| Unmoved::NoRoom)?;
+        if !self.index.move_overflow(&mut self.map, &mut self.heap, &mut self.hints, from) {
+            return Err(Unmoved::Unlinked);
+        }
+        self.heap.free_bucket(&mut self.map, from);
+        Ok(())
+    }
+
+    /// Copy an entry elsewhere, have the index point there, and free its place.
+    fn move_entry(&mut self, from: Offset, taken_max: u64) -> Result<(), Unmoved> {
+        let found = self.forms_of(from).find_map(|offset| self.found_at(offset)).ok_or(Unmoved::Unlinked)?;
         let bytes = found.meta.entry_bytes();
-        let Ok(to) = self.heap.allocate(&mut self.map, bytes) else {
-            return Moved::NoRoom;
-        };
+        let to = self.heap.allocate_within(&mut self.map, bytes, taken_max).map_err(|_| Unmoved::NoRoom)?;
         let to = to.holding(found.meta);
         self.map.copy(from.at(), to.at(), bytes);
+        pass(FailPoint::EntryCopied);
         let word = IndexWord::entry(found.word.tag(), to, found.meta);
         self.index.swing(&mut self.map, found.place, word);
         self.collection_moved(from, to, found.meta);
         pass(FailPoint::EntryMoved);
-        Moved::Done(bytes)
+        self.heap.free(&mut self.map, from, bytes);
+        Ok(())
     }
 
-    /// As `found_at`, for a place that the heap names. Only the index knows the form of its entry, so each possible one is tried.
-    fn found_in_place(&self, place: Offset) -> Option<Found> {
-        let Some(bytes) = self.heap.place_bytes(place).filter(|&bytes| bytes <= SHORT_ENTRY_BYTES_MAX) else {
-            return self.found_at(place);
-        };
-        let forms = [place.short(bytes, false), place.short(bytes, true), place].into_iter();
-        let mut possible = forms.filter(|&offset| offset.header_bytes() <= bytes && self.map.meta(offset).entry_bytes() == bytes);
-        possible.find_map(|offset| self.found_at(offset))
+    /// The offsets that the entry in a place may have. Only the index knows whether its header is short.
+    fn forms_of(&self, place: Offset) -> impl Iterator<Item = Offset> + '_ {
+        let small = self.heap.place_bytes(place).filter(|&bytes| bytes <= SHORT_ENTRY_BYTES_MAX);
+        let short = small.into_iter().flat_map(move |bytes| [place.short(bytes, false), place.short(bytes, true)]);
+        let fills = |offset: Offset, bytes| offset.header_bytes() <= bytes && self.map.meta(offset).entry_bytes() == bytes;
+        short.chain([place]).filter(move |&offset| small.is_none_or(|bytes| fills(offset, bytes)))
     }
 
     /// The index's view of the entry at this offset, if it is linked.
@@ -133,11 +190,4 @@ impl Owner {
         });
         found
     }
-}
-
-enum Moved {
-    /// So many bytes.
-    Done(u64),
-    Unlinked,
-    NoRoom,
 }

@@ -96,7 +96,7 @@ impl Owner {
         };
 
         let mut index = Index::new(&map, buckets_in(&map));
-        index.assume_committed(&mut hints);
+        index.assume_committed(&map, &mut hints);
         let mut mended = SmallVec::<[u64; 2]>::new();
         for journal in [header::CHANGING_BUCKET, header::CLOSED_BUCKET] {
             let changing = map.load(journal).checked_sub(1).filter(|_| !recovery.clean);
@@ -112,7 +112,7 @@ impl Owner {
         }
         let marks_bytes = index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD);
         let used_bytes = map.load(header::USED_BYTES).saturating_sub(marks_bytes);
-        let mut heap = Heap::unknown(&map, used_bytes).ok_or_else(|| OwnError::Damaged("the page table is impossible".into()))?;
+        let mut heap = Heap::unknown(&mut map, used_bytes).ok_or_else(|| OwnError::Damaged("the page table is impossible".into()))?;
         heap.pins = Table::own(&map, hints_fd)?;
         let keys = map.load(header::KEYS);
 
@@ -126,9 +126,12 @@ impl Owner {
         let log = LogWriter::attach(log_map, seq);
         let mut owner = Owner::assemble(map, heap, index, hints, log, deadlines, recovery, keys, last_stamp, begun);
         owner.resolved = resolved;
+        for page in owner.hints.find_heap_marks() {
+            owner.heap.idle_marks_mut().note(page);
+        }
         // Redoing needs no more memory than the limit had granted, but must not evict before all of it is done.
         owner.walk = Some(Walk::default());
-        owner.heap.page_limit = u64::MAX;
+        (owner.heap.page_limit, owner.heap.page_bound) = (u64::MAX, u64::MAX);
         let limit = std::mem::replace(&mut owner.memory_bytes, u64::MAX);
         // Of what was linked in part readers are to see nothing before all of it is.
         let intents = owner.intents_of(records(&redo).flatten().map(|(record, _)| record.key));

@@ -67,6 +67,7 @@ impl Owner {
 
     pub(super) fn limit_pages(&mut self) {
         self.place_reserve();
+        self.heap.page_bound = self.page_bound(0);
         self.heap.page_limit = if self.replica {
             u64::MAX
         } else {

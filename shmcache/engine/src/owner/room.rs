@@ -46,11 +46,16 @@ impl Owner {
     pub(super) fn allocate(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
         // A new key may need an overflow bucket as well.
         if self.used_bytes() + Heap::footprint(bytes) + BUCKET_BYTES <= self.memory_limit() {
-            if let Ok(offset) = self.heap.allocate(&mut self.map, bytes) {
+            if let Ok(offset) = self.allocate_within_bound(bytes) {
                 return Ok(offset);
             }
         }
         self.allocate_at_limit(bytes, replaced)
+    }
+
+    #[inline]
+    fn allocate_within_bound(&mut self, bytes: u64) -> Result<Offset, Full> {
+        self.heap.allocate_within(&mut self.map, bytes, self.heap.page_bound)
     }
 
     /// Evict first; the command's reserve is the last resort.
@@ -189,7 +194,18 @@ impl Owner {
         Ok(())
     }
 
+    /// An entry that fits into the limit. It exceeds the bound only if compacting and evicting do not help.
     fn allocate_small(&mut self, bytes: u64) -> Result<Offset, Refused> {
+        self.heap.page_bound = self.page_bound(bytes);
+        loop {
+            match self.allocate_within_bound(bytes) {
+                Ok(offset) => return Ok(offset),
+                Err(Full::Limit) if self.find_pages() => {}
+                Err(Full::Limit) if self.has_many_free_pages() => break self.release_for(SLAB_PAGES),
+                Err(Full::Limit) if self.evict_for_bound() => {}
+                Err(_) => break,
+            }
+        }
         loop {
             match self.heap.allocate(&mut self.map, bytes) {
                 Ok(offset) => return Ok(offset),
@@ -204,18 +220,24 @@ impl Owner {
         loop {
             let fits_beside = self.used_bytes().saturating_add(needed) <= self.memory_limit();
             let mut full = Full::Limit;
+            let bound = self.page_bound(if fits_beside { needed } else { 0 });
+            self.heap.page_bound = bound;
             if fits_beside {
+                if !self.has_run(bytes) && !self.clear_stretch(pages, None, bound) {
+                    self.release_for(pages);
+                }
                 match self.heap.allocate(&mut self.map, bytes) {
                     Ok(offset) => return Ok(offset),
                     Err(why) => full = why,
                 }
-                if self.clear_stretch(pages, None) {
+                if self.clear_stretch(pages, None, u64::MAX) {
                     continue;
                 }
             }
             if let Some(old) = self.old_value(replaced).filter(|old| !self.heap.is_viewed(old.offset, old.meta.entry_bytes())) {
                 let is_large = old.meta.entry_bytes() > MAX_SLAB_ENTRY_BYTES;
-                if is_large && self.clear_stretch(pages, Some(old.offset)) || !is_large && !fits_beside {
+                let clears = |taken_max| self.clear_stretch(pages, Some(old.offset), taken_max);
+                if is_large && [bound, u64::MAX].into_iter().any(clears) || !is_large && !fits_beside {
                     // Its word may have moved.
                     let deletion = replaced.and_then(|old| old.deletion).unwrap_or_else(|| self.next_origin());
                     self.old_value(replaced)
@@ -232,7 +254,7 @@ impl Owner {
             let committed = self.used_bytes() - self.heap.used_bytes() + self.heap.committed_bytes();
             let helps = full == Full::Limit || self.can_make_room(needed, committed);
             let before = self.used_bytes();
-            if self.compact()
+            if self.compact(true)
                 || helps && (self.evict_until(0, before.saturating_sub(needed / 16)).is_ok() || self.used_bytes() < before)
             {
                 continue;
@@ -262,7 +284,8 @@ impl Owner {
     /// The new value does not come after all.
     fn open_bucket(&mut self) {
         let bucket = self.map.load(header::CLOSED_BUCKET);
-        if bucket > 0 && self.map.load(self.index.bucket_at(bucket - 1)) & 1 == 1 {
+        // The bucket of an earlier write may have been merged since, and its page punched.
+        if (1..=self.index.state.buckets()).contains(&bucket) && self.map.load(self.index.bucket_at(bucket - 1)) & 1 == 1 {
             self.index.end_change(&mut self.map, bucket - 1);
         }
     }
@@ -278,15 +301,15 @@ impl Owner {
         entry + parts.map_or(0, |parts| parts.order.iter().map(|item| bytes_at(item.at())).sum())
     }
 
-    /// There are no pages for a slab: empty a sparse one, else evict.
+    /// There are no pages for a slab: learn what is free, or empty a sparse slab. False if neither helps.
+    fn find_pages(&mut self) -> bool {
+        // A damaged region is found and told by `tick`.
+        if self.walk.is_some() { self.finish_walk().is_ok() } else { self.compact(false) }
+    }
+
+    /// The heap has all the pages that it can get: find some among them, else evict.
     pub(super) fn make_way(&mut self, full: Full) -> Result<(), Refused> {
-        if self.walk.is_some() {
-            // There may be free memory that is not known yet. A damaged region is found and told by `tick`.
-            if self.finish_walk().is_ok() {
-                return Ok(());
-            }
-        }
-        if (self.walk.is_none() && self.compact()) || self.evict_one() {
+        if self.heap.recall(&mut self.map) || self.find_pages() || self.evict_one() {
             return Ok(());
         }
         Err(match full {

@@ -14,6 +14,7 @@ impl Owner {
             self.hints.restore_header(SHORT_LAYOUT_VERSION);
             self.map
                 .publish(header::STAMP_BASE, self.now_ms.saturating_sub(BASE_AGE_MS).max(1) << 16);
+            self.trim_page_table();
         }
     }
 }
@@ -179,7 +180,7 @@ mod tests {
             offsets.collect::<std::collections::BTreeSet<_>>().len()
         };
         let (digest, before) = (owner.digest(), slabs(&mut owner));
-        while owner.compact() {}
+        while owner.compact(false) {}
         assert!(before >= 4 && slabs(&mut owner) == 1);
         assert_eq!(owner.digest(), digest);
         owner.verify().unwrap();

@@ -47,6 +47,15 @@ pub struct Counters {
     pub out_of_memory: u64,
     /// New keys that had been evicted recently; only `allkeys-density` counts them.
     pub refaults: u64,
+    /// Memory that went back to the system.
+    pub released_bytes: u64,
+    /// Gauges: see `release.rs`.
+    pub taken_bytes: u64,
+    pub releasable_bytes: u64,
+    pub held_bytes: u64,
+    pub release_blocked: u64,
+    /// Gauge: the limit, or what writes may use while a lowered one is being reached.
+    pub ceiling_bytes: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -76,7 +85,7 @@ impl Counters {
     }
 
     /// In the order of the header's words, which is for ever: new ones come last.
-    fn words(&mut self) -> [(&'static str, &mut u64); 20] {
+    fn words(&mut self) -> [(&'static str, &mut u64); 26] {
         [
             ("hits", &mut self.hits),
             ("misses", &mut self.misses),
@@ -98,6 +107,12 @@ impl Counters {
             ("flushes", &mut self.flushes),
             ("out_of_memory", &mut self.out_of_memory),
             ("refaults", &mut self.refaults),
+            ("released_bytes", &mut self.released_bytes),
+            ("taken_bytes", &mut self.taken_bytes),
+            ("releasable_bytes", &mut self.releasable_bytes),
+            ("held_bytes", &mut self.held_bytes),
+            ("release_blocked", &mut self.release_blocked),
+            ("ceiling_bytes", &mut self.ceiling_bytes),
         ]
     }
 }
@@ -166,7 +181,7 @@ pub struct Stats {
 
 impl Owner {
     /// Memory of an entry, with the room that it has to grow.
-    pub fn taken_bytes(&self, offset: Offset, meta: Meta) -> u64 {
+    pub fn entry_taken_bytes(&self, offset: Offset, meta: Meta) -> u64 {
         self.heap.taken(offset, meta.entry_bytes())
     }
 
@@ -181,6 +196,9 @@ impl Owner {
         self.map.store(header::EXPIRES, self.expires);
         self.counters.busy_ns += self.work.take_ns();
         self.counters.peak_bytes = self.counters.peak_bytes.max(self.used_bytes());
+        (self.counters.taken_bytes, self.counters.releasable_bytes) = (self.taken_bytes(), self.releasable_bytes());
+        (self.counters.held_bytes, self.counters.release_blocked) = (self.held_bytes(), self.is_release_blocked().into());
+        self.counters.ceiling_bytes = self.memory_bytes.max(self.ceiling_bytes);
         self.counters.flush_marks_dropped = self.flush_marks.dropped;
         self.counters.publish(&mut self.map);
     }

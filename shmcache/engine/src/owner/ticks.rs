@@ -49,7 +49,7 @@ impl Ticks {
             (false, false) => self.dormant_pause.unwrap_or(IDLE_PAUSE),
             (false, true) => BUSY_PAUSE,
             (true, false) if !self.was_busy => Duration::ZERO,
-            (true, _) if owner.follows_drop() => Duration::ZERO,
+            (true, _) if owner.follows_drop() || owner.is_over_bound() => Duration::ZERO,
             (true, _) => UNFINISHED_PAUSE,
         };
         self.last

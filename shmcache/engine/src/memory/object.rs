@@ -1,0 +1,162 @@
+//! A shared memory object's size, and taking and returning its memory.
+
+use crate::clock::now_ms;
+use crate::layout::PAGE_BYTES;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Size of the object behind a descriptor, bytes.
+pub fn object_bytes(fd: BorrowedFd) -> io::Result<u64> {
+    // SAFETY: `stat` is plain data that fstat fills.
+    let mut stat: libc::stat = unsafe { std::mem::zeroed() };
+    // SAFETY: a valid descriptor (borrowed) and a valid place for the answer.
+    if unsafe { libc::fstat(fd.as_raw_fd(), &mut stat) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(stat.st_size as u64)
+}
+
+pub fn system_page_bytes() -> u64 {
+    // SAFETY: the call only asks.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
+}
+
+/// Take memory for a part of an object.
+pub fn commit(fd: BorrowedFd, at: u64, bytes: u64) -> io::Result<()> {
+    Growing::new(fd)?.commit(at, bytes)
+}
+
+/// Give the memory of whole pages back; they read as zeros from then on.
+pub fn release(fd: BorrowedFd, at: u64, bytes: u64) -> io::Result<()> {
+    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+    // SAFETY: plain system call on a borrowed descriptor.
+    match unsafe { libc::fallocate(fd.as_raw_fd(), mode, at as libc::off_t, bytes as libc::off_t) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// A shared memory object that grows: address space up to its size, memory only where committed.
+pub(super) struct Growing {
+    pub fd: OwnedFd,
+    /// After a refusal: this many bytes or more are not asked for again before that moment (unix ms), and how long the wait was.
+    refused_bytes: AtomicU64,
+    refused_until_ms: AtomicU64,
+    wait_ms: AtomicU64,
+}
+
+/// How long the system is left alone after it had no memory: longer each time.
+const FIRST_WAIT_MS: u64 = 5;
+const LONGEST_WAIT_MS: u64 = 1000;
+
+impl Growing {
+    pub fn new(fd: BorrowedFd) -> io::Result<Growing> {
+        // SAFETY: duplicates a descriptor that the caller lends; the copy is ours.
+        let copy = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
+        if copy < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: just made, owned by nobody else.
+        let fd = unsafe { OwnedFd::from_raw_fd(copy) };
+        Ok(Growing {
+            fd,
+            refused_bytes: AtomicU64::new(u64::MAX),
+            refused_until_ms: AtomicU64::new(0),
+            wait_ms: AtomicU64::new(0),
+        })
+    }
+
+    /// Of the object's file system; 0 if it does not tell.
+    pub fn free_bytes(&self) -> u64 {
+        // SAFETY: zeros are a valid `statvfs`, and the call writes only into it.
+        unsafe {
+            let mut found: libc::statvfs = std::mem::zeroed();
+            libc::fstatvfs(self.fd.as_raw_fd(), &mut found);
+            found.f_bavail.saturating_mul(found.f_frsize)
+        }
+    }
+
+    /// The next position from `at` on that has data (SEEK_DATA) or none (SEEK_HOLE). A page that was never written counts as none.
+    pub fn seek(&self, at: u64, whence: libc::c_int) -> Option<u64> {
+        // SAFETY: plain system call on our own descriptor, whose position nothing uses.
+        u64::try_from(unsafe { libc::lseek(self.fd.as_raw_fd(), at as libc::off_t, whence) }).ok()
+    }
+
+    /// Take memory for [at, at + bytes): without it, touching a page of a full tmpfs is a SIGBUS.
+    pub fn commit(&self, at: u64, bytes: u64) -> io::Result<()> {
+        let refused_bytes = self.refused_bytes.load(Ordering::Relaxed);
+        if bytes >= refused_bytes {
+            let left_ms = self.refused_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms());
+            // More than the longest wait: the clock was set back.
+            if (1..=LONGEST_WAIT_MS).contains(&left_ms) {
+                return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+            }
+        }
+        loop {
+            // SAFETY: plain system call on our own descriptor.
+            match unsafe { libc::posix_fallocate(self.fd.as_raw_fd(), at as libc::off_t, bytes as libc::off_t) } {
+                0 => {
+                    if bytes >= refused_bytes {
+                        self.refused_bytes.store(u64::MAX, Ordering::Relaxed);
+                        self.wait_ms.store(0, Ordering::Relaxed);
+                    }
+                    return Ok(());
+                }
+                libc::EINTR => continue,
+                error => {
+                    let wait_ms = (self.wait_ms.load(Ordering::Relaxed) * 2).clamp(FIRST_WAIT_MS, LONGEST_WAIT_MS);
+                    self.wait_ms.store(wait_ms, Ordering::Relaxed);
+                    self.refused_until_ms.store(now_ms() + wait_ms, Ordering::Relaxed);
+                    self.refused_bytes.store(bytes.min(refused_bytes), Ordering::Relaxed);
+                    return Err(io::Error::from_raw_os_error(error));
+                }
+            }
+        }
+    }
+}
+
+/// Set the size of an object and take memory for its first `committed` bytes.
+pub fn format_object(fd: BorrowedFd, bytes: u64, committed: u64) -> io::Result<()> {
+    // SAFETY: plain system calls on a borrowed descriptor. Emptying first makes old content zeros.
+    unsafe {
+        if libc::ftruncate(fd.as_raw_fd(), 0) != 0 || libc::ftruncate(fd.as_raw_fd(), bytes as libc::off_t) != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Growing::new(fd)?.commit(0, committed.next_multiple_of(PAGE_BYTES).min(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsFd;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn a_system_without_memory_is_left_alone_longer_each_time() {
+        // An object that must not grow refuses as a full system does.
+        // SAFETY: plain system calls on a descriptor that is our own.
+        let object = unsafe {
+            let fd = libc::memfd_create(c"shmcache-test".as_ptr(), libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING);
+            assert_eq!(libc::ftruncate(fd, 1 << 20), 0);
+            assert_eq!(libc::fcntl(fd, libc::F_ADD_SEALS, libc::F_SEAL_GROW), 0);
+            OwnedFd::from_raw_fd(fd)
+        };
+        let growing = Growing::new(object.as_fd()).unwrap();
+        let begun = Instant::now();
+        let (mut asked, mut calls) = (0, 0);
+        while begun.elapsed() < Duration::from_millis(200) {
+            let error = growing.commit(1 << 20, 1 << 20).unwrap_err();
+            asked += (error.raw_os_error() != Some(libc::ENOSPC)) as u32;
+            calls += 1;
+        }
+        assert!((1..8).contains(&asked) && calls > 100, "{asked} of {calls}");
+        // Less than was refused may be there.
+        growing.commit(0, 1 << 19).unwrap();
+        assert_eq!(
+            growing.commit(1 << 20, 1 << 20).unwrap_err().raw_os_error(),
+            Some(libc::ENOSPC)
+        );
+    }
+}
