@@ -69,6 +69,23 @@ def test_a_dormant_engine_looks_for_the_path_before_it_serves(doors: Doors, tmp_
     assert doors.served == 0
 
 
+@pytest.mark.long
+def test_after_a_long_wait_the_caller_renews_the_mode_first(doors: Doors, tmp_path: Path) -> None:
+    """The disk may have failed meanwhile, or a replica may have gone."""
+    opening = Opening(line_endpoint(f"ipc://{tmp_path}/default.w0.sock"), waits=False)
+    while (line := opening.line()) is None:
+        doors.next(1, _engine.LINES_ANSWER)
+    request = frames.pack_header(frames.CONTROL), codec.encode_control("apply", {"records": b""})
+    is_sent = threading.Event()
+    timer = threading.Timer(2, lambda: (is_sent.set(), line.send(*request)))
+    timer.start()
+    while not is_sent.is_set():
+        doors.next(LONG_MS, _engine.LINES_ANSWER)
+    timer.join()
+    assert doors.served == 0
+    assert doors.next(LONG_MS, _engine.LINES_PASS) is not None
+
+
 def test_the_engine_knows_the_call_that_comes_with_every_replicated_write(doors: Doors, tmp_path: Path) -> None:
     opening = Opening(line_endpoint(f"ipc://{tmp_path}/default.w0.sock"), waits=False)
     while (line := opening.line()) is None:

@@ -14,9 +14,11 @@ DORMANT_AFTER_S = 5
 """As in `owner/ticks.rs`."""
 
 
-def test_an_idle_worker_wakes_about_once_a_second():
+@pytest.mark.parametrize("options", [{}, {"aof": "everysec"}, {"aof": "always"}], ids=str)
+def test_an_idle_worker_wakes_about_once_a_second(options, tmp_path):
     """A busy host only lowers the count. A key with a distant TTL does not raise it."""
-    with running_instance(workers=4) as instance, shmcache.connect(instance.url) as client:
+    options = options and options | {"ephemeral": False, "data_dir": tmp_path}
+    with running_instance(workers=4, **options) as instance, shmcache.connect(instance.url) as client:
         client.set("distant", 1, ex=3600)
         workers = [psutil.Process(instance.worker_pid(shard)) for shard in range(4)]
 
