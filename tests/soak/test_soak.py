@@ -144,7 +144,7 @@ def test_memory_and_descriptors_stay_level():
     with running_instance(**options) as instance, contextlib.closing(Soak(instance)) as soak:
         soak.run()
         vitals = read_vitals(instance.name, WORKERS)
-    totals = {name: vitals.total(name) for name in ("evicted", "expired", "refaults")}
+    totals = {name: vitals.total(name) for name in ("evicted", "expired", "refaults", "released_bytes")}
     reads, hits = (sum(soak.rows[slot, word] for slot in range(CLIENTS)) for word in (READS, HITS))
     print(f"{hits:,} values verified in {reads:,} reads;", totals, instance.log())
     skewed = max(soak.peaks[cycle, "skew"]["shard"] for cycle in range(CYCLES))
