@@ -104,7 +104,9 @@ ROWS = {
         totals("RESP traffic", "resp_received_bytes", "resp_sent_bytes"),
     ],
     "Memory": [
-        totals("Memory", "memory_used_bytes", "memory_limit_bytes"),
+        totals("Memory", "memory_used_bytes", "memory_taken_bytes", "memory_limit_bytes"),
+        each("Memory limit, by shard", "memory_limit_bytes"),
+        totals("Memory returned to the system", "memory_released_bytes"),
         totals("Keys", "keys", "keys_with_deadline"),
         totals("Evictions and expirations", "evicted_keys", "expired_keys", "refaults"),
         each("Idle time of evicted keys, by shard", "eviction_age_seconds"),

@@ -553,9 +553,6 @@ def note_failed_borrow(owner: Owner, refusal: str, pause_ms: int) -> None:
 def take_asked_shortage(owner: Owner) -> tuple[int, int]:
     """As `Suspended.limits`, of the shard's part in another worker's recent transaction."""
 
-def limit_bytes(owner: Owner) -> int:
-    """The memory limit in force."""
-
 @final
 class Suspended:
     """A batch that has stopped before a unit which lacks memory."""

@@ -8,7 +8,7 @@ import typer
 
 from ..options import Json
 from .plot import Curves, draw_curves
-from .suite import chosen_rows, emit
+from .suite import Row, chosen_rows, emit
 
 _ROWS: Final = ("keys", "models", "sizes", "peers")
 
@@ -39,7 +39,8 @@ def eviction(
         typer.Option(
             "--rows",
             help="Comparisons: keys (equal numbers of keys), models (the same, with models of LRU, S3-FIFO "
-            "and density), sizes (mixed value sizes), peers (Redis and Memcached).",
+            "and density), sizes (mixed value sizes), peers (Redis and Memcached). Also: shares (servers "
+            "with all keys in one of four shards).",
         ),
     ] = ",".join(_ROWS),
     limit: Annotated[
@@ -51,16 +52,17 @@ def eviction(
     """Compare the miss ratios of eviction policies on recorded traces, also with Redis and Memcached."""
     from shmcache._engine import POLICIES
 
-    from . import eviction
+    from . import eviction, eviction_shares
     from .trace import read
 
-    chosen, sizes = chosen_rows(rows, _ROWS), _percents(percents)
+    chosen, sizes = chosen_rows(rows, (*_ROWS, "shares")), _percents(percents)
     evicting = tuple(policy for policy in POLICIES if policy.startswith("allkeys-"))
     compared = list(dict.fromkeys(chosen_rows(policies, evicting)))
     has_equal_names = len({file.name for file in files}) < len(files)
     traces = {str(file) if has_equal_names else file.name: read(file).head(limit) for file in files}
     points: list[eviction.Point] = []
     skipped = []
+    skewed: list[Row] = []
     for name, trace in traces.items():
         replays = eviction.Replays(name, trace, compared)
         for percent in sizes:
@@ -70,9 +72,11 @@ def eviction(
                 points += replays.sizes(percent)
             if "peers" in chosen:
                 points += replays.peers(percent)
+            if "shares" in chosen:
+                skewed += eviction_shares.rows(name, trace, percent, compared[0])
         skipped += [dataclasses.replace(row, group="Not measured") for row in replays.skipped]
     about: dict[str, object] = {"benchmark": "eviction", "points": list(map(dataclasses.asdict, points))}
-    emit(about, "eviction", skipped + eviction.rows(points, compared[0]), as_json)
+    emit(about, "eviction", skipped + eviction.rows(points, compared[0]) + skewed, as_json)
     if plot is not None:
         panels: dict[tuple[str, str], dict[str, dict[float, float]]] = {}
         for one in points:

@@ -7,7 +7,7 @@ _FIRST_SLABS_BYTES = 7 << 20
 SUMMED = (
     "keys", "expires", "used_bytes", "memory_bytes", "heap_used_bytes", "heap_committed_bytes", "heap_free_page_bytes",
     "index_bytes", "hints_bytes", "hits", "misses", "local_hits", "local_misses", "expired", "evicted", "commands", "errors",
-    "viewed_bytes", "set_aside_bytes", "refaults",
+    "viewed_bytes", "set_aside_bytes", "refaults", "taken_bytes", "released_bytes",
 )  # fmt: skip
 
 

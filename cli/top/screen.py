@@ -14,6 +14,10 @@ from shmcache.server.metrics.view import BUSY_WARNING, Row
 
 _ORDERS: Final = {"shard": "shard", "busy": "busy", "ops/s": "ops_per_s", "memory": "used_bytes", "evictions": "evicted_per_s"}
 _TREND_CELLS: Final = 20
+_SHARD_CELLS: Final = 59 + _TREND_CELLS
+_MEMORY_COLUMNS: Final = (("LIMIT", "limit_bytes"), ("REFAULT/S", "refaults_per_s"), ("CEILING", "ceiling_bytes"), ("RELEASED", "released_bytes"))
+"""A screen that is wider than `_SHARD_CELLS` has as many of them as fit."""
+_MEMORY_COLUMN_CELLS: Final = 10
 _CELL_S: Final = 3
 _WARNING_LINES: Final = 3
 _HELP: Final = """\
@@ -26,6 +30,8 @@ OPS/S        worker commands plus direct reads from shared memory
 HITS %       hit ratio since the last refresh
 MEM %        share of the shard's limit; a cache that evicts stays near 100
 EVICT/S      evicted keys; if their idle time is short, add memory
+REFAULT/S    evicted keys that were written again soon (in a wide window)
+CEILING      above LIMIT while a shard shrinks; RELEASED: returned to the host
 BUSY %       worker utilization; near 100 the worker is saturated
 LAST MINUTE  OPS/S, on one scale for all shards
 SHARE        share of all accesses, estimated from samples
@@ -129,21 +135,24 @@ class Screen:
         # Each table has a heading, and a blank line if it is not the first.
         wanted = [len(view["shards"]), len(keys) - 1, len(peers) - 1]
         shard_rows, key_rows, peer_rows = _divide(rows - (5 if wanted[2] else 3), wanted)
-        lines = [*_shortened(self._shards(view, shard_rows), shard_rows), Line(""), *_shortened(keys, key_rows)]
+        lines = [*_shortened(self._shards(view, shard_rows, width), shard_rows), Line(""), *_shortened(keys, key_rows)]
         return [*lines, Line(""), *_shortened(peers, peer_rows)] if wanted[2] else lines
 
-    def _shards(self, view: Row, rows: int) -> list[Line]:
+    def _shards(self, view: Row, rows: int, width: int) -> list[Line]:
         shards, trends = view["shards"], self._trends()
         order = self._order or ("shard" if len(shards) <= rows else "busy")
         if order != "shard":
             shards = sorted(shards, key=lambda row: (row["up"], -(row[_ORDERS[order]] or 0)))
-        form = "{:<5}{:>12}{:>8}{:>7}{:>10}{:>8} {:<7} {}".format
-        lines = [Line(form("SHARD", "OPS/S", "HITS %", "MEM %", "EVICT/S", "BUSY %", "", "LAST MINUTE"), "heading")]
+        more = _MEMORY_COLUMNS[: max(0, width - _SHARD_CELLS) // _MEMORY_COLUMN_CELLS]
+        form = ("{:<5}{:>12}{:>8}{:>7}{:>10}" + f"{{:>{_MEMORY_COLUMN_CELLS}}}" * len(more) + "{:>8} {:<7} {}").format
+        titles = "SHARD", "OPS/S", "HITS %", "MEM %", "EVICT/S", *(title for title, _ in more), "BUSY %", "", "LAST MINUTE"
+        lines = [Line(form(*titles), "heading")]
         for row in shards:
             mark = "! down" if not row["up"] else "!" if (row["busy"] or 0) >= BUSY_WARNING else ""
-            memory = row["used_bytes"] / row["memory_bytes"] if row["memory_bytes"] else None
+            memory = row["used_bytes"] / row["limit_bytes"] if row["limit_bytes"] else None
             cells = _count(row["ops_per_s"]), _percent(row["hit_ratio"]), _percent(memory), _count(row["evicted_per_s"])
-            text = form(row["shard"], *cells, _percent(row["busy"], 0), mark, trends[row["shard"]])
+            extra = (format_size(row[name]) if name.endswith("_bytes") and row[name] is not None else _count(row[name]) for _, name in more)
+            text = form(row["shard"], *cells, *extra, _percent(row["busy"], 0), mark, trends[row["shard"]])
             lines.append(Line(text, "warning" if mark else ""))
         return lines
 

@@ -19,7 +19,7 @@ VALUE = "v" * 10_000
 
 @pytest.fixture(scope="module")
 def instance():
-    with running_instance(memory="16MB", workers=2) as running:
+    with running_instance(memory="16MB", workers=2, fixed_shares=True) as running:
         yield running
 
 

@@ -172,7 +172,7 @@ def replay(trace: list[int], value_bytes: int, **options: object) -> tuple[dict,
 )
 def test_curve_of_a_real_instance(name: str, value_bytes: int):
     trace = zipf(30_000, 60_000) if name == "zipf" else recorded(name)
-    found, keys = replay(trace, value_bytes, workers=2, memory="8MB", policy="allkeys-lru")
+    found, keys = replay(trace, value_bytes, workers=2, memory="8MB", fixed_shares=True, policy="allkeys-lru")
     assert found["reason"] is None
     exact = [lru_hits(trace, keys * percent // 100)[len(trace) // 2 :].mean() for percent in MODEL_PERCENTS]
     predicted = [point["hit_ratio"] for point in found["points"]]

@@ -50,7 +50,7 @@ def test_slot_ranges_and_bitmaps_agree_with_the_table() -> None:
 
 
 def leftover(shard: int = 0, shards: int = 1, kinds: str = "data hints log") -> Leftover:
-    info = {"shards": shards, "is_spread": False, "heap_base": 1 << 20, "region_bytes": (1 << 20) + (9 << 20)}
+    info = {"shards": shards, "is_spread": False, "capacity_bytes": 8 << 20}
     return Leftover(shard, frozenset(kinds.split()), info)  # type: ignore[arg-type]
 
 

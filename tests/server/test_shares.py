@@ -15,10 +15,12 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from shmcache._engine import key_slot
+from shmcache._engine import key_slot, taken_bytes_max
+from shmcache.errors import OutOfMemory
 from shmcache.observation.history import read_history
 from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.slot_table import SlotTable
+from shmcache.server.supervisor.regions import list_objects
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 
 MB = 1 << 20
@@ -50,6 +52,14 @@ def fill(instance: RunningInstance, tag: str, megabytes: int) -> int:
             )
             client.mset({f"{tag}{batch}:{number}": VALUE for number in range(24)})
     return 48 * megabytes
+
+
+def taken_bytes(instance: RunningInstance) -> int:
+    return sum(
+        item.allocated_bytes
+        for item in list_objects(instance.name)
+        if item.name.endswith((".data", ".hints"))
+    )
 
 
 def dbsize(instance: RunningInstance) -> int:
@@ -100,6 +110,7 @@ def test_limits_scale_with_maxmemory_and_loans_are_returned():
         wait_until(lambda: figures(instance, "limit_bytes") == [16 * MB] * 6, WAIT_S, "equal limits")
 
 
+@pytest.mark.long
 def test_fixed_shares_do_not_move():
     with (
         running_instance(workers=2, memory="8MB", fixed_shares=True) as instance,
@@ -199,6 +210,7 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
                 before = figures(instance, "limit_bytes")
                 wait_until(lambda before=before: figures(instance, "limit_bytes") != before, WAIT_S, "a move")
                 assert load.poll() is None
+                assert taken_bytes(instance) <= 4 * taken_bytes_max(16 * MB)
                 if victim == "worker":
                     shard = chance.randrange(4)
                     instance.wait_healed(shard, instance.kill_worker(shard), WAIT_S)
@@ -215,6 +227,40 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
             load.wait()
         wait_until(lambda: sum(figures(instance, "limit_bytes")) == 64 * MB, WAIT_S, "no memory is lost")
     assert len(seen) > 20 and max(map(sum, seen)) <= 64 * MB
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("layout", [1, 2])
+def test_used_pages_move_only_if_they_can_be_returned(layout: int):
+    """Layout 1 has no holes, like a shard with a client of an earlier release."""
+    with (
+        running_instance(workers=2, memory="64MB", policy="noeviction", layout=layout) as instance,
+        shmcache.connect(instance.url, timeout=WAIT_S) as client,
+    ):
+        first, second = tag_of(0, 2), tag_of(1, 2)
+        client.set(first, bytes(50 * MB))
+        client.delete(first)
+        if layout == 1:
+            with pytest.raises(OutOfMemory, match="cannot return"):
+                client.set(second, bytes(50 * MB))
+        else:
+            assert client.set(second, bytes(50 * MB))
+        assert taken_bytes(instance) <= 2 * taken_bytes_max(32 * MB)
+
+
+@pytest.mark.long
+def test_a_full_instance_without_eviction_starts_from_its_append_only_file(tmp_path: Path):
+    """The shards were large one after the other, but load at the same time."""
+    options = {"workers": 2, "memory": "48MB", "policy": "noeviction", "aof": "everysec"}
+    with running_instance(data_dir=str(tmp_path), **options) as instance:
+        fill(instance, tag_of(0, 2), 40)
+        with shmcache.connect(instance.url, timeout=WAIT_S) as client:
+            client.delete(*client.keys())
+        keys = fill(instance, tag_of(1, 2), 40)
+        instance.stop()
+        instance.start()
+        await_room(instance, 48)
+        assert dbsize(instance) == keys
 
 
 @pytest.mark.long

@@ -113,8 +113,10 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
         "hits_per_s": rate("hits"),
         "misses_per_s": rate("misses"),
         "evicted_per_s": rate("evicted"),
+        "refaults_per_s": rate("refaults"),
+        "limit_bytes": gauges.get("limit_bytes", gauges.get("memory_bytes")),
         "busy": None if busy_ns is None else min(1.0, round(busy_ns / 1e9, 3)),
-    } | {name: gauges.get(name) for name in ("keys", "used_bytes", "memory_bytes", "eviction_age_s")}
+    } | {name: gauges.get(name) for name in ("keys", "used_bytes", "memory_bytes", "ceiling_bytes", "released_bytes", "eviction_age_s")}
     return row | {"hit_ratio": _hit_ratio(row)}
 
 
@@ -190,7 +192,7 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     if disk and disk["snapshot_overdue"]:
         yield f"a snapshot is overdue{cause}"
     for number, shard in figures.shards.items():
-        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * shard["memory_bytes"]:
+        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * shard.get("limit_bytes", shard["memory_bytes"]):
             yield f"shard {number} is nearly full and its policy does not allow eviction"
     for shard in found["shards"]:
         if (shard["busy"] or 0) >= BUSY_WARNING:

@@ -68,7 +68,7 @@ class Observers:
             "processes": [[*who, figures.process.get(who)] for who in figures.up],
             "shards": list(figures.shards.items()),
             "silent": [
-                [shard, {name: header[name] for name in ("keys", "used_bytes", "memory_bytes")}]
+                [shard, {name: header[name] for name in ("keys", "used_bytes", "memory_bytes", "limit_bytes")}]
                 for shard, header in silent_shards(self._snapshot, figures).items()
             ],
             "host": _host() if figures.cluster else None,

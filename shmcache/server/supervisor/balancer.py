@@ -151,7 +151,7 @@ class Balancer:
         ):
             worker.promised_bytes = 0
         # A replica takes what its primary has, whatever the limit.
-        held = 0 if header["is_replica"] else max(header.get("held_bytes", 0), header["used_bytes"])
+        held = 0 if header["is_replica"] else max(header["held_bytes"], header["used_bytes"])
         is_resting = now < worker.rests_until
         return Shard(
             share_bytes=header["memory_bytes"],
@@ -162,7 +162,7 @@ class Balancer:
             viewed_bytes=header["viewed_bytes"],
             evictable_bytes=0 if is_resting else evictable_bytes(header),
             promised_bytes=worker.promised_bytes,
-            keeps_pages=is_resting or bool(header.get("release_blocked")),
+            keeps_pages=is_resting or bool(header["release_blocked"]),
             is_reachable=worker.takes_orders and worker.ordered_bytes is None,
             pressure=worker.pressure.value,
             events=worker.pressure.events,
@@ -250,7 +250,7 @@ class Balancer:
             replace(
                 shard,
                 evictable_bytes=0 if other in request.exhausted else evictable_bytes(worker.header),
-                keeps_pages=bool(worker.header.get("release_blocked")),
+                keeps_pages=bool(worker.header["release_blocked"]),
             )
             for other, (shard, worker) in enumerate(zip(shards, self._workers, strict=True))
         ]
@@ -275,7 +275,7 @@ def _refusal(shards: Sequence[Shard], number: int, needed_bytes: int, wanted_byt
     if needed_bytes > (most_bytes := moves.most_bytes(shards, number)):
         return f"one shard can have at most {most_bytes / 2**20:.1f}MB"
     if moves.borrow(
-        [replace(shard, is_reachable=True, keeps_pages=False) for shard in shards],
+        [replace(shard, is_reachable=True, promised_bytes=0, keeps_pages=False) for shard in shards],
         number,
         needed_bytes,
         wanted_bytes,

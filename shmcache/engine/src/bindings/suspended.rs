@@ -103,11 +103,6 @@ fn take_asked_shortage(owner: &mut PyOwner) -> PyResult<(u64, u64)> {
 }
 
 #[pyfunction]
-fn limit_bytes(owner: &mut PyOwner) -> PyResult<u64> {
-    Ok(owner.parts()?.0.memory_bytes())
-}
-
-#[pyfunction]
 fn sender_of(line: u64, request: u64) -> Sender {
     senders::sender_of(line, request)
 }
@@ -118,6 +113,5 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(allow_suspension, module)?)?;
     module.add_function(wrap_pyfunction!(note_failed_borrow, module)?)?;
     module.add_function(wrap_pyfunction!(take_asked_shortage, module)?)?;
-    module.add_function(wrap_pyfunction!(limit_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(sender_of, module)?)
 }

@@ -103,7 +103,9 @@ impl Owner {
     #[inline]
     pub(in crate::owner) fn note_lock(&mut self, offset: Offset) {
         if let Some(lock) = self.lock_at(offset) {
-            self.evictor.locks.insert(lock, self.memory_bytes, self.now_ms);
+            // A shard that has lent its free memory can get many locks before the memory is back.
+            let limit_bytes = self.memory_bytes.max(self.share_bytes());
+            self.evictor.locks.insert(lock, limit_bytes, self.now_ms);
         }
     }
 

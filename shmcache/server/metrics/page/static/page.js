@@ -275,8 +275,11 @@ function drawTraffic(now) {
     ["Busy", (row) => flagged(row.busy >= BUSY_WARNING, bar(row.busy, wholePercent))],
     ["Ops/s", (row) => count(row.ops_per_s)],
     ["Hits", (row) => percent(row.hit_ratio)],
-    ["Memory", (row) => percent(row.memory_bytes ? row.used_bytes / row.memory_bytes : null)],
+    ["Memory", (row) => percent(row.limit_bytes ? row.used_bytes / row.limit_bytes : null)],
+    ["Limit", (row) => size(row.limit_bytes) + (row.ceiling_bytes > row.limit_bytes ? ` (ceiling ${size(row.ceiling_bytes)})` : ""), "wide"],
     ["Evicted/s", (row) => count(row.evicted_per_s), "wide"],
+    ["Refaults/s", (row) => count(row.refaults_per_s), "wide"],
+    ["Released", (row) => size(row.released_bytes), "wide"],
   ]));
   fill("hot", table(now.hot_keys ?? [], now.hot_keys ? "No hot keys." : "This instance provides no samples.", [
     ["Key", (row) => row.shown, "name"],
