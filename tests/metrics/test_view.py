@@ -112,9 +112,9 @@ def test_a_wide_screen_shows_each_shard_s_limit():
     borrower = shard(used_bytes=3 << 20, limit_bytes=4 << 20, ceiling_bytes=5 << 20, released_bytes=6 << 20, refaults=7)
     screen = Screen(1)
     screen.add(view(reading(0, [shard(refaults=0)]), reading(1, [borrower])))
-    for columns, cells in ((80, ["75.0", "0", "0"]), (120, ["75.0", "0", "4MB", "7", "5MB", "6MB"])):
+    for columns, cells in ((80, "75.0 0 0"), (120, "75.0 0 4.0 MB 7 5.0 MB 6.0 MB 0")):
         row = next(line.text for line in screen.lines(columns, 24) if line.text.startswith("0    "))
-        assert row.split()[3 : 3 + len(cells)] == cells
+        assert " ".join(row.split()[3:]).startswith(cells)
 
 
 def test_changes_alone_give_the_same_screen_in_under_2_kb():
