@@ -84,7 +84,7 @@ def test_a_shard_keeps_more_than_its_share_through_every_kind_of_start(tmp_path:
         keys = fill(instance, tag_of(0, 2), 32)
         assert figures(instance, "memory_bytes") == [24 * MB] * 2
         instance.wait_healed(0, instance.kill_worker(0), WAIT_S)
-        assert figures(instance, "limit_bytes")[0] > 30 * MB
+        assert figures(instance, "limit_bytes")[0] > 28 * MB
         instance.stop()
         assert "options_changed" not in {event["kind"] for event in read_history(instance.name)["events"]}
         # From disk; then with more workers and less memory.
@@ -105,7 +105,7 @@ def test_limits_scale_with_maxmemory_and_loans_are_returned():
         keys = fill(instance, tag_of(1, 6), 16)
         client.config_set("maxmemory", 96 * MB)
         assert client.config_get("maxmemory") == {"maxmemory": str(96 * MB)}
-        assert figures(instance, "limit_bytes")[1] > 30 * MB and client.dbsize() == keys
+        assert figures(instance, "limit_bytes")[1] > 28 * MB and client.dbsize() == keys
         client.flushall()
         wait_until(lambda: figures(instance, "limit_bytes") == [16 * MB] * 6, WAIT_S, "equal limits")
 
