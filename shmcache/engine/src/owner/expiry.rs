@@ -5,7 +5,7 @@
 //! will read.
 
 use super::Owner;
-use crate::index::{Found, EXPECTED};
+use crate::index::Found;
 use crate::layout::*;
 use crate::log::Effect;
 use smallvec::SmallVec;
@@ -14,9 +14,11 @@ use smallvec::SmallVec;
 const MANY_DEADLINES: u64 = 1 << 17;
 /// Then a visit waits up to so long for other entries of the bucket to expire as well.
 const GATHER_MS: u64 = 512;
+/// Due buckets that are visited together.
+const GROUP: usize = 32;
 
-/// Buckets and index words.
-type Expired = SmallVec<[(u64, IndexWord); 2 * EXPECTED]>;
+/// Index words with their buckets.
+type Words = Vec<(u64, IndexWord)>;
 
 impl Owner {
     /// Visit one group of due buckets. False if none is due.
@@ -26,9 +28,9 @@ impl Owner {
             return false;
         }
         let buckets = self.index.state.buckets();
-        let mut group = SmallVec::<[u64; EXPECTED]>::new();
+        let mut group = SmallVec::<[u64; GROUP]>::new();
         let mut taken = 0;
-        while taken < EXPECTED {
+        while taken < GROUP {
             let Some(bucket) = self.deadlines.take_due(self.now_ms) else {
                 break;
             };
@@ -39,11 +41,9 @@ impl Owner {
             }
         }
         group.iter().for_each(|&bucket| self.prefetch_overflow(bucket));
-        group.iter().for_each(|&bucket| self.prefetch_deadlines(bucket));
-        let mut expired = Expired::new();
-        group.iter().for_each(|&bucket| self.find_expired(bucket, &mut expired));
+        let expired = self.find_expired(&self.words_with_deadlines(&group));
         expired.iter().for_each(|(_, word)| self.prefetch_deletion(word.offset()));
-        for &(bucket, word) in &expired {
+        for (bucket, word) in expired {
             // A deletion moves words within the chain, and can move, delete or write other entries.
             match self.found_word(bucket, word) {
                 Some(found) if self.is_expired(&found.into()) => self.expire_entry(&found),
@@ -57,12 +57,42 @@ impl Owner {
         taken > 0
     }
 
-    fn prefetch_deadlines(&self, bucket: u64) {
-        self.index.for_each(&self.map, bucket, |_, word| {
-            if word.has_deadline() {
-                self.map.prefetch(word.offset().at() + word.offset().header_bytes());
+    /// The deadlines are prefetched.
+    fn words_with_deadlines(&self, buckets: &[u64]) -> Words {
+        let mut words = Words::with_capacity(buckets.len() * PLACES);
+        for &bucket in buckets {
+            self.index.for_each(&self.map, bucket, |_, word| {
+                if word.has_deadline() {
+                    self.map.prefetch(word.offset().at() + word.offset().header_bytes());
+                    words.push((bucket, word));
+                }
+            });
+        }
+        words
+    }
+
+    /// Returns the expired entries, and notes when each bucket is due for its others.
+    fn find_expired(&mut self, words: &Words) -> Words {
+        let wait_ms = if self.expires >= MANY_DEADLINES { GATHER_MS } else { 0 };
+        let mut expired = Words::new();
+        for of_bucket in words.chunk_by(|one, other| one.0 == other.0) {
+            let deadline = |&(_, word): &(u64, IndexWord)| self.map.stored_deadline(word.offset());
+            let mut earliest = u64::MAX;
+            for entry in of_bucket {
+                match deadline(entry) {
+                    later if later > self.now_ms => earliest = earliest.min(later),
+                    // Foreign entries need no bound: all buckets are due when a slot is gained.
+                    past if past == 0 || self.is_foreign(entry.1.offset()) => {}
+                    _ => expired.push(*entry),
+                }
             }
-        });
+            if earliest != u64::MAX {
+                let latest = earliest.saturating_add(wait_ms);
+                let gathered = of_bucket.iter().map(deadline).filter(|&deadline| deadline <= latest);
+                self.deadlines.note(of_bucket[0].0, gathered.fold(earliest, u64::max));
+            }
+        }
+        expired
     }
 
     fn prefetch_deletion(&self, offset: Offset) {
@@ -70,28 +100,6 @@ impl Owner {
         self.map.prefetch(offset.at());
         self.map.prefetch(offset.at() + BUCKET_BYTES / 2);
         self.heap.prefetch_place(offset);
-    }
-
-    /// Add the expired entries of a bucket, and note when the bucket is due for the others.
-    fn find_expired(&mut self, bucket: u64, expired: &mut Expired) {
-        let mut later = SmallVec::<[u64; 16]>::new();
-        self.index.for_each(&self.map, bucket, |_, word| {
-            if !word.has_deadline() {
-                return;
-            }
-            let deadline = self.map.stored_deadline(word.offset());
-            if deadline > self.now_ms {
-                later.push(deadline);
-            } else if deadline != 0 && !self.is_foreign(word.offset()) {
-                // Foreign entries need no bound: all buckets are due when a slot is gained.
-                expired.push((bucket, word));
-            }
-        });
-        if let Some(&earliest) = later.iter().min() {
-            let wait_ms = if self.expires >= MANY_DEADLINES { GATHER_MS } else { 0 };
-            let gathered = later.iter().filter(|&deadline| deadline - earliest <= wait_ms);
-            self.deadlines.note(bucket, gathered.copied().fold(earliest, u64::max));
-        }
     }
 
     fn expire_entry(&mut self, found: &Found) {
