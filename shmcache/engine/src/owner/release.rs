@@ -58,6 +58,8 @@ pub(super) struct Release {
     stage: Stage,
     /// Since when much memory is free.
     pub idle_since: Option<Instant>,
+    /// The memory in use at that time.
+    idle_used_bytes: u64,
     /// IDLE_WAIT is over, and that memory is going back.
     pub is_shedding: bool,
     failures: u32,
@@ -146,7 +148,12 @@ impl Owner {
         let since = self.release.idle_since.unwrap_or(now);
         let is_due = now.saturating_duration_since(since) >= IDLE_WAIT;
         self.release.is_shedding |= is_idle && is_due;
-        self.release.idle_since = (is_idle && !is_due).then_some(since);
+        // While the shard drains, compaction would move entries that are about to go: the wait starts again.
+        let starts = self.release.idle_since.is_none() || self.used_bytes() < self.release.idle_used_bytes / 4 * 3;
+        if starts {
+            self.release.idle_used_bytes = self.used_bytes();
+        }
+        self.release.idle_since = (is_idle && !is_due).then_some(if starts { now } else { since });
     }
 
     /// One slice of compaction or release. False if there is nothing to do now.
