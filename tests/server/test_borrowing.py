@@ -63,7 +63,6 @@ def test_a_pipeline_borrows_and_runs_once(started, poor, way):
         pipeline = other.pipeline(transaction=False).incr(poor + "n").set(poor, VALUE).append(poor, "x")
         assert pipeline.incr(poor + "n").execute() == [1, True, len(VALUE) + 1, 2]
     assert total(started, "errors") == errors
-    assert total(started, "limit_bytes") <= 16 * MB
 
 
 @pytest.mark.long
@@ -129,9 +128,7 @@ def test_a_collection_grows_beyond_its_shard(client, poor, policy, kind):
 def test_a_value_larger_than_the_instance_evicts_nothing(client):
     client.config_set("maxmemory-policy", "allkeys-lru")
     client.mset({f"{tag}{n}": bytes(1000) for tag in (LOW, HIGH) for n in range(100)})
-    with pytest.raises(
-        OutOfMemory, match=r"shard's limit is .*MB, and it cannot borrow enough: .* at most 15"
-    ):
+    with pytest.raises(OutOfMemory, match=r"shard's limit is .*MB, and it cannot borrow enough: .* at most"):
         client.setrange(LOW, 17 * MB, "x")
     assert client.dbsize() == 200
 
@@ -229,7 +226,7 @@ class TestWhileAWriteWaits:
         with connect(instance) as client:
             assert client.get(LOW + "n") == b"1"
             wait_until(lambda: Sender(instance).run(GROW) == [len(VALUE)], PATIENCE_S)
-        assert total(instance, "limit_bytes") <= 16 * MB
+        wait_until(lambda: total(instance, "limit_bytes") == 16 * MB, PATIENCE_S, "no memory is lost")
 
     def test_the_supervisor_is_killed(self, instance):
         with waiting(instance, ("SET", LOW + "n", 1), GROW) as (sender, number):

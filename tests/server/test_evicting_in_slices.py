@@ -18,16 +18,18 @@ GROW = ("SETRANGE", "large", SIZE - 1, "x")
 
 @pytest.fixture(scope="module")
 def started():
-    with running_instance(memory="4MB", policy="allkeys-lru", resp="127.0.0.1:0", worker_timeout=0) as found:
+    with running_instance(memory="4MB", policy="volatile-lru", resp="127.0.0.1:0", worker_timeout=0) as found:
         yield found
 
 
 @pytest.fixture
 def full(started):
+    """Only its present keys can be evicted."""
     with shmcache.connect(started.url, timeout=PATIENCE_S) as client:
         client.flushall()
         for start in range(0, 40_000, 2_000):
-            client.mset(dict.fromkeys(range(start, start + 2_000), bytes(80)))
+            pairs = [word for key in range(start, start + 2_000) for word in (key, bytes(64))]
+            client.execute_command("MSETEX", 2_000, *pairs, "EX", 3600)
     return started
 
 

@@ -13,9 +13,6 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import LimitExceeded, ProtocolError, ResponseError, Unavailable, from_reply
 from ...limits import (
-    SURVEY_IDS_MAX,
-    SURVEY_KEYS_BYTES_MAX,
-    SURVEY_PARTS_MAX,
     TICK_MS_BUSY,
     TICK_MS_MAX,
     TICK_MS_QUIET,
@@ -39,6 +36,7 @@ from .held_queues import HeldQueues
 from .library_waits import LibraryWaits
 from .limit import Limit
 from .listener import Doors, Message
+from .owner_calls import answer_owner_call
 from .peers import PeerCalls, join
 from .prepared_parts import CALLS as TRANSACTION_CALLS
 from .prepared_parts import Aside, Preparing, is_ending
@@ -59,11 +57,6 @@ _NO_LEASE: Final = ("UNAVAILABLE", "this node has no primary lease; not executed
 _LATE: Final = ("DEADLINE", "the request timed out before execution")
 _PEERS: Final = bytes([_engine.PEERS_VERSION])
 """First byte of what other workers send."""
-LIVE_OPTIONS: Final = (
-    *("memory_bytes", "policy", "samples", "lfu_log_factor", "lfu_decay_ms"),
-    *(f"{kind}_compact_{what}" for kind in ("hash", "list", "set", "zset") for what in ("entries", "bytes")),
-    *("stream_node_entries", "slow_us", "slow_entries", "spike_ms"),
-)
 
 
 def _is_refused(reply: bytes) -> bool:
@@ -543,29 +536,6 @@ class Service:
         if call == "command_calls":
             calls = self._owner.command_calls()
             return {"shard": self._settings.shard, "generation": self._owner.generation, "calls": calls}
-        if call == "slow_log":
-            return self._owner.slow_log(clear=bool(arguments.get("clear")))
-        if call == "ticks":
-            return self._owner.ticks_ms()
-        if call == "collection_keys":
-            return self._owner.collection_keys(arguments["ids"][:SURVEY_IDS_MAX], arguments.get("slots"), SURVEY_KEYS_BYTES_MAX)
-        if call == "collection_size":
-            return list(self._owner.collection_size(arguments["id"], arguments.get("slot"), SURVEY_PARTS_MAX) or ())
         if call == "only_reads":
             return self._scripts.only_reads(str(arguments["command"]), str(arguments["name"]))
-        if call == "spike":
-            return self._owner.note_spike(int(arguments["ns"]))
-        if call == "spikes":
-            for event in arguments.get("forget", ()):
-                self._owner.forget_spikes(event)
-            return self._owner.spikes()
-        if call == "configure":
-            unknown = set(arguments) - set(LIVE_OPTIONS)
-            if unknown:
-                raise ProtocolError(f"cannot be changed at run time: {', '.join(sorted(map(str, unknown)))}")
-            if arguments:
-                self._owner.configure(**arguments)
-                self._log.info("options changed", **arguments)
-            stats = self._owner.stats()
-            return {name: stats[name] for name in LIVE_OPTIONS if name in stats}
-        raise ProtocolError(f"unknown control call {call!r}")
+        return answer_owner_call(self._owner, call, arguments, self._log)
