@@ -1,10 +1,11 @@
 """What a client's SET waits for while the server evicts much. Each measurement starts an instance."""
 
 import contextlib
-import multiprocessing
+import select
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
-from multiprocessing.synchronize import Event
 from typing import Any, Final
 
 import shmcache
@@ -56,34 +57,30 @@ def _time_sets(client: shmcache.Client, goes_on: Callable[[], bool]) -> Percenti
     return percentiles(samples)
 
 
-def _disturb(name: str, value_bytes: int, keys: range, has_begun: Event, has_ended: Event) -> None:
-    try:
-        with shmcache.connect(f"shm://{name}", timeout=_TIMEOUT_S) as client:
-            value = b"v" * value_bytes
-            client.ping()
-            has_begun.set()
-            if value:
-                client.set("large", value)
-            _write(client, keys.start, keys.stop, _FLOOD_BATCH)
-    finally:
-        has_begun.set()
-        has_ended.set()
+def disturb(name: str, value_bytes: int, first: int, end: int) -> None:
+    """The second client. It prints one line when it begins, and one when it is done."""
+    with shmcache.connect(f"shm://{name}", timeout=_TIMEOUT_S) as client:
+        value = b"v" * value_bytes
+        client.ping()
+        print(flush=True)
+        if value:
+            client.set("large", value)
+        _write(client, first, end, _FLOOD_BATCH)
+        print(flush=True)
 
 
 def _beside(
     name: str, client: shmcache.Client, value_bytes: int = 0, keys: range = range(0)
 ) -> tuple[Percentiles, float]:
     """SETs while another process writes a large value or many keys, and the seconds that this takes."""
-    context = multiprocessing.get_context("spawn")
-    has_begun, has_ended = context.Event(), context.Event()
-    process = context.Process(target=_disturb, args=(name, value_bytes, keys, has_begun, has_ended))
-    process.start()
-    has_begun.wait(_TIMEOUT_S)
-    began = time.monotonic()
-    times = _time_sets(client, lambda: not has_ended.is_set())
-    took_s = time.monotonic() - began
-    process.join()
-    if process.exitcode:
+    code = f"from {__name__} import disturb; disturb{name, value_bytes, keys.start, keys.stop}"
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, bufsize=0) as process:
+        assert process.stdout is not None
+        process.stdout.read(1)
+        began = time.monotonic()
+        times = _time_sets(client, lambda: not select.select([process.stdout], [], [], 0)[0])
+        took_s = time.monotonic() - began
+    if process.returncode:
         raise shmcache.ShmcacheError("the benchmark's second client has failed")
     return times, took_s
 
