@@ -54,6 +54,17 @@ def test_slices_spare_the_key_that_grows(shard):
     owner.verify()
 
 
+def test_slices_clear_a_run_of_pages(shard):
+    owner = shard("allkeys-lru", keys=38_000)
+    owner.execute(msgpack.packb([["DEL", *(n for n in range(38_000) if n % 4)]]))
+    job = start(owner, ("SET", "large", bytes(2 * MB)))
+    assert evict(owner, job)
+    compactions = owner.stats()["compactions"]
+    assert finish(owner, job) == ["OK"]
+    assert (owner.stats()["compactions"], owner.stats()["evicted"]) == (compactions, 0)
+    owner.verify()
+
+
 def test_slices_evict_nothing_for_a_value_that_cannot_fit(shard):
     owner = shard("volatile-lru")
     owner.execute(msgpack.packb([["EXPIRE", n, 1000] for n in range(5000)]))

@@ -63,7 +63,14 @@ impl Owner {
         let used = self.used_bytes();
         let missing = (used + clearance.growth_bytes).saturating_sub(self.memory_bytes);
         if missing == 0 {
-            return Progress::Done;
+            // If the entry fits only in place of its old value, the write itself clears the rest.
+            let run_bytes = clearance.shortage.run_bytes;
+            clearance.best = None;
+            return match run_bytes == 0 || used + run_bytes > self.memory_bytes || self.has_run(run_bytes) {
+                true => Progress::Done,
+                false if self.prepare_run(run_bytes) => Progress::Unfinished,
+                false => Progress::Failed,
+            };
         }
         if let Some((next, survey)) = &mut clearance.survey {
             let buckets = self.index.state.buckets();

@@ -30,6 +30,8 @@ pub struct Shortage {
     pub is_large: bool,
     /// The memory in use at the refusal, with what the unit had written by then.
     used_bytes: u64,
+    /// The size of its entry, if pages side by side are to be cleared for it; else 0.
+    pub(super) run_bytes: u64,
     /// What the write was working on: see `Owner::is_needed`.
     pub(super) kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
     pub(super) pinned: SmallVec<[CollectionId; 4]>,
@@ -79,15 +81,6 @@ fn larger(one: Option<Shortage>, other: Shortage) -> Option<Shortage> {
     one.into_iter()
         .chain([other])
         .max_by_key(|shortage| (shortage.needed_bytes, shortage.wanted_bytes))
-}
-
-impl Shortage {
-    /// `is_needed`: other shards may evict for it. Without eviction it is only wanted, since the write may fit without.
-    fn with_rounding(mut self, bytes: u64, is_needed: bool) -> Shortage {
-        self.needed_bytes += if is_needed { bytes } else { 0 };
-        self.wanted_bytes += bytes;
-        self
-    }
 }
 
 impl Shortages {
@@ -147,18 +140,36 @@ impl Owner {
 
     /// Whether a write may now evict until `bytes` more fit into `limit`. If not, it must fail.
     pub(super) fn may_allocate(&mut self, bytes: u64, shape: Shape, limit: u64) -> bool {
-        let missing = self.used_bytes().saturating_add(bytes).saturating_sub(limit);
-        let is_deferred = bytes <= limit && missing > self.at_once_bytes() && self.may_defer();
-        let may_allocate = !is_deferred && self.can_make_room(bytes, limit);
-        self.shortages.latest = (!may_allocate).then(|| match is_deferred {
-            true => Shortage {
+        let (used_bytes, at_once_bytes) = (self.used_bytes(), self.at_once_bytes());
+        let missing = used_bytes.saturating_add(bytes).saturating_sub(limit);
+        // Moving the entries out of a run takes as long as evicting them.
+        let run_bytes = if shape == Shape::Run && bytes > at_once_bytes {
+            bytes
+        } else {
+            0
+        };
+        let must_move =
+            || run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes + at_once_bytes && !self.has_run(run_bytes);
+        self.shortages.latest = if bytes <= limit && self.may_defer() && (missing > at_once_bytes || must_move()) {
+            // The old value counts as room, if `limit` says so.
+            let wanted_bytes = (used_bytes + bytes + MARGIN_BYTES).saturating_sub(limit - self.memory_bytes);
+            Some(Shortage {
                 needed_bytes: 0,
+                wanted_bytes: wanted_bytes.max(1),
+                run_bytes,
                 ..self.shortage(bytes, missing)
-            },
-            false if shape == Shape::Run => self.shortage(bytes, missing),
-            false => self.shortage(bytes, missing).with_rounding(bytes / 4, self.evicts()),
-        });
-        may_allocate
+            })
+        } else if self.can_make_room(bytes, limit) {
+            None
+        } else {
+            let rounding = if shape == Shape::Run { 0 } else { bytes / 4 };
+            let mut shortage = self.shortage(bytes, missing);
+            // Without eviction that is only wanted, because the write may fit without it.
+            shortage.needed_bytes += if self.evicts() { rounding } else { 0 };
+            shortage.wanted_bytes += rounding;
+            Some(shortage)
+        };
+        self.shortages.latest.is_none()
     }
 
     fn at_once_bytes(&self) -> u64 {
@@ -196,6 +207,7 @@ impl Owner {
             wanted_bytes,
             is_large: bytes >= LARGE_WRITE_BYTES,
             used_bytes: self.used_bytes(),
+            run_bytes: 0,
             kept,
             pinned,
         }
