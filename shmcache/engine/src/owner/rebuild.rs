@@ -259,9 +259,9 @@ mod tests {
         let regions = Regions::new();
         drop(filled(&regions));
         let mut random = Random(7);
-        for begun in [0, 1, 4_000] {
+        for percent in [0, 1, 90] {
             let mut owner = regions.attach().expect("a sound region");
-            owner.walk_slice(begun).expect("a sound region");
+            owner.walk_slice(owner.index.state.buckets() * percent / 100).expect("a sound region");
             assert_eq!(
                 run(&mut owner, &[b"LINDEX", b"list", b"1234"]),
                 run(&mut owner, &[b"LINDEX", b"list", b"-1766"])

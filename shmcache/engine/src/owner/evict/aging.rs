@@ -21,7 +21,7 @@ impl Owner {
         }
         self.evictor.writes += 1;
         if self.evictor.writes.is_multiple_of(4) {
-            // A round over all buckets takes 0.7 turns of the keys (4 writes a bucket of 6), less than the 1.25 that lie between
+            // A round over all buckets takes 0.6 turns of the keys (4 writes a bucket of 6.8), less than the 1.25 that lie between
             // OLDEST and the wrap.
             let next = self.evictor.sweep_bucket + 1;
             self.evictor.sweep_bucket = if next < self.index.state.buckets() { next } else { 0 };
