@@ -105,7 +105,11 @@ impl Mapping {
     fn words<const COUNT: usize>(&self, at: u64) -> [u64; COUNT] {
         self.check(at, COUNT as u64 * WORD);
         assert!(at.is_multiple_of(WORD));
-        std::array::from_fn(|number| self.word_unchecked(at + number as u64 * WORD).load(Ordering::Relaxed))
+        let mut words = [0; COUNT];
+        for (number, word) in words.iter_mut().enumerate() {
+            *word = self.word_unchecked(at + number as u64 * WORD).load(Ordering::Relaxed);
+        }
+        words
     }
 
     #[inline(always)]
