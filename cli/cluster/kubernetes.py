@@ -105,7 +105,10 @@ def fixed_options(deployment: Deployment) -> dict[str, str]:
 
 
 def demand_of(memory_bytes: int, log_bytes: int, workers: int) -> Demand:
-    return Demand(memory_bytes + _SPARE_BYTES, workers * log_bytes, workers, _OTHER_PROCESSES)
+    # With the reserve, because the policy can change while the pods run.
+    return Demand(
+        memory_bytes + _SPARE_BYTES, workers * log_bytes, workers, _OTHER_PROCESSES, uses_reserve=True
+    )
 
 
 def objects(
@@ -249,13 +252,12 @@ def _node_pod(deployment: Deployment, options: Mapping[str, str], demand: Demand
     copy = ["install", "-m", "0600", *(f"/run/secret/{name}" for name in files), PRIVATE]
     small = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "32Mi"}}
     mounts = {"secret": "/run/secret", "keys": PRIVATE}
-    shm_bytes = demand.memory_bytes * 9 // 8 + demand.log_bytes
     return {
         "terminationGracePeriodSeconds": _LEAVE_S + _STOP_S,
         "initContainers": [_container("keys", deployment.image, copy, mounts, resources=small)],
         "containers": [node],
         "volumes": [
-            {"name": "shm", "emptyDir": {"medium": "Memory", "sizeLimit": _mebibytes(shm_bytes)}},
+            {"name": "shm", "emptyDir": {"medium": "Memory", "sizeLimit": _mebibytes(demand.shm_bytes)}},
             {"name": "keys", "emptyDir": {"medium": "Memory", "sizeLimit": "4Mi"}},
             {"name": "secret", "secret": {"secretName": f"{deployment.cluster}-node", "defaultMode": 0o440}},
             *([] if deployment.storage_bytes else [{"name": "state", "emptyDir": {}}]),

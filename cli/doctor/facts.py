@@ -82,7 +82,7 @@ def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
     time.sleep(0.1)
     later, step = time.time(), time.monotonic() - monotonic
     total, free = space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize
-    full = sum(each.demand.memory_bytes + each.demand.log_bytes for each in running)
+    full = sum(each.demand.shm_bytes for each in running)
     unlimited = 1 << 30
     shmem_enabled = read_text("/sys/kernel/mm/transparent_hugepage/shmem_enabled")
     mount_huge = mount_option(read_text("/proc/mounts") or "", "/dev/shm", "huge")

@@ -1,11 +1,13 @@
 """The checks of one instance: pure functions of the facts that `instance_facts.py` reads."""
 
+import bisect
 import math
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from shmcache._engine import taken_bytes_max
 from shmcache.limits import HISTORY_STALL_S, LOOKUP_STALL_S, REPLICA_BEHIND_S
 
 from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
@@ -40,15 +42,21 @@ class Demand:
     log_bytes: int
     workers: int
     other_processes: int
+    uses_reserve: bool = False
+    """Its policy may find nothing to evict, so some commands can exceed the limit."""
 
     @property
-    def fixed_bytes(self) -> int:
-        return self.log_bytes + self.workers * WORKER_BYTES + self.other_processes * OTHER_PROCESS_BYTES
+    def shm_bytes(self) -> int:
+        return self.workers * taken_bytes_max(self.memory_bytes // self.workers, self.uses_reserve) + self.log_bytes
 
     @property
     def total_bytes(self) -> int:
-        """The heap may take an eighth more than its entries."""
-        return self.memory_bytes * 9 // 8 + self.fixed_bytes
+        return self.shm_bytes + self.workers * WORKER_BYTES + self.other_processes * OTHER_PROCESS_BYTES
+
+    def fitting_mib(self, total_bytes: int) -> int:
+        """The largest `--memory` with which it takes at most `total_bytes`; -1 if there is none."""
+        sizes = range(0, self.memory_bytes + 1, MIB)
+        return bisect.bisect(sizes, total_bytes, key=lambda size: replace(self, memory_bytes=size).total_bytes) - 1
 
 
 def _set_property(unit: str, setting: str) -> str:
@@ -66,7 +74,7 @@ def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_
         finding += f", other instances {others_bytes // MIB} MiB"
     if needed <= limit_bytes:
         return Check(name, "ok", finding)
-    limit, fitting = math.ceil(needed / MIB), (limit_bytes - others_bytes - demand.fixed_bytes) * 8 // 9 // MIB
+    limit, fitting = math.ceil(needed / MIB), demand.fitting_mib(limit_bytes - others_bytes)
     advice = "the kernel may kill or throttle the instance as it fills: raise the limit"
     command, option = _set_property(unit, f"{setting}={limit}M"), ""
     if fitting * MIB >= demand.workers * SHARD_BYTES_MIN:

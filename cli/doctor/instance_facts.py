@@ -113,7 +113,8 @@ class Running:
         self._processes = list(_processes(self._pid)) if holds_directory(self._pid, self.name) else []
         self._cgroup = _read(self._pid, "cgroup") if self._processes else ""
         logs = sum(item.size_bytes for item in objects if item.name.endswith(".log"))
-        self.demand = Demand(self._vitals.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers))
+        uses_reserve = not all(shard["policy"].startswith("allkeys") for shard in self._vitals.shards)
+        self.demand = Demand(self._vitals.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers), uses_reserve)
         self.allocated_bytes = sum(item.allocated_bytes for item in objects)
         self.client_processes: int = status.get("client_processes", 0)
         self._unanswered: list[Check] = []

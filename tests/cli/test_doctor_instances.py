@@ -40,12 +40,13 @@ def await_events(instance, *kinds):
 def test_both_remedies_for_container_memory_are_enough():
     demand = Demand(800 * MIB, 60 * MIB, 2, 3)
     check = instance_checks.check_memory("x", demand, 1000 * MIB, 0, UNIT)
-    assert (check.level, shlex.split(check.command)) == ("fail", ["systemctl", "set-property", UNIT, "MemoryMax=1100M"])
-    assert (check.serve_option, check.container_option) == ("--memory 711MB", "--memory=1100m")
-    assert instance_checks.check_memory("x", demand, 1100 * MIB, 0, "").level == "ok"
-    assert instance_checks.check_memory("x", replace(demand, memory_bytes=711 * MIB), 1000 * MIB, 0, "").level == "ok"
-    assert instance_checks.check_memory("x", demand, 1100 * MIB, MIB, "").level == "fail"
+    assert (check.level, shlex.split(check.command)) == ("fail", ["systemctl", "set-property", UNIT, "MemoryMax=1028M"])
+    assert (check.serve_option, check.container_option) == ("--memory 773MB", "--memory=1028m")
+    assert instance_checks.check_memory("x", demand, 1028 * MIB, 0, "").level == "ok"
+    assert instance_checks.check_memory("x", replace(demand, memory_bytes=773 * MIB), 1000 * MIB, 0, "").level == "ok"
+    assert instance_checks.check_memory("x", demand, 1028 * MIB, MIB, "").level == "fail"
     assert not instance_checks.check_memory("x", demand, 100 * MIB, 0, "").serve_option
+    assert instance_checks.check_memory("x", replace(demand, uses_reserve=True), 1100 * MIB, 0, "").level == "fail"
 
 
 NEW, OLD = Process("worker 0", 1, 79, 100, "2", False), Process("hub", 2, 80, 100, "1", True)
