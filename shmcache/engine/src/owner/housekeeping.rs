@@ -4,6 +4,9 @@ use super::{Entry, Owner};
 use crate::layout::*;
 use std::time::{Duration, Instant};
 
+/// Evictions between two looks at the clock.
+const EXCESS_VICTIMS: usize = 8;
+
 impl Owner {
     /// Work for at most about `budget`. True if there is more to do at once. An error says how the region contradicts itself.
     pub fn tick(&mut self, budget: Duration) -> Result<bool, String> {
@@ -21,46 +24,22 @@ impl Owner {
             }
         }
         self.lease_epoch();
-        while self.expire_some() {
-            if begun.elapsed() > budget {
-                more = true;
-                break;
+        // Each kind of work gets at least one slice.
+        let mut repeat = |owner: &mut Owner, slice: fn(&mut Owner) -> bool| {
+            while slice(owner) {
+                if begun.elapsed() > budget {
+                    more = true;
+                    break;
+                }
             }
-        }
-        while self.approach_goal() {
-            if begun.elapsed() > budget {
-                more = true;
-                break;
-            }
-        }
-        while self.evictor.shrinks && (self.replica || self.removes_keys()) {
-            self.evictor.shrinks = self.used_bytes() > self.memory_bytes && self.evict_one();
-            self.ceiling_bytes = if self.evictor.shrinks { self.used_bytes() } else { 0 };
-            self.limit_pages();
-            if begun.elapsed() > budget {
-                more = true;
-                break;
-            }
-        }
-        while self.review_collection() || self.free_dying() || self.drop_some() {
-            if begun.elapsed() > budget {
-                more = true;
-                break;
-            }
-        }
-        while self.shrink_index(64) || self.evict_ahead() {
-            if begun.elapsed() > budget {
-                more = true;
-                break;
-            }
-        }
+        };
+        repeat(self, Owner::expire_some);
+        repeat(self, Owner::approach_goal);
+        repeat(self, Owner::evict_excess);
+        repeat(self, |owner| owner.review_collection() || owner.free_dying() || owner.drop_some());
+        repeat(self, |owner| owner.shrink_index(64) || owner.evict_ahead());
         self.review_release();
-        while self.tidy_heap() {
-            if begun.elapsed() > budget {
-                more = true;
-                break;
-            }
-        }
+        repeat(self, Owner::tidy_heap);
         self.find_rootless();
         self.review_ghosts();
         self.log.tidy();
@@ -68,6 +47,17 @@ impl Owner {
         self.publish_limit();
         self.review_shortage();
         Ok(more | self.decay_counters(4096))
+    }
+
+    /// One slice of eviction down to a lowered limit. False if there is nothing to do.
+    fn evict_excess(&mut self) -> bool {
+        if !self.evictor.shrinks || !self.replica && !self.removes_keys() {
+            return false;
+        }
+        self.evictor.shrinks = (0..EXCESS_VICTIMS).all(|_| self.used_bytes() > self.memory_bytes && self.evict_one());
+        self.ceiling_bytes = if self.evictor.shrinks { self.used_bytes() } else { 0 };
+        self.limit_pages();
+        self.evictor.shrinks
     }
 
     pub fn publish_gauges(&mut self) {
