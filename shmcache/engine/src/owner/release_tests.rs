@@ -140,3 +140,25 @@ fn a_bucket_in_a_punched_page_gets_a_version_that_it_never_had() {
     fill(&mut owner);
     assert!(version(&owner) > before + 1000);
 }
+
+#[test]
+fn compaction_inside_a_transaction_does_not_bring_deleted_elements_back() {
+    let _turn = take_turn();
+    let regions = Regions::new();
+    let mut owner = regions.create(16 * MB, 1 << 20, Policy::NoEviction);
+    let names: Vec<String> = (1000..3000).map(|number| number.to_string()).collect();
+    for name in &names {
+        run(&mut owner, &[b"HSET", b"hash", name.as_bytes(), &[1; 100]]);
+    }
+    for name in names.iter().filter(|name| !name.ends_with('0')) {
+        run(&mut owner, &[b"HDEL", b"hash", name.as_bytes()]);
+    }
+    owner.open_group();
+    for name in names.iter().skip(10).step_by(10) {
+        run(&mut owner, &[b"HDEL", b"hash", name.as_bytes()]);
+    }
+    while owner.compact(false) {}
+    assert_eq!(run(&mut owner, &[b"HLEN", b"hash"]), [1]);
+    owner.commit_group().unwrap();
+    owner.verify().unwrap();
+}
