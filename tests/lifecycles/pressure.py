@@ -89,7 +89,7 @@ class PressureLifecycle(Lifecycle):
             return self._both(*workload.packets(pick, pick.randint(10, 30), _without_ttl))
         for kind in pick.choices("slhuz", k=20):
             key = pick.choice(KEYS[kind])
-            self._both([["DEL", key], *workload.large(pick, kind, key)])
+            self._both([["SELECT", "0"], ["DEL", key], *workload.large(pick, kind, key)])
 
     def _check(self) -> None:
         self._check_ballast(self.primary)
@@ -104,6 +104,7 @@ class PressureLifecycle(Lifecycle):
             until = time.monotonic() + SETTLE_S
             while wrong := self._wrong_keys(node, expected):
                 assert time.monotonic() < until, "\n".join(wrong[:5])
+                time.sleep(0.2)
 
     def _wrong_keys(self, node, expected: dict) -> list[str]:
         with connected(node) as client:
