@@ -94,7 +94,8 @@ class PressureLifecycle(Lifecycle):
     def _check(self) -> None:
         self._check_ballast(self.primary)
         wait_caught_up(self.replica, SETTLE_S)
-        wait_equal(self.primary, self.replica, seconds=SETTLE_S)
+        # A collection that is removed during a full sync may leave subkeys on the replica for an hour.
+        wait_equal(self.primary, self.replica, seconds=SETTLE_S, keys_only=True)
         self._check_ballast(self.replica)
         if self._keeps_all:
             return super()._check()

@@ -16,28 +16,28 @@ from tests.support.instance import RunningInstance, running_instance, wait_until
 FAR_FUTURE_MS = 1 << 47
 
 
-def digests(instance: RunningInstance, now_ms: int = 0) -> bytes:
+def digests(instance: RunningInstance, now_ms: int = 0, *, keys_only: bool = False) -> bytes:
     """Per-slot digests of everything in an instance, whatever its number of shards; entries past their deadline too."""
     snapshot = instance.snapshot()
     reader = open_reader(snapshot)
     total = np.zeros(SLOTS, np.uint64)
     for shard in range(len(snapshot.shards)):
-        total += np.frombuffer(reader.slot_digests(shard, now_ms), "<u8")
+        total += np.frombuffer(reader.slot_digests(shard, now_ms, keys_only), "<u8")
     return total.tobytes()
 
 
-def wait_equal(*instances: RunningInstance, seconds: float = 20.0) -> None:
-    """Wait until all hold the same."""
+def wait_equal(*instances: RunningInstance, seconds: float = 20.0, keys_only: bool = False) -> None:
+    """Wait until all hold the same; with `keys_only`, apart from the subkeys of large collections."""
 
     def are_equal() -> bool:
         with contextlib.suppress(Busy):
-            return len({digests(instance) for instance in instances}) == 1
+            return len({digests(instance, keys_only=keys_only) for instance in instances}) == 1
         return False
 
     try:
         wait_until(are_equal, seconds, "digests are equal")
     except AssertionError as error:
-        found = np.array([np.frombuffer(digests(instance), np.uint64) for instance in instances])
+        found = np.array([np.frombuffer(digests(instance, keys_only=keys_only), np.uint64) for instance in instances])
         error.add_note(f"differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}")
         raise
 
