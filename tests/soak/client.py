@@ -26,7 +26,7 @@ PHASES = {
 KINDS = ("native", "cache", "redis")
 HABITS = ("stays", "reconnects", "is killed")
 GROUPS, READS, HITS, IS_FULL = range(4)
-"""The words of a slot in the file that all processes share. The test sets IS_FULL."""
+"""The words of a slot in the file that all processes share. The test sets IS_FULL for each cycle."""
 GROUP_KEYS_MAX, GROUP_BYTES = 200, 256_000
 REMEMBERED_GROUPS = 64
 TIMEOUT_S = 60
@@ -104,7 +104,7 @@ class Client:
             if habit_of(self._slot) == "reconnects" and time.time() > self._reconnect_at:
                 self._client.close()
                 self._connect()
-            if phase != "fill" or self._rows[self._slot, IS_FULL]:
+            if phase not in ("fill", "large") or self._rows[self._slot, IS_FULL]:
                 time.sleep(min(plan.phase_s / 10, (time.process_time() - cpu_s) / plan.core_share))
 
     def _group(self, phase: str) -> str:

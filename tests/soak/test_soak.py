@@ -37,7 +37,7 @@ PHASE_S = SECONDS / CYCLES / len(PHASES)
 RELEASE_S = 20
 """A shorter drain may end before free memory goes back to the system."""
 SAMPLE_S = min(1.0, PHASE_S / 10)
-LEVELS = {"anon MB": (1.15, 16), "tables MB": (1.2, 2), "fds": (1.1, 16)}
+LEVELS = {"anon MB": (1.1, 16), "tables MB": (1.2, 2), "fds": (1.1, 16)}
 """The peak of the last cycle may be this factor and this amount above that of the cycle before."""
 COLUMNS = [f"{side} {what}" for what in LEVELS for side in ("server", "client")]
 
@@ -115,8 +115,9 @@ class Soak:
         found["shard"] = max(shard["limit_bytes"] for shard in vitals.shards) * WORKERS / MEMORY_BYTES
         self.peaks[step] |= found
         self.ends[step] = taken
+        is_full = self.peak("used", step[0]) > 0.95
         for slot in range(CLIENTS):
-            self.rows[slot, IS_FULL] = step[1] == "fill" and self.peaks[step]["used"] > 0.95
+            self.rows[slot, IS_FULL] = is_full
 
     def _show(self, step: tuple[int, str]) -> None:
         """Peaks. `taken` is relative to the limit, `shard` is the largest limit in equal shares."""
