@@ -75,10 +75,11 @@ def _beside(
     """SETs while another process writes a large value or many keys, and the seconds that this takes."""
     code = f"from {__name__} import disturb; disturb{name, value_bytes, keys.start, keys.stop}"
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, bufsize=0) as process:
-        assert process.stdout is not None
-        process.stdout.read(1)
+        output = process.stdout
+        assert output is not None
+        output.read(1)
         began = time.monotonic()
-        times = _time_sets(client, lambda: not select.select([process.stdout], [], [], 0)[0])
+        times = _time_sets(client, lambda: not select.select([output], [], [], 0)[0])
         took_s = time.monotonic() - began
     if process.returncode:
         raise shmcache.ShmcacheError("the benchmark's second client has failed")
