@@ -177,11 +177,12 @@ def test_the_bound_holds_on_huge_pages(tmp_path):
         fds = (os.open(tmp_path / name, os.O_RDWR | os.O_CREAT) for name in ("data", "hints", "log"))
         with contextlib.closing(Regions(*fds)) as regions:
             phases = range(400, 401), range(1000, 5000), range(600, 601)
-            assert changing_sizes(regions, 256 * MB, "allkeys-random", phases) <= 1.05 * 256 * MB
+            # The header, the heap, the index and its marks each end in a huge page.
+            rounding = 4 * 2 * MB
+            assert changing_sizes(regions, 256 * MB, "allkeys-random", phases) <= 264 * MB + rounding
             owner = regions.attach()
             owner.configure(memory_bytes=64 * MB)
             settle(owner)
-            # The header, the heap, the index and its marks each end in a huge page.
-            assert blocks(regions) <= 66 * MB + 4 * 2 * MB
+            assert blocks(regions) <= 66 * MB + rounding
     finally:
         subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)

@@ -160,6 +160,7 @@ impl Owner {
             // Entries are not aligned to cache lines.
             self.map.prefetch(candidate.word.offset().at());
             self.map.prefetch(candidate.word.offset().at() + 5 * WORD);
+            self.heap.prefetch_place(candidate.word.offset());
         }
         self.evictor.pool = pool;
     }
