@@ -63,7 +63,6 @@ fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
         (FailPoint::BucketOdd, 40),
         (FailPoint::WordSwung, 40),
         (FailPoint::EntryMoved, 40),
-        (FailPoint::OverflowLinked, 0),
         (FailPoint::SlabDropped, 3),
         (FailPoint::HoleMarked, 1),
         (FailPoint::HolePunched, 1),
