@@ -266,12 +266,24 @@ def test_a_full_queue_to_a_worker_is_refused_not_waited_for() -> None:
     assert bench.routing.outstanding == 0
 
 
+def test_a_write_sent_again_is_not_forwarded_while_its_worker_has_it() -> None:
+    """The copy could wait for room, and then undo writes that followed the first reply."""
+    bench = Bench()
+    bench.serve(1)
+    bench.request(1)
+    bench.request(1)
+    assert len(bench.forwarded) == 1
+    bench.serve(2)
+    bench.request(1)
+    assert len(bench.forwarded) == 2
+
+
 def test_a_request_sent_again_counts_once() -> None:
     """A client that repeats a request under its id does not use up its allowance."""
     bench = Bench()
     bench.serve(1)
     for _ in range(10):
-        bench.request(1)
+        bench.routing.request([b"c", frames.pack_header(frames.READ_ONLY, request_id=1), b"read"])
     assert bench.routing.outstanding == 1
     for place in range(len(bench.forwarded)):
         assert bench.routing.outstanding == 1

@@ -231,7 +231,7 @@ class Routing:
             shard = self.upstream
         client = message[0]
         waits = is_waiting(header.flags, message[-1]) and len(self._waiters) < WAITERS_MAX
-        if shard == self.upstream and self._cluster is not None and not waits and self._is_repeated(message, header):
+        if not waits and self._is_repeated(shard, message, header):
             return None
         # Another node's router speaks for many clients, and has applied the limit to each.
         is_node = self._cluster is not None and message[-3] == envelopes.MARK and not self._forwards
@@ -250,10 +250,20 @@ class Routing:
         self._dispatch(shard, message, header)
         return None
 
-    def _is_repeated(self, message: Message, header: frames.Header) -> bool:
-        """A client that asks again gets the reply to its first request. A copy could reach the next primary after that reply."""
-        key = tuple(message[:-2]), header.request_id
-        return key in self._unsent or self._forwarder.has(key)
+    def _is_repeated(self, shard: int, message: Message, header: frames.Header) -> bool:
+        """A client that repeats a write gets the reply to its first request.
+
+        A copy could take effect long after that reply: it may wait for room, or reach the next primary.
+        """
+        if shard == self.upstream:
+            key = tuple(message[:-2]), header.request_id
+            return self._cluster is not None and (key in self._unsent or self._forwarder.has(key))
+        lane = self._lanes[shard]
+        number = lane.pending.get((message[0], header.request_id))
+        # A program that does not number its requests repeats none.
+        if number is None or not header.request_id or header.flags & (frames.READ_ONLY | frames.CONTROL):
+            return False
+        return lane.sent[number][0] == message[:-2]
 
     def _is_fenced(self, message: Message) -> bool:
         """Refuse what only a cluster's current primary, or no single node, may answer. A forwarded write keeps a bare envelope."""
