@@ -40,7 +40,8 @@ def test_other_senders_are_served_meanwhile_and_its_own_keep_their_order(full):
     with stopped(full.worker_pid()):
         first = writer.send(("INCR", "count"), GROW, ("INCR", "count"))
         second = writer.send(("STRLEN", "large"), flags=frames.READ_ONLY)
-        looks = [other.send(("EXISTS", "large"), ("DBSIZE",)) for _ in range(20)]
+        # The first slices only survey the index, at least 32 of its 6,000 buckets each.
+        looks = [other.send(("EXISTS", "large"), ("DBSIZE",)) for _ in range(250)]
     assert (writer.reply(first), writer.reply(second)) == ([1, SIZE, 2], [SIZE])
     assert len({keys for exists, keys in map(other.reply, looks) if not exists}) > 1
     after = stats(full)
