@@ -106,6 +106,16 @@ def test_only_large_writes_ask_again_during_the_pause(shard):
     assert "limit is 4.0MB, and it cannot borrow enough: all is in use" in str(error)
 
 
+def test_small_writes_of_a_large_batch_keep_the_pause(shard):
+    owner = shard("noeviction", keys=40_000)
+    writes = [("SET", f"small{n}", bytes(1000)) for n in range(1100)]
+    job = start(owner, *writes)
+    assert not job.is_large
+    _engine.note_failed_borrow(owner, "all is in use", 60_000)
+    assert finish(owner, job, may_borrow=False)[-1].code == "OOM"
+    assert start(owner, ("MULTI", len(writes)), *writes).is_large
+
+
 def test_an_abandoned_batch_keeps_its_earlier_results(shard):
     owner = shard("noeviction", keys=0)
     job = start(owner, ("INCR", "count"), ("SET", "large", bytes(5 * MB)), ("INCR", "count"))

@@ -32,6 +32,14 @@ def connect(instance):
     return shmcache.connect(instance.url, timeout=PATIENCE_S)
 
 
+def out_of_memory(instance):
+    count = 0
+    for shard in instance.snapshot().shards:
+        with open(f"/dev/shm/{shard.data_name}", "rb") as region:
+            count += shmcache._engine.region_info(region.fileno())["out_of_memory"]
+    return count
+
+
 @pytest.fixture(scope="module")
 def started():
     with running_instance(**OPTIONS, resp="127.0.0.1:0") as found:
@@ -80,6 +88,7 @@ def test_a_unit_over_both_shards_borrows_for_either(started, client, large, form
     small = LOW if large == HIGH else HIGH
     if stats(started, large == HIGH)["limit_bytes"] >= len(VALUE):
         client.pipeline(transaction=False).setrange(small, len(VALUE), "x").delete(small).execute()
+    refusals = total(started, "errors"), out_of_memory(started)
     if form == "transaction":
         assert client.pipeline(transaction=True).incr(small).set(large, VALUE).execute() == [1, True]
     elif form == "script":
@@ -89,6 +98,14 @@ def test_a_unit_over_both_shards_borrows_for_either(started, client, large, form
     else:
         client.mset({small: 1, large: VALUE})
     assert (client.get(small), client.strlen(large)) == (b"1", len(VALUE))
+    assert (total(started, "errors"), out_of_memory(started)) == refusals
+
+
+def test_a_refusal_in_another_shard_counts_once(started, client):
+    errors, refusals = total(started, "errors"), out_of_memory(started)
+    results = Sender(started).run(("SET", LOW, 1), ("SETRANGE", HIGH, 17 * MB, "x"))
+    assert isinstance(results[1], OutOfMemory)
+    assert (total(started, "errors"), out_of_memory(started)) == (errors + 1, refusals + 1)
 
 
 def test_a_small_hash_takes_a_large_field(client, poor):
@@ -190,6 +207,19 @@ class TestWhileAWriteWaits:
             second = sender.send(("INCR", LOW + "n"), ("STRLEN", LOW))
             assert Sender(instance).run(("INCR", LOW + "n"), ("STRLEN", LOW)) == [2, 0]
         assert (sender.reply(first), sender.reply(second)) == ([1, len(VALUE)], [3, len(VALUE)])
+
+    def test_an_earlier_request_of_its_sender_wakes_and_waits_too(self, instance):
+        sender, lock = Sender(instance), LOW + "lock"
+        assert sender.run(("SET", lock, "holder")) == ["OK"]
+        with stopped(instance.pid):
+            first = sender.send(("SET", lock, "waiter", "NX", "WAIT", PATIENCE_S * 1000))
+            second = sender.send(("SETRANGE", LOW, 17 * MB, "x"))
+            wait_until(lambda: stats(instance)["waiting_writes"], PATIENCE_S)
+            overfill = "#!lua flags=allow-oom\nreturn redis.call('SETRANGE', KEYS[1], ARGV[1], 'x')"
+            Sender(instance).run(("EVAL", overfill, 1, LOW + "full", len(VALUE)), ("DEL", lock))
+            wait_until(lambda: stats(instance)["waiting_writes"] == 2, 5)
+        assert isinstance(sender.reply(second)[0], OutOfMemory)
+        assert sender.reply(first) == ["OK"]
 
     def test_the_supervisor_stays_stopped(self, instance):
         with waiting(instance, GROW) as (sender, number):

@@ -254,7 +254,7 @@ class Service:
             return None
         message[-1] = asked[: len(asked) - len(payload)]
         if not isinstance(reply, bytes):
-            return self._room.add(message, reply)
+            return self._room.add(message, reply, ticket)
         changes_libraries = needs_lease and self._scripts.library_changes != library_changes
         self._conclude(message, header, reply, options, ack, lease, watched and self._owner.log_position != before, changes_libraries)
 

@@ -118,13 +118,17 @@ class RoomWaits:
             return False
         return True
 
-    def add(self, message: Message, job: _engine.Suspended) -> None:
-        sender = _sender(message)
+    def add(self, message: Message, job: _engine.Suspended, ticket: int = 0) -> None:
+        """`ticket`: of a woken lock waiter. It waits alone, because its sender has moved on."""
+        sender = ticket or _sender(message)
         wait = self.waits[sender] = _Wait(message, job, 0)
         self._hold(wait, len(job))
-        if type(message[0]) is int:
-            self._doors.set_waiting(sender, True)
+        self._set_waiting(sender, True)
         self._begin_attempt(wait)
+
+    def _set_waiting(self, sender: Any, is_waiting: bool) -> None:
+        if type(sender) is tuple and type(sender[0]) is int:
+            self._doors.set_waiting(sender, is_waiting)
 
     def _hold(self, wait: _Wait, size: int) -> None:
         wait.held_bytes += size
@@ -221,8 +225,7 @@ class RoomWaits:
     def _remove(self, sender: Any) -> _Wait:
         wait = self.waits.pop(sender)
         self._messages, self._bytes = self._messages - 1 - len(wait.behind), self._bytes - wait.held_bytes
-        if type(wait.message[0]) is int:
-            self._doors.set_waiting(sender, False)
+        self._set_waiting(sender, False)
         return wait
 
     def _release(self, sender: Any) -> None:

@@ -475,13 +475,19 @@ impl Owner {
     }
 
     pub(crate) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {
-        if !self.waits_instead(&fail, self.in_group()) {
-            self.counters.errors += 1;
-            self.counters.out_of_memory += u64::from(fail.is_for_memory());
+        // Only the coordinator knows whether a write that lacks memory runs again, so it counts the refusal.
+        let is_counted_later = self.is_asked && fail.is_for_memory();
+        if !self.waits_instead(&fail, self.in_group()) && !is_counted_later {
+            self.count_refusal(&fail);
         }
         self.note_failure(&fail);
         let fail = self.explained(fail);
         out.error(fail.code, &fail.message);
+    }
+
+    pub(crate) fn count_refusal(&mut self, fail: &Fail) {
+        self.counters.errors += 1;
+        self.counters.out_of_memory += u64::from(fail.is_for_memory());
     }
 }
 

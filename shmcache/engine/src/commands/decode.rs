@@ -299,6 +299,11 @@ impl<'a> Batch<'a> {
         &self.arguments[number.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[number]]
     }
 
+    pub fn command_bytes(&self, number: usize) -> usize {
+        let bytes = |(Argument::Payload(from, to) | Argument::Arena(from, to)): &Argument| to - from;
+        self.arguments_of(number).iter().map(bytes).sum()
+    }
+
     /// A command's arguments, the name first.
     #[inline(always)]
     pub fn args(&self, number: usize) -> SmallVec<[&[u8]; 8]> {

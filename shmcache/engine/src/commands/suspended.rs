@@ -47,12 +47,17 @@ impl Job<'_> {
 
     #[inline]
     pub(crate) fn may_wait_for_room(&self) -> MayWait {
-        let is_large = self.batch.bytes() as u64 >= LARGE_WRITE_BYTES;
         MayWait {
             to_evict: self.next >= self.defers_from,
             to_borrow: self.next >= self.borrows_from,
-            is_large,
+            is_large: self.batch.bytes() as u64 >= LARGE_WRITE_BYTES && self.is_next_unit_large(),
         }
+    }
+
+    #[inline(never)]
+    fn is_next_unit_large(&self) -> bool {
+        let commands = self.unit_at(self.next).commands;
+        commands.map(|number| self.batch.command_bytes(number)).sum::<usize>() as u64 >= LARGE_WRITE_BYTES
     }
 }
 

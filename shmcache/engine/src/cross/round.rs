@@ -301,6 +301,8 @@ impl Owner {
                 {
                     self.counters.errors += 1;
                     watch.latencies.record(spec, 1, round.deferred_ns, 1);
+                } else if round.is_remote || self.is_asked {
+                    self.counters.errors += u64::from(fail.is_for_memory());
                 }
                 job.fail_up_to(results.end, &if round.is_remote { fail } else { self.explained(fail) });
                 return job.keep_order(before);
@@ -485,7 +487,12 @@ impl Owner {
                 Ok(()) => {}
                 Err(failed) if failed.is_partial || step.in_transaction && failed.fail.is_for_memory() => return Err(failed.fail),
                 Err(failed) if self.waits_instead(&failed.fail, true) => return Err(failed.fail),
-                Err(failed) => job.out.error(failed.fail.code, &failed.fail.message),
+                Err(failed) => {
+                    if failed.fail.is_for_memory() {
+                        self.count_refusal(&failed.fail);
+                    }
+                    job.out.error(failed.fail.code, &failed.fail.message);
+                }
             }
         }
         Ok(())
