@@ -12,6 +12,7 @@ from typing import Any
 from shmcache.cluster.registry import Registry
 from shmcache.errors import CacheTimeout, ConfigError, ShmcacheError, Unavailable
 from shmcache.limits import CLUSTER_COMMAND_POLL_S, MOVE_COMMAND_POLL_S, MOVE_COMMAND_WAIT_S
+from shmcache.observation.shares import total_memory_bytes
 from shmcache.protocol.membership import NodeRecord, canonical, name_of
 from shmcache.protocol.moves import CANCELLED, Move, Moves
 from shmcache.protocol.shown import shown
@@ -85,7 +86,7 @@ class MoveRun:
         with naming_set(name, node.name):
             overview = self._access.call_router(node, "overview")
         shards = [shard for _, shard in (*overview["shards"], *overview["silent"])]
-        return Usage(*(sum(shard[figure] for shard in shards) for figure in Usage._fields))
+        return Usage(sum(shard["used_bytes"] for shard in shards), total_memory_bytes(shards))
 
     def _copy_libraries(self, donor: str, new_set: str) -> None:
         source, target = (primary_of(self.survey, name).node for name in (donor, new_set))

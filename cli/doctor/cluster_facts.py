@@ -17,6 +17,7 @@ from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import ShmcacheError
 from shmcache.limits import CLUSTER_DOCTOR_S
 from shmcache.observation.cluster_status import Status
+from shmcache.observation.shares import total_memory_bytes
 from shmcache.protocol import control
 from shmcache.protocol.cluster import ClusterRegion, Memory
 from shmcache.protocol.curve import host_of
@@ -137,7 +138,7 @@ def ask_node(node: NodeRecord, memory: Memory, security: dict[str, Any]) -> Peer
 def _note_overview(peer: Peer, overview: dict[str, Any]) -> None:
     shards = [shard for _, shard in overview["shards"]]
     peer.host = overview["host"]
-    peer.memory_bytes = sum(shard["memory_bytes"] for _, shard in [*overview["shards"], *overview["silent"]])
+    peer.memory_bytes = total_memory_bytes(shard for _, shard in [*overview["shards"], *overview["silent"]])
     peer.settings["failover_after"] = f"{overview['cluster']['failover_after_s']:g} s"
     if shards:
         peer.settings["eviction policy"] = shards[0]["policy"]

@@ -148,7 +148,6 @@ def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]
 
 def _checks_of(name: str, status: dict[str, Any], objects: list[Any]) -> list[Check]:
     """Those of one instance. Raises InstanceNotFound."""
-    from shmcache import _engine
     from shmcache.server.supervisor import regions
 
     found = [checks.check_stale(name, regions.supervisor_alive(name), sum(item.allocated_bytes for item in objects))]
@@ -157,21 +156,23 @@ def _checks_of(name: str, status: dict[str, Any], objects: list[Any]) -> list[Ch
     data = [item.name for item in objects if item.name.endswith(".data")]
     found.append(checks.check_workers(name, len(data), len(os.sched_getaffinity(0))))
     for region in data:
-        found.append(checks.check_layout(region, _layout_version(region), _engine.LAYOUT_VERSION))
+        found.append(checks.check_layout(region, *_layout_versions(region)))
     return found
 
 
-def _layout_version(region: str) -> int | None:
-    """Version in a data region's header: this engine's own if it accepts it, else the number that stands there."""
+def _layout_versions(region: str) -> tuple[int | None, int]:
+    """A data region's layout, and the one that this engine expects of it."""
     from shmcache import _engine
     from shmcache.protocol.regions import opened
 
+    own = _engine.LAYOUT_VERSION
     with opened(region) as fd:
         try:
-            return int(_engine.region_info(fd)["layout_version"])
+            version = _engine.SHORT_LAYOUT_VERSION if _engine.region_info(fd)["has_short_headers"] else own
         except _engine.LayoutMismatch:
             # The header begins with the magic (8 bytes) and the version (4 bytes).
             header = os.pread(fd, 12, 0)
-            return int.from_bytes(header[8:12], "little") if header[:8].strip(b"\0") else None
+            return int.from_bytes(header[8:12], "little") if header[:8].strip(b"\0") else None, own
         except _engine.EngineError:
-            return None
+            return None, own
+    return version, version

@@ -2,10 +2,12 @@
 
 from typing import Any
 
+from shmcache.observation.shares import total_memory_bytes
+
 _FIRST_SLABS_BYTES = 7 << 20
 """A slab of 64 KB for each of the heap's 105 size classes, rounded up."""
 SUMMED = (
-    "keys", "expires", "used_bytes", "memory_bytes", "heap_used_bytes", "heap_committed_bytes", "heap_free_page_bytes",
+    "keys", "expires", "used_bytes", "heap_used_bytes", "heap_committed_bytes", "heap_free_page_bytes",
     "index_bytes", "hints_bytes", "hits", "misses", "local_hits", "local_misses", "expired", "evicted", "commands", "errors",
     "viewed_bytes", "set_aside_bytes", "refaults", "taken_bytes", "released_bytes",
 )  # fmt: skip
@@ -34,6 +36,7 @@ def total(shards: list[dict[str, Any]]) -> dict[str, Any]:
     """One column for all shards. A percentile of several shards is the worst of them: percentiles cannot be added.
     A client maps every shard, so that the number of clients is the largest one."""
     summed: dict[str, Any] = {name: sum(shard.get(name, 0) for shard in shards) for name in SUMMED}
+    summed["memory_bytes"] = total_memory_bytes(shards)
     summed["clients"] = max((shard.get("clients", 0) for shard in shards), default=0)
     families: dict[str, dict[str, int]] = {}
     for shard in shards:

@@ -28,7 +28,7 @@ def _ratio(value: Any) -> str:
 _ROWS: tuple[tuple[str, str, Callable[[Any], str]], ...] = (
     ("keys", "keys", _count),
     ("memory used", "used_bytes", format_size),
-    ("memory limit", "limit_bytes", format_size),
+    ("memory limit", "memory_bytes", format_size),
     ("fragmentation", "fragmentation", lambda value: "-" if value is None else f"{value:.3f}"),
     ("hits", "hits", _count),
     ("misses", "misses", _count),
@@ -45,8 +45,6 @@ def _figures(found: dict[str, Any], width: int) -> Table:
     named = [*((f"shard {shard['shard']}", shard) for shard in found["shards"]), ("total", found["total"])]
     shards = {"total": len(found["shards"])}
     named = [(heading, column | {"fragmentation": None} if is_nearly_empty(column, shards.get(heading, 1)) else column) for heading, column in named]
-    # Workers of earlier releases have only their share.
-    named = [(heading, column | {"limit_bytes": column.get("limit_bytes", column.get("memory_bytes", 0))}) for heading, column in named]
     columns = [[heading, *(text(column.get(name, 0)) for _, name, text in _ROWS)] for heading, column in named]
     titles = ["", *(title for title, _, _ in _ROWS)]
     fit = max(1, (width - max(map(len, titles))) // (2 + max(len(cell) for column in columns for cell in column)))

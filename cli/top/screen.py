@@ -15,7 +15,7 @@ from shmcache.server.metrics.view import BUSY_WARNING, Row
 _ORDERS: Final = {"shard": "shard", "busy": "busy", "ops/s": "ops_per_s", "memory": "used_bytes", "evictions": "evicted_per_s"}
 _TREND_CELLS: Final = 20
 _SHARD_CELLS: Final = 59 + _TREND_CELLS
-_MEMORY_COLUMNS: Final = (("LIMIT", "limit_bytes"), ("REFAULT/S", "refaults_per_s"), ("CEILING", "ceiling_bytes"), ("RELEASED", "released_bytes"))
+_MEMORY_COLUMNS: Final = (("LIMIT", "memory_bytes"), ("REFAULT/S", "refaults_per_s"), ("CEILING", "ceiling_bytes"), ("RELEASED", "released_bytes"))
 """A screen that is wider than `_SHARD_CELLS` has as many of them as fit."""
 _MEMORY_COLUMN_CELLS: Final = 10
 _CELL_S: Final = 3
@@ -149,7 +149,7 @@ class Screen:
         lines = [Line(form(*titles), "heading")]
         for row in shards:
             mark = "! down" if not row["up"] else "!" if (row["busy"] or 0) >= BUSY_WARNING else ""
-            memory = row["used_bytes"] / row["limit_bytes"] if row["limit_bytes"] else None
+            memory = row["used_bytes"] / row["memory_bytes"] if row["memory_bytes"] else None
             cells = _count(row["ops_per_s"]), _percent(row["hit_ratio"]), _percent(memory), _count(row["evicted_per_s"])
             extra = (format_size(row[name]) if name.endswith("_bytes") and row[name] is not None else _count(row[name]) for _, name in more)
             text = form(row["shard"], *cells, *extra, _percent(row["busy"], 0), mark, trends[row["shard"]])

@@ -109,7 +109,7 @@ def test_small_screen_has_every_table_and_the_worst_shards():
 
 
 def test_a_wide_screen_shows_each_shard_s_limit():
-    borrower = shard(used_bytes=3 << 20, limit_bytes=4 << 20, ceiling_bytes=5 << 20, released_bytes=6 << 20, refaults=7)
+    borrower = shard(used_bytes=3 << 20, memory_bytes=4 << 20, ceiling_bytes=5 << 20, released_bytes=6 << 20, refaults=7)
     screen = Screen(1)
     screen.add(view(reading(0, [shard(refaults=0)]), reading(1, [borrower])))
     for columns, cells in ((80, "75.0 0 0"), (120, "75.0 0 4.0 MB 7 5.0 MB 6.0 MB 0")):

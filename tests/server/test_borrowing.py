@@ -57,7 +57,7 @@ def client(started):
 @pytest.fixture
 def poor(started, client):
     """A hash tag of a shard that cannot hold VALUE."""
-    return LOW if stats(started)["limit_bytes"] < len(VALUE) else HIGH
+    return LOW if stats(started)["memory_bytes"] < len(VALUE) else HIGH
 
 
 @pytest.mark.parametrize("way", ["shared memory", "router", "redis port"])
@@ -86,7 +86,7 @@ def test_zeromq_and_cache_borrow(started, client, poor):
 @pytest.mark.parametrize("form", ["transaction", pytest.param("script", marks=pytest.mark.long), "mset"])
 def test_a_unit_over_both_shards_borrows_for_either(started, client, large, form):
     small = LOW if large == HIGH else HIGH
-    if stats(started, large == HIGH)["limit_bytes"] >= len(VALUE):
+    if stats(started, large == HIGH)["memory_bytes"] >= len(VALUE):
         client.pipeline(transaction=False).setrange(small, len(VALUE), "x").delete(small).execute()
     refusals = total(started, "errors"), out_of_memory(started)
     if form == "transaction":
@@ -256,7 +256,7 @@ class TestWhileAWriteWaits:
         with connect(instance) as client:
             assert client.get(LOW + "n") == b"1"
             wait_until(lambda: Sender(instance).run(GROW) == [len(VALUE)], PATIENCE_S)
-        wait_until(lambda: total(instance, "limit_bytes") == 16 * MB, PATIENCE_S, "no memory is lost")
+        wait_until(lambda: total(instance, "memory_bytes") == 16 * MB, PATIENCE_S, "no memory is lost")
 
     def test_the_supervisor_is_killed(self, instance):
         with waiting(instance, ("SET", LOW + "n", 1), GROW) as (sender, number):

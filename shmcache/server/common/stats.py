@@ -42,6 +42,7 @@ def worker_stats(owner: _engine.Owner, shard: int, clients: int) -> dict[str, An
     """The shard's own figures at the top level, beside `latencies` by command family and `worker`."""
     figures = owner.stats()
     counters = {"messages": figures.pop("messages"), "refused": figures.pop("refused"), "clients": clients}
+    figures["share_bytes"], figures["memory_bytes"] = figures["memory_bytes"], figures.pop("limit_bytes")
     return {
         **figures,
         "shard": shard,

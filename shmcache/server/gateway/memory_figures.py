@@ -7,6 +7,7 @@ that was taken from /dev/shm for both. The write logs are the replication backlo
 from collections.abc import Iterable
 from typing import Any, Final
 
+from ...observation.shares import total_memory_bytes
 from .connection import State
 
 _CONNECTION_BYTES: Final = 6_000
@@ -31,7 +32,7 @@ class MemoryFigures:
             return max((shard.get("scripts", {}).get(name, 0) for shard in shards), default=0)
 
         self.clients = sum(map(held_bytes, clients))
-        self.keys, self.used, self.limit = total("keys"), total("used_bytes"), total("memory_bytes")
+        self.keys, self.used, self.limit = total("keys"), total("used_bytes"), total_memory_bytes(shards)
         self.peak = max(self.used, total("peak_bytes"))
         self.dataset, self.index, self.backlog = total("heap_used_bytes"), total("index_bytes"), total("log_bytes")
         self.overhead = max(0, self.used - self.dataset)

@@ -7,6 +7,7 @@ from typing import Any, Final
 from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
 from ...observation import cluster_text
 from ...observation.cluster_status import move_progress
+from ...observation.shares import total_memory_bytes
 from ...protocol.shown import shown
 from ..common.gather import Figures, Process
 
@@ -44,6 +45,8 @@ def view(before: Reading, after: Reading) -> Row:
     words: Row = figures.words or {"is_replica": first.get("replica"), "epoch": first.get("epoch", 0)}
     sums = ("ops_per_s", "hits_per_s", "misses_per_s", "evicted_per_s", "keys", "used_bytes", "memory_bytes")
     total: Row = {name: _sum([shard[name] for shard in shards]) for name in sums}
+    if total["memory_bytes"] is not None:
+        total["memory_bytes"] = total_memory_bytes((after.headers | figures.shards).values())
     ages = [shard["eviction_age_s"] for shard in shards if shard["evicted_per_s"] and shard["eviction_age_s"] is not None]
     if words["is_replica"]:
         # It counts the evictions of its primary, whose age it does not know.
@@ -114,9 +117,10 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
         "misses_per_s": rate("misses"),
         "evicted_per_s": rate("evicted"),
         "refaults_per_s": rate("refaults"),
-        "limit_bytes": gauges.get("limit_bytes", gauges.get("memory_bytes")),
+        # Only a region's header has `limit_bytes`.
+        "memory_bytes": gauges.get("limit_bytes", gauges.get("memory_bytes")),
         "busy": None if busy_ns is None else min(1.0, round(busy_ns / 1e9, 3)),
-    } | {name: gauges.get(name) for name in ("keys", "used_bytes", "memory_bytes", "ceiling_bytes", "released_bytes", "eviction_age_s")}
+    } | {name: gauges.get(name) for name in ("keys", "used_bytes", "ceiling_bytes", "released_bytes", "eviction_age_s")}
     return row | {"hit_ratio": _hit_ratio(row)}
 
 
@@ -192,7 +196,7 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     if disk and disk["snapshot_overdue"]:
         yield f"a snapshot is overdue{cause}"
     for number, shard in figures.shards.items():
-        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * shard.get("limit_bytes", shard["memory_bytes"]):
+        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * shard["memory_bytes"]:
             yield f"shard {number} is nearly full and its policy does not allow eviction"
     for shard in found["shards"]:
         if (shard["busy"] or 0) >= BUSY_WARNING:

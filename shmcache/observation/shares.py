@@ -1,0 +1,12 @@
+"""The memory of a whole instance, from the figures of its shards."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+
+def total_memory_bytes(shards: Iterable[Mapping[str, Any]]) -> int:
+    """The sum of the shares, which is exact also while memory moves.
+
+    In a region's header, and in `stats` of an earlier release, `memory_bytes` is the share.
+    """
+    return sum(shard.get("share_bytes", shard.get("memory_bytes", 0)) for shard in shards)
