@@ -226,15 +226,19 @@ BALANCE_STEPS_MAX: Final = 4
 """It gives this part of its limit at each comparison, and up to so many times more if the ratio is higher."""
 BALANCE_STALL_S: Final = 2.0
 """A move is given up after so long without progress."""
+BALANCE_SETTLE_S: Final = 10.0
+"""CONFIG SET has so long to reach all workers. Shares that still differ then become the limits."""
 BALANCE_REST_S: Final = 30.0
 """A shard that could not give what it was asked to is not asked again for so long, except for a borrowing write."""
 BORROW_PROMISE_S: Final = 1.0
 BORROW_PROMISE_BYTES_MIN: Final = 256 << 10
 """Borrowed memory is not taken back for so long, if so much of it is still unused."""
 BORROW_BLOCKING_S_MAX: Final = 0.5
-"""How long a worker waits for memory for the records of a peer or a slot move."""
+"""How long a worker waits for memory for the records of a peer or a slot move; BORROW_S_MAX if they exceed its limit."""
 RECORDS_GROWTH_MAX: Final = 2
 """Entries are expected to take at most so many times the bytes of their records."""
+HOLD_HEADROOM_DIVISOR: Final = 8
+"""A worker that raises its own limit leaves this part of a share free for writes."""
 RESTORE_PEAKS_MAX: Final = 2
 """Shards that may not evict can take so many times `--memory` while they load: their peaks may coincide only now."""
 RUNTIME_TOUCH_S: Final = 3_600.0

@@ -207,6 +207,11 @@ Apply = Callable[[bytes], int]
 Progress = Callable[[Loaded], None]
 
 
+def is_over_limit(error: _engine.EngineError) -> bool:
+    """Whether the memory limit has refused a record."""
+    return str(error).endswith(("OutOfMemory", "LargerThanMemory"))
+
+
 def load(
     restore: Restore, shard: int, shards: int, slots: bytes, apply: Apply, cipher: Cipher | None = None, progress: Progress | None = None
 ) -> Loaded:
@@ -219,7 +224,7 @@ def load(
         try:
             loaded.effective += apply(piece.records)
         except _engine.EngineError as error:
-            if isinstance(error, _engine.NoSpace) or "OutOfMemory" in str(error):
+            if isinstance(error, _engine.NoSpace) or is_over_limit(error):
                 raise
             raise DamagedFile(piece.name, piece.offset, f"its records cannot be applied: {error}") from None
         loaded.records_bytes += len(piece.records)

@@ -2,9 +2,7 @@
 
 import contextlib
 import itertools
-import os
 import random
-import signal
 import subprocess
 import sys
 import threading
@@ -15,13 +13,20 @@ from pathlib import Path
 import pytest
 
 import shmcache
+from cli.stats.figures import total
 from shmcache._engine import key_slot, taken_bytes_max
 from shmcache.errors import OutOfMemory
 from shmcache.observation.history import read_history
 from shmcache.observation.vitals import read_vitals
+from shmcache.protocol import control
 from shmcache.protocol.slot_table import SlotTable
 from shmcache.server.supervisor.regions import list_objects
+from tests.replication.pairs import pair, wait_caught_up, wait_equal
+from tests.replication.test_two_way import mesh
+from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
+from tests.support.room import stats, stopped
+from tests.support.sharded import sharded_cluster
 
 MB = 1 << 20
 VALUE = bytes(20_000)
@@ -266,10 +271,136 @@ def test_a_full_instance_without_eviction_starts_from_its_append_only_file(tmp_p
 @pytest.mark.long
 def test_a_stopped_worker_delays_no_other_move():
     with running_instance(workers=3, memory="48MB", worker_timeout=0) as instance:
-        stopped = instance.worker_pid(2)
-        os.kill(stopped, signal.SIGSTOP)
-        try:
+        with stopped(instance.worker_pid(2)):
             fill(instance, tag_of(0, 3), 26)
-        finally:
-            os.kill(stopped, signal.SIGCONT)
         await_room(instance, 48)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_a_lower_maxmemory_evicts_nothing_while_all_data_fit(is_slow: bool):
+    with (
+        running_instance(workers=2, memory="64MB", worker_timeout=0) as instance,
+        shmcache.connect(instance.url, timeout=WAIT_S) as client,
+    ):
+        key = tag_of(0, 2)
+        client.set(key, bytes(36 * MB))
+        if is_slow:
+            # CONFIG SET reaches the other worker much later.
+            for shard in instance.snapshot().shards:
+                control.call(shard.endpoints[0], "configure", {"memory_bytes": 20 * MB}, WAIT_S)
+                time.sleep(3)
+        else:
+            client.config_set("maxmemory", 40 * MB)
+        await_room(instance, 40)
+        assert client.strlen(key) == 36 * MB
+
+
+@pytest.mark.long
+def test_a_promotion_evicts_nothing_before_the_limits_have_followed():
+    options = {"workers": 2, "memory": "48MB", "worker_timeout": 0}
+    with pair(options, options | {"workers": 3}) as (primary, replica):
+        wait_caught_up(replica, WAIT_S)
+        with stopped(replica.pid), shmcache.connect(primary.url, timeout=WAIT_S) as client:
+            client.set("large", bytes(30 * MB))
+            wait_until(lambda: sum(figures(replica, "keys")), WAIT_S, "the key arrives")
+            subprocess.run([sys.executable, "-m", "shmcache.cli", "promote", replica.name], check=True)
+        await_room(replica, 48)
+        assert dbsize(replica) == 1
+
+
+@pytest.mark.long
+def test_a_full_active_active_peer_evicts_for_a_large_value():
+    with (
+        mesh(2, workers=2, memory="64MB") as (small, large),
+        shmcache.connect(large.url, timeout=WAIT_S) as client,
+    ):
+        # The writer evicts nothing, so its log frees no memory at the other peer.
+        client.config_set("maxmemory", 128 * MB)
+        fill(large, tag_of(1, 2), 28)
+        wait_equal(small, large, seconds=WAIT_S)
+        client.set(tag_of(0, 2), bytes(50 * MB))
+        with shmcache.connect(small.url, timeout=WAIT_S) as reader:
+            wait_until(lambda: reader.strlen(tag_of(0, 2)), WAIT_S, "the value arrives")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-density"])
+def test_the_target_of_a_slot_move_borrows(policy: str):
+    with (
+        etcd_cluster(1) as etcd,
+        sharded_cluster(etcd, ((2,), (4,)), initial=1, failover_after="20s", policy=policy) as cluster,
+    ):
+        source, target = (one.primary() for one in cluster.sets.values())
+        keys = fill(source, "{a}", 20)
+        with shmcache.connect(source.url, timeout=WAIT_S) as client:
+            client.set("{a}large", bytes(24 * MB))
+        cluster.add_set("s1")
+        cluster.move("0-16383", "s1")
+        assert (sum(figures(target, "keys")), sum(figures(target, "evicted"))) == (keys + 1, 0)
+
+
+@pytest.mark.long
+def test_large_values_of_different_times_load_from_the_append_only_file(tmp_path: Path):
+    """The first shard has more records, so it still holds its value when the second one loads its own."""
+    first, second = tag_of(0, 2), tag_of(1, 2)
+    with running_instance(workers=2, memory="64MB", data_dir=str(tmp_path), aof="always") as instance:
+        with shmcache.connect(instance.url, timeout=WAIT_S) as client:
+            client.set(first, bytes(54 * MB))
+            for tag in [second] * 50 + [first] * 200:
+                client.mset({f"{tag}{number}": 1 for number in range(900)})
+            client.delete(first)
+            client.set(second, bytes(54 * MB))
+        instance.stop()
+        instance.start()
+        await_room(instance, 64)
+        with shmcache.connect(instance.url, timeout=WAIT_S) as client:
+            assert client.strlen(second) == 54 * MB
+
+
+@pytest.mark.long
+def test_a_start_names_the_limit_that_a_stored_value_exceeds(tmp_path: Path):
+    with running_instance(workers=2, memory="32MB", data_dir=str(tmp_path), aof="always") as instance:
+        with shmcache.connect(instance.url, timeout=WAIT_S) as client:
+            client.set("large", bytes(29 * MB))
+        instance.stop()
+        with pytest.raises(AssertionError, match=r"do not fit into its limit of 16\.0 MB.*--fixed-shares"):
+            instance.start(fixed_shares=True)
+
+
+@pytest.mark.long
+def test_a_large_value_takes_free_memory_instead_of_evicting():
+    with (
+        running_instance(workers=2, memory="16MB", log_size="1MB") as instance,
+        shmcache.connect(instance.url, timeout=WAIT_S) as client,
+    ):
+        for number in range(2):
+            client.set(f"{tag_of(0, 2)}{number}", bytes(5 * MB))
+        assert client.dbsize() == 2
+
+
+def test_stats_show_each_shard_s_limit_and_the_exact_total():
+    """Programs divide a shard's `used_bytes` by its `memory_bytes`."""
+    with (
+        running_instance(workers=2, memory="8MB", log_size="1MB") as instance,
+        shmcache.connect(instance.url, timeout=WAIT_S) as client,
+    ):
+        client.set(tag_of(0, 2), bytes(5 * MB))
+        shards = [stats(instance, shard) for shard in range(2)]
+    assert shards[0]["memory_bytes"] >= shards[0]["used_bytes"] > shards[0]["share_bytes"] == 4 * MB
+    shards[1]["memory_bytes"] -= MB
+    assert total(shards)["memory_bytes"] == 8 * MB
+
+
+@pytest.mark.long
+def test_a_write_waits_for_borrowed_memory_that_is_unused_instead_of_evicting():
+    with (
+        running_instance(workers=3, memory="48MB") as instance,
+        shmcache.connect(instance.url, timeout=WAIT_S) as client,
+    ):
+        kept, first, second = (tag_of(shard, 3) for shard in range(3))
+        client.set(kept, bytes(20 * MB))
+        for key in (first, second):
+            client.pipeline(transaction=False).set(key, bytes(20 * MB)).delete(key).execute()
+        assert client.strlen(kept) == 20 * MB

@@ -6,8 +6,8 @@ import time
 from typing import Any, Final
 
 from ... import _engine
-from ...errors import InstanceNotFound
-from ...limits import PREDECESSOR_WAIT_S, TRANSACTION_HELD_S_MAX, TRANSACTION_LOOK_MS
+from ...errors import InstanceNotFound, ShmcacheError
+from ...limits import HOLD_HEADROOM_DIVISOR, PREDECESSOR_WAIT_S, TRANSACTION_HELD_S_MAX, TRANSACTION_LOOK_MS
 from ...protocol.names import REGION_KINDS, region_name
 from ...protocol.regions import create_region, open_region, opened, remove_region
 from .settings import WorkerSettings
@@ -67,13 +67,29 @@ def own(settings: WorkerSettings, fds: list[int], log: Any) -> _engine.Owner:
     if not settings.moves_memory:
         owner.set_limit(share)
     elif settings.apply_options and used > limit:
-        # Evict nothing until the supervisor has divided the memory by use.
-        owner.set_limit(used)
+        hold_data(owner)
     # The region does not keep these.
     owner.configure(**settings.compact)
     if settings.node:
         owner.configure(node=settings.node, tombstone_life_ms=settings.tombstone_life_ms)
     return owner
+
+
+def hold_data(owner: _engine.Owner) -> None:
+    """Raise the limit above the memory in use: nothing is evicted until the supervisor has divided the memory by use."""
+    used, _, share = owner.memory
+    owner.set_limit(used + share // HOLD_HEADROOM_DIVISOR)
+
+
+def used_by_others(settings: WorkerSettings) -> int:
+    """The bytes that the instance's other shards use."""
+    used = 0
+    for shard in set(range(settings.shards)) - {settings.shard}:
+        name = region_name(settings.instance, shard, "data")
+        # At a start, its worker may not have made it yet.
+        with contextlib.suppress(OSError, ShmcacheError, _engine.EngineError), opened(name) as fd:
+            used += _engine.region_info(fd)["used_bytes"]
+    return used
 
 
 def outcome_at(instance: str, decider: int, token: int, shard: int) -> bool | None:

@@ -16,6 +16,7 @@ from ...limits import (
     BALANCE_PAUSE_S_PER_SHARD,
     BALANCE_POLL_S,
     BALANCE_REST_S,
+    BALANCE_SETTLE_S,
     BALANCE_STALL_S,
     BORROW_PROMISE_BYTES_MIN,
     BORROW_PROMISE_S,
@@ -33,6 +34,8 @@ class _Request:
     needed_bytes: int
     wanted_bytes: int
     until: float
+    patient_until: float
+    """Until then nothing is evicted for it, if free memory is about to become available."""
     was_planned: bool = False
     exhausted: set[int] = field(default_factory=set)
     """Shards that could not evict as much as they were asked to."""
@@ -86,8 +89,9 @@ class Balancer:
         if report["memory"] == "acknowledged":
             self._workers[number].ordered_bytes = None
         elif report["memory"] == "borrow":
+            now = time.monotonic()
             self._requests[number] = _Request(
-                report["needed_bytes"], report["wanted_bytes"], time.monotonic() + report["wait_s"]
+                report["needed_bytes"], report["wanted_bytes"], now + report["wait_s"], now + BORROW_PROMISE_S
             )
         if all(worker.child.was_ready for worker in self._workers):
             self._due = min(self._due, self._looked_at + self._pause_s)
@@ -120,7 +124,7 @@ class Balancer:
         for number, request in list(self._requests.items()):
             self._serve(number, request, shards, now)
         # CONFIG SET reaches one worker after the other.
-        is_settled = moves.has_equal_shares(shards) or now - self._shares_changed_at >= BALANCE_LOOK_S
+        is_settled = moves.has_equal_shares(shards) or now - self._shares_changed_at >= BALANCE_SETTLE_S
         if self._move is None and is_settled and (move := moves.next_move(shards, is_replica=is_replica)):
             self._begin(move, None, shards, now)
         if self._move is not None or self._requests:
@@ -178,7 +182,7 @@ class Balancer:
         )
         for number, goal in move.goals.items():
             self._order(number, shards, "lower", **goal._asdict())
-        if any(goal.victim_bytes_max for goal in move.goals.values()):
+        if move.evicts:
             # One measurement justifies one such move.
             for worker in self._workers:
                 worker.pressure.lacks_memory = False
@@ -255,16 +259,17 @@ class Balancer:
             for other, (shard, worker) in enumerate(zip(shards, self._workers, strict=True))
         ]
         wishes = number, request.needed_bytes, request.wanted_bytes
-        if (move := moves.borrow(givers, *wishes)) is not None:
-            request.was_planned = True
-            return self._begin(move, request, shards, now)
-        # A worker that is busy or restarting may still give in time.
-        if (
-            moves.borrow([replace(shard, is_reachable=True, promised_bytes=0) for shard in givers], *wishes)
-            is None
-        ):
-            self._answer(number, _refusal(givers, *wishes))
-        return None
+        move = moves.borrow(givers, *wishes)
+        # A worker that is busy or restarting may still give in time, and so may one with an unused promise.
+        later = moves.borrow(
+            [replace(shard, is_reachable=True, promised_bytes=0) for shard in givers], *wishes
+        )
+        if move is None:
+            return self._answer(number, _refusal(givers, *wishes)) if later is None else None
+        if move.evicts and later is not None and not later.evicts and now < request.patient_until:
+            return None
+        request.was_planned = True
+        return self._begin(move, request, shards, now)
 
     def _answer(self, number: int, refusal: str) -> None:
         del self._requests[number]

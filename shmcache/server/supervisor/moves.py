@@ -88,6 +88,10 @@ class Move:
     targets: dict[int, int] = field(default_factory=dict)
     """The limits that the takers are to get, the most urgent first."""
 
+    @property
+    def evicts(self) -> bool:
+        return any(goal.victim_bytes_max for goal in self.goals.values())
+
 
 def unclaimed_bytes(shards: Sequence[Shard]) -> int:
     """Negative while shards hold more than all shares."""

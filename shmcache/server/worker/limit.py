@@ -9,13 +9,23 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ... import _engine
-from ...limits import BALANCE_LOOK_S, BORROW_BLOCKING_S_MAX, BORROW_GRACE_S, RECORDS_GROWTH_MAX
+from ...limits import (
+    BALANCE_LOOK_S,
+    BORROW_BLOCKING_S_MAX,
+    BORROW_GRACE_S,
+    BORROW_S_MAX,
+    RECORDS_GROWTH_MAX,
+    TICK_MS_MAX,
+)
 from ..common.role import STOP_ORDER, StopFlag, report
 from ..common.settings import WorkerSettings
+from ..common.shard_regions import hold_data, used_by_others
 
 Done = Callable[[str], None]
 """Gets the reason of a refusal, or "" after a grant."""
 _READ_BYTES: Final = 4_096
+_ROUNDING_DIVISOR: Final = 16
+"""A large value needs this part more than its size, for its pages and the index."""
 
 
 class Limit:
@@ -61,25 +71,40 @@ class Limit:
             wait_s=wait_s,
         )
 
-    def expect_records(self, records_bytes: int) -> None:
-        """Borrow free memory for records of a peer or a slot move. They cannot be parked, so this waits."""
+    def expect_records(self, records_bytes: int, *, may_evict: bool) -> None:
+        """Borrow for records of a peer or a slot move. They cannot be parked, so this waits.
+
+        `may_evict`: other shards evict if the records exceed the whole limit.
+        """
         if not self.can_borrow or self.is_borrowing or self._owner.is_replica:
             return
         used, limit, _ = self._owner.memory
-        wanted = used + records_bytes * RECORDS_GROWTH_MAX
-        if wanted <= limit or time.monotonic() < self._refused_until:
+        least = records_bytes + records_bytes // _ROUNDING_DIVISOR
+        wanted, is_large = used + records_bytes * RECORDS_GROWTH_MAX, least > limit
+        if wanted <= limit or (not is_large and time.monotonic() < self._refused_until):
             return
-        self.borrow(0, wanted, BORROW_BLOCKING_S_MAX, lambda _refusal: None)
-        until = time.monotonic() + BORROW_BLOCKING_S_MAX
-        while self.is_borrowing and self._is_ready(select.POLLIN, until - time.monotonic()):
-            self._hear()
+        wait_s = BORROW_S_MAX if is_large else BORROW_BLOCKING_S_MAX
+        self.borrow(least if is_large and may_evict else 0, wanted, wait_s, lambda _refusal: None)
+        until = time.monotonic() + wait_s
+        while self.is_borrowing and not self._stop.set and (left_s := until - time.monotonic()) > 0:
+            # The watchdog replaces a worker that does not wake up.
+            if self._is_ready(select.POLLIN, min(left_s, TICK_MS_MAX / 1000)):
+                self._hear()
         if self._owner.memory[1] < wanted:
             self._refused_until = time.monotonic() + BALANCE_LOOK_S
+
+    def hold_fitting_data(self) -> None:
+        """After a new share or a promotion: evict nothing if the data of all shards fit into the memory."""
+        used, limit, share = self._owner.memory
+        if not self.can_borrow or used <= limit or self._owner.is_replica:
+            return
+        if used + used_by_others(self._settings) <= share * self._settings.shards:
+            hold_data(self._owner)
 
     def _is_ready(self, event: int, wait_s: float = 0.0) -> bool:
         poller = select.poll()
         poller.register(self._settings.report_fd, event)
-        return wait_s >= 0 and bool(poller.poll(wait_s * 1000))
+        return bool(poller.poll(wait_s * 1000))
 
     def _report_shortage(self, signal: int) -> None:
         os.eventfd_read(signal)

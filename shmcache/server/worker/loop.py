@@ -445,8 +445,10 @@ class Service:
             # No reply is held from one epoch into the next.
             self._review()
         if call in ("apply", "import"):
-            self._limit.expect_records(len(arguments["records"]))
+            self._limit.expect_records(len(arguments["records"]), may_evict=call == "apply")
         result = self._replicating.call(call, arguments)
+        if call == "role":
+            self._limit.hold_fitting_data()
         return result | {"holds": self._holds or self._peers.is_waiting} if call == "nothing" else result
 
     def _reply(self, message: Message, header: frames.Header, result: Any) -> None:
@@ -538,4 +540,7 @@ class Service:
             return {"shard": self._settings.shard, "generation": self._owner.generation, "calls": calls}
         if call == "only_reads":
             return self._scripts.only_reads(str(arguments["command"]), str(arguments["name"]))
-        return answer_owner_call(self._owner, call, arguments, self._log)
+        result = answer_owner_call(self._owner, call, arguments, self._log)
+        if call == "configure" and "memory_bytes" in arguments:
+            self._limit.hold_fitting_data()
+        return result

@@ -1,23 +1,21 @@
 """A worker reads its shard from disk."""
 
-import contextlib
 import time
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 from ... import _engine
-from ...errors import ShmcacheError
-from ...limits import RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX, SYNC_MS
+from ...errors import ConfigError
+from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX, SYNC_MS
 from ...persistence.blocks import open_cipher
-from ...persistence.recovery import Loaded, Restore, load
+from ...persistence.recovery import Loaded, Restore, is_over_limit, load
 from ...persistence.snapshots import read_manifest
-from ...protocol.names import region_name
 from ...protocol.persistence import PersistenceRegion, Row
-from ...protocol.regions import opened
 from ...protocol.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
+from ..common.shard_regions import used_by_others
 
 _SAY_S: Final = 5 * SYNC_MS / 1000
 """How often a worker that reads from disk says how far it is."""
@@ -56,19 +54,22 @@ def begin_restoring(settings: WorkerSettings) -> None:
         region.close()
 
 
-def _make_room(owner: _engine.Owner, settings: WorkerSettings, more_bytes: int) -> None:
+def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: bytes, has_log: bool) -> int:
     """Take memory that the other shards do not use. The supervisor divides it by use when all have loaded."""
     used, limit, share = owner.memory
-    if used + more_bytes <= limit:
-        return
-    others = 0
-    for shard in set(range(settings.shards)) - {settings.shard}:
-        # Its worker may not have made it yet.
-        with contextlib.suppress(OSError, ShmcacheError, _engine.EngineError), opened(region_name(settings.instance, shard, "data")) as fd:
-            others += _engine.region_info(fd)["used_bytes"]
-    total = share * settings.shards
-    budget = total if settings.memory["policy"].startswith("allkeys-") else total * RESTORE_PEAKS_MAX
-    owner.set_limit(max(share, min(used + more_bytes + share // 8, budget - others, total)))
+    total, more = share * settings.shards, len(records) * RECORDS_GROWTH_MAX
+    evicts = settings.memory["policy"].startswith("allkeys-")
+    if used + more > limit:
+        free = total * (1 if evicts else RESTORE_PEAKS_MAX) - used_by_others(settings)
+        owner.set_limit(min(total, max(share, more, min(used + more + share // HOLD_HEADROOM_DIVISOR, free))))
+    try:
+        return owner.apply(records)
+    except _engine.EngineError as error:
+        if not is_over_limit(error) or not (evicts or has_log):
+            raise
+    # The others may hold data that they delete later. Records that took effect are skipped.
+    owner.set_limit(total)
+    return owner.apply(records)
 
 
 def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any) -> Loaded:
@@ -86,9 +87,18 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
             log.info("reading from disk", seconds=round(now - began, 1), **asdict(loaded))
 
     def apply(records: bytes) -> int:
-        if settings.moves_memory:
-            _make_room(owner, settings, len(records) * RECORDS_GROWTH_MAX)
-        return owner.apply(records)
+        try:
+            if settings.moves_memory:
+                return _apply_borrowing(owner, settings, records, bool(restore.segments))
+            return owner.apply(records)
+        except _engine.EngineError as error:
+            if not is_over_limit(error):
+                raise
+            advice = " or omit --fixed-shares" if settings.shards > 1 and not settings.moves_memory else ""
+            raise ConfigError(
+                f"the data on disk do not fit into its limit of {owner.memory[1] / 2**20:.1f} MB: "
+                f"raise --memory{advice}"
+            ) from None
 
     cipher = open_cipher(settings.data_key_file)
     loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)

@@ -14,6 +14,8 @@ const AT_ONCE_ENTRIES_MAX: u64 = 4096;
 const AT_ONCE_BYTES_MAX: u64 = 16 << 20;
 /// A write of this size borrows even during a pause: asking costs less than receiving it did.
 pub const LARGE_WRITE_BYTES: u64 = 1 << 20;
+/// A write above this part of the limit may fill the shard before the supervisor brings free memory, so it asks for that.
+const SUDDEN_DIVISOR: u64 = 8;
 /// Added to what is missing, for rounding and for the index.
 const MARGIN_BYTES: u64 = 128 << 10;
 /// A shard that evicts borrows at least its limit divided by this, so that a growing collection asks seldom.
@@ -150,7 +152,9 @@ impl Owner {
         };
         let must_move =
             || run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes + at_once_bytes && !self.has_run(run_bytes);
-        self.shortages.latest = if bytes <= limit && self.may_defer() && (missing > at_once_bytes || must_move()) {
+        let is_sudden = bytes >= LARGE_WRITE_BYTES.max(self.memory_bytes / SUDDEN_DIVISOR);
+        let asks_first = missing > 0 && is_sudden && self.shortages.can_borrow == Some(true);
+        self.shortages.latest = if bytes <= limit && self.may_defer() && (missing > at_once_bytes || asks_first || must_move()) {
             // The old value counts as room, if `limit` says so.
             let wanted_bytes = (used_bytes + bytes + MARGIN_BYTES).saturating_sub(limit - self.memory_bytes);
             Some(Shortage {
