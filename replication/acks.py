@@ -18,6 +18,8 @@ class Follower:
     router: str
     route: list[bytes]
     positions: dict[int, int] = field(default_factory=dict)
+    syncing: set[int] = field(default_factory=set)
+    """Shards whose full sync it has begun. It acknowledges them only after its sweep."""
     heard_at: float = 0.0
     log: int = 1
     """The newest version of the write log whose records it knows."""
@@ -55,7 +57,7 @@ class Acknowledgements:
             follower = self.followers[replica_id] = Follower(free, replica_id, name, router, route)
         # What it acknowledged before it went away is still true only if it says so again.
         self._region.clear_row(follower.row)
-        follower.positions = {}
+        follower.positions, follower.syncing = {}, set()
         follower.name, follower.router, follower.route = name, router, route
         follower.heard_at = now
         follower.log, follower.is_read_replica = log, is_read_replica
@@ -91,6 +93,7 @@ class Acknowledgements:
         follower.heard_at = now
         news = []
         for shard, position in positions:
+            follower.syncing.discard(shard)
             if position > follower.positions.get(shard, 0) and shard < self._shards:
                 follower.positions[shard] = position
                 if not follower.is_read_replica:

@@ -27,6 +27,7 @@ from shmcache.limits import (
     FETCH_BYTES_MAX,
     FETCH_BYTES_MIN,
     FETCH_RETRY_MS,
+    HEARTBEAT_LATE_MS,
     LINK_LOOK_MS,
     LINK_RETRY_MS,
     LINK_RETRY_MS_MAX,
@@ -99,7 +100,7 @@ class Link:
         backlog: Backlog | None = None,
         retry_ms: int = LINK_RETRY_MS,
     ) -> None:
-        """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `refused`, `down`, and of `circle` if the upstream follows this instance.
+        """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `heartbeat` (of the last shard), `refused`, `down`, and of `circle` if the upstream follows this instance.
 
         `objection` says why an upstream must not be followed now, with or without a full sync.
         With a `backlog`, `on_event` also hears of `missed`: records of the former primary, to be applied before the link goes on.
@@ -168,9 +169,11 @@ class Link:
         else:
             if not self._is_heard(now):
                 return
-            self._ask_missing(now)
             if all(shard.lacks_nothing for shard in self.shards):
                 self.calm_until = now + LINK_LOOK_MS / 1000
+            else:
+                self.calm_until = 0.0
+                self._ask_missing(now)
             self._send_acks()
 
     def _excuse_absence(self, now: float) -> None:
@@ -258,6 +261,8 @@ class Link:
         if self._continues(frame):
             self.heard_at, self._log_renewed = time.monotonic(), False
             self._offer(frame.shard, frame)
+            if not frame.records and frame.shard == len(self.shards) - 1:
+                self._on_event("heartbeat", {})
 
     def _continues(self, frame: Frame) -> bool:
         """Whether the frame belongs to the history and epoch of the handshake. If not, the link fails."""
@@ -630,6 +635,13 @@ class Link:
     @property
     def is_copying(self) -> bool:
         return any(shard.phase != "following" for shard in self.shards)
+
+    @property
+    def idle_until(self) -> float:
+        """Until then `tick` can wait for the next heartbeat. Once that is late, regular ticks time the silence."""
+        if not self.calm_until or self.acks_due or self.follows_replica:
+            return 0.0
+        return min(self.heard_at + HEARTBEAT_LATE_MS / 1000, self._acked_at + ACK_PAUSE_MS_MAX / 1000)
 
     @property
     def copies_much(self) -> bool:

@@ -19,6 +19,7 @@ from shmcache.limits import (
     LINK_RETRY_MS,
     PEERS_MAX,
     READY_PATIENCE_S,
+    RELAY_IDLE_MS,
     REVIEW_MS,
     ROLE_CHANGES_MAX,
     SWITCHOVER_S_MAX,
@@ -244,6 +245,7 @@ class Relay:
         """One row per follower, with what it lacks."""
         rows = self.acks.table(self._note_logs(now), now, lambda shard, position: self._timelines[shard].behind(position, now))
         copying = {replica for (replica, _), copy in self._copies.items() if not copy.done}
+        copying |= {follower.replica_id for follower in self.acks.followers.values() if follower.syncing}
         return [row | {"copying": row["replica"] in copying} for row in rows]
 
     def _note_logs(self, now: float) -> dict[int, int]:
@@ -323,6 +325,8 @@ class Relay:
             case "current":
                 if not link.merge:
                     self.arrivals.advance(link, fields["shards"])
+            case "heartbeat" if not link.merge:
+                self.arrivals.note_age(link)
             case "refused" | "down":
                 if not link.merge:
                     self.arrivals.forget()
@@ -624,6 +628,8 @@ class Relay:
                 raise ResponseError("GONE", "no such full sync is in progress")
             self.end_copy(key)
             copy = self._copies[key] = Copy(self.logs, shard, token, flushes=flushes, partial=partial)
+            if replica in self.acks.followers:
+                self.acks.followers[replica].syncing.add(shard)
         try:
             return copy.slice(number, start, first)
         except ResponseError as error:
@@ -643,10 +649,11 @@ class Relay:
         return any(copying[follower.replica_id] < self.logs.shards for follower in followers if follower.is_connected(now))
 
     # --- time ---------------------------------------------------------------------------------------
-    @property
-    def is_idle(self) -> bool:
-        """Whether it follows no instance and no role change is in progress."""
-        return self.applier.idle and not (self.links or self._barriers or self._switchover or self._fencer or self._ready)
+    def idle_ms(self, now: float) -> float:
+        """For how long only a message needs `tick`. Not positive while records are applied or the role changes."""
+        if not self.applier.idle or self._barriers or self._switchover or self._fencer or self._ready:
+            return 0.0
+        return min(((link.idle_until - now) * 1000 for link in self.links.values()), default=RELAY_IDLE_MS)
 
     def tick(self, now: float) -> None:
         """What is due. To be called after anything that came: a link may lack something then."""

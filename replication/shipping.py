@@ -257,12 +257,16 @@ class Publisher:
 
     def _heartbeat(self, history: int, epoch: int) -> None:
         now_ms = max(0, time.time_ns() // 1_000_000 - self.age_us() // 1000)
+        messages = []
         for shard, tailer in enumerate(self._tailers):
             at = tailer.position
             position, stamp = self._told.get(shard, (0, 0))
             if at >= position:
                 self._last_stamps[shard] = max(self._last_stamps[shard], stamp)
-            self._publish(self._encoder.encode((shard, epoch, history, at, at, 0, self._last_seqs[shard], self._last_stamps[shard], now_ms, b"")))
+            messages.append(self._encoder.encode((shard, epoch, history, at, at, 0, self._last_seqs[shard], self._last_stamps[shard], now_ms, b"")))
+        # In one burst, so that ZeroMQ's thread and the replicas wake less often.
+        for message in messages:
+            self._publish(message)
 
     def tell(self, shard: int, position: int, stamp: int) -> None:
         """A worker says that its log up to `position` has everything up to `stamp`. Followers are told so, too: what they copied had no stamps."""

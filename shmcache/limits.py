@@ -399,6 +399,8 @@ PUBLISH_RATE_S: Final = 0.01
 """Over so long they are counted."""
 HEARTBEAT_MS: Final = 100
 """Pause between two heartbeats of each log: they tell a replica what it has not got, and how current it is."""
+HEARTBEAT_LATE_MS: Final = 150
+"""An idle replica sleeps this long after a heartbeat, unless the next one comes."""
 ACK_PAUSE_MS: Final = 0.5
 """A replica that is busy applying acknowledges no more often than this; one that has applied everything, at once."""
 ACK_PAUSE_MS_MAX: Final = 500
@@ -446,9 +448,9 @@ ARRIVALS_ASK_MS_MAX: Final = 100
 ARRIVALS_PATIENCE_MS: Final = 1_000
 """A question that is not answered by then is asked again."""
 RELAY_POLL_MS: Final = 20
-"""Longest sleep of a relay that follows another instance or waits for something."""
+"""Longest sleep of a relay that waits for something, or belongs to a cluster node."""
 RELAY_IDLE_MS: Final = 100
-"""The same of any other relay."""
+"""The same of any other relay that follows no instance."""
 SWITCHOVER_S_MAX: Final = 10.0
 """Time for the replica to catch up while the primary takes no writes; then the primary goes on."""
 SWITCHOVER_SIBLINGS_S: Final = 1.0
@@ -494,6 +496,7 @@ HELD_REPLIES_MAX: Final = 100_000
 """Replies that a worker holds back until replicas have acknowledged."""
 
 assert PUBLISH_PAUSE_MS <= UNAWAITED_PAUSE_MS < HEARTBEAT_MS
+assert HEARTBEAT_MS < HEARTBEAT_LATE_MS < AWAY_MS
 assert HEARTBEAT_MS * 5 < LOG_SILENCE_MS_MAX < LINK_SILENCE_MS_MAX
 assert ACK_PAUSE_MS_MAX < AWAY_MS * 2
 assert FETCH_BYTES_MIN < FETCH_BYTES_MAX

@@ -10,7 +10,7 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
-from shmcache.limits import ANSWER_S_MAX, COPIES_MAX, SLICES_IN_FLIGHT
+from shmcache.limits import ACK_PAUSE_MS_MAX, ANSWER_S_MAX, COPIES_MAX, HEARTBEAT_LATE_MS, SLICES_IN_FLIGHT
 from shmcache.replication.patience import Questions
 from shmcache.replication.window import Window
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
@@ -49,6 +49,29 @@ def test_an_overrun_restarts_one_shard_whose_late_slices_are_ignored():
     link.answer(late, LAST_SLICE)
     assert (link.state, link.shards[0].phase, link.shards[1].window) == ("following", "copying", other)
     assert requests(following, 0)[-1][1]["copy"] != before["copy"]
+
+
+def test_a_replica_counts_as_copying_between_two_shards():
+    """A cluster does not choose such a replica as its standby."""
+    hello = {"replica": "r", "name": "r", "router": "", "merge": False, "epoch": 1, "history": 1}
+    with primary(workers=2) as one:
+        relay_call(one.name, "hello", hello)
+        assert relay_call(one.name, "slice", {"replica": "r", "shard": 0, "copy": 1, "number": 0})["done"]
+        assert relay_call(one.name, "replicas")["replicas"][0]["copying"]
+        relay_call(one.name, "hello", hello)
+        assert not relay_call(one.name, "replicas")["replicas"][0]["copying"]
+
+
+def test_a_link_sleeps_only_until_a_heartbeat_is_late_or_an_acknowledgement_is_due():
+    following = Following({0: 640, 1: 640})
+    link = following.link
+    assert link.idle_until == 0, "its positions are not acknowledged yet"
+    link.tick(link.heard_at)
+    assert link.idle_until == link.heard_at + HEARTBEAT_LATE_MS / 1000
+    link.heard_at += 60
+    assert link.idle_until <= time.monotonic() + ACK_PAUSE_MS_MAX / 1000
+    following.heartbeat(1, 704, 0)
+    assert link.idle_until == 0, "it has a gap"
 
 
 def test_a_request_is_not_repeated_while_it_waits_in_the_queue():

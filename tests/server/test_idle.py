@@ -1,12 +1,16 @@
 """Workers without requests tick rarely, and still do their timed work."""
 
+import contextlib
 import time
 
 import psutil
 import pytest
 
 import shmcache
+from shmcache.limits import HEARTBEAT_MS
 from shmcache.observation.vitals import read_vitals
+from shmcache.protocol.replication import ReplicationRegion, Word
+from tests.replication.pairs import primary, replica
 from tests.support.instance import running_instance, wait_until
 
 pytestmark = pytest.mark.long
@@ -35,6 +39,28 @@ def test_an_idle_worker_wakes_about_once_a_second(options, tmp_path):
         assert all(
             time.time() - shard["heartbeat_ms"] / 1000 < 5 for shard in read_vitals(instance.name, 4).shards
         )
+
+
+def test_an_idle_replica_wakes_for_heartbeats_only_and_stays_current():
+    """Polling took 50, 20 and 20 wake-ups a second."""
+    with (
+        primary(channels=True) as one,
+        replica(one, channels=True) as two,
+        contextlib.closing(ReplicationRegion.open(two.name)) as region,
+    ):
+        processes = {
+            " ".join(p.cmdline()).split(": ")[1].split()[0]: p for p in map(psutil.Process, two.child_pids())
+        }
+        limits = {processes["relay"]: 30, processes["hub"]: 10, processes["router"]: 10}
+
+        def sleeps():
+            began, before = time.monotonic(), {p: p.num_ctx_switches().voluntary for p in limits}
+            time.sleep(2)
+            seconds = time.monotonic() - began
+            return all(p.num_ctx_switches().voluntary - before[p] < limits[p] * seconds for p in limits)
+
+        wait_until(sleeps, 30)
+        wait_until(lambda: time.time() * 1000 - region.word(Word.CURRENT_AS_OF_MS) < HEARTBEAT_MS / 2, 30)
 
 
 def test_a_dormant_worker_expires_keys_and_satisfies_the_shortest_watchdog():

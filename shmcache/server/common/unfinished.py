@@ -13,7 +13,7 @@ import struct
 import termios
 import time
 from collections.abc import Callable
-from pathlib import Path
+from functools import cache
 from typing import Any, Final
 
 import zmq
@@ -89,7 +89,13 @@ class Unfinished:
 
 
 def _resident_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text().split()[1]) * _PAGE_BYTES
+    return int(os.pread(_statm(os.getpid()), 128, 0).split()[1]) * _PAGE_BYTES
+
+
+@cache
+def _statm(_pid: int) -> int:
+    """A descriptor that stays open, one for each process: opening the file costs far more than reading it."""
+    return os.open("/proc/self/statm", os.O_RDONLY)
 
 
 def _give_back() -> None:

@@ -183,7 +183,8 @@ class Hub:
             if self._events is not None:
                 for channel, payload in self._events.poll():
                     self.core.announce(channel, payload)
-            if (now := time.monotonic()) >= due:
+            now = time.monotonic()
+            if has_ticked := now >= due:
                 due = now + _TICK_S
                 self._tick(now)
             self._flush()
@@ -191,12 +192,12 @@ class Hub:
                 self._link.flush()
                 if self._sets is not None:
                     self._sets.flush()
-            asked = self.core.serve(0 if stop.set else self._sleep_s())
+            asked = self.core.serve(0 if stop.set else self._sleep_s(has_ticked))
             self._flush()
             if asked is not None and (reply := self._requests.answer([b"", *split_request(asked[1])])) is not None:
                 self.core.reply(asked[0], reply[-2] + reply[-1])
 
-    def _sleep_s(self) -> float:
+    def _sleep_s(self, has_ticked: bool) -> float:
         """How long Python has nothing to do, unless a descriptor wakes it."""
         events = self._events
         if self._selector.has_unread:
@@ -206,8 +207,12 @@ class Hub:
         # ZeroMQ does not report an unfinished message or handshake of a TCP peer.
         has_tcp = any(counter.tcp_since for side in self._sides for counter in side.counters)
         is_waiting = self._losses.unreported or not self._is_accepting or (events is not None and not events.is_complete)
-        if has_tcp or is_waiting or self._requests.forwards or self._sets is not None:
+        if has_tcp or is_waiting or self._sets is not None or (self._requests.forwards and not has_ticked):
             return _TICK_S
+        if self._requests.forwards:
+            # A change of the upstream subscriptions may have consumed a socket's wake-up.
+            self._selector.recheck()
+            return 0 if self._selector.has_unread else max(_TICK_S, self._link.idle_s(time.monotonic()))
         return limits.IDLE_SLEEP_MS_MAX / 1000 if events is None else _EVENTS_SLEEP_S
 
     def _answer(self, side: Side, later: Callable[[list[bytes]], None], message: list[bytes]) -> None:

@@ -8,13 +8,14 @@ back is cut.
 
 import os
 import time
+from math import inf
 from typing import Any
 
 import zmq
 
 from ..._engine import HubCore
 from ...errors import ProtocolError
-from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, HIGH_WATER_MESSAGES
+from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
 from ...protocol.channels import (
     FOREIGN,
     NONCE_BYTES,
@@ -171,6 +172,10 @@ class UpstreamLink(HubConnection):
         if expired:
             self._release()
         super().tick(now)
+
+    def idle_s(self, now: float) -> float:
+        """The time until `tick` has something to do."""
+        return min(self._asked_at + CHANNEL_LINK_S, *self._confirming.values(), inf) - now
 
     def _opened(self, messages: str) -> None:
         self._sub = self._open(zmq.SUB, messages)

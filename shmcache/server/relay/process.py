@@ -36,7 +36,6 @@ from ...limits import (
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
     RELAY_DRAIN_S_MAX,
-    RELAY_IDLE_MS,
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
@@ -177,7 +176,7 @@ class RelayProcess:
         self.selector.wake_on_signals()
         while not stop.set:
             now = time.monotonic()
-            poll_ms = RELAY_POLL_MS
+            poll_ms: float = RELAY_POLL_MS
             if self.steering is not None:
                 self.steering.follow()
                 if self.steering.mover.is_importing:
@@ -190,8 +189,11 @@ class RelayProcess:
                     unfinished.look()
                 self._look_around()
             relay.tick(now)
-            if self.steering is None and relay.is_idle and not self.questions:
-                poll_ms = RELAY_IDLE_MS
+            is_waiting = self.steering is not None or self.questions or self._to_open
+            if not is_waiting and (idle_ms := relay.idle_ms(now)) > poll_ms:
+                poll_ms = idle_ms
+                for wires in self._wires:
+                    wires.look()
             self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000)))
             for link in relay.links.values():
                 if link.acks_due:

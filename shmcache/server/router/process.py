@@ -128,8 +128,8 @@ class Router:
             self._cluster.close()
 
     def _may_sleep(self) -> bool:
-        """Whether all that needs attention wakes this process. A cluster's orders and a replica's role do not."""
-        if self._cluster is not None or self._replication.is_replica or self._fronts.has_tcp_peers or self._observers.is_waiting:
+        """Whether all that needs attention wakes this process. A cluster's orders do not."""
+        if self._cluster is not None or self._fronts.has_tcp_peers or self._observers.is_waiting:
             return False
         return self._routing.is_idle and self._workers.is_complete
 
