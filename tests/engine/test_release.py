@@ -12,6 +12,7 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.damage import Regions
+from tests.engine.releasing import releasing_shard
 
 MB = 1 << 20
 BATCH = 250
@@ -186,3 +187,41 @@ def test_the_bound_holds_on_huge_pages(tmp_path):
             assert blocks(regions) <= 66 * MB + rounding
     finally:
         subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
+
+
+def test_a_transaction_is_refused_whole_if_its_overflow_buckets_get_no_marks():
+    """The heap has free pages, but the file system has none."""
+    with releasing_shard() as shard:
+        shard.owner.configure(policy="noeviction")
+        shard.owner.command("FLUSHALL")
+        shard.disk.fill()
+        with pytest.raises(_engine.CommandError) as refusal:
+            shard.owner.command("MSET", *range(3000))
+        assert refusal.value.code == "NOSPACE"
+        assert shard.owner.verify()["keys"] == 0
+
+
+def test_a_write_at_the_bound_does_not_wait_for_the_whole_walk_after_an_attach(regions):
+    owner = regions.create(64 * MB)
+    for number in range(56):
+        owner.command("SET", number, bytes(MB))
+    owner.command("FLUSHALL")
+    owner.configure(memory_bytes=52 * MB)
+    owner = regions.attach()
+    owner.command("SET", "key", "value")
+    assert owner.stats()["rebuilding"]
+    # Each size takes another slab, and only a few may exceed the bound.
+    run(owner, (("SET", number, bytes(number * 40)) for number in range(1, 9)))
+    assert not owner.stats()["rebuilding"]
+
+
+def test_subkeys_without_a_root_are_freed_if_the_walk_ends_inside_a_transaction(regions):
+    owner = regions.create(4 * MB)
+    run(owner, [("SADD", "set", *range(1000)), ("SET", "large", bytes(3 * MB))])
+    owner = regions.attach()
+    owner.command("DEL", "set")
+    owner.execute(msgpack.packb([("SET", "other", bytes(2 * MB))]), _engine.FLAG_TRANSACTION)
+    assert not owner.stats()["rebuilding"]
+    owner.tick()
+    settle(owner)
+    assert owner.stats()["parts"] == 0

@@ -124,6 +124,11 @@ impl Hints {
         self.map.avoid_huge_pages(at.min(self.map.bytes()));
     }
 
+    /// For the owner: memory for this page of the overflow buckets' marks.
+    pub fn commit_heap_marks(&mut self, page: u64) -> io::Result<()> {
+        self.commit_marks(self.heap_marks_at + page * PAGE_BYTES, 1)
+    }
+
     /// For the owner: give back this page of the overflow buckets' marks.
     pub fn release_heap_marks(&mut self, page: u64) -> io::Result<()> {
         self.release_marks(self.heap_marks_at + page * PAGE_BYTES, PAGE_BYTES)

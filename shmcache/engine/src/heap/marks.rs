@@ -10,6 +10,8 @@ use std::ops::Range;
 pub struct IdleMarks {
     /// Page -> slabs of overflow buckets that need it.
     users: BTreeMap<u64, u8>,
+    /// Needed pages that may have no memory yet.
+    pub uncommitted: BTreeSet<u64>,
     idle: BTreeSet<u64>,
     /// Idle since before the grace period began.
     leaving: BTreeSet<u64>,
@@ -23,6 +25,7 @@ impl IdleMarks {
     pub(super) fn add_slab(&mut self, heap_pages: Range<u64>) {
         for page in covering(heap_pages) {
             *self.users.entry(page).or_default() += 1;
+            self.uncommitted.insert(page);
             self.idle.remove(&page);
             self.leaving.remove(&page);
         }
@@ -34,6 +37,7 @@ impl IdleMarks {
                 *users.get_mut() -= 1;
                 if *users.get() == 0 {
                     users.remove();
+                    self.uncommitted.remove(&page);
                     self.idle.insert(page);
                 }
             }
@@ -41,6 +45,7 @@ impl IdleMarks {
     }
 
     pub(super) fn remove_all_slabs(&mut self) {
+        self.uncommitted.clear();
         self.idle.extend(std::mem::take(&mut self.users).into_keys());
     }
 

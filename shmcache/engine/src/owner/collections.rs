@@ -83,6 +83,8 @@ pub struct Collections {
     dying: VecDeque<CollectionId>,
     /// When rootless collections were looked for last, unix ms.
     searched_ms: u64,
+    /// The walk after an attach has ended inside a group, which put that search off.
+    is_search_due: bool,
     /// Slots in a full sync. A collection that loses its root there may get one under another key, so it keeps its parts until the sweep.
     syncing: HashSet<u16>,
     /// Dying collections of slots that the node does not serve. An import may yet bring their roots.
@@ -528,6 +530,14 @@ impl Owner {
         self.collections.condemn_where(|_| true);
     }
 
+    /// The same, but at the next tick if a group is open: its new collections have no roots in the index yet.
+    pub(super) fn condemn_rootless_soon(&mut self) {
+        self.collections.is_search_due = self.in_group();
+        if !self.in_group() {
+            self.condemn_rootless();
+        }
+    }
+
     /// The same for imported parts alone. A replica may be between the parts and the root of a later write.
     pub(super) fn condemn_imported_rootless(&mut self) {
         self.collections.condemn_where(|collection| collection.is_imported);
@@ -535,6 +545,9 @@ impl Owner {
 
     /// Now and then: collections that have been without a root for too long.
     pub(super) fn find_rootless(&mut self) {
+        if std::mem::take(&mut self.collections.is_search_due) && !self.replica && !self.is_active_active() {
+            self.condemn_rootless_soon();
+        }
         let now_ms = self.now_ms;
         if self.walk.is_some() || now_ms < self.collections.searched_ms + 60_000 {
             return;

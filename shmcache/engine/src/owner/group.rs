@@ -580,6 +580,10 @@ impl Owner {
         while let Err(full) = self.heap.reserve_buckets(&mut self.map, count as u64) {
             self.make_way(full)?;
         }
+        // Without marks a shard that evicts can still free a place in the chain.
+        if !self.commit_bucket_marks() && !self.evicts() {
+            return Err(Refused::NoSpace);
+        }
         if bytes(self) <= self.log.max_group_bytes() {
             return Ok(());
         }

@@ -55,7 +55,7 @@ impl Owner {
         if head.meta.value_at() > value_at || !self.heap.can_reshape(found.offset, bytes.0, offset, bytes.1) {
             return Ok(false);
         }
-        if renames && self.heap.reserve_buckets(&mut self.map, 1).is_err() {
+        if renames && (self.heap.reserve_buckets(&mut self.map, 1).is_err() || !self.commit_bucket_marks()) {
             return Ok(false);
         }
         self.note_database(to);
@@ -155,8 +155,9 @@ impl Owner {
             return write(self);
         }
         let limit = std::mem::replace(&mut self.memory_bytes, u64::MAX);
+        let bound = self.heap.page_bound;
         let result = write(self);
-        self.memory_bytes = limit;
+        (self.memory_bytes, self.heap.page_bound) = (limit, bound);
         result
     }
 

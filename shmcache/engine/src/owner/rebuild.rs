@@ -75,9 +75,9 @@ impl Owner {
                 self.heap.become_sure(&mut self.map);
                 if self.is_active_active() {
                     self.resume_deletions();
-                } else if !self.replica && self.group.is_none() {
+                } else if !self.replica {
                     // What a kill left of collections that were being made or freed.
-                    self.condemn_rootless();
+                    self.condemn_rootless_soon();
                 }
                 self.publish_gauges();
             }

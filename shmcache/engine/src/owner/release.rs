@@ -124,6 +124,15 @@ impl Owner {
         self.free_dying() || is_strict && self.evict_smaller_than(self.memory_bytes / SLACK_DIVISOR)
     }
 
+    /// Only the end of the walk after an attach shows which pages are free. Until then each new slab exceeds the bound, and pays
+    /// with a share of the walk instead of waiting for all of it. True if the walk has ended.
+    pub(super) fn walk_for_slab(&mut self) -> bool {
+        let slabs_max = self.heap.page_bound / AHEAD_DIVISOR / SLAB_PAGES;
+        let buckets = self.index.state.buckets().div_ceil(slabs_max.max(1));
+        // A damaged region is found and told by `tick`.
+        self.walk_slice(buckets) == Ok(false)
+    }
+
     /// Large entries can leave many runs that are too short for a slab.
     pub(super) fn has_many_free_pages(&self) -> bool {
         self.heap.pool.free.pages() >= SLAB_PAGES.max(self.heap.page_bound / AHEAD_DIVISOR)
@@ -131,7 +140,10 @@ impl Owner {
 
     /// For a write: exchange scattered free pages for room for `pages` new ones, unless a reader is in the way.
     pub(super) fn release_for(&mut self, pages: u64) {
-        let wanted = (self.heap.pool.taken_pages() + pages).saturating_sub(self.heap.page_bound);
+        // A larger excess, as after the limit was lowered, is left to housekeeping.
+        let wanted = (self.heap.pool.taken_pages() + pages)
+            .saturating_sub(self.heap.page_bound)
+            .min(pages + EXTENT_PAGES);
         if self.is_release_blocked() || self.walk.is_some() || self.heap.spare_pages() < wanted {
             return;
         }
@@ -260,6 +272,17 @@ impl Owner {
             0 => self.heap.pool.punch_some(&mut self.map),
             bytes => Ok(bytes),
         }
+    }
+
+    /// Take memory for the marks of all free overflow buckets, which cannot be used without. False if the system has none.
+    pub(super) fn commit_bucket_marks(&mut self) -> bool {
+        while let Some(&page) = self.heap.idle_marks().uncommitted.first() {
+            if self.hints.commit_heap_marks(page).is_err() {
+                return false;
+            }
+            self.heap.idle_marks_mut().uncommitted.remove(&page);
+        }
+        true
     }
 
     /// In layout 2 the page table grows with the heap. Only owners and their tools read it, so no grace period is needed.

@@ -200,7 +200,12 @@ impl Owner {
         loop {
             match self.allocate_within_bound(bytes) {
                 Ok(offset) => return Ok(offset),
-                Err(Full::Limit) if self.find_pages() => {}
+                Err(Full::Limit) if self.walk.is_some() => {
+                    if !self.walk_for_slab() {
+                        break;
+                    }
+                }
+                Err(Full::Limit) if self.compact(false) => {}
                 Err(Full::Limit) if self.has_many_free_pages() => break self.release_for(SLAB_PAGES),
                 Err(Full::Limit) if self.evict_for_bound() => {}
                 Err(_) => break,
