@@ -1,7 +1,7 @@
 """A shard whose entries keep moving, against one in which none ever moves.
 
-The first has little memory, a changing limit and changing owners, so it compacts and releases pages, also inside
-commands and transactions. The model is a shard of layout 1 with plenty of memory. A replica follows the first.
+The first has little memory, a changing limit and changing owners, so it compacts and releases pages, also
+inside commands and transactions. A replica follows it. The model is a shard with plenty of memory.
 """
 
 import random
@@ -11,7 +11,6 @@ from typing import Any
 import msgpack
 import pytest
 
-from shmcache import _engine
 from tests.engine.regions import ErrorReply, execute, new_regions, settle, unpack
 from tests.engine.writers import Writer, Writers
 
@@ -125,7 +124,7 @@ class Churn:
 
     def transact(self) -> None:
         commands, owner = [self.command() for _ in range(10)], self.shard.owner
-        results = execute_prepared(owner, commands)
+        results = unpack(owner.prepare(msgpack.packb(commands), 1, 0))
         if self.chance.random() < 0.2:
             owner.abandon_prepared()
         elif owner.prepared:
@@ -134,7 +133,7 @@ class Churn:
             assert execute(self.model, [command for command, _ in done]) == [result for _, result in done]
 
     def fill(self) -> None:
-        """Keys that the model does not have. They keep other entries apart, and leave sparse slabs when they go."""
+        """Keys that the model lacks. They keep other entries apart, and leave sparse slabs when they go."""
         most = self.chance.choice([100, 500, 4000, 100_000])
         names = [f"filler:{self.chance.random()}" for _ in range(min(200, MIB // most))]
         execute(
@@ -192,10 +191,6 @@ class Churn:
             step()
             self.replica.owner.apply(self.shard.news())
         self.check()
-
-
-def execute_prepared(owner: _engine.Owner, commands: list[Command]) -> list[Any]:
-    return unpack(owner.prepare(msgpack.packb(commands), 1, 0))
 
 
 @pytest.mark.parametrize(

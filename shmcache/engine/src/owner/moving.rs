@@ -152,9 +152,8 @@ impl Owner {
     /// Copy an entry elsewhere, have the index point there, and free its place.
     fn move_entry(&mut self, from: Offset, taken_max: u64) -> Result<(), Unmoved> {
         let found = self.forms_of(from).find_map(|offset| self.found_at(offset)).ok_or(Unmoved::Unlinked)?;
-        // The open group has replaced or deleted it, also in the order of its collection.
-        let key = self.key_at(found.offset);
-        if found.meta.is_part() && self.in_group() && self.pending_write(self.index.hash(key), key).is_some() {
+        // A group may have replaced or deleted it, also in the order of its collection.
+        if found.meta.is_part() && (self.committing || self.is_waiting(self.key_at(found.offset))) {
             return Err(Unmoved::Unlinked);
         }
         let bytes = found.meta.entry_bytes();
