@@ -101,7 +101,7 @@ def test_a_value_that_cannot_be_stored_frees_the_lease(cache):
 
 
 def test_a_value_without_room_is_returned(local, caplog):
-    assert len(local.get_or_compute("k", lambda: bytes(40 << 20), load_timeout=600)) == 40 << 20
+    assert len(local.get_or_compute("k", lambda: bytes(63 << 20), load_timeout=600)) == 63 << 20
     assert "not stored" in caplog.text
     assert local.get_or_compute("k", lambda: 1) == 1
 

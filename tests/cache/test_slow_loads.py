@@ -92,9 +92,9 @@ def test_a_server_without_keep_and_detail(local, monkeypatch):
 
 
 def test_a_refresh_that_does_not_fit_removes_the_old_value(local):
-    sizes = [40 << 20, 1]
+    sizes = [63 << 20, 1]
     function = local.memoize(key="k")(lambda: bytes(sizes.pop()))
-    assert (len(function()), len(function.refresh()), local.get("k")) == (1, 40 << 20, None)
+    assert (len(function()), len(function.refresh()), "k" in local) == (1, 63 << 20, False)
 
 
 SCRIPT = """
