@@ -72,7 +72,7 @@ def s3_fifo(requests: Sequence[int], capacity: int) -> int:
 
 
 def density(requests: Sequence[int], capacity: int, ghosts: int) -> int:
-    """`allkeys-density` (docs/internals/memory.md), with exact ghosts. A mark is `age << 4 | uses << 1`."""
+    """`allkeys-density` (docs/internals/eviction.md), with exact ghosts. A mark is `age << 4 | uses << 1`."""
     chance = random.Random(0).random
     places: dict[int, int] = {}
     keys, born, marks = [0] * capacity, [0] * capacity, bytearray(capacity)

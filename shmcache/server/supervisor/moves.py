@@ -1,4 +1,4 @@
-"""How memory moves between shards: pure functions of the shards' figures (docs/internals/memory.md).
+"""How memory moves between shards: pure functions of the shards' figures (docs/internals/memory-limit.md).
 
 A move lowers the limits of its givers. Takers are raised only by `raises`, from memory that no shard claims.
 So the sum of the limits never exceeds the sum of the shares, and a kill leaves nothing to repair.

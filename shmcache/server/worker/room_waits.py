@@ -1,4 +1,4 @@
-"""Writes that wait for room, and the later requests of their senders (docs/internals/memory.md)."""
+"""Writes that wait for room, and the later requests of their senders (docs/internals/memory-limit.md)."""
 
 import time
 from collections import deque

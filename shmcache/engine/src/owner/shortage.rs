@@ -1,4 +1,4 @@
-//! What a write lacks when it is refused for memory, and whether it waits for that (docs/internals/memory.md, "Waiting for room").
+//! What a write lacks when it is refused for memory, and whether it waits for that (docs/internals/memory-limit.md, "Waiting for room").
 //!
 //! A unit that may wait is refused with OOM like any other, which undoes it. `commands/suspended.rs` then takes that result back.
 
