@@ -31,7 +31,7 @@ FIXTURES = Path(__file__).parent.parent / "fixtures/regions"
 
 @pytest.mark.parametrize("layout", [1, 2])
 def test_a_region_of_each_layout_opens_and_works_on(layout: int):
-    """What a killed owner left (layout 1: of fa4f0f5): the value that only its log names is there, large ones get names and deadlines."""
+    """A killed owner left it (layout 1: of fa4f0f5). Logged values are there; large ones can be renamed."""
     regions = load(FIXTURES / f"layout-{layout}.zlib")
     owner = regions.attach()
     owner.use_short_headers()
@@ -43,7 +43,9 @@ def test_a_region_of_each_layout_opens_and_works_on(layout: int):
     ]
     assert owner.command("PEXPIRETIME", "timed") == FAR_MS
     assert owner.command("HGET", "hash", "field") == b"value"
-    assert [owner.command(*words) for words in (("SCARD", "set"), ("LLEN", "list"), ("ZCARD", "zset"))] == [200] * 3
+    assert [owner.command(*words) for words in (("SCARD", "set"), ("LLEN", "list"), ("ZCARD", "zset"))] == [
+        200
+    ] * 3
     assert owner.command("MEMORY", "USAGE", "key:0") == {1: 40, 2: 32}[layout]
     # The stamps of small strings lie shortly before that of the last write.
     assert 0 < owner.command("GETSTAMP", "redone")[1] - owner.command("GETSTAMP", "key:0")[1] < 60_000 << 16
@@ -71,7 +73,12 @@ def test_a_region_of_each_layout_opens_and_works_on(layout: int):
 
 
 def collections_of(owner: _engine.Owner) -> list[Any]:
-    reads = ("HGETALL", "hash"), ("LRANGE", "list", 0, -1), ("ZRANGE", "zset", 0, -1), ("XRANGE", "stream", "-", "+")
+    reads = (
+        ("HGETALL", "hash"),
+        ("LRANGE", "list", 0, -1),
+        ("ZRANGE", "zset", 0, -1),
+        ("XRANGE", "stream", "-", "+"),
+    )
     sizes = ("compact", "large")
     found = [owner.command(name, f"{size} {kind}", *rest) for size in sizes for name, kind, *rest in reads]
     return [*found, *(sorted(owner.command("SMEMBERS", f"{size} set")) for size in sizes)]
@@ -87,7 +94,9 @@ def test_a_region_of_each_release_opens_with_its_digest(release: str, outcome: s
     assert owner.digest() == json.loads((FIXTURES / f"{release}.json").read_text())[outcome]
     owner.verify()
     assert owner.stats()["tombstones"] >= TOMBSTONES
-    assert regions.reader().mget(["key:1", "key:2"]) == ([b"prepared", None] if commits else [b"value 1", b"value 2"])
+    assert regions.reader().mget(["key:1", "key:2"]) == (
+        [b"prepared", None] if commits else [b"value 1", b"value 2"]
+    )
     for words in (("LRANGE", "large list"), ("LRANGE", "list of node 1"), ("ZRANGE", "large zset")):
         assert owner.command(*words, 0, -1) == ELEMENTS
     assert owner.command("XPENDING", "large stream", "group")[0] == 5
@@ -122,7 +131,9 @@ def random_writes(count: int) -> Iterator[list[list[bytes]]]:
         yield [write() for write in chance.choices(writes, k=100)]
 
 
-@pytest.mark.parametrize("count", [4000, pytest.param(1_000_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+@pytest.mark.parametrize(
+    "count", [4000, pytest.param(1_000_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])]
+)
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_region_of_each_release_follows_the_model_through_writes_and_a_kill(release: str, count: int):
     regions, model = load(FIXTURES / f"{release}.zlib"), Model()
@@ -150,7 +161,9 @@ def test_a_region_of_each_release_follows_the_model_through_writes_and_a_kill(re
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGKILL
     owner, reader = regions.attach(), regions.reader()
     owner.verify()
-    found = {key: (reader.get(key), reader.command("PEXPIRETIME", key)) for key in owner.command("KEYS", "key:*")}
+    found = {
+        key: (reader.get(key), reader.command("PEXPIRETIME", key)) for key in owner.command("KEYS", "key:*")
+    }
     assert found == {key: (entry.value, entry.deadline or -1) for key, entry in model.live().items()}
     assert collections_of(owner) == collections
     assert owner.command("MEMORY", "USAGE", "key:0") == 32

@@ -84,7 +84,9 @@ impl Heap {
             }
             let is_spare = wanted.spare.map(Part::Large) == Some(part);
             let moved = self.cost_of(part, &pages, if is_spare { u64::MAX } else { longest }, &pinned);
-            let moved = moved.filter(|_| !wanted.fixed.contains(&pages.start)).map(|bytes| if is_spare { 0 } else { bytes });
+            let moved = moved
+                .filter(|_| !wanted.fixed.contains(&pages.start))
+                .map(|bytes| if is_spare { 0 } else { bytes });
             if moved.is_none() || window.back().is_some_and(|(_, last, _)| last.end != pages.start) {
                 window.clear();
                 (cost, holes) = (0, 0);
@@ -98,13 +100,22 @@ impl Heap {
                 (cost, holes) = (cost - moved, holes - holes_in(part, pages.end - pages.start));
             }
             let (front, first, _) = window[0].clone();
-            let Some(excess) = (end - first.start).checked_sub(wanted.pages) else { continue };
+            let Some(excess) = (end - first.start).checked_sub(wanted.pages) else {
+                continue;
+            };
             // Of empty parts at either end, only what is needed.
-            let cut = |part, pages: u64, most: u64| if matches!(part, Part::Free | Part::Hole) { pages.min(most) } else { 0 };
+            let cut = |part, pages: u64, most: u64| {
+                if matches!(part, Part::Free | Part::Hole) {
+                    pages.min(most)
+                } else {
+                    0
+                }
+            };
             let behind = cut(part, end - window[window.len() - 1].1.start, excess);
             let before = cut(front, first.end - first.start, excess - behind);
             let stretch = first.start + before..end - behind;
-            let fits = holes - holes_in(part, behind) - holes_in(front, before) <= room && stretch.end - stretch.start <= available;
+            let fits =
+                holes - holes_in(part, behind) - holes_in(front, before) <= room && stretch.end - stretch.start <= available;
             if fits && best.as_ref().is_none_or(|(least, _)| cost < *least) {
                 best = Some((cost, stretch));
             }
@@ -118,19 +129,29 @@ impl Heap {
         let mut best: Option<(u64, Range<u64>, Range<u64>)> = None;
         let mut compared = 0;
         for _ in 0..EXTENTS_SEEN_MAX {
-            let first = if self.hand < self.pool.end { self.hand / EXTENT_PAGES * EXTENT_PAGES } else { 0 };
+            let first = if self.hand < self.pool.end {
+                self.hand / EXTENT_PAGES * EXTENT_PAGES
+            } else {
+                0
+            };
             let extent = first..self.pool.reserved_pages.min(first + EXTENT_PAGES);
             // With the slabs and large entries that reach into it.
             let (mut pages, mut cost, mut has_memory) = (extent.clone(), Some(0), false);
             self.hand = first;
             while self.hand < extent.end {
                 let (part, of_part) = self.part_at(self.hand);
-                cost = cost.zip(self.cost_of(part, &of_part, EVACUATED_PAGES_MAX, &pinned)).map(|(sum, bytes)| sum + bytes);
+                cost = cost
+                    .zip(self.cost_of(part, &of_part, EVACUATED_PAGES_MAX, &pinned))
+                    .map(|(sum, bytes)| sum + bytes);
                 has_memory |= !matches!(part, Part::Hole | Part::Retired);
                 if matches!(part, Part::Slab(_) | Part::Large(_)) {
                     pages = pages.start.min(of_part.start)..pages.end.max(of_part.end);
                 }
-                self.hand = if part == Part::Free { of_part.end.min(extent.end) } else { of_part.end };
+                self.hand = if part == Part::Free {
+                    of_part.end.min(extent.end)
+                } else {
+                    of_part.end
+                };
             }
             let Some(cost) = cost.filter(|_| has_memory) else { continue };
             if best.as_ref().is_none_or(|(least, ..)| cost < *least) {

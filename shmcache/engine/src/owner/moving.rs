@@ -29,7 +29,9 @@ impl Owner {
     /// Empty one sparse slab at once. False if nothing can be gained. A write that needs overflow buckets must leave their slabs alone.
     pub(super) fn compact(&mut self, with_buckets: bool) -> bool {
         for _ in 0..TRIES_MAX {
-            let Some(job) = self.heap.hold_sparse_slab(with_buckets) else { break };
+            let Some(job) = self.heap.hold_sparse_slab(with_buckets) else {
+                break;
+            };
             if self.empty_now(job).is_ok() {
                 return true;
             }
@@ -41,7 +43,15 @@ impl Owner {
     pub(super) fn clear_stretch(&mut self, pages: u64, spare: Option<Offset>, taken_max: u64) -> bool {
         let mut fixed = SmallVec::<[u64; TRIES_MAX]>::new();
         while self.walk.is_none() && fixed.len() < TRIES_MAX {
-            let Some(job) = self.heap.hold_stretch(&mut self.map, &Wanted { pages, spare, fixed: &fixed, taken_max }) else {
+            let Some(job) = self.heap.hold_stretch(
+                &mut self.map,
+                &Wanted {
+                    pages,
+                    spare,
+                    fixed: &fixed,
+                    taken_max,
+                },
+            ) else {
                 break;
             };
             match job.and_then(|job| self.empty_now(job)) {
@@ -54,7 +64,9 @@ impl Owner {
 
     /// Whether an entry of `bytes` gets its pages without moving others.
     pub(super) fn has_run(&self, bytes: u64) -> bool {
-        let taken_max = self.page_bound(Heap::footprint(bytes) + BUCKET_BYTES).min(self.heap.page_limit);
+        let taken_max = self
+            .page_bound(Heap::footprint(bytes) + BUCKET_BYTES)
+            .min(self.heap.page_limit);
         bytes <= MAX_SLAB_ENTRY_BYTES || self.heap.pool.has(bytes.div_ceil(PAGE_BYTES), taken_max)
     }
 
@@ -98,7 +110,11 @@ impl Owner {
         }
         let page = job.page();
         self.end_emptying(job, progress);
-        if progress == Progress::Emptied { Ok(()) } else { Err(page) }
+        if progress == Progress::Emptied {
+            Ok(())
+        } else {
+            Err(page)
+        }
     }
 
     fn end_emptying(&mut self, job: Emptying, progress: Progress) {
@@ -114,9 +130,15 @@ impl Owner {
                 Progress::Going => job.helper = Some(helper),
                 _ => self.end_emptying(*helper, progress),
             }
-            return if progress == Progress::Stuck { Progress::Stuck } else { Progress::Going };
+            return if progress == Progress::Stuck {
+                Progress::Stuck
+            } else {
+                Progress::Going
+            };
         }
-        let Some((class, places)) = self.heap.obstacles(job) else { return Progress::Emptied };
+        let Some((class, places)) = self.heap.obstacles(job) else {
+            return Progress::Emptied;
+        };
         let bucket_class = class.filter(|&class| is_bucket_class(class));
         if bucket_class.is_none() {
             for offset in places.iter().flat_map(|&place| self.forms_of(place)) {
@@ -132,7 +154,11 @@ impl Owner {
                 Ok(()) => job.has_moved = true,
                 Err(Unmoved::NoRoom) if class.is_some() && !job.is_one_slab() => {
                     job.helper = self.heap.hold_sparse_slab(true).map(Box::new);
-                    return if job.helper.is_some() { Progress::Going } else { Progress::Stuck };
+                    return if job.helper.is_some() {
+                        Progress::Going
+                    } else {
+                        Progress::Stuck
+                    };
                 }
                 Err(_) => return Progress::Stuck,
             }
@@ -141,7 +167,9 @@ impl Owner {
     }
 
     fn move_bucket(&mut self, from: Offset, class: usize, taken_max: u64) -> Result<(), Unmoved> {
-        self.heap.reserve_places(&mut self.map, class, 1, taken_max).map_err(|_| Unmoved::NoRoom)?;
+        self.heap
+            .reserve_places(&mut self.map, class, 1, taken_max)
+            .map_err(|_| Unmoved::NoRoom)?;
         if !self.index.move_overflow(&mut self.map, &mut self.heap, &mut self.hints, from) {
             return Err(Unmoved::Unlinked);
         }
@@ -151,13 +179,19 @@ impl Owner {
 
     /// Copy an entry elsewhere, have the index point there, and free its place.
     fn move_entry(&mut self, from: Offset, taken_max: u64) -> Result<(), Unmoved> {
-        let found = self.forms_of(from).find_map(|offset| self.found_at(offset)).ok_or(Unmoved::Unlinked)?;
+        let found = self
+            .forms_of(from)
+            .find_map(|offset| self.found_at(offset))
+            .ok_or(Unmoved::Unlinked)?;
         // A group may have replaced or deleted it, also in the order of its collection.
         if found.meta.is_part() && (self.committing || self.is_waiting(self.key_at(found.offset))) {
             return Err(Unmoved::Unlinked);
         }
         let bytes = found.meta.entry_bytes();
-        let to = self.heap.allocate_within(&mut self.map, bytes, taken_max).map_err(|_| Unmoved::NoRoom)?;
+        let to = self
+            .heap
+            .allocate_within(&mut self.map, bytes, taken_max)
+            .map_err(|_| Unmoved::NoRoom)?;
         let to = to.holding(found.meta);
         self.map.copy(from.at(), to.at(), bytes);
         pass(FailPoint::EntryCopied);
@@ -172,9 +206,13 @@ impl Owner {
     /// The offsets that the entry in a place may have. Only the index knows whether its header is short.
     fn forms_of(&self, place: Offset) -> impl Iterator<Item = Offset> + '_ {
         let small = self.heap.place_bytes(place).filter(|&bytes| bytes <= SHORT_ENTRY_BYTES_MAX);
-        let short = small.into_iter().flat_map(move |bytes| [place.short(bytes, false), place.short(bytes, true)]);
+        let short = small
+            .into_iter()
+            .flat_map(move |bytes| [place.short(bytes, false), place.short(bytes, true)]);
         let fills = |offset: Offset, bytes| offset.header_bytes() <= bytes && self.map.meta(offset).entry_bytes() == bytes;
-        short.chain([place]).filter(move |&offset| small.is_none_or(|bytes| fills(offset, bytes)))
+        short
+            .chain([place])
+            .filter(move |&offset| small.is_none_or(|bytes| fills(offset, bytes)))
     }
 
     /// The index's view of the entry at this offset, if it is linked.
