@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -100,15 +99,15 @@ def test_sweep_removes_what_a_killed_process_left():
         sleeper = int(victim.stdout.readline())
         left = namespaces_of(victim.pid)
         assert len(left) == 3
-        assert netns.sweep() == []
+        assert not set(left) & set(netns.sweep())
+        middle = next(name for name in left if name.endswith("-m"))
+        switch = [int(pid) for pid in netns.ip("netns", "pids", middle).split()]
+        assert switch and start_ticks(sleeper)
         victim.kill()
         victim.wait()
         victim.stdout.close()
-        middle = next(name for name in left if name.endswith("-m"))
-        wait_until(lambda: not netns.ip("netns", "pids", middle), 5, "the switch ends with its starter")
-        assert start_ticks(sleeper)
-        assert sorted(netns.sweep()) == sorted(left)
-        assert not namespaces_of(victim.pid)
-        time.sleep(0.05)
-        assert not start_ticks(sleeper)
+        wait_until(lambda: not any(map(start_ticks, switch)), 5, "the switch ends with its starter")
+        # Another test process may sweep first.
+        netns.sweep()
+        wait_until(lambda: not namespaces_of(victim.pid) and not start_ticks(sleeper), 5, "all is swept")
         assert namespaces_of(os.getpid())

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import small_disk as module
+from tests.support.instance import wait_until
 from tests.support.small_disk import small_disk
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -57,7 +58,8 @@ def test_sweep_removes_what_a_killed_process_left():
         done = subprocess.run([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True, cwd=ROOT)
         assert done.returncode == -signal.SIGKILL
         left = done.stdout.strip()
-        assert os.path.ismount(left)
-        assert module.sweep() == [left]
-        assert not os.path.exists(left)
+        assert left
+        # Another test process may sweep first.
+        module.sweep()
+        wait_until(lambda: not os.path.exists(left), 5, "it is swept")
         assert os.path.ismount(living.folder)

@@ -1,5 +1,6 @@
 """Peers that speak ZMTP by hand, and send frames without ever ending a message."""
 
+import select
 import socket
 import struct
 from collections.abc import Iterator
@@ -38,11 +39,19 @@ def resident(pid: int) -> int:
 def hoard(connection: socket.socket, frame_bytes: int, count: int) -> int:
     """Send frames of which none is the last; how many were taken before the connection ended."""
     frame = b"\x03" + struct.pack(">Q", frame_bytes) + bytes(frame_bytes)
+    # A socket that is closed while its window is full sends no reset.
+    poller = select.poll()
+    poller.register(connection, select.POLLOUT | select.POLLRDHUP)
     for number in range(count):
-        try:
-            connection.sendall(frame)
-        except (ConnectionError, TimeoutError):
-            return number
+        rest = memoryview(frame)
+        while rest:
+            ((_, events),) = poller.poll(30_000)
+            if events != select.POLLOUT:
+                return number
+            try:
+                rest = rest[connection.send(rest) :]
+            except ConnectionError:
+                return number
     return count
 
 
