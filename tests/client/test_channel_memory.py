@@ -4,7 +4,9 @@ import json
 import subprocess
 import sys
 
+import psutil
 import pytest
+import redis
 
 from tests.support.instance import running_instance
 
@@ -40,3 +42,24 @@ def test_idle_channels_keep_no_large_buffers():
         command = [sys.executable, "-c", PROGRAM, instance.url, str(instance.worker_pid())]
         client, worker = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
     assert max(client, worker) < CHANNELS * VALUE_BYTES / 2
+
+
+@pytest.mark.long
+def test_the_redis_port_keeps_no_large_buffer_for_each_thread_and_shard():
+    workers, value = 32, b"v" * 250_000
+    with running_instance(workers=workers, memory="256MB", resp="127.0.0.1:0") as instance:
+        gateway = psutil.Process(instance.child_pid("gateway"))
+        clients = [redis.Redis("127.0.0.1", instance.resp_port) for _ in range(workers // 4)]
+
+        def private_bytes_after(value):
+            for client in clients:
+                for key in range(4 * workers):
+                    client.set(key, value)
+            memory = gateway.memory_info()
+            return memory.rss - memory.shared
+
+        before = private_bytes_after(b"small")
+        growth = private_bytes_after(value) - before
+        for client in clients:
+            client.close()
+    assert growth < len(clients) * workers * len(value) / 2

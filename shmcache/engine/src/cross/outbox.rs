@@ -5,8 +5,6 @@ use crate::commands::decode::Decoder;
 use crate::commands::reply::Sink;
 use crate::commands::{Args, Fail};
 
-/// A larger buffer is freed when its transaction ends.
-const KEPT_BYTES_MAX: usize = 256 << 10;
 /// An outbox of this size is flushed before its unit goes on.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
 const ARRAY_HEADER_BYTES: usize = 5;
@@ -126,11 +124,11 @@ impl Outbox {
         std::iter::from_fn(|| decoder.value().ok()).any(|result| error_code(result).is_some_and(Fail::is_memory_code))
     }
 
-    /// The transaction has ended.
-    pub fn reset(&mut self) {
+    /// The transaction has ended. The buffer keeps up to `kept_bytes`.
+    pub fn reset(&mut self, kept_bytes: usize) {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.truncate(self.headroom);
-        buffer.shrink_to(KEPT_BYTES_MAX);
+        buffer.shrink_to(kept_bytes);
         *self = Outbox {
             buffer,
             headroom: self.headroom,

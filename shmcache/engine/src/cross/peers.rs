@@ -518,7 +518,8 @@ impl Peers {
     /// End the transaction: give all that is held back as it was.
     pub fn drop_all(&mut self) {
         (self.failed, self.guess, self.unit, self.has_deferred) = (None, None, 0, false);
-        self.outboxes.iter_mut().for_each(Outbox::reset);
+        let kept_bytes = crate::lines::buffers::kept_per_shard(self.outboxes.len());
+        self.outboxes.iter_mut().for_each(|outbox| outbox.reset(kept_bytes));
         self.forecast.clear();
         for held in std::mem::take(&mut self.held) {
             self.send(held.shard, DROP, &[]);

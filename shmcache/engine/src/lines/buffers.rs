@@ -15,6 +15,11 @@ thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
+/// The most that a buffer keeps if its thread has one for each of so many shards.
+pub fn kept_per_shard(shards: usize) -> usize {
+    KEPT_BYTES.max(SPARE_BYTES / 2 / shards)
+}
+
 #[inline]
 pub fn empty(buffer: &mut Vec<u8>) {
     buffer.clear();

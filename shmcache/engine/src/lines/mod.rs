@@ -5,7 +5,7 @@
 //! its reply cost no system call. The owner serves all its lines in one loop (`serving.rs`).
 
 mod bell;
-mod buffers;
+pub mod buffers;
 pub mod header;
 mod held;
 mod link;

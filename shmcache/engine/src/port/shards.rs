@@ -1,7 +1,7 @@
 //! One I/O thread's channel to one shard. The units of many connections share a frame.
 
 use crate::layout::line::LARGE_RING_BYTES;
-use crate::lines::{header as fields, Header, Line};
+use crate::lines::{buffers, header as fields, Header, Line};
 use std::time::{Duration, Instant};
 
 /// Room for the batch's msgpack array header, whose length is known last.
@@ -71,6 +71,8 @@ pub struct Shard {
     /// The header of its frames, but for flags and number.
     header: Header,
     bytes_max: usize,
+    /// What an empty lane's buffer keeps.
+    kept_bytes: usize,
     /// By lane.
     next: [(Frame, Vec<u8>); 3],
     pub sent: Vec<Frame>,
@@ -80,7 +82,7 @@ pub struct Shard {
 
 impl Shard {
     /// `first_number` makes the numbers of its frames unique in the process. `bytes_max`: frames are kept below it where possible.
-    pub fn new(line: Line, slot: u16, epoch: u32, first_number: u64, bytes_max: usize) -> Shard {
+    pub fn new(line: Line, slot: u16, epoch: u32, first_number: u64, bytes_max: usize, shards: usize) -> Shard {
         let mut header = Header::default();
         header[0] = fields::VERSION;
         header[2..4].copy_from_slice(&slot.to_le_bytes());
@@ -91,6 +93,7 @@ impl Shard {
             has_ended: false,
             header,
             bytes_max,
+            kept_bytes: buffers::kept_per_shard(shards),
             next: [Lane::Single, Lane::Joined, Lane::Parked].map(|lane| (Frame::new(lane, 0), vec![0; HEAD_BYTES])),
             sent: Vec::new(),
             parked: Default::default(),
@@ -172,7 +175,7 @@ impl Shard {
         self.header[8..16].copy_from_slice(&self.number.to_le_bytes());
         self.has_ended |= self.line.send(&self.header, payload).is_err();
         payload.truncate(HEAD_BYTES);
-        payload.shrink_to(2 * self.bytes_max);
+        payload.shrink_to(self.kept_bytes);
         (frame.number, frame.since, frame.end) = (self.number, Instant::now(), self.line.sent());
         match lane {
             Lane::Parked => drop(self.parked.insert(self.number, frame)),

@@ -184,6 +184,7 @@ impl Io {
     }
 
     pub fn add_line(&mut self, shard: usize, line: Line, epoch: u32) -> io::Result<()> {
+        let shards = self.cx.shards.len();
         let (Some(topology), Some(place @ None)) = (&self.cx.topology, self.cx.shards.get_mut(shard)) else {
             return Ok(());
         };
@@ -199,6 +200,7 @@ impl Io {
             epoch,
             first_number,
             bytes_max,
+            shards,
         ));
         Ok(())
     }
