@@ -74,7 +74,10 @@ class OurServer:
                 return False
             return True
 
-        seconds = _first_answer(ask, self._process, began)
+        try:
+            seconds = _first_answer(ask, self._process, began)
+        except Unavailable as error:
+            raise Unavailable(f"{error}. Its log ends:\n{Path(self._log.name).read_text()[-2000:]}") from None
         while self.snapshot().state != "serving":
             time.sleep(0.005)
         return seconds
