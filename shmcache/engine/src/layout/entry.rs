@@ -69,6 +69,13 @@ impl Offset {
         }
     }
 
+    /// The size of a short entry.
+    #[inline(always)]
+    pub fn short_bytes(self) -> Option<u64> {
+        self.is_short()
+            .then_some(((self.0 & (SHORT - 1)) >> SIZE_SHIFT) * WORD + WORD)
+    }
+
     /// The offset of a short entry of `bytes` at this position.
     #[inline]
     pub fn short(self, bytes: u64, has_deadline: bool) -> Offset {

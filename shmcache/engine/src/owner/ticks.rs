@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// The pause with requests while the last tick left work undone: clients share the processors with the owner.
-const UNFINISHED_PAUSE: Duration = Duration::from_millis(2);
+const UNFINISHED_PAUSE: Duration = Duration::from_micros(500);
 /// After this long without requests the owner is dormant: it ticks when it wakes for any reason, and when a key expires.
 const DORMANT_AFTER: Duration = Duration::from_secs(5);
 /// The longest work of a tick, roughly; half of it with requests.
 const WORK: Duration = Duration::from_millis(1);
+/// With requests, a tick works for this part of the pause before it. Short ticks keep the tail latency low.
+const PAUSE_PER_WORK: u32 = 4;
 
 #[derive(Default)]
 pub struct Ticks {
@@ -49,11 +51,20 @@ impl Ticks {
             (false, false) => self.dormant_pause.unwrap_or(IDLE_PAUSE),
             (false, true) => BUSY_PAUSE,
             (true, false) if !self.was_busy => Duration::ZERO,
-            (true, _) if owner.follows_drop() || owner.is_over_bound() => Duration::ZERO,
+            (true, _) if owner.is_housekeeping_urgent() => Duration::ZERO,
             (true, _) => UNFINISHED_PAUSE,
         };
         self.last
             .map_or(Duration::ZERO, |last| (last + pause).saturating_duration_since(now))
+    }
+
+    fn budget(&self, owner: &Owner) -> Duration {
+        match self.last.filter(|_| self.is_unfinished || owner.has_goal()) {
+            _ if !self.was_busy => WORK,
+            Some(_) if owner.is_housekeeping_urgent() => WORK / 2,
+            Some(last) => (last.elapsed().max(UNFINISHED_PAUSE) / PAUSE_PER_WORK).min(WORK / 2),
+            None => UNFINISHED_PAUSE / PAUSE_PER_WORK,
+        }
     }
 
     /// An error says how the region contradicts itself.
@@ -61,7 +72,7 @@ impl Ticks {
         self.was_busy = std::mem::replace(&mut self.messages, owner.counters.messages) != owner.counters.messages;
         owner.leases.expire();
         owner.counters.families = latencies.counts();
-        self.is_unfinished = owner.tick(if self.was_busy { WORK / 2 } else { WORK })?;
+        self.is_unfinished = owner.tick(self.budget(owner))?;
         let now = Instant::now();
         self.last = Some(now);
         let busy_at = self.busy_at.filter(|_| !self.was_busy).unwrap_or(now);
@@ -73,6 +84,10 @@ impl Ticks {
 }
 
 impl Owner {
+    fn is_housekeeping_urgent(&self) -> bool {
+        self.follows_drop() || self.is_over_bound()
+    }
+
     /// Whether ticks follow what other processes change without a request: pins, sampling rates, and the cluster
     /// region while clients wait.
     fn polls_shared_memory(&self) -> bool {

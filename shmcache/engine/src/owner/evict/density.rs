@@ -210,9 +210,9 @@ impl Owner {
     #[inline]
     pub(super) fn density_score(&self, word: IndexWord, mark: u8) -> u64 {
         let offset = word.offset();
-        let own_bytes = self
-            .heap
-            .place_bytes(offset)
+        let own_bytes = offset
+            .short_bytes()
+            .or_else(|| self.heap.place_bytes(offset))
             .unwrap_or_else(|| Heap::footprint(self.meta_of(offset).entry_bytes()));
         let root = if self.parts > 0 {
             rooted_at(&self.map, offset.0)
