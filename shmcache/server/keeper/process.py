@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import zmq
 
 from ... import _engine
-from ...errors import DamagedFile, InstanceNotFound, ProtocolError, ShmcacheError
+from ...errors import DamagedFile, ProtocolError, ShmcacheError
 from ...limits import (
     FRAME_BYTES_MAX,
     KEEPER_POLL_MS,
@@ -66,7 +66,6 @@ if TYPE_CHECKING:
 
 NAME: Final = "keeper"
 """Of its tailers, by which workers know whom to wake (protocol/doorbell)."""
-_START_S_MAX: Final = 600.0
 _NICE: Final = 10
 """Of the thread that compresses: the work of others goes before."""
 
@@ -117,7 +116,7 @@ class Keeper:
         Raises DamagedFile, OSError.
         """
         listen(self._admin, self._settings.endpoint, self._settings.gid)
-        until = time.monotonic() + _START_S_MAX
+        # No deadline: a restore from disk can take an hour, and the supervisor ends a start that fails.
         while True:
             snapshot = self._directory.snapshot()
             # Served once is enough: at a stop the workers are on their way out, and what they wrote is still to be read.
@@ -125,8 +124,6 @@ class Keeper:
                 break
             if stop.set:
                 return False
-            if time.monotonic() > until:
-                raise InstanceNotFound("not all workers have started")
             time.sleep(0.01)
         self._snapshot = snapshot
         self._shards = len(snapshot.shards)

@@ -21,7 +21,6 @@ import zmq
 from ... import _engine
 from ...errors import (
     CacheTimeout,
-    InstanceNotFound,
     LimitExceeded,
     ProtocolError,
     ResponseError,
@@ -75,7 +74,6 @@ from .questions import Question
 _KEPT_BYTES: Final = 64 << 20
 _MAPPED_BYTES: Final = 8 << 20
 """For frames and slices of some hundred KB."""
-_START_S_MAX: Final = 60.0
 
 
 class RelayProcess:
@@ -134,13 +132,11 @@ class RelayProcess:
 
     def start(self, stop: StopFlag) -> Relay | None:
         """Wait for the workers, then map their regions and take up the role. None if a stop was asked for meanwhile."""
-        until = time.monotonic() + _START_S_MAX
+        # No deadline: a restore from disk can take an hour, and the supervisor ends a start that fails.
         while not stop.set:
             snapshot = self._directory.snapshot()
             if snapshot.router_endpoints and all(r.state == "serving" and r.endpoints for r in snapshot.shards):
                 break
-            if time.monotonic() > until:
-                raise InstanceNotFound("not all workers and the router have started")
             time.sleep(0.01)
         else:
             return None
