@@ -80,7 +80,7 @@ class Balancer:
             self.look()
 
     def note_death(self, number: int) -> None:
-        """The header shows whether the worker had carried out its last order."""
+        """The header shows whether the worker had applied its last order."""
         self._workers[number].ordered_bytes, self._workers[number].takes_orders = None, False
         self._requests.pop(number, None)
 
