@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.programs import program_or_skip
+from tests.support.tiers import LONG_VARIABLE
 
 HUNG_S = 120
 """Seconds after its time limit at which a test's process is ended. pytest-timeout interrupts a test by a signal, once: one that hangs in
@@ -24,6 +25,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--long"):
+        os.environ[LONG_VARIABLE] = "1"
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's `&`. Programs that are to hear Ctrl-C would inherit it.
         signal.signal(signal.SIGINT, signal.default_int_handler)
