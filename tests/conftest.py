@@ -1,10 +1,9 @@
-"""What all suites share: the `--long` flag, an end for tests that hang, and the programs that tests compare with."""
+"""What all suites share: the `--slow` and `--long` flags, an end for tests that hang, and the programs that tests compare with."""
 
 import faulthandler
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -15,13 +14,12 @@ HUNG_S = 120
 """Seconds after its time limit at which a test's process is ended. pytest-timeout interrupts a test by a signal, once: one that hangs in
 native code, or again while it cleans up, would hold up the whole run without a word of where."""
 
-SLOW = {line for line in (Path(__file__).parent / "slow.txt").read_text().splitlines() if not line.startswith("#")}
-
 _stderr = pytest.StashKey[int]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long", action="store_true", help="also run the torture tests, and those in tests/slow.txt")
+    parser.addoption("--slow", action="store_true", help="also run the tests marked slow")
+    parser.addoption("--long", action="store_true", help="run all tests, with many rounds and large sizes")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -45,17 +43,20 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
         faulthandler.cancel_dump_traceback_later()
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Runs before `-m` selects, so that `-m slow` sees the marks that are added here."""
     if config.getoption("--long"):
         return
     chosen, left_out, seen = [], [], set()
     for item in items:
         function = item.nodeid.partition("[")[0]
-        is_slow = function in SLOW or (f"{function}[1:]" in SLOW and function in seen)
+        if item.get_closest_marker("slow_after_first") and function in seen:
+            item.add_marker("slow")
         seen.add(function)
-        # A test that is named on the command line runs.
-        is_slow &= not any(word.startswith(function) for word in config.args)
-        (left_out if is_slow or item.get_closest_marker("long") else chosen).append(item)
+        is_named = any(word.startswith(function) for word in config.args)
+        is_too_slow = item.get_closest_marker("slow") and not (is_named or config.getoption("--slow"))
+        (left_out if is_too_slow or item.get_closest_marker("long") else chosen).append(item)
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = chosen

@@ -137,10 +137,3 @@ def test_one_module_knows_shared_memory_objects():
     """How they are made, opened and removed, and what their errors are, is in `protocol/regions.py`."""
     users = [name(path) for path in SOURCES if "posix_ipc" in path.read_text()]
     assert users == ["shmcache/protocol/regions.py"]
-
-
-def test_slow_tests_exist():
-    """A renamed test would silently return to the default run."""
-    for line in (ROOT / "tests/slow.txt").read_text().splitlines():
-        file, _, function = line.removesuffix("[1:]").partition("::")
-        assert line.startswith("#") or f"def {function}(" in (ROOT / file).read_text(), line

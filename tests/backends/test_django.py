@@ -137,6 +137,7 @@ def test_a_site_goes_on_without_a_server(instance):
     assert cache.get_or_set("key", lambda: 2) == 2
 
 
+@pytest.mark.slow
 def test_bad_settings_are_named(instance):
     with pytest.raises(ImproperlyConfigured, match="LOCATION"):
         Cache({"url": instance.url}, {})

@@ -106,6 +106,7 @@ def test_another_thread_may_release_the_mutex(url):
     assert not mutex.locked()
 
 
+@pytest.mark.slow
 def test_the_examples_run(instance, client, tmp_path):
     """With the entry points of pyproject.toml, which may be newer than the installed ones."""
     points = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["dogpile.cache"]

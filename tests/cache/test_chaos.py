@@ -20,11 +20,12 @@ def stampede(instance, processes, seconds):
     assert counts["waits"] > counts["loads"]
 
 
+@pytest.mark.slow
 def test_kills(instance):
     stampede(instance, 16, 3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 def test_kills_for_long(instance):
     stampede(instance, 1000, LONG_S)

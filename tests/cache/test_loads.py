@@ -233,7 +233,7 @@ def test_many_keys_go_in_parts(cache, monkeypatch):
     assert (asked, cache.get_many(values), cache.delete_many(values)) == ([[0, 1, 2], [3, 4, 5], [6]], values, 7)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_more_keys_than_the_server_has_leases_are_all_stored(instance, prefix, way):
     with shmcache.Cache(getattr(instance, way), prefix=f"{{{prefix}}}") as cache:
@@ -265,6 +265,7 @@ def test_a_none_is_not_handed_over_after_its_tag_was_deleted(local, instance, pr
         assert (local.get_or_compute("k", lambda: None, tags=["t"], none_ttl=0), late[0].result()) == (None, "new")
 
 
+@pytest.mark.slow
 def test_three_hosts_load_once_and_a_read_only_one_for_itself(threads):
     with contextlib.ExitStack() as stack:
         hosts = [stack.enter_context(primary(workers=1))]

@@ -285,6 +285,7 @@ def test_it_recovers_from_a_kill(cache, client, instance, prefix, role):
         warm(cache, "k")
 
 
+@pytest.mark.slow
 def test_with_curve_and_eviction(tmp_path):
     keys = make_keys(tmp_path)
     with (
@@ -299,6 +300,7 @@ def test_with_curve_and_eviction(tmp_path):
         assert "near caches are emptied" not in secured.log()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("reason", ["no channels", "unknown control call"])
 def test_without_a_hub_that_knows_the_call_it_warns_once(instance, prefix, caplog, monkeypatch, reason):
     attempts = []

@@ -40,6 +40,7 @@ def network():
         yield pair, instance
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "fault",
     [

@@ -29,6 +29,7 @@ def test_an_instance_that_never_ran(caplog):
                 call("k", int)
 
 
+@pytest.mark.slow
 def test_an_instance_that_stops_and_comes_back():
     with running_instance() as instance, shmcache.Cache(instance.url, timeout=0.1) as local, shmcache.Cache(instance.tcp, timeout=0.1) as remote:
         for cache in (local, remote):

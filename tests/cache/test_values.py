@@ -61,6 +61,7 @@ hashables = st.recursive(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(derandomize=True, database=None, deadline=None, max_examples=150, suppress_health_check=list(HealthCheck))
 @given(st.recursive(hashables, lambda inner: st.lists(inner) | st.sets(hashables) | st.dictionaries(hashables, inner), max_leaves=8))
 def test_random_values(local, value):

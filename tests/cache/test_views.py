@@ -200,6 +200,7 @@ def forking(cache, fork):
     wait_until(lambda: figures(cache)["set_aside_bytes"] == 49 * 4096)
 
 
+@pytest.mark.slow
 def test_views_outlive_workers_and_servers():
     with running_instance(memory="8MB", ephemeral=False) as instance, shmcache.Cache(instance.url, when_down="raise", timeout=20) as cache:
         views = []
@@ -253,6 +254,7 @@ def torturer(url, seed, is_over, shared):
             assert holds(view[1:], second)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("seconds", [3, pytest.param(90, marks=[pytest.mark.long, pytest.mark.timeout(300)])])
 def test_torture(tmp_path, seconds):

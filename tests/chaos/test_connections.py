@@ -107,6 +107,7 @@ def test_connections_are_counted(instance: RunningInstance) -> None:
         wait_until(lambda: clients() == 1, 5, "only this one again")
 
 
+@pytest.mark.slow
 def test_ten_thousand_idle_connections() -> None:
     """Peers that have shaken hands and say nothing cost descriptors only: others are served, and go
     on being served when they all leave together; everything is given back.
@@ -174,6 +175,7 @@ def test_whole_message_over_a_raw_socket(instance: RunningInstance) -> None:
         assert cache.get(b"whole") == b"x"
 
 
+@pytest.mark.slow
 def test_client_killed_while_it_sends(instance: RunningInstance) -> None:
     """`kill -9` in the middle of a large value: the key holds the old or the new value, never a part."""
     program = (

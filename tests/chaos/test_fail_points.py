@@ -40,6 +40,7 @@ def attack(folder: Path, patch: pytest.MonkeyPatch, seconds: float) -> int:
     return len(died)
 
 
+@pytest.mark.slow
 def test_workers_die_at_fail_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever a worker was just changing, the next one repairs it: nothing acknowledged is lost, half a
     transaction is never seen, and the memory accounts add up.
@@ -47,7 +48,7 @@ def test_workers_die_at_fail_points(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert attack(tmp_path, monkeypatch, SHORT_S) >= 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 def test_workers_die_at_fail_points_for_long(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same for half an hour, or for CHAOS_S seconds: most points are reached."""

@@ -51,7 +51,7 @@ def test_kills_under_load(instance: RunningInstance) -> None:
     attack(instance, SHORT_S)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 def test_thousands_of_kills_under_load(instance: RunningInstance) -> None:
     """The same for an hour, or for CHAOS_S seconds."""

@@ -63,6 +63,7 @@ def attack(bank: Bank, seconds: float, strike: Callable[[RunningInstance], objec
     assert moved[UNKNOWN] < moved[DONE]
 
 
+@pytest.mark.slow
 def test_moves(bank: Bank) -> None:
     attack(bank, SHORT_S / 2, lambda instance: time.sleep(0.1))
     assert bank.counted(*MOVERS)[UNKNOWN] == 0
@@ -74,12 +75,13 @@ def end_in_the_middle(bank: Bank, points: FailPoints, seconds: float) -> None:
     assert points.died_at().total() > 0
 
 
+@pytest.mark.slow
 def test_workers_that_end_in_the_middle(bank: Bank, points: FailPoints) -> None:
     """Both of who carries a command out for others, and of the others."""
     end_in_the_middle(bank, points, SHORT_S)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 def test_workers_that_end_in_the_middle_for_long(bank: Bank, points: FailPoints) -> None:
     """The same for ten minutes, or for CHAOS_S seconds."""

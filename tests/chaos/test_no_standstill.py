@@ -61,11 +61,12 @@ def kill_workers(seconds: float) -> None:
         assert counted[WRONG] == counted[FAILED] == 0
 
 
+@pytest.mark.slow
 def test_workers_are_killed() -> None:
     kill_workers(SHORT_S)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 def test_workers_are_killed_for_long() -> None:
     """The same for ten minutes, or for CHAOS_S seconds."""

@@ -3,6 +3,7 @@
 import time
 from typing import Any, Final
 
+import pytest
 import redis
 
 from shmcache._engine import key_slot
@@ -46,6 +47,7 @@ def p99_ms(port: int, key: str) -> float:
     return sorted(taken)[len(taken) * 99 // 100] * 1000
 
 
+@pytest.mark.slow
 def test_others_have_their_turn() -> None:
     """Two clients that hammer keys of all shards: a third one, in the last shard, waits at most a few times as long as beside two ordinary ones."""
     with running_instance(workers=SHARDS, resp="127.0.0.1:0") as instance:

@@ -130,27 +130,31 @@ def kill_gateways(bank: Bank, seconds: float) -> None:
     assert bank.kills > 2
 
 
+@pytest.mark.slow
 def test_killed_clients(bank: Bank) -> None:
     """Clients die in the middle of transactions: sums are right at each moment, for whoever reads in a transaction, and at the end."""
     kill_clients(bank, SHORT_S)
 
 
+@pytest.mark.slow
 def test_killed_workers(bank: Bank) -> None:
     """So do workers: what a worker had prepared outlives it."""
     kill_workers(bank, SHORT_S)
 
 
+@pytest.mark.slow
 def test_workers_that_end_in_the_middle(tmp_path: Path) -> None:
     """Workers end where it matters: prepared, with a part of the decision noted, decided and not yet done."""
     in_the_middle(tmp_path, SHORT_S)
 
 
+@pytest.mark.slow
 def test_killed_gateways(bank: Bank) -> None:
     """So do gateways."""
     kill_gateways(bank, SHORT_S)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 @pytest.mark.parametrize("attack_by", [kill_clients, kill_workers, kill_gateways])
 def test_for_long(bank: Bank, attack_by: Callable[[Bank, float], None]) -> None:
@@ -158,7 +162,7 @@ def test_for_long(bank: Bank, attack_by: Callable[[Bank, float], None]) -> None:
     attack_by(bank, LONG_S)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 def test_workers_that_end_in_the_middle_for_long(tmp_path: Path) -> None:
     """So do these."""

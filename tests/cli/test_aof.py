@@ -46,6 +46,7 @@ def middle_block(path: Path) -> int:
     return offsets[len(offsets) // 2]
 
 
+@pytest.mark.slow
 def test_info_and_verify(instance: RunningInstance, tmp_path: Path):
     rows = json.loads(shmcache("aof", "info", "--data-dir", tmp_path, "--json").stdout)
     assert [(row["number"], row["continues"], row["is_whole"]) for row in rows] == [(1, False, True), (2, True, True), (3, True, True)]
@@ -63,6 +64,7 @@ def test_info_and_verify(instance: RunningInstance, tmp_path: Path):
     assert f"offset {offset}".encode() in shmcache("aof", "info", "--data-dir", tmp_path).stdout
 
 
+@pytest.mark.slow
 def test_repair_of_damage_in_the_middle(instance: RunningInstance, tmp_path: Path):
     """A start refuses it; after the repair it has everything up to the damage, and the rest lies aside as it was."""
     path = segments(tmp_path)[1]
@@ -92,6 +94,7 @@ def test_repair_of_damage_in_the_middle(instance: RunningInstance, tmp_path: Pat
     assert shmcache("aof", "verify", "--data-dir", tmp_path).returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["missing", "header"])
 def test_repair_of_a_lost_segment(instance: RunningInstance, tmp_path: Path, what: str):
     """One that is not there, or has no header: what is before remains."""
@@ -107,6 +110,7 @@ def test_repair_of_a_lost_segment(instance: RunningInstance, tmp_path: Path, wha
     assert 50 < begin_cold(instance) < 200
 
 
+@pytest.mark.slow
 def test_torn_end(instance: RunningInstance, tmp_path: Path):
     """It is no damage, and the next start truncates it by itself."""
     path = segments(tmp_path)[2]
@@ -119,6 +123,7 @@ def test_torn_end(instance: RunningInstance, tmp_path: Path):
     assert begin_cold(instance) in (238, 239)
 
 
+@pytest.mark.slow
 def test_wrong_folders(tmp_path: Path):
     (tmp_path / "file").write_text("x")
     refused(shmcache("aof", "info", "--data-dir", tmp_path / "none"), "not a directory")

@@ -12,6 +12,7 @@ from shmcache.cli.bench.timing import percentiles
 from shmcache.cli.bench.turns import void
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", ["growth", "collections", "contention", "attach", "local", "network", "persistence"])
 def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_program: str, request: pytest.FixtureRequest):
     """Each benchmark measures something, with every peer present."""
@@ -25,6 +26,7 @@ def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_pr
         assert row.value > 0 or "memory" in row.work, row
 
 
+@pytest.mark.slow
 def test_commands_are_compared_with_every_peer(redis_server_program: str):
     """Each row that is asked for has its peers, percentiles and ratios; a peer that is not here is named."""
     found = json.loads(subprocess.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,remote,redis"]))["rows"]
@@ -45,6 +47,7 @@ def test_percentiles_take_the_clock_off():
     assert (found.p50_us, found.p99_us, found.max_us) == (1.0, 1.0, 9.0)
 
 
+@pytest.mark.slow
 def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
     command = [sys.executable, "-m", "shmcache.cli", "bench", "cache", "--json", "--seconds", "0.002", "--processes", "4"]
     rows = json.loads(subprocess.check_output(command))["rows"]

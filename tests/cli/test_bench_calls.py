@@ -22,7 +22,7 @@ def test_every_kind_of_call_has_its_slowest():
         assert {f"{kind} (shm, 2 workers)", f"{kind} (tcp-asyncio, 2 workers)"} <= works
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_release_is_compared_with_another():
     found = bench("against", sys.executable, "--pairs", "2")
     assert [row["work"] for row in found["rows"]][:5] == [

@@ -75,7 +75,7 @@ def test_ratios_are_those_of_the_means_and_have_targets_at_ten_percent() -> None
     assert [row.target for row in rows] == ["<= 0.99", "<= 0.005", "<= 0.01", "", "", ""]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_peers_evict_within_their_limit(redis_server_program: str, memcached_program: str) -> None:
     """The values are large, so that few requests fill 1 MB. The most recent keys are still there."""
     keys = [key_of(number) for number in (*range(2000), *range(1950, 2000))]
@@ -101,13 +101,13 @@ def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert bench("memory", "--rows", "x").exit_code == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_stalls_by_eviction_are_measured() -> None:
     rows = memory.run(50_000, ("large", "flood", "promotion"))
     assert len(rows) == 4 and all(row.value > 0 for row in rows)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("redis_server_program", "memcached_program")
 def test_the_other_memory_rows_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "SETTLE_S", 1)

@@ -17,7 +17,7 @@ def test_the_sizes_must_differ():
     assert bench("host", "--small-gb", 2, "--large-gb", 2).exit_code == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_row_is_measured(monkeypatch):
     monkeypatch.setattr(idle, "SETTLE_S", 0)
     monkeypatch.setattr(idle, "SECONDS", 1)

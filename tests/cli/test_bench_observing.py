@@ -16,7 +16,7 @@ def test_a_slower_instance_and_a_pause_do_not_move_the_ratio(cost: float, verdic
     assert found["mean_ratio"] < 0.9
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_runs():
     words = [sys.executable, "-m", "shmcache.cli", "bench", "observing", "--seconds", "2", "--curve", "--json"]
     found = json.loads(subprocess.run(words, stdout=subprocess.PIPE, check=True, timeout=180).stdout)

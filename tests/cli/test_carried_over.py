@@ -68,6 +68,7 @@ def done(*words: Any, **options: Any) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_running_redis_then_exports(source: RealRedis, instances: tuple[RunningInstance, RunningInstance], tmp_path: Path):
     """Without a number in its address a Redis comes with all databases."""
     first, second = instances
@@ -87,6 +88,7 @@ def test_running_redis_then_exports(source: RealRedis, instances: tuple[RunningI
             assert seen(second.resp_port) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compression", ["yes", "no"])
 def test_dump_file(source: RealRedis, instances: tuple[RunningInstance, RunningInstance], folder: Path, compression: str):
     source.client.config_set("rdbcompression", compression)
@@ -104,6 +106,7 @@ def test_dump_file(source: RealRedis, instances: tuple[RunningInstance, RunningI
     refused(shmcache("snapshot", "import", "-", target.name, stdin=b"REDIS9999xxxx"), "9999")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", ["export-v1.jsonl", "export-v1.msgpack"])
 def test_exports_of_the_first_release(instances: tuple[RunningInstance, RunningInstance], name: str):
     with emptied(instances[1]) as client:
@@ -119,6 +122,7 @@ def test_exports_of_the_first_release(instances: tuple[RunningInstance, RunningI
         assert client.get("elsewhere") == b"3"
 
 
+@pytest.mark.slow
 def test_what_has_no_place_is_named(instances: tuple[RunningInstance, RunningInstance]):
     """Exit code 1; the rest is there."""
     lines = [

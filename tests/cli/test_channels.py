@@ -4,11 +4,14 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.instance import running_instance
 
 from .test_commands import shmcache
 
 
+@pytest.mark.slow
 def test_publish_subscribe_and_stats():
     """Replayed and live messages one a line; the hub's figures in stats."""
     with running_instance(channels=True, channel_replay_messages=10) as instance:

@@ -17,6 +17,7 @@ def url():
         yield instance.url
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("words", "code"),
     [("history", 0), ("stats -h", 0), ("stats --watch 0.1 --timeout inf", 0), ("snapshot export -", 1)],

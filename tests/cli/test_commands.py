@@ -35,6 +35,7 @@ def shmcache(*words: str, url: str | None = None, stdin: bytes = b"") -> subproc
     return subprocess.run(command, input=stdin, capture_output=True, env=environment, timeout=90, check=False)
 
 
+@pytest.mark.slow
 def test_keys_commands_over_both_ways_in(instance: RunningInstance):
     """set, get, del, scan work over shared memory and tcp; a missing key is exit code 1 and nothing on stdout."""
     (tcp,) = [e for e in instance.snapshot().router_endpoints if e.startswith("tcp:")]
@@ -48,6 +49,7 @@ def test_keys_commands_over_both_ways_in(instance: RunningInstance):
         assert (missing.returncode, missing.stdout) == (1, b"")
 
 
+@pytest.mark.slow
 def test_exec_prints_as_redis_cli_and_ends_with_one_line_per_error(instance: RunningInstance):
     """Replies in redis-cli's style; a refused command is one line on stderr and exit code 1."""
     url = f"shm://{instance.name}"
@@ -61,6 +63,7 @@ def test_exec_prints_as_redis_cli_and_ends_with_one_line_per_error(instance: Run
         assert done.stderr.count(b"\n") == 1
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("url", ["shm://no-such-instance", "tcp://127.0.0.1:9"])
 def test_no_connection_is_exit_code_2(url: str):
     """An instance or a router that is not there: one line, exit code 2."""
@@ -69,6 +72,7 @@ def test_no_connection_is_exit_code_2(url: str):
     assert done.stderr.count(b"\n") == 1
 
 
+@pytest.mark.slow
 def test_status_stats_log_and_doctor_know_the_instance(instance: RunningInstance):
     """The figures of a running instance as JSON, and its log's records."""
     url = f"shm://{instance.name}"
@@ -104,6 +108,7 @@ def test_tail_gives_records_in_order_with_position(instance: RunningInstance):
     ]
 
 
+@pytest.mark.slow
 def test_replay_on_a_temporary_instance(tmp_path: Path):
     """The recorded trace from two processes: every request is a hit or a set, more memory more hits, nothing is left."""
     ratios = []
@@ -160,6 +165,7 @@ def test_totals_and_rates():
     assert rate({"commands": 100}, {"commands": 30}, 2.0) == 15.0
 
 
+@pytest.mark.slow
 def test_stats_writes_lines_into_a_pipe(instance: RunningInstance):
     """A table that is drawn again and again is for terminals; `| tee` gets a line each time, at once."""
     command = [sys.executable, "-m", "shmcache.cli", "stats", "--watch", "0.1", instance.name]

@@ -106,6 +106,7 @@ def test_page_tables_are_estimated_from_the_attached_clients(monkeypatch):
         assert f"up to {-(-8192 // resource.getpagesize())} MiB for 1 client" in found(instance)["page tables"].finding
 
 
+@pytest.mark.slow
 def test_few_descriptors_a_full_disk_and_their_remedies():
     with (
         small_disk(8 << 20) as disk,
@@ -148,7 +149,7 @@ def test_few_descriptors_a_full_disk_and_their_remedies():
         assert int(client.config_get("maxmemory")["maxmemory"]) == 32 * MIB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stopped_replica_a_promotion_and_a_hung_worker():
     with running_instance(relay_listen="tcp://127.0.0.1:0") as primary, running_instance(replica_of=primary.tcp, worker_timeout=0) as replica:
         await_events(primary, "replica_back")

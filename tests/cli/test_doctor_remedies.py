@@ -87,6 +87,7 @@ def test_more_space_is_more_than_there_is():
     assert host.check_space(16384 * MIB, 0).command == "mount -o remount,size=18560m /dev/shm"
 
 
+@pytest.mark.slow
 def test_the_remedy_for_a_stopped_instance_asks_and_removes_it_alone():
     with running_instance(ephemeral=False) as instance:
         instance.stop()

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 import shmcache as package
 from shmcache.persistence.encryption import generate_key_file
 from tests.persistence.calls import keeper_call
@@ -9,6 +11,7 @@ from tests.support.instance import running_instance
 from tests.support.words import refused, shmcache
 
 
+@pytest.mark.slow
 def test_commands_take_the_key(tmp_path: Path) -> None:
     folder, key, other = tmp_path / "data", tmp_path / "key", tmp_path / "other"
     generate_key_file(key)

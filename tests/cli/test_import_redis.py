@@ -82,6 +82,7 @@ def test_everything_comes(redis: RealRedis, target: RunningInstance, tmp_path: P
     assert b"0 keys written; 9 already existed" in text.stdout
 
 
+@pytest.mark.slow
 def test_match_database_and_rate(redis: RealRedis, target: RunningInstance, tmp_path: Path):
     redis.client.execute_command("SELECT", 3)
     redis.client.mset({f"{kind}{n}": n for kind in "ab" for n in range(100)})
@@ -96,6 +97,7 @@ def test_match_database_and_rate(redis: RealRedis, target: RunningInstance, tmp_
     assert keys_there(target) == 100
 
 
+@pytest.mark.slow
 def test_interrupted_and_gone_on_with(redis: RealRedis, target: RunningInstance, tmp_path: Path):
     """Ctrl-C, kill -9, then to the end: all there, and not read from the beginning again."""
     fill(redis, KEYS)
@@ -128,6 +130,7 @@ def test_interrupted_and_gone_on_with(redis: RealRedis, target: RunningInstance,
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_redis_dies_in_the_middle(redis_server_program: str, target: RunningInstance, tmp_path: Path):
     """Exit code 2 and a state; the next Redis has other cursors, so that the copy begins anew by itself."""
     with real_redis(redis_server_program) as redis:
@@ -151,6 +154,7 @@ def test_redis_dies_in_the_middle(redis_server_program: str, target: RunningInst
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_target_dies_in_the_middle(redis: RealRedis, target: RunningInstance, tmp_path: Path):
     """What the state says is there, is there."""
     fill(redis, KEYS)
@@ -162,6 +166,7 @@ def test_target_dies_in_the_middle(redis: RealRedis, target: RunningInstance, tm
     assert b"--resume" in err
 
 
+@pytest.mark.slow
 def test_wrong_addresses(redis_server_program: str, target: RunningInstance, tmp_path: Path):
     """Nobody there, a wrong or missing password, no address, no such instance, nothing to resume, a file that is no state."""
     with silent_port() as port:

@@ -144,6 +144,7 @@ for words in ["status", "get k", "stats", "stop --purge", "replicas", "log"]:
 """
 
 
+@pytest.mark.slow
 def test_an_instance_of_another_user_is_explained(instance: RunningInstance):
     """One sentence says whose it is, and how it is opened to others; nothing happens to it."""
     file = f"/dev/shm/shmcache.{instance.name}.directory"

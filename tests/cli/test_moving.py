@@ -58,6 +58,7 @@ def state(instance: RunningInstance) -> dict[bytes, tuple[bytes, int]]:
         return {key: (value, client.pexpiretime(key)) for key, value in zip(keys, client.mget(keys), strict=True) if value is not None}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", ["all.jsonl", "all.jsonl.zst", "all.msgpack", "all.msgpack.zst"])
 def test_there_and_back(source: RunningInstance, target: RunningInstance, tmp_path: Path, name: str):
     """Every way of writing it brings the same keys, values and expiry; a second time nothing changes."""
@@ -78,6 +79,7 @@ def test_there_and_back(source: RunningInstance, target: RunningInstance, tmp_pa
     refused(shmcache("snapshot", "export", file, source.name), "exists")
 
 
+@pytest.mark.slow
 def test_pipe(source: RunningInstance, target: RunningInstance):
     """From stdout to stdin, in msgpack; the report goes to stderr."""
     out = shmcache("snapshot", "export", "-", source.name, "--format", "msgpack")
@@ -87,6 +89,7 @@ def test_pipe(source: RunningInstance, target: RunningInstance):
     assert state(target) == state(source)
 
 
+@pytest.mark.slow
 def test_keep_and_replace(target: RunningInstance):
     lines = HEADER + b'{"key":"a","value":"new"}\n{"key":"b","value":"new"}\n{"end":true,"records":2}\n'
     with package.connect(target.url) as client:
@@ -98,6 +101,7 @@ def test_keep_and_replace(target: RunningInstance):
         assert client.mget("a", "b") == [b"new", b"new"]
 
 
+@pytest.mark.slow
 def test_by_hand(target: RunningInstance):
     """A stream without header and end; base64, expired keys, types of a later release, blank lines."""
     items = [
@@ -141,6 +145,7 @@ SAVED = {
 }
 
 
+@pytest.mark.slow
 def test_as_people_save_them(target: RunningInstance):
     """Numbers are values as they were written, types may be shouted, and files come from editors."""
     with package.connect(target.url) as client:
@@ -179,6 +184,7 @@ WRONG = {
 }
 
 
+@pytest.mark.slow
 def test_wrong_streams(target: RunningInstance):
     """Each is refused with its line, and what stood before that is written."""
     with package.connect(target.url) as client:
@@ -192,6 +198,7 @@ def test_wrong_streams(target: RunningInstance):
     refused(shmcache("snapshot", "import", "/no/such/file", target.name), "No such file")
 
 
+@pytest.mark.slow
 def test_full_instance(tmp_path: Path):
     """OOM names the line."""
     lines = b"".join(json.dumps({"key": f"k{n}", "value": "v" * 10_000}).encode() + b"\n" for n in range(9_000))
@@ -199,6 +206,7 @@ def test_full_instance(tmp_path: Path):
         refused(shmcache("snapshot", "import", "-", instance.name, stdin=lines), "line ", "OOM")
 
 
+@pytest.mark.slow
 def test_full_disk(source: RunningInstance):
     """The file is named, and nothing of it is left."""
     with small_disk(1 << 20) as disk:
@@ -209,6 +217,7 @@ def test_full_disk(source: RunningInstance):
             assert list(disk.folder.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_folder(source: RunningInstance, target: RunningInstance, tmp_path: Path):
     """A snapshot as it is while the instance runs; with the log when it has stopped."""
     folder = source.options["data_dir"]
@@ -239,6 +248,7 @@ def test_folder(source: RunningInstance, target: RunningInstance, tmp_path: Path
         source.start()
 
 
+@pytest.mark.slow
 def test_interrupted_export_leaves_nothing(source: RunningInstance, tmp_path: Path):
     """A file of that name is a whole export."""
     refused(shmcache("snapshot", "export", tmp_path / "none" / "file", source.name), "No such file")
@@ -246,6 +256,7 @@ def test_interrupted_export_leaves_nothing(source: RunningInstance, tmp_path: Pa
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_interrupted_import(target: RunningInstance):
     """Ctrl-C tells what is there."""
     lines = b"".join(b'{"key":"%d","value":"x"}\n' % n for n in range(IMPORT_BATCH_COMMANDS + 1))

@@ -53,6 +53,7 @@ def run(*words: Any, cwd: Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_running_redis(redis_server_program: str, tmp_path: Path):
     with real_redis(redis_server_program) as source, running_instance(resp="127.0.0.1:0") as target:
         with taken_from(source.port):
@@ -60,6 +61,7 @@ def test_running_redis(redis_server_program: str, tmp_path: Path):
         check(target.resp_port)
 
 
+@pytest.mark.slow
 def test_export_of_a_running_instance(tmp_path: Path):
     with running_instance(resp="127.0.0.1:0") as source:
         with taken_from(source.resp_port):

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from shmcache.cli import progress
 from tests.support.instance import running_instance
 from tests.support.words import environment
@@ -29,6 +31,7 @@ def on_a_terminal(*words: str) -> tuple[int, bytes, bytes]:
     return process.returncode, out, shown
 
 
+@pytest.mark.slow
 def test_bars(tmp_path: Path):
     file, record = tmp_path / "in", b'{"key":"%d","value":"' + b"x" * 500 + b'"}\n'
     file.write_bytes(b"".join(record % n for n in range(40_000)))

@@ -56,6 +56,7 @@ def test_shown():
     assert shown("e\u0301" * 8, 8) == "e\u0301" * 8
 
 
+@pytest.mark.slow
 def test_names_are_text_in_every_output(instance: RunningInstance):
     """Keys, values, channels, errors and replies of scripts, each with codes that would clear the screen or fill the clipboard."""
     with shmcache.connect(instance.url) as client, client.pubsub() as subscriber:

@@ -48,6 +48,7 @@ def damage(path: Path, offset: int) -> None:
     path.write_bytes(data)
 
 
+@pytest.mark.slow
 def test_save_list_info(instance: RunningInstance, tmp_path: Path):
     """Numbers, keys and the log behind each, by the instance's name and by the folder."""
     write(instance, "a")
@@ -65,6 +66,7 @@ def test_save_list_info(instance: RunningInstance, tmp_path: Path):
     assert b"key      not encrypted" in shmcache("snapshot", "info", "2", "--name", instance.name).stdout
 
 
+@pytest.mark.slow
 def test_verify(instance: RunningInstance, tmp_path: Path):
     """Sound while it is written and afterwards; damage in a snapshot, in the log, a missing file: each is named with its offset."""
     folder = tmp_path / "data"
@@ -93,6 +95,7 @@ def test_verify(instance: RunningInstance, tmp_path: Path):
     assert done.stdout.count(b"missing") == 2
 
 
+@pytest.mark.slow
 def test_delete(instance: RunningInstance, tmp_path: Path):
     """Not the one that the log leads on from; an older one, and by force any."""
     write(instance, "a")
@@ -115,6 +118,7 @@ def test_delete(instance: RunningInstance, tmp_path: Path):
     assert json.loads(shmcache("snapshot", "list", instance.name, "--json").stdout) == []
 
 
+@pytest.mark.slow
 def test_restore(instance: RunningInstance, tmp_path: Path):
     """Back to the first snapshot, and on from there; what was newer lies aside, and can be put back."""
     folder = tmp_path / "data"
@@ -160,6 +164,7 @@ def test_restore(instance: RunningInstance, tmp_path: Path):
         assert client.get("key7") == b"third"
 
 
+@pytest.mark.slow
 def test_restore_of_a_damaged_one_touches_nothing(instance: RunningInstance, tmp_path: Path):
     folder = tmp_path / "data"
     write(instance, "first")
@@ -173,6 +178,7 @@ def test_restore_of_a_damaged_one_touches_nothing(instance: RunningInstance, tmp
     assert sorted(folder.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_restore_until(instance: RunningInstance, tmp_path: Path):
     """A moment needs no preparation: what is to be done is said, and the folder is left as it is."""
     folder = tmp_path / "data"
@@ -189,6 +195,7 @@ def test_restore_until(instance: RunningInstance, tmp_path: Path):
         refused(shmcache("snapshot", "restore", "--data-dir", folder, *words), "either")
 
 
+@pytest.mark.slow
 def test_save_that_fails():
     """A full disk: the reason, exit code 1, and nothing left of it; with space again it succeeds."""
     with small_disk(2 << 20) as disk, running_instance(workers=1, data_dir=str(disk.folder / "data")) as instance:
@@ -201,6 +208,7 @@ def test_save_that_fails():
         assert b"snapshot 1: 1 keys" in shmcache("snapshot", "save", instance.name).stdout
 
 
+@pytest.mark.slow
 def test_wrong_names_and_folders(instance: RunningInstance, tmp_path: Path):
     """No instance, one without persistence, a stopped one, no folder, a file, another folder, no such number."""
     folder = tmp_path / "data"
@@ -226,6 +234,7 @@ def test_wrong_names_and_folders(instance: RunningInstance, tmp_path: Path):
     assert b"corrupt" in shmcache("snapshot", "list", "--data-dir", folder).stdout
 
 
+@pytest.mark.slow
 def test_one_instance_in_a_folder(instance: RunningInstance):
     """A second one is refused, and says whose the folder is."""
     with pytest.raises(AssertionError, match="did not become ready"), running_instance(data_dir=instance.options["data_dir"]):

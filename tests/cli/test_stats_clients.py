@@ -24,6 +24,7 @@ def instance():
         yield running
 
 
+@pytest.mark.slow
 def test_clients_of_all_gateways_and_reads_by_process(instance):
     """A killed process is not listed, and the next holder of its counters does not inherit its reads."""
     code = f"import shmcache; c = shmcache.connect({instance.url!r}); c.get('a'); print(flush=True); input()"

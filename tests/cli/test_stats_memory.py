@@ -128,6 +128,7 @@ def test_sizes_are_those_of_memory_usage(instance, client):
     assert (ttl["under_1h"], ttl["longer"], ttl["under_1m"]) == (sizes[b"hash"], sizes[b"string"], 0)
 
 
+@pytest.mark.slow
 def test_samples_lie_within_their_intervals(instance, client):
     """About 95 in 100 do, each finds the large collection, and the whole agrees with the used memory."""
     chance = random.Random(1)
@@ -174,7 +175,7 @@ def test_a_survey_is_no_access(instance, client):
             other.config_set("maxmemory-policy", policy)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_read_ends_the_idle_time(instance, client):
     client.mset({"read": "v", "unread": "v"})
     time.sleep(61)

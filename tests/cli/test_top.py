@@ -157,6 +157,7 @@ def test_docs_name_the_fields_of_json(instance: RunningInstance):
     assert ", ".join(f"`{name}`" for name in fields) in (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
 
 
+@pytest.mark.slow
 def test_hung_and_killed_worker_show_without_colour(instance: RunningInstance):
     with top(instance.name, NO_COLOR="1") as console:
         console.expect("keys 501")
@@ -181,7 +182,7 @@ def test_no_instance_is_one_line(instance: RunningInstance):
         assert re.fullmatch(rb"shmcache: [ -~]+\r\n", console.raw)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_sends_under_2_kb_a_second(instance: RunningInstance):
     with top(instance.name, "--interval", "1") as console:
         console.expect("q quit")
@@ -191,7 +192,7 @@ def test_it_sends_under_2_kb_a_second(instance: RunningInstance):
         assert 0 < (len(console.raw) - before) / (time.monotonic() - began) < 2000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_waits_for_an_instance_to_come_back():
     with running_instance(workers=1) as instance, top(instance.name) as console:
         console.expect("keys 0")

@@ -115,6 +115,7 @@ def test_a_signal_ends_the_wait_and_nobody_gets_its_answer(instance: RunningInst
     assert [cache.incr("n"), cache.incrby("n", 10)] == [2, 12]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("after", [0.02, 0.2], ids=["in the native call", "behind it"])
 def test_what_a_dead_worker_had_not_taken_is_done_once(instance: RunningInstance, cache: shmcache.Client, after: float) -> None:
     """Its successor is asked, by whoever waits at that moment."""

@@ -44,7 +44,7 @@ def test_idle_channels_keep_no_large_buffers():
     assert max(client, worker) < CHANNELS * VALUE_BYTES / 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_redis_port_keeps_no_large_buffer_for_each_thread_and_shard():
     workers, value = 32, b"v" * 250_000
     with running_instance(workers=workers, memory="256MB", resp="127.0.0.1:0") as instance:

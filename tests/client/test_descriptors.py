@@ -107,7 +107,7 @@ def test_threads_share_the_descriptors_and_the_mappings(instance, how, threads):
     check_threads(instance, 80, how, threads, 60)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_32_threads_and_64_shards_fit_into_1024_descriptors():
     with running_instance(workers=64, memory="1GB", log_size="1MB") as large:
         for how in ("one cache", "own caches", "asyncio"):

@@ -19,6 +19,7 @@ def key_of(instance: RunningInstance, shard: int) -> str:
     return next(name for name in map("k{}".format, range(999)) if shards[2 * slot_of_key(name)] == shard)
 
 
+@pytest.mark.slow
 def test_a_value_larger_than_what_clients_send_at_once():
     with running_instance(workers=2, memory="512MB") as instance, shmcache.connect(instance.url, timeout=60) as client:
         first, second = key_of(instance, 0), key_of(instance, 1)
@@ -31,6 +32,7 @@ def test_a_value_larger_than_what_clients_send_at_once():
             client.flushall()
 
 
+@pytest.mark.slow
 def test_a_worker_that_is_stopped_stops_no_other():
     """Whoever needs its shard waits, and is told; others go on."""
     with running_instance(workers=2) as instance, shmcache.connect(instance.url, timeout=1.5) as client, shmcache.connect(instance.url) as other:
@@ -66,6 +68,7 @@ def test_a_worker_that_is_stopped_stops_no_other():
         assert client.mget(first, second) == [b"3", b"3"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("killed", [0, 1])
 def test_a_worker_that_is_killed_again_and_again(killed: int):
     """What is written in two shards together stays together."""

@@ -34,6 +34,7 @@ def test_a_write_that_was_held_back_does_not_undo_a_later_one() -> None:
             _assert_stays(local, b"after")
 
 
+@pytest.mark.slow
 def test_a_forwarded_write_that_was_held_back() -> None:
     """Between a replica's router and its primary likewise."""
     with running_instance() as one, valve_before(one.tcp) as valve:

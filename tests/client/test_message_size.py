@@ -44,6 +44,7 @@ def test_a_pipeline_of_smaller_ones_is_cut_to_fit(client):
     assert pipe.execute() == [found for number in range(40) for found in (True, bytes([number]) * 100_000)]
 
 
+@pytest.mark.slow
 def test_replies_that_fill_more_than_one_message():
     """What is not answered in the first is asked for again, in its order, also where it has several keys."""
     with running_instance(resp="127.0.0.1:0", memory="64MB") as instance, redis.Redis(port=instance.resp_port) as client:

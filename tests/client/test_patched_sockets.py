@@ -37,6 +37,7 @@ def instance():
         yield found
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["url", "tcp"])
 @pytest.mark.parametrize("patch", PATCHES)
 def test_commands_channels_and_waiting(instance, patch, way):

@@ -110,6 +110,7 @@ def test_both_clients_have_the_same_methods():
     assert methods(shmcache.Pipeline) == methods(shmcache.aio.Pipeline)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("workers", [1, 2])
 def test_a_watched_key_guards_a_transaction(workers: int):
     """Commands between `watch` and `multi` run at once; a change by others in between leaves everything as it was."""

@@ -114,6 +114,7 @@ def test_reads_go_on_while_the_worker_is_down(instance: RunningInstance) -> None
         assert cache.get("k7") == b"8"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("scheme", ["shm", "tcp"])
 def test_killed_workers_under_load(instance: RunningInstance, scheme: str) -> None:
     """`kill -9` while several threads write: no acknowledged write is lost, and what was not acknowledged
@@ -160,6 +161,7 @@ def test_killed_workers_under_load(instance: RunningInstance, scheme: str) -> No
             assert acknowledged[number] <= count <= acknowledged[number] + unknown[number]
 
 
+@pytest.mark.slow
 def test_restart_of_the_server(instance: RunningInstance) -> None:
     """A client outlives a stop and a start of its server: it maps and connects anew within its timeout."""
     with (
@@ -327,7 +329,7 @@ def test_large_pipelines_are_split(url: str) -> None:
         assert cache.mget(keys) == [b"%d" % number for number in range(40_000)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_largest_value(url: str) -> None:
     """512 MB go in and come back; a byte more is refused."""
     with (

@@ -85,6 +85,7 @@ def test_asyncio(three_workers: RunningInstance):
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_replicas_get_the_effects():
     with running_instance(workers=2, relay_listen="tcp://127.0.0.1:0") as primary, shmcache.connect(primary.url) as cache:
         with running_instance(workers=1, replica_of=primary.tcp) as replica, shmcache.connect(replica.url) as copy:

@@ -147,6 +147,7 @@ def test_a_dead_worker_is_waited_for() -> None:
             assert pipeline.execute() == [shard + 1] * 3
 
 
+@pytest.mark.slow
 def test_replicas_refuse() -> None:
     """Writes in no shard; reads are a transaction there, too."""
     with primary(workers=3) as one, replica(one, workers=3) as two:
@@ -157,6 +158,7 @@ def test_replicas_refuse() -> None:
                 copy.pipeline(transaction=True).mset({f"k{n}": "x" for n in range(9)}).execute()
 
 
+@pytest.mark.slow
 def test_written_to_disk(tmp_path: Path) -> None:
     """With `aof always` a transaction is on the disk, in all shards, when it returns."""
     with running_instance(workers=3, memory="96MB", data_dir=str(tmp_path), aof="always", ephemeral=False) as instance:

@@ -30,6 +30,7 @@ def ways(cache: Any, keys: list[str]) -> dict[str, tuple[int, int]]:
     }
 
 
+@pytest.mark.slow
 def test_mset(one_worker: RunningInstance) -> None:
     """Beside somebody who sets 52 keys: MGET sees one number, and who reads one key after the other never an older one."""
     keys = [f"whole{number}" for number in range(52)]
@@ -39,6 +40,7 @@ def test_mset(one_worker: RunningInstance) -> None:
     assert not any(wrong for wrong, _ in found.values()), found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [TOGETHER, TRANSACTION], ids=["mset", "transaction"])
 def test_several_shards(three_workers: RunningInstance, program: str) -> None:
     """The same of keys in several shards."""
@@ -49,6 +51,7 @@ def test_several_shards(three_workers: RunningInstance, program: str) -> None:
     assert not any(wrong for wrong, _ in found.values()), found
 
 
+@pytest.mark.slow
 def test_kills() -> None:
     """Nor is half of a command seen when a worker is killed in the middle of it: before its successor is there, while it begins, and afterwards."""
     keys = [f"whole{number}" for number in range(40)]

@@ -96,6 +96,7 @@ def fill(nodes):
     return roles
 
 
+@pytest.mark.slow
 def test_a_replica_that_was_behind_fetches_the_backlog(etcd):
     with replica_set(etcd, ephemeral=False, failover_after="3s") as nodes:
         fill(nodes)
@@ -115,7 +116,7 @@ def test_a_replica_that_was_behind_fetches_the_backlog(etcd):
         assert syncs(third) == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replica_that_was_ahead_copies_only_the_slots_that_differ():
     with named_hosts(failover_after="5s") as place:
         nodes = place.nodes
@@ -136,7 +137,7 @@ def test_a_replica_that_was_ahead_copies_only_the_slots_that_differ():
         assert third.log().count("full sync started") == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_unplanned_failovers_under_load_need_no_full_sync_of_the_third_node():
     with named_hosts() as place:
         nodes = place.nodes

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_every_row_is_measured(redis_server_program):
     command = [sys.executable, "-m", "shmcache.cli", "bench", "failover", "--rounds", "1", "--json"]
@@ -22,7 +22,7 @@ def test_every_row_is_measured(redis_server_program):
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}-*"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_every_row_of_several_sets_is_measured():
     words = "-m shmcache.cli bench sets --rounds 2 --requests 16 --json"
@@ -33,7 +33,7 @@ def test_every_row_of_several_sets_is_measured():
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_control_plane_recovers_and_polls_are_smaller_than_full_reads():
     words = "-m shmcache.cli bench control-plane --sets 4 --seconds 2 --json"
@@ -44,7 +44,7 @@ def test_the_control_plane_recovers_and_polls_are_smaller_than_full_reads():
     assert rows["steady state: requests"] > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_move_is_measured_and_a_missing_peer_is_named():
     words = "-m shmcache.cli bench moves --keys 2000 --replicas 0 --rounds 1 --json"

@@ -20,7 +20,7 @@ from shmcache.limits import NEAR_STALE_S_MAX
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 LIBRARY = "#!lua name=kept\nredis.register_function('kept', function() return 1 end)"
 
 

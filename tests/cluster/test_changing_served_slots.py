@@ -22,7 +22,7 @@ from tests.support.replica_set import SETTLE_S
 from tests.support.room import waiting
 from tests.support.sharded import sharded_cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 LOW, HIGH = "{b}key", "{a}key"
 """In the first and in the second of two shards."""
 MOVING = 1 << _engine.key_slot(HIGH)

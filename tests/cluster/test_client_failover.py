@@ -145,7 +145,7 @@ def test_a_frozen_primary_is_a_pause(trio, calls):
     applications.check(trio.primary())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_staleness_counts_from_the_end_of_the_lease(etcd):
     with replica_set(etcd, workers=(1, 2, 1), failover_after="3s") as nodes, contextlib.ExitStack() as stack:
         nodes.settle()
@@ -172,7 +172,7 @@ def test_staleness_counts_from_the_end_of_the_lease(etcd):
                 assert clients[node].execute_command(command, "key")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_graceful_restarts_fail_no_command(etcd):
     with replica_set(etcd, workers=(2, 1, 3), failover_after="10s") as nodes:
         nodes.settle()
@@ -200,7 +200,7 @@ def test_graceful_restarts_fail_no_command(etcd):
         applications.check(nodes.primary())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_killed_primary_is_a_pause(trio):
     primary, standby, third = trio.settle()
     with Applications(url_of(trio), f"{third.tcp}?direct=true", standby.url, third.url) as applications:
@@ -230,7 +230,7 @@ if child:
 WRITE = "client.set(f'forked:{os.getpid()}', 1)"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "run"),
     [

@@ -15,7 +15,7 @@ from tests.support import netns
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_nodes_with_keys_of_their_own(etcd, tmp_path):

@@ -15,6 +15,7 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(2))
 def test_a_node_that_started_minutes_earlier_waits_for_the_last_one(seed):
     world = settled(3, seed)
@@ -27,7 +28,7 @@ def test_a_node_that_started_minutes_earlier_waits_for_the_last_one(seed):
     assert [node.name for node in world.writers()] == [last.name]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_old_primary_is_killed_again_during_the_failover(etcd):
     with replica_set(etcd, failover_after="6s") as nodes:
         with Load(nodes) as load:
@@ -48,7 +49,7 @@ def test_the_old_primary_is_killed_again_during_the_failover(etcd):
         load.check()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [(2, 1), (2, 1, 3)])
 def test_a_rolling_update_replaces_every_node_by_an_empty_one(etcd, workers):
     with replica_set(etcd, workers, failover_after="3s") as nodes:
@@ -63,7 +64,7 @@ def test_a_rolling_update_replaces_every_node_by_an_empty_one(etcd, workers):
         load.check()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("first_has", ["the oldest", "none"])
 @pytest.mark.parametrize("saving", [{"aof": "always"}, {}], ids=["aof", "snapshots"])
 def test_after_a_restart_of_all_nodes_the_newest_data_win(etcd, saving, first_has):
@@ -94,7 +95,7 @@ def test_after_a_restart_of_all_nodes_the_newest_data_win(etcd, saving, first_ha
         assert assert_same(*nodes.running()) == {b"a": b"1"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_old_primary_returns_under_a_new_address_and_saves_what_it_lost():
     with named_hosts(failover_after="5s", ephemeral=False, channels=True) as place:
         nodes = place.nodes
@@ -118,7 +119,7 @@ def test_the_old_primary_returns_under_a_new_address_and_saves_what_it_lost():
         assert b"lost:1" not in assert_same(*nodes.running())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_primary_keeps_its_role_under_a_new_address():
     """No role changes, so every connection to it has to resolve the same name again."""
     with named_hosts(failover_after="20s", ephemeral=False, channels=True) as place:

@@ -14,7 +14,7 @@ from tests.support.etcd import etcd_cluster
 from tests.support.replica_set import memory_of, replica_set
 
 SECONDS = float(os.environ.get("CLUSTER_SECONDS", 600))
-pytestmark = [pytest.mark.long, pytest.mark.timeout(SECONDS + 600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS + 600)]
 
 
 @pytest.fixture

@@ -48,6 +48,7 @@ def test_the_standby_takes_over_and_an_empty_primary_erases_nothing(etcd):
             assert client.get("writes") == b"3"
 
 
+@pytest.mark.slow
 def test_planned_failovers_need_no_full_sync(etcd):
     with replica_set(etcd) as nodes:
         primary, _, third = nodes.settle()
@@ -95,6 +96,7 @@ def test_a_paused_primary_is_fenced_and_saves_what_it_lost(etcd):
         assert has_keys(primary)
 
 
+@pytest.mark.slow
 def test_acknowledgements_count_only_with_a_standby(etcd):
     with replica_set(etcd, (1, 2)) as nodes:
         primary, standby = nodes.settle()
@@ -108,6 +110,7 @@ def test_acknowledgements_count_only_with_a_standby(etcd):
                 client.with_options(ack=1, ack_timeout=0.1).set("alone", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_disks", [False, True])
 def test_all_nodes_restart_at_once(etcd, has_disks):
     with replica_set(etcd, (2, 1), starts=False) as nodes:
@@ -149,6 +152,7 @@ def test_writes_go_on_without_etcd_and_it_heals_when_emptied():
             assert has_keys(nodes.primary())
 
 
+@pytest.mark.slow
 def test_a_running_pair_joins_without_a_full_sync(etcd):
     with pair({"workers": 2, "ephemeral": False}, {"ephemeral": False, "log_level": "info"}) as (one, two):
         fill(one, ack=1)
@@ -169,7 +173,7 @@ def test_without_a_standby_nothing_waits_for_one(etcd):
             assert client.incr("counter", timeout=30) == number and time.monotonic() < until
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stopped_relay_is_replaced(etcd):
     with replica_set(etcd, (1,)) as nodes:
         node = nodes.primary()

@@ -186,7 +186,7 @@ def test_a_few_rounds(tmp_path):
     assert found.counts["calls"] > 50
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_random_rounds(tmp_path):
     """CLUSTER_SEED repeats a run; CLUSTER_ROUNDS sets its length."""

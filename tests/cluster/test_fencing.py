@@ -89,7 +89,7 @@ def writers(node, prefix):
             thread.join()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_write_path_confirms_a_write_after_a_failover(etcd):
     """Only workers and agent are stopped, so earlier replies reach their clients before the failover."""
     with replica_set(etcd, (2, 3), starts=False, failover_after="3s") as nodes:
@@ -111,6 +111,7 @@ def test_no_write_path_confirms_a_write_after_a_failover(etcd):
                 assert [key for key in late if not client.exists(key)] == []
 
 
+@pytest.mark.slow
 def test_a_pause_that_the_clock_hides_confirms_no_acknowledged_write(etcd):
     """As in a virtual machine whose clocks stood still: the lease seems to last."""
     with replica_set(etcd, (1, 2), failover_after="1s") as nodes:

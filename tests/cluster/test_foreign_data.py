@@ -48,7 +48,7 @@ def test_warm_data_join_only_without_foreign_keys(etcd):
             attached.get(FOREIGN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_killed_node_keeps_its_regions_in_its_set_and_joins_no_other(etcd):
     with plain(OWN) as node:
         node.stop()
@@ -62,7 +62,7 @@ def test_a_killed_node_keeps_its_regions_in_its_set_and_joins_no_other(etcd):
         assert open_reader(node.start(workers=2).snapshot()).get(OWN) == b"kept"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_files_join_only_without_foreign_keys(etcd, tmp_path):
     with plain(OWN, FOREIGN, data_dir=tmp_path, aof="always") as node:
         node.stop()

@@ -223,7 +223,7 @@ if hasattr(shmcache, "Cache"):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(2 * BUILD_S_MAX)
 @pytest.mark.parametrize("release", RELEASES)
 def test_earlier_releases_get_an_error_and_no_miss(node, keys, release, tmp_path):
@@ -245,7 +245,7 @@ def test_earlier_releases_get_an_error_and_no_miss(node, keys, release, tmp_path
     assert stored(node) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replica_follows_its_set_and_refuses_foreign_keys(etcd):
     with sharded_cluster(etcd, ((2, 3), (1,)), failover_after="20s") as cluster:
         keys = keys_of(cluster, "s0")

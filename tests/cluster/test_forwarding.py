@@ -121,7 +121,7 @@ def frozen(node):
             process.resume()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_to_a_frozen_primary_is_answered_and_never_executed_later(etcd):
     with replica_set(etcd, workers=(2, 1, 3), failover_after="4s") as found:
         primary, standby, third = found.settle()
@@ -139,7 +139,7 @@ def test_a_write_to_a_frozen_primary_is_answered_and_never_executed_later(etcd):
             assert client.incr("n") == 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_primary_without_a_lease_refuses_remote_reads():
     with etcd_cluster() as own_etcd:
         own_etcd.wait_ready()

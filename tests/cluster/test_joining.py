@@ -101,6 +101,7 @@ def write_certificate(path):
     return files
 
 
+@pytest.mark.slow
 def test_tls_passwords_and_curve(tmp_path):
     certificate, key = write_certificate(tmp_path / "etcd")
     words = [f"--cert-file={certificate}", f"--key-file={key}"]
@@ -142,6 +143,7 @@ def test_tls_passwords_and_curve(tmp_path):
             assert nodes.primary() is standby
 
 
+@pytest.mark.slow
 def test_a_node_whose_name_is_taken_over_stops_writing(etcd):
     """As after the forced deletion of a pod that goes on running."""
     with replica_set(etcd, (1,)) as nodes, instance_folder() as twin:

@@ -146,7 +146,7 @@ def api_server(directory):
             yield kubectl
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_an_api_server_accepts_the_objects_and_their_pods(generate, tmp_path):
     with api_server(tmp_path) as kubectl:
@@ -182,7 +182,7 @@ with shmcache.connect(url, timeout=60, ack="standby", ack_timeout=30, **options)
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_commands_of_the_pods_survive_a_rolling_update(generate, tmp_path):
     words = "--memory", "64MB", "--workers", 1, "--namespace", "web", "--option", "failover-after=3s"

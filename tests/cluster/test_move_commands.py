@@ -77,7 +77,7 @@ def test_the_page_grows_rebalances_and_shrinks(cluster, node, run, capsys):
     assert {"slots_gained", "slots_lost"} <= {event["kind"] for event in read_status(node.name)["events"]}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, run, monkeypatch):
     def interrupt(_):
@@ -116,7 +116,7 @@ def test_an_export_or_a_scan_fails_if_slots_move(grown, node, capsys, monkeypatc
     assert sorted(in_process(capsys, "scan", "--url", node.url).stdout.split()) == sorted(KEYS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run):
     version = grown.registry().moves.version
@@ -136,7 +136,7 @@ def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run
     assert printed(run("add-set", "s1", "--json"))["slots"]["s1"] == 8192
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
     with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", memory="16MB") as cluster:
@@ -156,7 +156,7 @@ def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
         wait_until(lambda: read_status(node.name)["last_move_failure"], SETTLE_S, "the event")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_set_is_added_with_curve_keys(etcd, capsys, tmp_path):
     assert in_process(capsys, "keys", "generate", "node", "--folder", tmp_path).returncode == 0

@@ -185,7 +185,7 @@ def test_a_move_succeeds_when_the_source_agent_dies_after_the_commit(etcd, tmp_p
         rounds.run(1, "committed", "source agent")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_a_fault_at_each_step(tmp_path):
     """CLUSTER_MOVES sets the length: 100 have each fault at each step. CLUSTER_FAULT selects by name."""
@@ -198,7 +198,7 @@ def test_a_fault_at_each_step(tmp_path):
                 rounds.run(number, *rounds.draw(deck))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_a_key_of_500_mb_moves_while_its_slot_and_its_set_are_served(etcd):
     options = {"memory": "1500MB", "policy": "noeviction", "failover_after": "20s"}

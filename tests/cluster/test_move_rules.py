@@ -38,7 +38,7 @@ def test_no_slot_goes_back_when_etcd_is_restored():
     assert history(0, 6_000, ("restore", "slots")).registry.moves.restores
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_invariants_hold_in_many_histories():
     first = int(os.environ.get("HISTORY_SEED", 100))
@@ -152,7 +152,7 @@ OMISSIONS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", OMISSIONS)
 def test_each_rule_is_needed(rule, monkeypatch):
     *omission, fault = OMISSIONS[rule]

@@ -20,7 +20,7 @@ from tests.support.instance import remove_objects, wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import served_mask, sharded_cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 LIBRARY = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
 

@@ -61,7 +61,7 @@ def test_a_single_set_grows_and_is_drained(etcd):
         check_values(first)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_replicas_follow_a_move_and_take_over_with_its_slots(etcd):
     with sharded_cluster(etcd, ((1, 2), (2, 1)), failover_after="5s") as cluster:
@@ -76,7 +76,7 @@ def test_replicas_follow_a_move_and_take_over_with_its_slots(etcd):
         check_values(cluster.sets["s1"].primary())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_an_old_snapshot_loses_the_keys_that_have_moved(etcd, tmp_path):
     with sharded_cluster(etcd, ((1,), (1,)), initial=1, starts=False, ephemeral=False) as cluster:
@@ -106,7 +106,7 @@ def test_an_old_snapshot_loses_the_keys_that_have_moved(etcd, tmp_path):
         assert "have keys of other replica sets" in refusal(source)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_slots_survive_the_loss_of_etcd_and_of_all_memory(tmp_path):
     with etcd_cluster() as etcd:

@@ -13,7 +13,7 @@ from tests.support.etcd import etcd_cluster
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_node_has_its_own_archive_and_restores_from_it(etcd, tmp_path):
     url = f"file://{tmp_path}/archive/"
     with replica_set(etcd, (2, 1), starts=False, archive=url, aof="always") as nodes:
@@ -31,7 +31,7 @@ def test_each_node_has_its_own_archive_and_restores_from_it(etcd, tmp_path):
         assert assert_same(*nodes.settle()) == {b"kept": b"1"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_a_registered_key_renews_also_while_etcd_is_down(tmp_path):
     keys = {name: curve.generate(tmp_path / "keys", name) for name in ("node", "client")}
     secret, public = keys["node"]

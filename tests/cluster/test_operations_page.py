@@ -19,7 +19,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/operations/cluster.md"
 START_S = 180
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_three_hosts(tmp_path):
     variables = environment(

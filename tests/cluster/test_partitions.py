@@ -12,7 +12,7 @@ from tests.cluster.network import ETCD_HOST, host_of, network
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 FAILOVER_S = 3
 
 

@@ -101,7 +101,7 @@ def test_the_commands_show_the_role_and_refuse_to_promote_it(pair, cluster):
     assert b"besides read replicas" in cluster("leave", "--name", primary.name).stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_distant_read_replica_follows_failovers_and_never_counts():
     with contextlib.ExitStack() as stack:
@@ -156,7 +156,7 @@ def test_a_distant_read_replica_follows_failovers_and_never_counts():
         assert has_keys(reader)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("loses_etcd", [False, True])
 def test_a_read_replica_takes_over_only_after_a_restart_without_the_option(
@@ -194,7 +194,7 @@ def test_a_read_replica_takes_over_only_after_a_restart_without_the_option(
         assert has_keys(primary)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_other_sets_are_read_from_the_read_replicas_of_the_same_zone(etcd):
     options = {"resp_cluster": True, "failover_after": "5s"} | RESP

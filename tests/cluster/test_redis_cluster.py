@@ -263,7 +263,7 @@ def move_real_slot(slot, source, target):
         assert raw.ask(f"CLUSTER SETSLOT {slot} NODE {target_id}") == "+OK"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers):
     pick, ours = random.Random(29), [nodes[0].resp_port, nodes[2].resp_port]
     tags = ["", *(f"{{{cluster.key_in(name)}}}" for name in cluster.sets)]
@@ -304,14 +304,14 @@ def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers)
 
 
 # --- failovers ---
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_set_without_a_primary_is_down(etcd):
     with replica_set(etcd, (1,), initial_sets="s0,s1", **OPTIONS) as own, Raw(own.primary().resp_port) as raw:
         assert (raw.ask("SET b 1"), raw.ask("GET d")) == (DOWN, "$-1")
         assert {b"cluster_state:fail", b"cluster_slots_assigned:8192"} <= set(raw.ask("CLUSTER INFO").split())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_demoted_primary_redirects_and_a_fenced_one_is_down(etcd):
     with replica_set(etcd, (2, 1), failover_after="3s", **OPTIONS) as one:
         old = one.settle()[0]
@@ -339,7 +339,7 @@ def test_a_demoted_primary_redirects_and_a_fenced_one_is_down(etcd):
                 assert blocked.reply() == raw.ask("GET n") == raw.ask("INCR n") == DOWN
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_writes_through_the_death_of_a_primary(etcd):
     with sharded_cluster(etcd, ((2, 1, 1), (1,)), failover_after="3s", **OPTIONS) as cluster:
         wait_listed(cluster)

@@ -95,7 +95,7 @@ def test_a_primary_without_a_lease_serves_no_stale_reads(etcd, connect):
         wait_until(lambda: stale.ask("GET k") == b"new", SETTLE_S, "the former primary to follow")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_whose_outcome_is_unknown_is_not_sent_again(etcd, connect):
     options = {"failover_after": "2s", "ack": "1", "ack_timeout": 60_000}
     with replica_set(etcd, (1, 1), **options, **RESP) as nodes:
@@ -117,7 +117,7 @@ def test_a_write_whose_outcome_is_unknown_is_not_sent_again(etcd, connect):
                     assert "twice" not in reply
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_standby_that_does_not_take_over_sends_its_new_clients_away(etcd, connect):
     with replica_set(etcd, (1, 1), failover_after="10s", **RESP) as nodes:
         primary, standby = settle(nodes)

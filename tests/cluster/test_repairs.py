@@ -131,7 +131,7 @@ def takes_writes(node):
         return has_lease(node) and client.set("written", 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_primary_and_standby_both_die(etcd):
     with replica_set(etcd, failover_after="3s") as nodes:
         primary, standby, third = nodes.settle()
@@ -164,7 +164,7 @@ def test_primary_and_standby_both_die(etcd):
             wait_until(lambda: client.get("written"), SETTLE_S)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nothing_changes_if_the_primary_returns_during_the_question(etcd):
     with replica_set(etcd, failover_after="3s") as nodes:
         primary, standby, third = nodes.settle()
@@ -195,7 +195,7 @@ def replace_data(etcd, backup=None):
     etcd.wait_ready()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path):
     with etcd_cluster() as etcd:
@@ -232,7 +232,7 @@ def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path
             assert nodes.settle()[0] is standby
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("are_running", [True, False])
 def test_etcd_holds_another_cluster_of_the_name(etcd, are_running):
     with (

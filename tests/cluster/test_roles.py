@@ -22,7 +22,7 @@ def test_invariants_hold_under_random_faults(nodes):
         history(nodes, seed, faults=SHORT_FAULTS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_invariants_hold_in_many_histories():
     first = int(os.environ.get("HISTORY_SEED", 100))
@@ -83,7 +83,7 @@ OMISSIONS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("rule", OMISSIONS)
 def test_each_rule_is_needed(rule, monkeypatch):

@@ -60,7 +60,7 @@ def shape(reply):
     return reply.kind, list(map(shape, reply))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replies_have_the_shapes_of_a_real_sentinel(nodes, connect, tmp_path):
     program = shutil.which("redis-server") or pytest.skip("no redis-server")
     with contextlib.ExitStack() as stack:
@@ -155,7 +155,7 @@ def test_a_planned_failover_holds_writes_and_moves_the_clients(nodes, connect):
     assert connect(primary).ask("INCR count").startswith("-READONLY")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_failover_that_fails_executes_the_held_writes_of_clients_that_waited(nodes, connect):
     primary, standby = nodes.settle()
     watcher, waits = connect(primary, "DEL count"), connect(primary)
@@ -172,7 +172,7 @@ def test_a_failover_that_fails_executes_the_held_writes_of_clients_that_waited(n
     assert watcher.ask("GET count") == b"1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_planned_failovers_under_load_answer_exactly_the_writes_that_they_execute(nodes, connect):
     """A connection that is closed without a reply has executed nothing."""
     works = {
@@ -224,7 +224,7 @@ def test_planned_failovers_under_load_answer_exactly_the_writes_that_they_execut
     assert list(map(int, found)) == [*counts.values(), counts["across"], counts["across"]]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_with_forward_writes_clients_stay(etcd, connect):
     with replica_set(etcd, (2, 1), failover_after="10s", forward_writes=True, **RESP) as nodes:
         wires = [connect(node) for node in settle(nodes)]

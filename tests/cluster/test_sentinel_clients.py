@@ -22,7 +22,7 @@ def redis_cli(node, *words):
     ).stdout.split()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clients_follow_a_planned_failover_without_errors_and_leave_a_dead_host(etcd):
     with replica_set(etcd, failover_after="3s", resp_password=PASSWORD, **RESP) as nodes:
         primary, standby, third = settle(nodes)

@@ -15,7 +15,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 NO_ANSWER = (Unavailable, CacheTimeout)
 
 

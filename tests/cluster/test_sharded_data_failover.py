@@ -17,7 +17,7 @@ from tests.support.replica_set import SETTLE_S, memory_of, replica_set
 from tests.support.sharded import Sharded
 from tests.support.words import in_process
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 KEYS = {f"key{number}": number for number in range(100)}
 

@@ -97,7 +97,7 @@ class FaultRounds(Rounds):
             yield RedisApplication("redis", client, *common)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_random_rounds(etcd, tmp_path):
     """CLUSTER_ROUNDS sets the length. Four rounds have every kind of fault."""

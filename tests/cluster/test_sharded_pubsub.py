@@ -204,7 +204,7 @@ def test_a_link_repeats_refused_calls_and_reports_expired_messages(monkeypatch):
     assert (link.forwarded, link.unforwarded, link.has_messages) == (1, 1, False)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_curve_keys_listed_under_the_advertised_name(etcd, tmp_path):
     curve.generate(tmp_path, "node")
     curve.authorize(tmp_path / "keys", curve.public_key(tmp_path / "node.pub"), "localhost")
@@ -220,7 +220,7 @@ def test_curve_keys_listed_under_the_advertised_name(etcd, tmp_path):
                 assert data(subscriber, 1) == [b"x"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_failover_of_the_first_set_with_curve(etcd, tmp_path):
     curve.generate(tmp_path, "node")

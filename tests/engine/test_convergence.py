@@ -89,6 +89,7 @@ def exchange_all(told: list[Told]) -> None:
                 target.writer.owner.apply(b"".join(source.groups))
 
 
+@pytest.mark.slow
 @RELAXED
 @given(count=st.integers(2, 3), steps=st.lists(step, min_size=3, max_size=30), last=st.permutations(range(3)))
 @pytest.mark.timeout(600)

@@ -174,7 +174,7 @@ def value_of(key: bytes, size: int) -> bytes:
     return (key + b".") * (size // (len(key) + 1) + 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_readers_are_right_while_memory_comes_and_goes(shard: Shard):
     """Keys that stay are always found, also in merged buckets, and no reader leaves a page in a hole."""
     execute(shard.owner, [["FLUSHALL"]])

@@ -45,6 +45,7 @@ def by_slices(reader: _engine.Reader) -> bytes | None:
     return next((record.value for record in _engine.decode_records(records)), None)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("count", [300, 4_000, LINES_MAX // 2])
 @pytest.mark.parametrize("read", [lambda reader: reader.get("text"), by_slices], ids=["get", "slices"])
 def test_a_value_that_changes_all_the_time_is_read_whole(count: int, read: Callable[[_engine.Reader], bytes | None]):

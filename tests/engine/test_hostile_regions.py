@@ -129,6 +129,7 @@ def test_readers_survive_any_header(crashed):
     assert {"opened", "LayoutMismatch", "EngineError"} == set(outcomes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", range(3))
 def test_owners_survive_any_header(crashed, part):
     """A data header with any word wrong: the owner attaches and works, or refuses with a type."""
@@ -168,6 +169,7 @@ def test_readers_survive_a_heap_of_garbage(crashed, words):
     assert set(seen) <= {"result", "Busy", "CommandError"}
 
 
+@pytest.mark.slow
 def test_readers_survive_chains_without_end(crashed):
     """Every bucket links to itself or to another: looks end all the same."""
 
@@ -241,6 +243,7 @@ def test_readers_and_owners_survive_damaged_words_of_layout_2(crashed, name):
     assert in_child(probe) in {"attached", "stopped", "EngineError"}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", [1, 30, 3000])
 @pytest.mark.parametrize("region", ["data", "log"])
 def test_owners_survive_garbage(crashed, region, words):
@@ -285,6 +288,7 @@ def test_tailers_survive_garbage(crashed, words):
     assert in_child(probe) <= {"read", "EngineError", "LayoutMismatch", "Overtaken"}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "allkeys-lfu", "volatile-lru"])
 def test_garbage_in_the_hints_costs_only_statistics(policy):
     """Noise all over the hints, header included: values, accounts, eviction and the next owner stay right."""
@@ -363,6 +367,7 @@ def small_tmpfs(tmp_path):
     subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
 def test_a_full_tmpfs_is_an_error_or_an_eviction(small_tmpfs, policy):
     """The limit is above what the tmpfs holds: NOSPACE or an eviction, reads and deletes go on, no SIGBUS."""

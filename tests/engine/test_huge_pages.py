@@ -26,7 +26,7 @@ def huge_bytes_of_a_reader(huge: str) -> int:
             return sum(map(int, re.findall(pattern, Path("/proc/self/smaps").read_text()))) << 10
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_mount_that_waits_for_advice_gives_huge_pages():
     """It is a long test because it needs unfragmented memory."""
     if huge_bytes_of_a_reader("within_size") < 8 << 20:

@@ -282,7 +282,7 @@ def test_engine_answers_as_the_model():
     run(examples=150, steps=50, shrink=False)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 def test_engine_answers_as_the_model_long():
     """Long: a hundred thousand steps and more."""

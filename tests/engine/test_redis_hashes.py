@@ -143,6 +143,7 @@ def stream(chooser: random.Random) -> tuple[Any, ...]:
     )  # fmt: skip
 
 
+@pytest.mark.slow_after_first
 def test_random_streams(sized: Differential):
     chooser = random.Random(8)
     for step in range(6000):

@@ -85,6 +85,7 @@ def arguments(chooser: random.Random, key: bytes) -> tuple:
     )
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(4))
 def test_random(both: Differential, seed: int):
     chooser = random.Random(seed)

@@ -149,6 +149,7 @@ def stream(chooser: random.Random) -> tuple[Any, ...]:
 RARE = {"SET", "DEL", "SPOP", "SINTERSTORE", "SDIFFSTORE"}
 
 
+@pytest.mark.slow_after_first
 def test_random_streams(sized: Differential):
     chooser = random.Random(8)
     for step in range(6000):

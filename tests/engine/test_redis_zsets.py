@@ -165,6 +165,7 @@ def arguments(chooser: random.Random, key: bytes) -> tuple[Argument, ...]:
     )  # fmt: skip
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(4))
 def test_random(both: Differential, seed: int):
     chooser = random.Random(seed)

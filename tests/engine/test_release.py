@@ -158,7 +158,7 @@ def test_a_value_that_cannot_fit_is_refused_at_once_in_a_heap_with_holes(regions
     assert_holds(regions, owner, kept)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_memory_goes_back_by_itself_after_expiry(regions):
     owner = regions.create(64 * MB)
     run(owner, (("SET", number, bytes(100), "PX", 100) for number in range(200_000)))
@@ -169,7 +169,7 @@ def test_memory_goes_back_by_itself_after_expiry(regions):
         settle(owner)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_bound_holds_on_huge_pages(tmp_path):
     mount = ["mount", "-t", "tmpfs", "-o", "size=512m,huge=always", "tmpfs", str(tmp_path)]
     if subprocess.run(mount, capture_output=True).returncode != 0:

@@ -62,6 +62,7 @@ def replica_digest(*parts: bytes) -> int:
         made.close()
 
 
+@pytest.mark.slow
 @RELAXED
 @given(
     steps=st.lists(step, min_size=2, max_size=20),
@@ -109,6 +110,7 @@ def written(made_owner: _engine.Owner) -> None:
         execute(made_owner, group, _engine.FLAG_TRANSACTION)
 
 
+@pytest.mark.slow
 def test_a_damaged_byte_is_refused_with_its_offset():
     """Wherever a byte is wrong: an error with an offset, every whole group before it applied, no more."""
     with regions() as made:

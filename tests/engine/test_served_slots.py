@@ -360,7 +360,7 @@ def test_leases_and_their_waits_end_with_their_slot(nodes: Nodes):
     assert node.command("FILL", OWN, tokens[OWN], "v") is not None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_permits_of_a_gained_slot_go_to_their_holders_first(nodes: Nodes):
     node = nodes(KEPT)
     node.owner.barrier(SLOTS)

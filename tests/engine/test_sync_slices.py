@@ -121,6 +121,7 @@ def test_a_bucket_left_in_the_middle_is_busy():
         owner.close()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_the_largest_value():
     """A value of the largest size goes as one record."""
@@ -174,6 +175,7 @@ def write(made: Regions, stop: Flag, seed: int) -> None:
     owner.close()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("max_bytes", [1, 100_000, 1 << 30])
 @pytest.mark.parametrize("seed", [1, 2])

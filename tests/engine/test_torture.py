@@ -92,13 +92,14 @@ def run_until(done: Callable[[Arena], bool], long: bool = False) -> None:
     assert made.reads > 10_000
 
 
+@pytest.mark.slow
 def test_no_value_is_torn_or_foreign():
     """Short: a few seconds."""
     end = time.monotonic() + SHORT_S
     run_until(lambda _: time.monotonic() > end)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(7200)
 def test_no_value_is_torn_or_foreign_in_a_hundred_million_reads():
     """Long: the same until a hundred million reads."""
@@ -141,12 +142,13 @@ def kill_owners(lives: int) -> None:
     print(f"\n{lives} owners died ({died}); {made.reads:,} reads, {made.busy:,} busy")
 
 
+@pytest.mark.slow
 def test_readers_read_on_while_owners_die():
     """Short: a few dozen deaths."""
     kill_owners(24)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(7200)
 def test_readers_read_on_while_thousands_of_owners_die():
     """Long."""

@@ -57,6 +57,7 @@ def test_failing_python_fails_the_test():
         pair[0].python("1 / 0")
 
 
+@pytest.mark.slow
 def test_instance_inside_a_host():
     """It serves TCP to the other host only, and shared memory to everyone on the machine."""
     with hosts(2, wire="user") as pair, pair[0].running_instance() as instance:

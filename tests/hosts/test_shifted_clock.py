@@ -86,6 +86,7 @@ asyncio.run(ask())
 """
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("shift_s", [-3600, 3600], ids=["behind", "ahead"])
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_client_whose_clock_is_wrong(shift_s: int, way: str):
@@ -102,6 +103,7 @@ def test_client_whose_clock_is_wrong(shift_s: int, way: str):
             assert client.mget("sync", "async") == [b"1", b"2"]
 
 
+@pytest.mark.slow
 def test_two_instances_have_two_clocks():
     """Hosts whose clocks disagree."""
     with ShiftedClock() as ahead, running_instance(environment=ahead.environment) as one:

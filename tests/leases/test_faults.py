@@ -145,6 +145,7 @@ def test_waiters_ask_the_next_worker(instance: RunningInstance, forwarder: Runni
         assert all(lock.result(SOON_S) for lock in locks)
 
 
+@pytest.mark.slow
 def test_a_lease_outlasts_the_router(instance: RunningInstance) -> None:
     with callers("tcp", instance) as ask:
         token = ask.load("k")
@@ -155,7 +156,7 @@ def test_a_lease_outlasts_the_router(instance: RunningInstance) -> None:
         assert waiter.result(SOON_S)[2] == b"v"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_fill_reaches_peers_behind_records_with_later_stamps() -> None:
     with mesh(2) as (one, two), callers("shm", one) as ask, shmcache.connect(two.url) as peer:
         token = ask.load("k")

@@ -47,7 +47,7 @@ def test_each_event_once(redis_server_program):
     assert counts["keys compared"] > 10_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 40))))
 def test_random_events(number, redis_server_program):
@@ -56,7 +56,7 @@ def test_random_events(number, redis_server_program):
     print(seed, dict(live(seed, random.Random(seed).choices(EVENTS, k=LONG_EVENTS), redis_server_program)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 12))))
 def test_under_memory_pressure(number, redis_server_program):
@@ -75,7 +75,7 @@ def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_prog
     live(2, ["promotion", "paused_keeper"], redis_server_program)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 10))))
 def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):

@@ -124,6 +124,7 @@ def test_a_scrape_says_what_replicas_and_channels_say(two: tuple[RunningInstance
     assert one(found, "replica_age_seconds") < 2
 
 
+@pytest.mark.slow
 def test_the_lag_of_a_replica_that_stands_still_is_told_in_records_bytes_and_time() -> None:
     with pair({"metrics": "0"}) as (primary, replica), shmcache.connect(primary.url) as client:
         client.set("before", 1)
@@ -156,6 +157,7 @@ def test_every_metric_is_documented_and_the_page_is_current(two: tuple[RunningIn
                 assert {label for label, _ in labels} <= {*LABELS[family.scope], *{"name", "version", "role", "state", "family", "quantile", "le"}}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("module", ["relay", "router", "metrics"])
 def test_it_goes_on_after_a_kill(module: str) -> None:
     """Of a process that it reports on: then it says so, and all else. Of its own: another one serves at the same address."""
@@ -183,6 +185,7 @@ def test_it_goes_on_after_a_kill(module: str) -> None:
         wait_until(whole, 10 + METRICS_CACHE_S, "all is there again")
 
 
+@pytest.mark.slow
 def test_gateways_and_keeper_are_told_of(tmp_path: Path) -> None:
     """Each with its process and figures; no counter falls by CONFIG RESETSTAT, and one that is gone is said to be."""
     options = {"resp": "127.0.0.1:0", "resp_processes": 2, "data_dir": str(tmp_path), "aof": "everysec"}
@@ -253,6 +256,7 @@ def test_it_is_off_unless_asked_for() -> None:
         assert instance.child_pid("metrics") == 0
 
 
+@pytest.mark.slow
 def test_all_addresses_are_the_operators_word_and_are_logged() -> None:
     with running_instance(metrics="0.0.0.0:0") as instance:
         assert "metrics are unauthenticated" in instance.log()

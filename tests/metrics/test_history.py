@@ -178,6 +178,7 @@ def test_downtime_is_a_gap_in_the_plots(name):
     assert f"ops/s     {'█' * 10}{' ' * 20}{'█' * 10}     1,000" in as_text(read_history(name))
 
 
+@pytest.mark.slow
 def test_a_night_of_a_real_instance():
     """The history outlives a kill and a cold start, and goes with the purge."""
 
@@ -234,6 +235,7 @@ def text_of(name, kind):
     return wait_until(lambda: [event["text"] for event in read_history(name)["events"] if event["kind"] == kind], 60, kind)[0]
 
 
+@pytest.mark.slow
 def test_failures_name_their_causes_and_leave_no_sockets(tmp_path):
     data = tmp_path / "data"
     with running_instance(ephemeral=False, data_dir=data, page="0") as instance, socket.create_server(("127.0.0.1", 0)) as busy:
@@ -252,7 +254,7 @@ def test_failures_name_their_causes_and_leave_no_sockets(tmp_path):
         assert not [path for path in instance.folder.iterdir() if path.is_socket() or path.suffix == ".page"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_worker_that_never_serves_is_in_the_history(tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import os, setproctitle; setproctitle.setproctitle = lambda title: 'worker' in title and os._exit(7)")
     with instance_folder(environment={"PYTHONPATH": str(tmp_path)}) as instance:

@@ -179,7 +179,7 @@ def test_page_in_a_browser(instance: RunningInstance, address: Address, tab: Chr
     assert "Content Security Policy" in str(tab.get_log("browser"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_killed_worker_shows_within_three_readings(instance: RunningInstance, address: Address, tab: Chrome):
     """A reading is taken every second. They are counted, not timed, so load on the machine does not matter."""
     tab.get(address.url)
@@ -191,7 +191,7 @@ def test_killed_worker_shows_within_three_readings(instance: RunningInstance, ad
         assert len(clocks) <= 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nothing_is_read_while_nobody_looks(instance: RunningInstance, address: Address, tab: Chrome):
     def maps_shards() -> bool:
         return ".hints" in Path(f"/proc/{instance.child_pid('metrics')}/maps").read_text()
@@ -205,7 +205,7 @@ def test_nothing_is_read_while_nobody_looks(instance: RunningInstance, address: 
     expect(tab, "hot", HOSTILE_SHOWN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_endless_request_is_cut(address: Address):
     with socket.create_connection(("127.0.0.1", address.port)) as connection, suppress(ConnectionError):
         for _ in range(int(METRICS_CONNECTION_S_MAX) * 20):
@@ -214,7 +214,7 @@ def test_endless_request_is_cut(address: Address):
         pytest.fail("the connection is still open")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replicas_disk_and_restarts(tab: Chrome, tmp_path: Path):
     with pair({"page": free_port(), "metrics": "0", "data_dir": tmp_path / "data", "aof": "everysec"}) as (primary, replica):
         done = cli("page", replica.name)
@@ -241,7 +241,7 @@ def test_replicas_disk_and_restarts(tab: Chrome, tmp_path: Path):
         wait_until(lambda: not tab.find_elements("css selector", ".stale"), 30)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_more_memory_is_measured_while_the_page_is_open(tab: Chrome):
     """All keys are used alike, so a fifth more memory gives a fifth more hits."""
     with running_instance(memory="16MB", policy="allkeys-lru", page="0") as instance, shmcache.connect(instance.url) as client:

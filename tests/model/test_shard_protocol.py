@@ -53,7 +53,7 @@ def test_invariants_hold(name: str) -> None:
     print(f"{name}: {explore(QUICK[name])} states")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("name", LONG)
 def test_invariants_hold_in_larger_bounds(name: str) -> None:

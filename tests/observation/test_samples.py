@@ -174,6 +174,7 @@ def test_no_curve_without_reads(instance: RunningInstance):
     assert Curve(instance.name).result()["reason"].startswith("there were only 0 reads")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", [("hot", "--seconds", "nan"), ("memory", "--curve", "10")], ids=" ".join)
 def test_bad_duration(instance: RunningInstance, words: tuple[str, ...]):
     code, _, error = stats(*words, instance.name)
@@ -181,6 +182,7 @@ def test_bad_duration(instance: RunningInstance, words: tuple[str, ...]):
     assert words[1] in error
 
 
+@pytest.mark.slow
 def test_sampling_ends_when_its_observer_is_killed():
     """A stopped worker does not begin it."""
     with running_instance(workers=1) as instance:
@@ -200,6 +202,7 @@ def test_sampling_ends_when_its_observer_is_killed():
         assert "does not sample" in error
 
 
+@pytest.mark.slow
 def test_observers_survive_garbage_and_restarts():
     with running_instance(workers=1) as instance:
         keys, curve = watching(instance), Curve(instance.name)

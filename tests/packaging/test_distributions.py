@@ -67,6 +67,7 @@ def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
             bare("shmcache", "stop", name, "--purge")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_sdist_builds_the_same_wheel(tmp_path: Path):
     """The sdist holds the sources of package and engine, and what is built from it equals the package."""

@@ -14,7 +14,7 @@ import pytest
 PAGE = Path(__file__).resolve().parents[2] / "docs/operations/running.md"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_start_write_restart_and_stop():
     name = f"t{uuid.uuid4().hex[:10]}"
     example = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)[0].replace("main", name).replace("1GB", "32MB")

@@ -91,7 +91,7 @@ def test_replication_between_the_releases(old: str, old_is_primary: bool):
             assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26, 2001, b"2")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("old_is_primary", [True, False])
 def test_forwarding_between_the_releases(old: str, old_is_primary: bool):
     """Either client reads its own writes. SWAPDB and FLUSHDB go key by key to an old primary."""

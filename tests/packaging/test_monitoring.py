@@ -73,6 +73,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 def test_each_alert_fires_at_its_time(tmp_path: Path):
     assert {case[0] for case in CASES} == set(re.findall(r"alert: Shmcache(\w+)", ALERTS.read_text()))
     firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -158,6 +159,7 @@ def test_every_query_of_the_dashboard_has_data(query: Query):
     query(f"abs({values['hit ratio']} - 0.5) < 0.1")
 
 
+@pytest.mark.slow
 def test_every_series_of_the_alerts_exists(query: Query):
     selectors = set(re.findall(r"\b(?:shmcache_\w+|up\b)(?:{.*?})?", ALERTS.read_text()))
     assert len(selectors) > 10

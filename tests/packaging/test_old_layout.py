@@ -125,7 +125,7 @@ def run_tools(python: str, tools: dict[str, list[object]]) -> dict[str, str | No
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("layout", "value_bytes"), [(1, 10), (2, 10), (2, 600)])
 def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout: int, value_bytes: int):
     """With large values, only small overflow buckets stop them."""
@@ -151,7 +151,7 @@ def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout:
         assert json.loads(found["verify"])["slots_differing"] == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, tmp_path: Path):
     """Afterwards the old server refuses the regions and leaves them as they are."""
     python = tmp_path / "python"
@@ -192,7 +192,7 @@ def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, t
             assert client.mget("old", "rolled", "new") == [b"value"] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_with_layout_1_lets_the_old_server_take_over(old: str):
     values = {b"key:%d" % number: b"%d" % number for number in range(5000)}
     with instance_folder(workers=2, ephemeral=False) as instance:

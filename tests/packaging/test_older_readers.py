@@ -46,7 +46,7 @@ def test_an_idle_client_holds_the_memory_until_it_leaves(release: str):
         shard.await_release()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "program"),
     [
@@ -66,7 +66,7 @@ def test_a_reader_without_a_place_shows_by_its_activity(release: str, program: s
         shard.await_release()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_names_the_client():
     program = "import sys, shmcache; client = shmcache.connect(sys.argv[1]); client.get('key');" + IDLE
 

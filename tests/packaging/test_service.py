@@ -15,7 +15,7 @@ from tests.support.instance import wait_until
 from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 ROOT = Path(__file__).resolve().parents[2]
 PATH = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 Shell = Callable[[str], str]

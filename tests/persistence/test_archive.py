@@ -75,6 +75,7 @@ def restored(tmp_path: Path, url: str, **options: Any) -> Any:
     return running_instance(**{"workers": 3, "data_dir": str(tmp_path / "elsewhere"), "aof": "everysec", "restore": url} | options)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("kind", ["s3", "file"])
 def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
     """Snapshot and segments go to the archive; elsewhere, with another number of workers, the same data come out of it. With encryption."""
@@ -105,6 +106,7 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
             assert not (tmp_path / "elsewhere" / "fetching").exists()
 
 
+@pytest.mark.slow
 def test_last_words(tmp_path: Path, s3: S3) -> None:
     """An ordered stop leaves nothing behind."""
     with archiving(tmp_path, s3.url, environment=s3.environment, archive_every="1h") as instance:
@@ -127,6 +129,7 @@ def test_last_words(tmp_path: Path, s3: S3) -> None:
             assert has(third, "second")
 
 
+@pytest.mark.slow
 def test_killed_in_an_upload(tmp_path: Path, s3: S3) -> None:
     """kill -9 of the keeper while a snapshot is sent: the next one goes on and does not send again what is there."""
     valve = Valve(s3.port)
@@ -162,6 +165,7 @@ def test_killed_in_an_upload(tmp_path: Path, s3: S3) -> None:
         valve.close()
 
 
+@pytest.mark.slow
 def test_store_away(tmp_path: Path) -> None:
     """Nobody at the other end, then no bucket: it is served, the status says what is wrong, and all comes to the archive in the end."""
     port = free_port()
@@ -185,6 +189,7 @@ def test_store_away(tmp_path: Path) -> None:
                 assert has(other, "late")
 
 
+@pytest.mark.slow
 def test_retention(tmp_path: Path, s3: S3) -> None:
     with archiving(tmp_path, s3.url, environment=s3.environment, archive_keep=2) as instance:
         for number in range(1, 5):
@@ -200,6 +205,7 @@ def test_retention(tmp_path: Path, s3: S3) -> None:
             assert has(other, "p4.")
 
 
+@pytest.mark.slow
 def test_until(tmp_path: Path, s3: S3) -> None:
     """A time between two snapshots, restored from the archive, and archived on from there to another place."""
     with archiving(tmp_path, s3.url, environment=s3.environment, aof="always") as instance:
@@ -217,6 +223,7 @@ def test_until(tmp_path: Path, s3: S3) -> None:
 
 
 
+@pytest.mark.slow
 def test_prefix_of_another_instance(tmp_path: Path, s3: S3) -> None:
     """Two that archive to one place: the second one overwrites nothing and says why it archives nothing."""
     with archiving(tmp_path, s3.url, environment=s3.environment) as instance:
@@ -266,6 +273,7 @@ def remove(path: Path) -> None:
     path.unlink()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "name", "message"),
     [
@@ -317,6 +325,7 @@ def test_verified_after_upload(copied: Path, tmp_path: Path, monkeypatch: pytest
         assert (tmp_path / "there" / name).read_bytes() == (copied / name).read_bytes()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("url", "message"),
     [
@@ -334,6 +343,7 @@ def test_nothing_there(tmp_path: Path, s3: S3, url: str, message: str) -> None:
         assert message in said
 
 
+@pytest.mark.slow
 def test_interrupted_restore(copied: Path, tmp_path: Path) -> None:
     """What an earlier start has fetched is not fetched again; without --restore a half-filled folder is refused."""
     name = "snapshots/0000000001/shard-0001.snap"

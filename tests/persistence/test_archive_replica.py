@@ -4,6 +4,8 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from shmcache.protocol.attach import open_tailer
 from tests.persistence.calls import keeper_call
 from tests.persistence.test_archive import fill, has, wait_archived
@@ -26,6 +28,7 @@ def copies(instance: RunningInstance) -> int:
     return sum(link["copies"] for link in status(instance)["links"])
 
 
+@pytest.mark.slow
 def test_no_copy(tmp_path: Path) -> None:
     """Snapshot, log in the archive, log in the ring only: with another number of workers the same comes out, and no shard is copied."""
     with archived_primary(tmp_path) as one:
@@ -46,6 +49,7 @@ def test_no_copy(tmp_path: Path) -> None:
             assert copies(two) == 0
 
 
+@pytest.mark.slow
 def test_ring_has_gone_on(tmp_path: Path) -> None:
     """What is missing is not in the primary's rings any more: a full copy, as ever."""
     with archived_primary(tmp_path, log_size="64KB") as one:
@@ -62,6 +66,7 @@ def test_ring_has_gone_on(tmp_path: Path) -> None:
             assert copies(two) == 2
 
 
+@pytest.mark.slow
 def test_another_history(tmp_path: Path) -> None:
     """The primary has begun anew since (its log is another one): positions of the old one mean nothing, so a full copy."""
     with archived_primary(tmp_path) as one:

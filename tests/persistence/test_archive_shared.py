@@ -59,6 +59,7 @@ def contents(url: str) -> dict[str, bytes]:
     return {name: archive.read(name) for name in archive.list()}
 
 
+@pytest.mark.slow_after_first
 def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both have seen an empty archive. Who comes second, in the middle of the other's upload or after it, changes nothing and says why."""
     monkeypatch.setattr(archiving, "ARCHIVE_RETRY_S", 0.01)
@@ -157,6 +158,7 @@ def test_what_are_credentials(url: str, environment: dict[str, str], enough: boo
         check_credentials(url, environment)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("option", ["archive", "restore"])
 def test_a_start_without_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:

@@ -131,6 +131,7 @@ def attack(folder: Path, allowed: list[dict[str, Any]], rounds: int, seed: int) 
     return counts
 
 
+@pytest.mark.slow
 def test_mutations(tmp_path: Path, allowed: list[dict[str, Any]]) -> None:
     tracemalloc.start()
     counts = attack(tmp_path / "data", allowed, 400, 1)
@@ -141,7 +142,7 @@ def test_mutations(tmp_path: Path, allowed: list[dict[str, Any]]) -> None:
     assert counts["right"] > 5
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 22))
 def test_many_mutations(tmp_path: Path, allowed: list[dict[str, Any]], seed: int) -> None:
     attack(tmp_path / "data", allowed, 3_000, seed)

@@ -143,6 +143,7 @@ def test_generate(tmp_path: Path) -> None:
     assert CliRunner().invoke(app, ["keys", "generate"]).exit_code != 0
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("workers", [2, 3])
 def test_end_to_end(tmp_path: Path, key_file: Path, workers: int) -> None:
     """Snapshot and log of an instance hold no value to be read; it begins again from them, and not without the key."""
@@ -167,6 +168,7 @@ def test_end_to_end(tmp_path: Path, key_file: Path, workers: int) -> None:
             assert client.get("after") == SECRET
 
 
+@pytest.mark.slow
 def test_encryption_turned_on_later(tmp_path: Path, key_file: Path) -> None:
     """Older files are not encrypted, newer ones are; both are read."""
     with running_instance(workers=1, data_dir=str(tmp_path / "data"), aof="always", ephemeral=False) as instance:

@@ -46,6 +46,7 @@ def check_it_is_told(instance: RunningInstance) -> None:
     assert [dict(labels)["state"] for labels, value in rows.items() if value] == ["full"]
 
 
+@pytest.mark.slow
 def test_full_and_free_again(disk: SmallDisk) -> None:
     data = disk.folder / "data"
     with running_instance(workers=2, data_dir=str(data), aof="always", ephemeral=False, metrics="0") as instance:
@@ -76,6 +77,7 @@ def test_full_and_free_again(disk: SmallDisk) -> None:
             assert (client.get("first"), client.get("after"), client.get("refused")) == (b"1", b"1", None)
 
 
+@pytest.mark.slow
 def test_goes_on_without(disk: SmallDisk) -> None:
     """`aof_on_error continue`."""
     with running_instance(data_dir=str(disk.folder / "data"), aof="everysec", aof_on_error="continue") as instance:

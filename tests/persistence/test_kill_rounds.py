@@ -44,7 +44,7 @@ def test_kill_rounds(tmp_path: Path) -> None:
     attack(random.randrange(1 << 24), SHORT_ROUNDS, tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_ROUNDS * ROUND_S_MAX)
 def test_random_rounds(tmp_path: Path) -> None:
     """KILL_ROUNDS rounds on instances of ROUNDS each, from KILL_SEED on."""

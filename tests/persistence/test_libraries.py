@@ -51,6 +51,7 @@ def wait_saved(folder: Path, before: bytes = b"") -> bytes:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("aof", ["off", "everysec"])
 def test_saved_when_they_change(aof: str, tmp_path: Path):
     """Without any snapshot, and after `kill -9` of everything."""
@@ -83,6 +84,7 @@ def test_saved_when_they_change(aof: str, tmp_path: Path):
             assert names(cache) == []
 
 
+@pytest.mark.slow
 def test_a_warm_start_has_its_own(tmp_path: Path):
     with kept(tmp_path) as instance:
         with shmcache.connect(instance.url) as cache:
@@ -101,6 +103,7 @@ def test_a_warm_start_has_its_own(tmp_path: Path):
             assert names(cache) == [b"one"]
 
 
+@pytest.mark.slow
 def test_a_snapshot_has_those_of_its_moment(tmp_path: Path):
     """Gone back to, and restored elsewhere from an archive."""
     data, archive, elsewhere = tmp_path / "data", tmp_path / "archive", tmp_path / "elsewhere"
@@ -131,6 +134,7 @@ def test_a_snapshot_has_those_of_its_moment(tmp_path: Path):
             assert cache.get("a") == b"1"
 
 
+@pytest.mark.slow
 def test_until(tmp_path: Path):
     """What was loaded later does not come back, also not at the start after that."""
     with kept(tmp_path, aof="everysec") as instance:
@@ -154,6 +158,7 @@ def test_until(tmp_path: Path):
             assert names(cache) == [b"one"]
 
 
+@pytest.mark.slow
 def test_encrypted(tmp_path: Path):
     keys, data = tmp_path / "keys", tmp_path / "data"
     generate_key_file(keys)
@@ -172,6 +177,7 @@ def test_encrypted(tmp_path: Path):
             assert cache.fcall("unmistakable", 0) == 1
 
 
+@pytest.mark.slow
 def test_damage_refuses_a_start_that_needs_them(tmp_path: Path):
     with kept(tmp_path) as instance:
         with shmcache.connect(instance.url) as cache:

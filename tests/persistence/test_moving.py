@@ -29,6 +29,7 @@ def kill_everything(instance: RunningInstance, chance: random.Random) -> None:
     instance.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("aof", ["always", "everysec"])
 def test_what_is_moved_between_shards_is_on_the_disk_once(tmp_path: Path, aof: str) -> None:
     chance = random.Random(aof)
@@ -71,6 +72,7 @@ class ReadBack:
         self._shards.close()
 
 
+@pytest.mark.slow
 def test_at_no_moment_do_the_files_have_a_part_of_it(tmp_path: Path) -> None:
     """Copies of the folder, taken while the keeper stands still somewhere."""
     options = {"data_dir": str(tmp_path / "data"), "aof": "always", "aof_segment_size": "256KB", "snapshot_every": "500ms", "snapshot_keep": 2}

@@ -50,6 +50,7 @@ def after_power_cut(instance: RunningInstance, folder: str, **options: Any) -> A
     return running_instance(workers=1, resp="127.0.0.1:0", data_dir=folder, **options)
 
 
+@pytest.mark.slow
 def test_a_snapshot_of_an_instance_without_a_folder(instance: RunningInstance, client: redis.Redis, tmp_path: Path) -> None:
     folder = folder_of(client)
     assert folder == str(tmp_path / "shmcache" / instance.name) and not os.path.exists(folder)
@@ -64,6 +65,7 @@ def test_a_snapshot_of_an_instance_without_a_folder(instance: RunningInstance, c
         assert reader.dbsize() == 101
 
 
+@pytest.mark.slow
 def test_the_command_line_asks_for_it_too(instance: RunningInstance, client: redis.Redis) -> None:
     client.set("k", 1)
     refused(shmcache("snapshot", "list", instance.name), "has no persistence", code=2)
@@ -80,6 +82,7 @@ def test_a_folder_that_cannot_be_made(tmp_path: Path) -> None:
         assert client.set("k", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["always", "everysec"])
 def test_an_append_only_file_from_now_on(instance: RunningInstance, client: redis.Redis, policy: str) -> None:
     client.set("before", 1)
@@ -102,6 +105,7 @@ def test_an_append_only_file_from_now_on(instance: RunningInstance, client: redi
         assert reader.dbsize() == 202
 
 
+@pytest.mark.slow
 def test_no_write_hangs_while_the_policy_changes(client: redis.Redis, instance: RunningInstance) -> None:
     """None waits for a sync that nobody makes any more, and what was answered under `always` is on the disk."""
     stop, slowest, written = threading.Event(), [0.0], [0]

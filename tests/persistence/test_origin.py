@@ -34,6 +34,7 @@ def kept(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInst
         yield instance
 
 
+@pytest.mark.slow
 def test_restored_snapshot(kept: RunningInstance) -> None:
     """`snapshot restore` and a plain start; from then on it is warm again."""
     done = command("snapshot", "restore", "1", "--data-dir", kept.options["data_dir"])
@@ -47,6 +48,7 @@ def test_restored_snapshot(kept: RunningInstance) -> None:
     assert got(kept) == b"later"
 
 
+@pytest.mark.slow
 def test_earlier_moment(kept: RunningInstance) -> None:
     """What `--until` left out does not come back at the next cold start, also without an append-only file."""
     keeper_call(kept.start(), "save")
@@ -61,6 +63,7 @@ def test_earlier_moment(kept: RunningInstance) -> None:
     assert got(kept) == b"old"
 
 
+@pytest.mark.slow
 def test_folder_from_a_copy(kept: RunningInstance, tmp_path: Path) -> None:
     """A copy of an earlier day in place of the folder is read; a copy of the very state that is in memory, anywhere, is warm."""
     folder, copy = Path(kept.options["data_dir"]), tmp_path / "copy"
@@ -75,6 +78,7 @@ def test_folder_from_a_copy(kept: RunningInstance, tmp_path: Path) -> None:
     assert got(kept) == (b"old" if kept.options["aof"] == "off" else b"new")
 
 
+@pytest.mark.slow
 def test_copy_made_while_it_ran(kept: RunningInstance, tmp_path: Path) -> None:
     """It is older than the memory, too."""
     folder, copy = Path(kept.options["data_dir"]), tmp_path / "copy"
@@ -89,6 +93,7 @@ def test_copy_made_while_it_ran(kept: RunningInstance, tmp_path: Path) -> None:
     assert got(kept) == b"new"
 
 
+@pytest.mark.slow_after_first
 def test_folder_that_was_emptied(kept: RunningInstance) -> None:
     """A disk that is missing costs nothing: the memory is kept, and saved."""
     shutil.rmtree(kept.options["data_dir"])
@@ -97,6 +102,7 @@ def test_folder_that_was_emptied(kept: RunningInstance) -> None:
     assert "the data directory is empty" in kept.log()
 
 
+@pytest.mark.slow
 def test_run_without_a_folder_in_between(kept: RunningInstance) -> None:
     """Its writes are not lost."""
     folder, aof = kept.options.pop("data_dir"), kept.options.pop("aof")

@@ -79,12 +79,14 @@ def lives(base: Path, policy: str, seed: int, steps: int, each: int) -> int:
     return checked
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", _POLICIES)
 def test_cuts(base: Path, policy: str) -> None:
     checked = sum(lives(base, policy, seed, 16, 3) for seed in range(4))
     assert checked > 1000
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", _POLICIES)
 def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Path, policy: str) -> None:
     """Cuts, ends of the keeper and snapshots between the commits of their parts; two or three shards, read into any number."""
@@ -98,7 +100,7 @@ def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Pa
         shutil.rmtree(root)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
 @pytest.mark.parametrize("block", range(50))
 def test_many_cuts(base: Path, policy: str, block: int) -> None:
@@ -121,6 +123,7 @@ def _ends_its_files_apart(rule: pytest.MonkeyPatch) -> None:
     rule.setattr(Walk, "log", lambda walk, shard, frame: log(walk, shard, frame) if shard == walk.shard else None)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("forget", [_says_no_round, _reads_no_further, _ends_its_files_apart])
 def test_a_forgotten_rule_of_rounds_is_found_out(base: Path, forget: Callable[[pytest.MonkeyPatch], None]) -> None:
     """The proof that each rule is needed, and its absence seen."""

@@ -100,6 +100,7 @@ def test_snapshot(folder: Path) -> None:
     assert snapshot_numbers(folder) == []
 
 
+@pytest.mark.slow
 def test_cut_while_repairing(tmp_path: Path) -> None:
     """A power cut in the middle of a repair: it is done again, and what is kept aside is whole."""
     path, ends = open_log(tmp_path)

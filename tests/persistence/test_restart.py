@@ -42,6 +42,7 @@ def check(client: shmcache.Client, count: int = 500) -> None:
 
 
 # What writes the files (the policy) and what reads them (the number of workers) have nothing in common: each with one of the other.
+@pytest.mark.slow
 @pytest.mark.parametrize(("kept", "workers"), list(zip(POLICIES, [2, 3, 1], strict=True)), indirect=["kept"])
 def test_log_alone(kept: RunningInstance, workers: int) -> None:
     """An ordered stop, the memory gone, another number of workers: everything is read from the append-only file."""
@@ -58,6 +59,7 @@ def test_log_alone(kept: RunningInstance, workers: int) -> None:
         assert client.get("key5") == b"again"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("kept", "workers"), list(zip(POLICIES, [3, 2, 3], strict=True)), indirect=["kept"])
 def test_snapshot_and_what_follows(kept: RunningInstance, workers: int) -> None:
     with shmcache.connect(kept.url) as client:
@@ -73,6 +75,7 @@ def test_snapshot_and_what_follows(kept: RunningInstance, workers: int) -> None:
         assert client.get("key7") == b"value7"
 
 
+@pytest.mark.slow
 def test_snapshot_without_a_log(tmp_path: Path) -> None:
     """What came after it is lost, and nothing else."""
     with running_instance(workers=2, data_dir=str(tmp_path), ephemeral=False) as instance:
@@ -105,6 +108,7 @@ def test_killed_under_always(tmp_path: Path) -> None:
             assert written <= int(found) <= written + 1
 
 
+@pytest.mark.slow
 def test_a_write_that_changes_nothing_waits_as_well(tmp_path: Path) -> None:
     """Found by rounds of `kill -9`: a DEL that was sent again found its key gone and was answered, before the disk had the first one."""
     with running_instance(workers=1, data_dir=str(tmp_path), aof="always", ephemeral=False) as instance:
@@ -134,6 +138,7 @@ def test_a_write_that_changes_nothing_waits_as_well(tmp_path: Path) -> None:
             assert (client.get("k"), client.get("kept")) == (None, b"v")
 
 
+@pytest.mark.slow
 def test_warm_is_preferred_and_goes_on(kept: RunningInstance) -> None:
     """A warm restart, also after kill -9 of everything, keeps the log going without a new snapshot."""
     with shmcache.connect(kept.url) as client:
@@ -150,6 +155,7 @@ def test_warm_is_preferred_and_goes_on(kept: RunningInstance) -> None:
         assert client.get("key5") == b"warm"
 
 
+@pytest.mark.slow_after_first
 def test_killed_keeper(kept: RunningInstance) -> None:
     """It comes back and has everything that was written meanwhile."""
     with shmcache.connect(kept.url, timeout=10) as client:
@@ -165,6 +171,7 @@ def test_killed_keeper(kept: RunningInstance) -> None:
         assert [client.get(f"{when}{n}") for when in ("before", "after") for n in range(5)] == [str(n).encode() for n in range(5)] * 2
 
 
+@pytest.mark.slow
 def test_persistence_on_warm_data(tmp_path: Path) -> None:
     """Turned on later: a snapshot is made of what is there already."""
     with running_instance(workers=2, ephemeral=False) as instance:
@@ -206,6 +213,7 @@ def test_a_refused_until_keeps_the_memory(tmp_path: Path) -> None:
             instance.stop()
 
 
+@pytest.mark.slow
 def test_until(tmp_path: Path) -> None:
     """Back to a moment between two writes; from there it goes on, and a later restart does not bring back what was left out."""
     with running_instance(workers=2, data_dir=str(tmp_path), aof="always", ephemeral=False) as instance:
@@ -240,6 +248,7 @@ def test_retention(tmp_path: Path) -> None:
         assert sorted(path.name for path in (tmp_path / "log").iterdir()) == ["0000000004.aof", "0000000005.aof"]
 
 
+@pytest.mark.slow
 def test_a_folder_belongs_to_one_instance(tmp_path: Path) -> None:
     with running_instance(data_dir=str(tmp_path)), pytest.raises(AssertionError, match="in use by instance"):
         with running_instance(data_dir=str(tmp_path)):
@@ -263,6 +272,7 @@ def test_less_memory_than_there_is_on_disk(tmp_path: Path) -> None:
             instance.start()
 
 
+@pytest.mark.slow
 def test_schedules(tmp_path: Path) -> None:
     with running_instance(workers=1, data_dir=str(tmp_path), snapshot_every="200ms", snapshot_keep=50) as instance:
         wait_until(lambda: len(keeper_call(instance, "status")["snapshots"]) >= 3, 5, "snapshots by time")

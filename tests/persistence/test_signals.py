@@ -57,6 +57,7 @@ def interrupted(instance: RunningInstance) -> None:
         os.kill(pid, INT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("aof", "signals"),
     [("everysec", children_first), ("everysec", supervisor_first), ("no", twice), ("always", children_first), ("no", terminal_closed), ("everysec", interrupted)],
@@ -147,6 +148,7 @@ runpy.run_module("shmcache.server", run_name="__main__")
 """
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_stop_just_as_the_name_is_taken(number: int) -> None:
     with instance_folder(prefix=[sys.executable, "-c", SIGNALLED % number]) as instance:

@@ -91,6 +91,7 @@ def kept(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInst
         yield instance
 
 
+@pytest.mark.slow
 def test_readers_do_not_notice(kept: RunningInstance) -> None:
     """In-order stops and kills of everything, one after the other: it is warm each time, and a reader has no error and no wrong value."""
     with reading(kept) as end:
@@ -110,6 +111,7 @@ def test_readers_do_not_notice(kept: RunningInstance) -> None:
     assert counted["reads"] > 1000
 
 
+@pytest.mark.slow_after_first
 def test_upgrade_with_the_same_layout(kept: RunningInstance, tmp_path: Path) -> None:
     """The second start is of a copy of the package in another folder: it takes what the first one left, and its reader reads on."""
     copy = tmp_path / "upgraded"
@@ -183,6 +185,7 @@ def stopped_without_a_disk(tmp_path_factory: pytest.TempPathFactory) -> Iterator
         yield Stopped(instance, tmp_path_factory.mktemp("kept") / "copies")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_another_layout_without_a_disk(stopped_without_a_disk: Stopped, kind: str) -> None:
     """Refused, with the way out; nothing is removed."""
@@ -215,6 +218,7 @@ def saved(stopped_with_a_disk: Stopped) -> Iterator[RunningInstance]:
         yield instance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [*KINDS, "persistence", "replication"])
 def test_another_layout_with_a_disk(saved: RunningInstance, kind: str) -> None:
     """It says so, and reads snapshot and log instead."""
@@ -226,6 +230,7 @@ def test_another_layout_with_a_disk(saved: RunningInstance, kind: str) -> None:
     check(saved)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("kind", [*KINDS, "persistence"])
 def test_a_region_is_missing(saved: RunningInstance, kind: str) -> None:
     """Of the data: all is read from disk. The persistence region alone is made anew, beside the data in memory."""
@@ -236,6 +241,7 @@ def test_a_region_is_missing(saved: RunningInstance, kind: str) -> None:
     check(saved)
 
 
+@pytest.mark.slow
 def test_directory_of_another_layout(kept: RunningInstance) -> None:
     """After `kill -9` of everything it is replaced, and who had it mapped is told."""
     with reading(kept) as end:
@@ -247,6 +253,7 @@ def test_directory_of_another_layout(kept: RunningInstance) -> None:
         assert end()["errors"] == {}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("workers", [1, 3])
 def test_another_number_of_workers(saved: RunningInstance, workers: int) -> None:
     """What is in memory moves: it may have more than the disk."""
@@ -255,6 +262,7 @@ def test_another_number_of_workers(saved: RunningInstance, workers: int) -> None
     check(saved)
 
 
+@pytest.mark.slow
 def test_nothing_on_disk_to_fall_back_to(tmp_path: Path) -> None:
     """Regions that cannot be used are not thrown away for an empty folder."""
     with running_instance(workers=2, ephemeral=False) as instance:
@@ -269,6 +277,7 @@ def test_nothing_on_disk_to_fall_back_to(tmp_path: Path) -> None:
         assert region(instance, "1.data").exists()
 
 
+@pytest.mark.slow
 def test_restore_that_is_killed(saved: RunningInstance) -> None:
     """A start that is killed while it reads from disk is begun anew by the next one; one without the disk refuses the half of it."""
     for path in Path("/dev/shm").glob(f"shmcache.{saved.name}.*"):

@@ -28,6 +28,7 @@ def hub_stats(instance: RunningInstance) -> dict[str, Any]:
         return connection.control("stats")["hub"]  # type: ignore[no-any-return]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["stream", "zmq"])
 def test_slow_subscriber_loses_is_told_and_slows_nobody(way: str) -> None:
     """One that does not read loses what its queue cannot hold, learns how many, and the hub counts and
@@ -108,6 +109,7 @@ def test_killed_hub_comes_back_with_its_subscriptions() -> None:
                 client.set("key", "value")
 
 
+@pytest.mark.slow
 def test_subscriber_follows_an_instance_that_is_restarted() -> None:
     """A new start of the whole instance: the subscriber finds it again by itself."""
     with running_instance(channels=True) as instance, shmcache.connect(instance.url) as client:

@@ -73,6 +73,7 @@ def test_order_of_one_publisher_holds_across_instances(pair: tuple[RunningInstan
         assert [m["data"] for m in messages(subscriber, 2000)] == [str(n).encode() for n in range(2000)]
 
 
+@pytest.mark.slow
 def test_two_way_links_make_no_loop() -> None:
     """Each the other's upstream: every message comes once on both sides."""
     with (
@@ -96,6 +97,7 @@ def test_two_way_links_make_no_loop() -> None:
         assert hub_stats(one)["cut"] > 0
 
 
+@pytest.mark.slow
 def test_lost_upstream_does_not_stop_the_replica() -> None:
     """Without its upstream a replica's channels go on at home; when it is back, it is joined again."""
     with running_instance(channels=True) as primary:

@@ -40,6 +40,7 @@ def test_too_few_acknowledgements_are_a_typed_error_and_the_write_is_there():
         assert client.set("k", "no one asked")
 
 
+@pytest.mark.slow
 def test_a_replica_that_stopped_does_not_hold_reads_or_other_writes():
     with pair() as (one, two), shmcache.connect(one.url) as client:
         os.kill(relay_pid(two), signal.SIGSTOP)
@@ -62,6 +63,7 @@ def test_a_replica_that_stopped_does_not_hold_reads_or_other_writes():
         assert isinstance(held[0], NotReplicated)
 
 
+@pytest.mark.slow
 def test_the_instances_own_default_holds_for_those_who_say_nothing():
     with primary(ack="1", ack_timeout=200) as one, shmcache.connect(one.url) as client:
         with pytest.raises(NotReplicated):
@@ -74,6 +76,7 @@ def test_the_instances_own_default_holds_for_those_who_say_nothing():
             assert client.setnx("k", "nothing is written, nobody is waited for") is False
 
 
+@pytest.mark.slow
 def test_wait_counts_the_replicas_that_have_everything():
     with pair({"workers": 2}) as (one, two), shmcache.connect(one.url) as client:
         for n in range(1000):
@@ -88,6 +91,7 @@ def test_wait_counts_the_replicas_that_have_everything():
         assert client.wait(1, 100) == 0
 
 
+@pytest.mark.slow
 def test_a_shard_without_any_record_keeps_nobody_waiting():
     """Its log is empty, and a replica acknowledges nothing of it."""
     with pair({"workers": 2}, {"workers": 1}) as (one, _), shmcache.connect(one.url, ack=1, ack_timeout=5) as client:
@@ -97,6 +101,7 @@ def test_a_shard_without_any_record_keeps_nobody_waiting():
         assert client.wait(1, 5000) == 1
 
 
+@pytest.mark.slow
 def test_writes_are_refused_without_enough_replicas():
     with primary(min_replicas_to_write=1) as one, shmcache.connect(one.url) as client:
         with pytest.raises(NotEnoughReplicas):
@@ -113,6 +118,7 @@ def _set(client: shmcache.Client) -> bool:
         return False
 
 
+@pytest.mark.slow
 def test_a_read_that_must_not_be_stale():
     """A replica that hears nothing refuses it, on the host and through its router; a plain read goes on."""
     with pair() as (one, two), shmcache.connect(one.url) as client:
@@ -139,6 +145,7 @@ def _get(client: shmcache.Client) -> object:
         return TooStale
 
 
+@pytest.mark.slow
 def test_a_forwarding_replica_takes_writes_and_reads_its_own():
     with primary(workers=2) as one, replica(one, workers=3, forward_writes=True) as two:
         with shmcache.connect(two.url) as local, shmcache.connect(two.tcp) as remote, shmcache.connect(one.url) as at_primary:
@@ -173,6 +180,7 @@ def test_hostile_options():
         assert plain.ask(["PING"], ["GET", "k"]) == ["PONG", None]
 
 
+@pytest.mark.slow
 def test_a_write_that_waits_for_acknowledgements_while_its_primary_hands_over_keeps_its_own_answer():
     """It was executed: its client neither asks the successor, nor is it told READONLY, but how many replicas have it."""
     options = {"relay_listen": "tcp://127.0.0.1:0", "forward_writes": True}

@@ -61,7 +61,7 @@ def test_readers_at_the_primary_never_see_half_of_a_forwarded_write(nodes):
     assert seen == {1}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_end_of_a_chain(nodes):
     one, two = nodes
     with (

@@ -31,6 +31,7 @@ def chain(*workers: int) -> Iterator[list[RunningInstance]]:
         yield nodes
 
 
+@pytest.mark.slow
 def test_own_writes_are_read_at_the_end_of_a_chain() -> None:
     """While one of the primary's shards has much more to do than the other, and the middle has a single log for both."""
     with chain(2, 1, 3) as nodes:
@@ -131,6 +132,7 @@ def test_a_primary_is_not_asked(region: ReplicationRegion) -> None:
         Arrivals(region, dict).answer()
 
 
+@pytest.mark.slow
 def test_the_end_of_a_chain_is_no_more_current_than_its_middle() -> None:
     with chain(1, 1, 1) as (one, _middle, end), shmcache.connect(end.url, max_staleness=0.5, timeout=1) as strict:
         with shmcache.connect(one.url) as client:

@@ -59,6 +59,7 @@ def test_a_replica_in_the_middle_does_not_turn_round(chain: list[RunningInstance
     relay_call(chain[2].name, "replicate", {"primary": chain[1].tcp})
 
 
+@pytest.mark.slow
 def test_a_start_that_would_close_a_circle_fails(chain: list[RunningInstance]) -> None:
     """A primary that is started again as replica of its own, with data or without."""
     first = chain[0]
@@ -72,6 +73,7 @@ def test_a_start_that_would_close_a_circle_fails(chain: list[RunningInstance]) -
     assert takes_writes(first)
 
 
+@pytest.mark.slow
 def test_who_are_told_to_follow_each_other_at_the_same_time() -> None:
     """Both may be refused; one that was not, as the other did not answer in time, takes its role back when it does."""
     with primary() as one, primary() as two:
@@ -108,6 +110,7 @@ def test_a_replica_that_could_not_answer(chain: list[RunningInstance]) -> None:
     assert role(chain[1]) == "replica"
 
 
+@pytest.mark.slow
 def test_two_that_are_started_to_follow_each_other() -> None:
     """At least one does not start, and says why."""
     addresses = [f"tcp://127.0.0.1:{free_port()}" for _ in range(2)]

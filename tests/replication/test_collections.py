@@ -52,6 +52,7 @@ def stream_state(client: Client) -> tuple[object, ...]:
     return client.xrange("stream"), client.xpending("stream", "group"), client.xinfo_groups("stream"), client.xinfo_stream("stream")
 
 
+@pytest.mark.slow
 def test_a_replica_has_streams_and_their_groups() -> None:
     """Also one that takes over: its consumers go on where they were."""
     with running_instance(workers=1, relay_listen="tcp://127.0.0.1:0") as primary, shmcache.connect(primary.url) as writer:
@@ -67,6 +68,7 @@ def test_a_replica_has_streams_and_their_groups() -> None:
             assert reader.xpending("stream", "group")["pending"] == left + 1
 
 
+@pytest.mark.slow
 def test_a_replica_has_them_by_copy_and_by_log() -> None:
     """What was there before the replica came is copied, what comes later is shipped; other numbers of workers make no difference."""
     with running_instance(workers=2, relay_listen="tcp://127.0.0.1:0") as primary, shmcache.connect(primary.url) as writer:
@@ -83,6 +85,7 @@ def test_a_replica_has_them_by_copy_and_by_log() -> None:
             assert reader.dbsize() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["warm", "cold"])
 def test_they_survive_a_restart(tmp_path: Path, way: str) -> None:
     """Warm from shared memory; cold from a snapshot and the log behind it, with another number of workers."""

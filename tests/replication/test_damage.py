@@ -51,6 +51,7 @@ def damaged_pair(
         yield one, two, proxies
 
 
+@pytest.mark.slow
 def test_damaged_bytes_of_the_log_are_found_and_what_they_hit_comes_again() -> None:
     """Of one published payload in twenty a byte is flipped."""
     with damaged_pair(Damage(share=0.05, longer_than=64)) as (one, two, proxies), shmcache.connect(one.url) as client:
@@ -66,6 +67,7 @@ def test_damaged_bytes_of_the_log_are_found_and_what_they_hit_comes_again() -> N
             assert reader.get("counter") == client.get("counter")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_wire_that_damages_answers_all_the_time_is_got_over(seed: int) -> None:
     """Of one answer in five and one published payload in ten a byte is flipped, lengths and handshakes included, and it does not end."""
@@ -78,6 +80,7 @@ def test_a_wire_that_damages_answers_all_the_time_is_got_over(seed: int) -> None
         assert proxies[LOG].flips
 
 
+@pytest.mark.slow
 def test_a_primary_killed_in_the_middle_of_a_copy() -> None:
     """The replica keeps what it has until the primary is back, and then copies to the end."""
     keys = 400_000
@@ -98,6 +101,7 @@ def test_a_primary_killed_in_the_middle_of_a_copy() -> None:
             assert reader.dbsize() == keys + 1
 
 
+@pytest.mark.slow
 def test_a_full_disk_costs_the_file_of_lost_writes_and_nothing_else() -> None:
     """A former primary rejoins and counts what it lost, though it cannot save it."""
     with small_disk() as disk:

@@ -25,6 +25,7 @@ from tests.support.instance import wait_until
 from tests.support.wire import wire
 
 
+@pytest.mark.slow
 def test_a_promoted_replica_has_every_acknowledged_write(tmp_path: Path):
     """The primary is killed in the middle of writes; it comes back, follows, and drops what its successor never had."""
     options = {"ephemeral": False, "lost_writes_folder": str(tmp_path)}
@@ -103,6 +104,7 @@ def test_a_switchover_loses_nothing_and_copies_nothing():
         assert two.log().count("full sync started") == 1, "the first one"
 
 
+@pytest.mark.slow
 def test_a_switchover_that_the_replica_cannot_follow_changes_nothing():
     with pair(second={"relay_listen": "tcp://127.0.0.1:0"}) as (one, two), shmcache.connect(one.url) as client:
         stopped = relay_pid(two)
@@ -116,6 +118,7 @@ def test_a_switchover_that_the_replica_cannot_follow_changes_nothing():
         assert status(one)["role"] == "primary"
 
 
+@pytest.mark.slow
 def test_roles_that_make_no_sense():
     with pair() as (one, two):
         for name, call, arguments in (
@@ -132,6 +135,7 @@ def test_roles_that_make_no_sense():
         assert relay_call(one.name, "promote")["epoch"] == 1, "it is the primary already"
 
 
+@pytest.mark.slow
 def test_an_old_epoch_is_refused():
     """A primary that was replaced and does not know it gets no followers."""
     with primary(ephemeral=False) as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two, replica(one) as three:
@@ -164,6 +168,7 @@ def test_operators_calls_are_for_the_host_itself():
         assert status(one)["role"] == "primary"
 
 
+@pytest.mark.slow
 def test_a_primary_that_does_not_exist_yet():
     """A replica waits for it, readable and empty, and says so."""
     with primary() as one:

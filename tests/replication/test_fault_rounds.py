@@ -52,7 +52,7 @@ def test_every_kind_of_fault_once(tmp_path: Path) -> None:
     attack(schedule_of(1, len(KINDS)), tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(LONG_ROUNDS * ROUND_S_MAX)
 def test_random_rounds(tmp_path: Path) -> None:
     """FAULT_ROUNDS rounds on clusters of ROUNDS each, from FAULT_SEED on."""

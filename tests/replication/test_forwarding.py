@@ -30,6 +30,7 @@ def wait_forwarding(instance: RunningInstance) -> None:
     wait_until(forwards, 5, "it forwards")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("shards", "own"), [(2, 3), (2, 1), (1, 2), (3, 2)])
 def test_batches_are_split_by_the_primarys_shards(shards: int, own: int) -> None:
     """Pipelines, commands of many keys and of no key: whole, with nothing MOVED and no shard left out."""
@@ -55,6 +56,7 @@ def test_batches_are_split_by_the_primarys_shards(shards: int, own: int) -> None
             wait_equal(one, two)
 
 
+@pytest.mark.slow
 def test_a_remote_client_reads_its_own_writes_while_the_replica_is_behind() -> None:
     """The write returns when it has come back; its reply says that it was forwarded."""
     with primary(workers=2) as one, replica(one, workers=3, forward_writes=True) as two, shmcache.connect(two.tcp, timeout=10) as remote:
@@ -80,6 +82,7 @@ def test_a_remote_client_reads_its_own_writes_while_the_replica_is_behind() -> N
             assert not plain.receive()[0].flags & frames.FORWARDED
 
 
+@pytest.mark.slow
 def test_an_asyncio_client_reads_its_own_writes_too() -> None:
     async def run(url: str) -> None:
         async with aio.connect(url) as client:
@@ -93,6 +96,7 @@ def test_an_asyncio_client_reads_its_own_writes_too() -> None:
         asyncio.run(run(two.url))
 
 
+@pytest.mark.slow
 def test_a_write_that_changes_nothing_is_not_waited_for_after_a_copy() -> None:
     """What a copy brings has no stamps: the replica is told up to which one it has everything."""
     with primary(workers=2) as one, shmcache.connect(one.url) as client:

@@ -74,7 +74,7 @@ def test_keys_that_the_primary_lacks_are_deleted(theirs, own):
             assert client.dbsize() == 60
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_marks_of_a_sync_that_a_promotion_interrupted_do_no_harm_later():
     """A marked entry ignores a record that changes only its TTL."""
     with primary(ephemeral=False) as one:

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 import shmcache
 from tests.persistence.calls import begin_cold
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
@@ -10,6 +12,7 @@ PIECE = bytes(range(100))
 COUNT = 20_000
 
 
+@pytest.mark.slow
 def test_a_growing_value_costs_what_it_grows_by(tmp_path: Path) -> None:
     """2 MB in 20,000 pieces, beside bits and bytes in the middle; the same after a start from disk."""
     with (

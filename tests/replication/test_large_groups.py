@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 import shmcache
 from tests.persistence.calls import begin_cold
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
@@ -9,6 +11,7 @@ from tests.replication.pairs import pair, wait_caught_up, wait_equal
 RING = {"log_size": "64KB"}
 
 
+@pytest.mark.slow
 def test_groups_larger_than_the_log(tmp_path: Path) -> None:
     """MSET and transactions of many small values, of some larger ones, and of deletions."""
     kept = {"data_dir": str(tmp_path), "aof": "always", "ephemeral": False}

@@ -34,6 +34,7 @@ def test_pieces_that_get_lost_or_come_twice() -> None:
     assert pieces.take(piece(records, None)) == records, "an older release gives all at once"
 
 
+@pytest.mark.slow
 def test_a_copy_in_pieces() -> None:
     """No answer is longer than a piece; the window hands the slice on when it is whole."""
     with primary(memory="256MB") as one, shmcache.connect(one.url) as client:
@@ -77,6 +78,7 @@ def test_a_gap_in_pieces() -> None:
         assert not fetches._kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compress", [False, True])
 def test_large_values_arrive(compress: bool) -> None:
     """By a copy, and while they are written."""

@@ -79,6 +79,7 @@ def sets(client: shmcache.Client, key: str, value: str) -> bool:
         return False
 
 
+@pytest.mark.slow
 def test_a_write_that_comes_through_when_the_partition_ends_is_not_executed() -> None:
     """It lay in the buffers of the connection meanwhile; its client has given up."""
     with hosts(2) as made:

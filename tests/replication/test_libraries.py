@@ -27,6 +27,7 @@ def wait_names(instance: RunningInstance, *wanted: bytes) -> None:
         wait_until(lambda: names(cache) == sorted(wanted), 10, f"libraries {wanted}")
 
 
+@pytest.mark.slow
 def test_at_the_greeting_and_later():
     with primary(workers=2) as one, shmcache.connect(one.url) as cache:
         cache.function_load(text("early", 1))
@@ -48,6 +49,7 @@ def test_at_the_greeting_and_later():
             wait_names(two)
 
 
+@pytest.mark.slow
 def test_a_replica_gives_up_its_own():
     """What it had before it was a replica belongs to data that are gone, too."""
     with primary() as one, primary() as two, shmcache.connect(one.url) as cache, shmcache.connect(two.url) as other:
@@ -58,6 +60,7 @@ def test_a_replica_gives_up_its_own():
         assert names(cache) == [b"theirs"]
 
 
+@pytest.mark.slow
 def test_changes_of_role():
     with pair({"workers": 2}) as (one, two), shmcache.connect(one.url) as cache, shmcache.connect(two.url) as copy:
         cache.function_load(text("kept", 1))
@@ -69,6 +72,7 @@ def test_changes_of_role():
         wait_names(one, b"kept", b"new")
 
 
+@pytest.mark.slow
 def test_through_a_chain():
     with primary() as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two, replica(two) as three, shmcache.connect(one.url) as cache:
         cache.function_load(text("far", 7))
@@ -77,6 +81,7 @@ def test_through_a_chain():
             assert copy.fcall_ro("far", 0) == 7
 
 
+@pytest.mark.slow
 def test_a_forwarding_replica():
     """FUNCTION is carried out by the primary, and what it loads comes back."""
     with primary(workers=2) as one, replica(one, forward_writes=True) as two, shmcache.connect(two.url) as copy:
@@ -87,6 +92,7 @@ def test_a_forwarding_replica():
         wait_until(lambda: copy.fcall_ro("sent", 0) == 5, 10, "the function is there")
 
 
+@pytest.mark.slow
 def test_two_way_peers_keep_their_own():
     with primary(node=1) as one, primary(node=2, peers=one.tcp) as two:
         with shmcache.connect(one.url) as cache, shmcache.connect(two.url) as other:

@@ -121,7 +121,7 @@ def overloaded(*instances):
             spinner.kill()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(2 * SYNC_S_MAX)
 @pytest.mark.parametrize(("theirs", "own"), [(64, 64), (64, 4), (4, 64)])
 def test_the_link_stays_up_on_an_overloaded_host(theirs, own):

@@ -19,6 +19,7 @@ _SETTLED_S = 0.05
 """What a relay has sent is applied by then."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"compress": True}], ids=["plain", "compressed"])
 def test_at_no_moment_could_a_part_of_it_be_promoted(options: dict[str, bool]) -> None:
     """The primary's relay stands still somewhere: what the replica has then is what it would be promoted with. In the end it is."""

@@ -22,6 +22,7 @@ def shown(instance: RunningInstance) -> str:
     return as_text(describe(instance.name, 0.0))
 
 
+@pytest.mark.slow
 def test_a_primary_that_has_done_without_a_relay() -> None:
     """It begins to ship its log when somebody asks for it; the replica is ready, with the data."""
     with running_instance(workers=2) as one, shmcache.connect(one.url) as client:
@@ -34,6 +35,7 @@ def test_a_primary_that_has_done_without_a_relay() -> None:
             assert f"replica of {one.tcp}  following\n" in shown(two)
 
 
+@pytest.mark.slow
 def test_a_replica_without_data_is_not_ready() -> None:
     """The line of the start and `status` say what is wrong, until there are data."""
     with running_instance() as one:
@@ -53,6 +55,7 @@ def test_a_replica_without_data_is_not_ready() -> None:
             assert "NOT READY" not in shown(two)
 
 
+@pytest.mark.slow
 def test_the_relays_own_port_is_recognised() -> None:
     with running_instance(relay_listen="tcp://127.0.0.1:0") as one:
         region = ReplicationRegion.open(one.name)
@@ -62,6 +65,7 @@ def test_the_relays_own_port_is_recognised() -> None:
             wait_until(lambda: "use the address of its --listen" in shown(two), 10)
 
 
+@pytest.mark.slow
 def test_min_replicas_of_redis() -> None:
     """CONFIG SET holds at once, for every client, for relays and workers that come later, and is read back."""
     with running_instance(resp="127.0.0.1:0") as one, redis.Redis(port=one.resp_port) as client, shmcache.connect(one.url) as local:

@@ -3,6 +3,8 @@
 import os
 import signal
 
+import pytest
+
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ShmcacheError
@@ -19,6 +21,7 @@ def relay_pid_or_none(instance: RunningInstance) -> int | None:
         return None
 
 
+@pytest.mark.slow
 def test_acknowledgements_count_again_after_the_primarys_relay_was_killed():
     """The replica goes on hearing the logs of the same history: nothing but the answer to its acknowledgement tells it."""
     with pair() as (one, two), shmcache.connect(one.url, ack=1, ack_timeout=5, timeout=10) as client:
@@ -32,6 +35,7 @@ def test_acknowledgements_count_again_after_the_primarys_relay_was_killed():
         assert status(two)["links"][0]["caught_up"]
 
 
+@pytest.mark.slow
 def test_a_former_primary_that_lost_nothing_does_not_count_losses_when_its_relay_begins_anew():
     """What it applied since the hand-over lies behind the fork in its own log: that is no write of its own."""
     with pair({"ephemeral": False}, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two), shmcache.connect(one.url) as client:
@@ -53,6 +57,7 @@ def test_a_former_primary_that_lost_nothing_does_not_count_losses_when_its_relay
         assert "full sync" not in one.log()
 
 
+@pytest.mark.slow
 def test_a_relay_outlives_workers_that_are_replaced():
     """They end in order, so that it hears of it from the directory, not by their lines."""
     with pair() as (one, two), shmcache.connect(one.url, timeout=10) as client:

@@ -128,7 +128,7 @@ def test_siblings_after_a_switchover_and_after_a_failover():
         assert follow(one, three) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_ahead", [False, True])
 def test_a_sibling_with_other_data_takes_a_full_sync(is_ahead):
     with primary() as one, replica(one, **LISTENING) as two, replica(one) as three:

@@ -30,6 +30,7 @@ def write_all_kinds(client: shmcache.Client, rounds: int = 300) -> None:
         client.set(f"short{n}", "gone soon", px=30)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("ours", "theirs"), [(1, 1), (2, 1), (1, 3)])
 def test_a_replica_gets_everything_with_any_number_of_workers(ours: int, theirs: int):
     """What was there before, what is written during the copy, and what comes after it."""
@@ -48,6 +49,7 @@ def test_a_replica_gets_everything_with_any_number_of_workers(ours: int, theirs:
                 wait_until(lambda: reader.dbsize() == client.dbsize(), what="expired keys are collected")
 
 
+@pytest.mark.slow
 def test_a_flush_spares_what_other_shards_wrote_after_theirs():
     with primary(workers=2) as one, replica(one, workers=3) as two, shmcache.connect(one.url) as client:
         for n in range(200):
@@ -72,6 +74,7 @@ def test_writes_to_a_replica_are_refused_with_the_primarys_address():
         assert client.get("k") is None
 
 
+@pytest.mark.slow
 def test_chained_replicas():
     """A replica of a replica gets everything, also after the one in the middle had to copy anew."""
     with (
@@ -85,6 +88,7 @@ def test_chained_replicas():
         assert status(three)["upstream"] == two.tcp
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["relay of the primary", "relay of the replica", "worker of the primary", "worker of the replica"])
 def test_a_killed_process_costs_a_pause_and_nothing_else(who: str):
     """kill -9 in the middle of a stream of writes."""
@@ -101,6 +105,7 @@ def test_a_killed_process_costs_a_pause_and_nothing_else(who: str):
         assert victim.log().count("child died") >= 3
 
 
+@pytest.mark.slow
 def test_a_restarted_replica_goes_on_where_it_was():
     """A warm restart needs no full copy as long as the ring has what it missed."""
     with pair(second={"ephemeral": False}) as (one, two), shmcache.connect(one.url) as client:
@@ -115,6 +120,7 @@ def test_a_restarted_replica_goes_on_where_it_was():
         assert "full sync" not in two.log()[before:]
 
 
+@pytest.mark.slow
 def test_a_restarted_primary_goes_on_with_its_replicas():
     with pair({"ephemeral": False}) as (one, two), shmcache.connect(one.url) as client:
         write_all_kinds(client, 100)
@@ -126,6 +132,7 @@ def test_a_restarted_primary_goes_on_with_its_replicas():
         assert two.log().count("full sync started") == 1, "the first one"
 
 
+@pytest.mark.slow
 def test_a_replica_that_was_paused_too_long_copies_anew_and_loses_what_was_deleted():
     """The ring has overtaken it: a full copy, with deletions, and old values are readable until then."""
     with pair({"log_size": "1MB"}) as (one, two), shmcache.connect(one.url) as client, shmcache.connect(two.url) as reader:
@@ -146,6 +153,7 @@ def test_a_replica_that_was_paused_too_long_copies_anew_and_loses_what_was_delet
         assert two.log().count("full sync started") == 2
 
 
+@pytest.mark.slow
 def test_channels_reach_the_replicas():
     """What is published on either side of a replication reaches subscribers on both."""
     with pair({"channels": True}, {"channels": True}) as (one, two), shmcache.connect(one.url) as first, shmcache.connect(two.url) as second:
@@ -164,6 +172,7 @@ def _heard(subscriber: object, data: bytes) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_replication_is_begun_live():
     """An instance that was started without any of it becomes a replica by a command."""
     from cli.replication import relay_call

@@ -28,6 +28,7 @@ def mesh(count: int, **options: object) -> Iterator[list[RunningInstance]]:
         yield instances
 
 
+@pytest.mark.slow
 def test_everyone_writes_and_everyone_gets_it():
     with mesh(3) as instances, contextlib.ExitStack() as stack:
         clients = [stack.enter_context(shmcache.connect(instance.url)) for instance in instances]
@@ -46,6 +47,7 @@ def test_everyone_writes_and_everyone_gets_it():
         wait_until(lambda: all(client.dbsize() == 0 for client in clients), 5)
 
 
+@pytest.mark.slow
 def test_one_that_starts_anew_gets_everything_back():
     with mesh(2, ephemeral=True) as (one, two), shmcache.connect(one.url) as client:
         for n in range(500):
@@ -60,6 +62,7 @@ def test_one_that_starts_anew_gets_everything_back():
             assert again.get("k7") is None
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_a_partition_heals_to_the_same_state_and_no_deletion_comes_back():
     """Both sides go on while they cannot hear each other."""
@@ -102,6 +105,7 @@ def test_a_partition_heals_to_the_same_state_and_no_deletion_comes_back():
         assert a.dbsize() == b.dbsize() == len(list(b.scan_iter()))
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_a_flush_that_the_log_no_longer_has_is_part_of_the_copy():
     """Flushed during a partition, and then so much written that the ring has lost the flush: what was older goes, what was written since stays."""

@@ -92,7 +92,7 @@ def test_random_stories(tellers: dict[str, Teller]) -> None:
     assert sum(compare(tellers, seed) for seed in range(QUICK_STORIES)) > 1_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 def test_random_stories_for_long(tellers: dict[str, Teller]) -> None:
     """The same with tens of thousands of commands, others each time."""

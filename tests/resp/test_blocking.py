@@ -260,6 +260,7 @@ def test_nothing_is_lost_among_many(single):
     assert len(set(taken)) >= total - 8 and len(taken) <= total + 1
 
 
+@pytest.mark.slow
 def test_keys_of_different_slots_in_one_shard(single):
     """As for commands that do not wait: what counts with one worker is the shard."""
     with redis.Redis(port=single.resp_port) as client:

@@ -107,6 +107,7 @@ def test_wrong_options_of_percentiles(option: str, value: str, client: redis.Red
     assert answers[0] == answers[1]
 
 
+@pytest.mark.slow
 def test_a_worker_that_begins_anew_takes_nothing_back() -> None:
     with running_instance(workers=1, resp="127.0.0.1:0") as instance, redis.Redis(port=instance.resp_port) as client:
         client.set("k", 1)

@@ -216,6 +216,7 @@ def test_addresses_that_others_reach_are_refused():
         pass
 
 
+@pytest.mark.slow
 def test_as_many_clients_as_the_hosts_limit_of_descriptors_allows():
     """The usual soft limit is raised. With a hard one that is too low fewer clients are taken; the log says so, and those who come too late are told."""
     with instance_folder(prefix=["prlimit", "--nofile=256:512"], resp="127.0.0.1:0") as instance:

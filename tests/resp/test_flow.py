@@ -86,6 +86,7 @@ def test_what_a_client_sends_ahead_has_a_bound(instance, first):
             client.config_set("client-query-buffer-limit", "1gb")
 
 
+@pytest.mark.slow
 def test_others_have_their_turns(instance):
     """While one client has many requests, large ones among them, another's command takes a few of the loop's turns, not all of the others' time."""
     done = threading.Event()

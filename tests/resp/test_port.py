@@ -274,6 +274,7 @@ def test_a_cache_hears_of_a_change_before_its_author(server, wire):
     cache.close()
 
 
+@pytest.mark.slow
 def test_a_killed_worker_loses_nothing_that_was_answered():
     """Each INCR is answered, or told as unknown."""
     with running_instance(workers=2, resp="127.0.0.1:0") as server:
@@ -335,6 +336,7 @@ def test_who_waits_for_a_reply_is_not_idle(owing):
     wire.close()
 
 
+@pytest.mark.slow_after_first
 def test_a_client_that_rests_keeps_little_memory(server, client):
     """A large packet costs nothing when it is answered."""
     client.set("a", "1")
@@ -354,6 +356,7 @@ def own_bytes(pid: int) -> int:
         return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("RssAnon"))
 
 
+@pytest.mark.slow
 def test_a_transaction_whose_worker_dies_in_it_is_told_as_unknown():
     with running_instance(workers=1, resp="127.0.0.1:0") as server:
         with redis.Redis(port=server.resp_port) as client:

@@ -188,6 +188,7 @@ def test_rights_change_at_once_and_hold_for_their_user_only(instance: RunningIns
     assert default.eval(script, 1, "a:{s}") == "7"
 
 
+@pytest.mark.slow
 def test_a_replica_that_forwards_sends_the_rights_along():
     """The primary has no users at all."""
     with primary(workers=2) as one, replica(one, workers=1, forward_writes=True, resp="127.0.0.1:0") as two:

@@ -127,6 +127,7 @@ def test_patterns_that_are_none(one: redis.Redis):
                 one.eval("return ARGV[1]:find(ARGV[2])", 0, text, pattern)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("script", ["return redis.call('get', 'a')", "return cjson.encode({cjson.null})"])
 def test_script_flush_frees_lua(instance, one, script):
     def resident_after(flushes: int) -> int:

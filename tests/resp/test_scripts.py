@@ -608,6 +608,7 @@ def test_random_numbers_are_random(one: redis.Redis) -> None:
     assert len({one.eval(script, 0) for _ in range(5)}) > 1
 
 
+@pytest.mark.slow_after_first
 def test_arguments_of_one_command_have_a_limit(client):
     """A string that is named often is one in Lua, and was as many here."""
     script = "local t, text = {}, string.rep('x', 1048576) for n = 1, 200 do t[n] = text end return redis.call('EXISTS', unpack(t))"

@@ -251,6 +251,7 @@ def test_a_killed_worker_in_the_middle(request: pytest.FixtureRequest, shards: s
     assert not errors
 
 
+@pytest.mark.slow
 def test_of_a_packet_only_what_cannot_be_repeated_is_unknown(owing):
     wire = Wire(owing.resp_port)
     with stopped_disk(owing) as executed:

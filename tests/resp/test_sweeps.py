@@ -93,6 +93,7 @@ def test_a_swap_is_never_sent_again() -> None:
     assert not is_repeatable(("FLUSHDB", "SWEEP", 1, 2))
 
 
+@pytest.mark.slow
 def test_an_acknowledged_swap_larger_than_the_log_is_on_disk(tmp_path: Path) -> None:
     with running_instance(workers=2, resp="127.0.0.1:0", data_dir=str(tmp_path / "data"), aof="always", log_size="64KB") as instance:
         with redis.Redis(port=instance.resp_port) as client:
@@ -106,6 +107,7 @@ def test_an_acknowledged_swap_larger_than_the_log_is_on_disk(tmp_path: Path) -> 
             assert (zero.exists(*KEYS), one.exists(*KEYS)) == (0, len(KEYS))
 
 
+@pytest.mark.slow
 def test_a_swap_is_answered_when_the_slowest_shard_is_done():
     """Also if the coordinator has a key in both databases, which it exchanges in a group."""
     with running_instance(workers=2, resp="127.0.0.1:0") as own, redis.Redis(port=own.resp_port) as client, shmcache.connect(own.url) as reader:

@@ -143,6 +143,7 @@ def test_new_certificates_are_taken(secured: RunningInstance, authority: Authori
     authority.issue("server")
 
 
+@pytest.mark.slow
 def test_tls_alone_with_certificates_of_clients(authority: Authority):
     """No plain port, no password, but who has no certificate does not get in."""
     cert, key = authority.issue("alone")

@@ -18,6 +18,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "redis.sock"
 
 
+@pytest.mark.slow
 def test_beside_a_port_and_alone(path: Path):
     for resp, has_port in ((f"0,unix://{path}", True), (f"unix://{path}", False)):
         with running_instance(workers=2, resp=resp, resp_processes=2) as instance:
@@ -51,6 +52,7 @@ def test_the_group_may_use_it(path: Path):
         assert (stat.S_IMODE(path.stat().st_mode), path.stat().st_gid) == (0o660, group.gr_gid)
 
 
+@pytest.mark.slow
 def test_what_stands_at_its_path(path: Path, tmp_path: Path):
     """A socket that a killed instance has left is replaced; one that somebody listens at is not, nor any other file."""
     with socket.socket(socket.AF_UNIX) as left:

@@ -52,6 +52,7 @@ def test_a_message_that_takes_longer_than_a_lost_worker_is_waited_for(instance):
             count = int(count * 1.5 * RESP_TIMEOUT_S / took)
 
 
+@pytest.mark.slow
 def test_many_short_scripts_are_no_long_one(instance):
     with redis.Redis(port=instance.resp_port) as client, redis.Redis(port=instance.resp_port) as other:
         client.config_set("busy-reply-threshold", 10)

@@ -17,6 +17,7 @@ def reader(instance: RunningInstance) -> Iterator[Any]:
         yield found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("program", "tag"), [(TOGETHER, "{t}"), (TOGETHER, ""), (TRANSACTION, "")], ids=["one-shard", "mset", "transaction"])
 def test_reads(instance: RunningInstance, reader: Any, program: str, tag: str) -> None:
     """MGET, and GETs in a pipeline in either direction, beside somebody who sets all keys, of one shard or two, to one number."""
@@ -39,6 +40,7 @@ def test_reads(instance: RunningInstance, reader: Any, program: str, tag: str) -
     assert not any(wrong for wrong, _ in found.values()), found
 
 
+@pytest.mark.slow
 def test_fields_of_a_large_hash(instance: RunningInstance, reader: Any) -> None:
     """Each is an entry of its own; HSET sets them together."""
     reader.hset("large", mapping=dict.fromkeys(range(5000), 0))

@@ -134,6 +134,7 @@ def test_memory_that_is_used_up(port: int) -> None:
     wire.close()
 
 
+@pytest.mark.slow
 def test_replicas_refuse_it_whole_and_in_pieces() -> None:
     with running_instance(relay_listen="tcp://127.0.0.1:0") as primary, running_instance(resp="127.0.0.1:0", replica_of=primary.tcp) as replica:
         wire = Wire(replica.resp_port)
@@ -145,6 +146,7 @@ def test_replicas_refuse_it_whole_and_in_pieces() -> None:
         wire.close()
 
 
+@pytest.mark.slow
 def test_a_worker_that_is_killed_meanwhile(owing: RunningInstance) -> None:
     """It was carried out, and nobody can say so: it is not done a second time."""
     wire = Wire(owing.resp_port)

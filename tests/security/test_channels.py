@@ -97,6 +97,7 @@ def test_upstream_without_a_key_is_refused_and_told(carrying: RunningInstance) -
         assert connection.control("upstream")["endpoints"] == []
 
 
+@pytest.mark.slow
 def test_replicas_hub_joins_its_primarys_with_keys(tmp_path: Path) -> None:
     """Every way in is secured; the replica's channels are its primary's, by the same keys as its data."""
     keys = make_keys(tmp_path / "keys")
@@ -119,6 +120,7 @@ def test_replicas_hub_joins_its_primarys_with_keys(tmp_path: Path) -> None:
                 assert got == {b"from below", b"from above"}
 
 
+@pytest.mark.slow
 def test_hub_and_router_are_secured_alike(keys: Keys) -> None:
     """A hub that its router's clients could not talk to is refused at the start."""
     options = {"channels": True, "channels_listen": "tcp://0.0.0.0:0", **keys.of_server}

@@ -50,6 +50,7 @@ def test_right_keys_work(secured: RunningInstance, keys: Keys) -> None:
         assert cache.get("a") == b"2"
 
 
+@pytest.mark.slow
 def test_right_keys_work_on_the_command_line(secured: RunningInstance, keys: Keys) -> None:
     """As options and as variables; also for the control calls of `stats`."""
     options = ("--server-key", keys.public("server"), "--client-key", keys.file("client"))
@@ -244,6 +245,7 @@ def test_curve_can_be_turned_off_on_both_sides() -> None:
         shmcache.connect("tcp://192.0.2.1:7400")
 
 
+@pytest.mark.slow
 def test_keys_commands(tmp_path: Path) -> None:
     """generate, show, authorize, list: what they print and write."""
     made = command("keys", "generate", "web", "--folder", str(tmp_path))
@@ -261,6 +263,7 @@ def test_keys_commands(tmp_path: Path) -> None:
     assert (again.returncode, again.stderr.count(b"\n")) == (1, 1)
 
 
+@pytest.mark.slow
 def test_connection_that_is_refused_when_it_comes_back(tmp_path: Path) -> None:
     """The server restarts without the client's key: the client is told, and works again once it is listed.
 
@@ -302,7 +305,7 @@ def test_connection_that_is_refused_when_it_comes_back(tmp_path: Path) -> None:
         asyncio.run(story(instance))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_watch_that_nobody_reads_holds_up_nobody(secured: RunningInstance, keys: Keys) -> None:
     """Thousands of failed handshakes of a forgotten client do not stop the process' other clients."""
     from shmcache.client.access import Access

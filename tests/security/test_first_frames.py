@@ -39,6 +39,7 @@ def taken(endpoint: str, mechanism: bytes) -> int:
         return sent
 
 
+@pytest.mark.slow_after_first
 def test_a_large_first_frame(instance: RunningInstance, keys: Keys) -> None:
     """Relay and hub take small messages only; the router, whose messages may be large, none of somebody without a key."""
     is_secured = instance.options["curve"] == "on"
@@ -52,6 +53,7 @@ def test_a_large_first_frame(instance: RunningInstance, keys: Keys) -> None:
         assert taken(endpoint, mechanism) < MANY // 2, endpoint
 
 
+@pytest.mark.slow_after_first
 def test_large_requests_with_a_key(instance: RunningInstance, keys: Keys) -> None:
     """They are not taken for such a frame."""
     arguments = keys.of_client() if instance.options["curve"] == "on" else {}

@@ -72,6 +72,7 @@ def traffic(server: dict[str, Any], client: dict[str, Any]) -> bytes:
         return bytes(sniffer.seen)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_bytes_on_the_way(keys: Keys, encrypted: bool) -> None:
     """With CURVE neither key, value nor command is to be seen; without it all are: the test would notice."""

@@ -26,6 +26,7 @@ def secured_pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Key
         yield keys, one, two
 
 
+@pytest.mark.slow
 def test_keys_come_from_options_variables_or_the_url(secured_pair: tuple[Keys, RunningInstance, RunningInstance]) -> None:
     keys, one, two = secured_pair
     variables = {"SHMCACHE_SERVER_KEY": keys.public("server"), "SHMCACHE_CLIENT_KEY": keys.file("client")}
@@ -38,6 +39,7 @@ def test_keys_come_from_options_variables_or_the_url(secured_pair: tuple[Keys, R
         assert found == {"against": one.tcp, "keys": 100, "slots_differing": 0, "differences": []}
 
 
+@pytest.mark.slow
 def test_without_the_right_keys_it_is_told_why(secured_pair: tuple[Keys, RunningInstance, RunningInstance]) -> None:
     keys, _, two = secured_pair
     refused = command("verify", two.name)
@@ -51,6 +53,7 @@ def test_without_the_right_keys_it_is_told_why(secured_pair: tuple[Keys, Running
     assert b"tcp://HOST:PORT" in none.stderr
 
 
+@pytest.mark.slow
 def test_differences_are_found_and_named_through_curve(secured_pair: tuple[Keys, RunningInstance, RunningInstance]) -> None:
     keys, one, _ = secured_pair
     options = ("--server-key", keys.public("server"), "--client-key", keys.file("client"))

@@ -73,7 +73,7 @@ def test_a_pipeline_borrows_and_runs_once(started, poor, way):
     assert total(started, "errors") == errors
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_zeromq_and_cache_borrow(started, client, poor):
     with wire(started.snapshot().shards[poor == HIGH].endpoints[0], PATIENCE_S * 1000) as one:
         assert one.ask(("SET", poor, VALUE), ("DEL", poor)) == ["OK", 1]
@@ -113,7 +113,7 @@ def test_a_small_hash_takes_a_large_field(client, poor):
     assert client.hset(poor, "large", VALUE) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restore_borrows(client, poor):
     client.hset(poor, "large", VALUE)
     dump, other = client.dump(poor), HIGH if poor == LOW else LOW
@@ -150,7 +150,7 @@ def test_a_value_larger_than_the_instance_evicts_nothing(client):
     assert client.dbsize() == 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 def test_one_key_can_use_the_memory_of_a_large_instance(policy):
     with running_instance(workers=2, memory="256MB", policy=policy) as instance, connect(instance) as client:
@@ -160,7 +160,7 @@ def test_one_key_can_use_the_memory_of_a_large_instance(policy):
             assert grow(client, key, kind, 30_000) > 210 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_other_shards_evict_for_a_value():
     with running_instance(**OPTIONS | {"policy": "allkeys-lru"}) as instance, connect(instance) as client:
         for start in range(0, 200_000, 2_000):
@@ -170,7 +170,7 @@ def test_other_shards_evict_for_a_value():
         assert total(instance, "used_bytes") <= 16 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_concurrent_clients_fill_the_instance_with_each_write_once():
     async def push(client, key):
         count = 0
@@ -195,7 +195,7 @@ def test_concurrent_clients_fill_the_instance_with_each_write_once():
         assert sum(counts.values()) * 8000 > 44 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 class TestWhileAWriteWaits:
     @pytest.fixture
     def instance(self):

@@ -49,7 +49,7 @@ def test_a_bell_that_is_heard_in_passing_ends_the_wait(doors: Doors) -> None:
         os.close(ringer)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_dormant_engine_looks_for_the_path_before_it_serves(doors: Doors, tmp_path: Path) -> None:
     """The path is the persistence region's: a write may have to wait for the disk by then."""
     opening = Opening(line_endpoint(f"ipc://{tmp_path}/default.w0.sock"), waits=False)
@@ -69,7 +69,7 @@ def test_a_dormant_engine_looks_for_the_path_before_it_serves(doors: Doors, tmp_
     assert doors.served == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_after_a_long_wait_the_caller_renews_the_mode_first(doors: Doors, tmp_path: Path) -> None:
     """The disk may have failed meanwhile, or a replica may have gone."""
     opening = Opening(line_endpoint(f"ipc://{tmp_path}/default.w0.sock"), waits=False)

@@ -71,6 +71,7 @@ def test_an_idle_worker_is_not_busy(instance: RunningInstance):
     assert stats(instance)["busy_ns"] - before["busy_ns"] < 250_000_000
 
 
+@pytest.mark.slow
 def test_info_tells_how_far_a_replica_is():
     """Its offset, lag and state are those that the relay knows."""
     with pair({"resp": "127.0.0.1:0"}, {"resp": "127.0.0.1:0"}) as (primary, replica), redis.Redis(port=primary.resp_port) as client:
@@ -95,6 +96,7 @@ def test_info_tells_how_far_a_replica_is():
         assert info["slave0"]["offset"] < info["master_repl_offset"]
 
 
+@pytest.mark.slow
 def test_a_successor_tells_its_own_start():
     with running_instance() as own:
         killed_ms = time.time_ns() // 1_000_000

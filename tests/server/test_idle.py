@@ -13,7 +13,7 @@ from shmcache.protocol.replication import ReplicationRegion, Word
 from tests.replication.pairs import primary, replica
 from tests.support.instance import running_instance, wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 DORMANT_AFTER_S = 5
 """As in `owner/ticks.rs`."""
 

@@ -14,6 +14,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.words import shmcache as command
 
 
+@pytest.mark.slow
 def test_all_ports() -> None:
     """A tcp client with channels, the command line, a Redis client, Prometheus, and a replica; what is printed can be used as it stands."""
     ports = {"listen": "tcp://[::1]:0", "resp": "[::1]:0", "metrics": "[::1]:0", "relay_listen": "tcp://[::1]:0", "channels": True}

@@ -42,6 +42,7 @@ def get_key(instance: RunningInstance, key: bytes) -> Any:
         return connection.ask(["GET", key])[0]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_clean_stop_leaves_nothing_of_an_ephemeral_instance(number: signal.Signals) -> None:
     """SIGTERM and Ctrl-C end all processes with code 0, remove regions and sockets, and retire the
@@ -61,6 +62,7 @@ def test_clean_stop_leaves_nothing_of_an_ephemeral_instance(number: signal.Signa
         assert not list(instance.folder.glob("*.sock"))
 
 
+@pytest.mark.slow
 def test_data_survives_a_stop_and_a_restart() -> None:
     """Without --ephemeral the regions stay, and the next server starts warm."""
     with running_instance(ephemeral=False) as instance:
@@ -205,6 +207,7 @@ def test_worker_that_always_dies_is_reported_and_tried_again() -> None:
         wait_until(lambda: instance.snapshot().shards[0].state == "serving", 20, "serving again")
 
 
+@pytest.mark.slow
 def test_regions_of_another_layout_ask_for_cold() -> None:
     """A data region of another release is never adopted and never silently removed."""
     with running_instance(ephemeral=False) as instance:
@@ -260,6 +263,7 @@ def test_what_cannot_start_says_why_in_one_line(changes: dict[str, Any], code: i
         assert not objects(instance)
 
 
+@pytest.mark.slow
 def test_port_in_use_names_the_endpoint() -> None:
     """Two instances cannot share a port; the second says which."""
     with running_instance() as first, instance_folder(listen=first.tcp) as second:
@@ -269,6 +273,7 @@ def test_port_in_use_names_the_endpoint() -> None:
         assert not objects(second)
 
 
+@pytest.mark.slow
 def test_two_instances_live_side_by_side() -> None:
     """Names keep them apart."""
     with running_instance() as first, running_instance() as second:
@@ -277,6 +282,7 @@ def test_two_instances_live_side_by_side() -> None:
         assert (get_key(first, b"k"), get_key(second, b"k")) == (b"1", b"2")
 
 
+@pytest.mark.slow
 def test_access_for_a_group() -> None:
     """With --group its members may read data and write marks; without, nobody else may do anything."""
     group = next(

@@ -39,6 +39,7 @@ def regions(instance: RunningInstance) -> list[Path]:
     return list(Path("/dev/shm").glob(f"shmcache.{instance.name}.*"))
 
 
+@pytest.mark.slow
 def test_more_and_fewer_workers() -> None:
     """Any number to any other, also after `kill -9`; writes go on. Nothing else is left in /dev/shm."""
     with running_instance(workers=2, ephemeral=False) as instance:
@@ -55,6 +56,7 @@ def test_more_and_fewer_workers() -> None:
             assert len(regions(instance)) == 3 * workers + 2
 
 
+@pytest.mark.slow
 def test_killed_in_the_middle() -> None:
     """However often, and with yet another number of workers: nothing is lost."""
     with running_instance(workers=2, ephemeral=False, memory="128MB") as instance:
@@ -76,6 +78,7 @@ def test_killed_in_the_middle() -> None:
         assert len(regions(instance)) == 11
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kinds", [["log"], ["log", "hints"]])
 def test_killed_while_a_shard_was_set_aside(kinds: list[str]) -> None:
     """Its regions get their other names one after the other."""
@@ -89,6 +92,7 @@ def test_killed_while_a_shard_was_set_aside(kinds: list[str]) -> None:
         assert len(regions(instance)) == 11
 
 
+@pytest.mark.slow
 def test_memory_for_a_moment() -> None:
     """Beside the data little more is taken while they move."""
     with running_instance(ephemeral=False, memory="200MB") as instance:
@@ -107,6 +111,7 @@ def test_memory_for_a_moment() -> None:
         assert taken < before * 1.3, f"{taken >> 20} MB of {before >> 20}"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("megabytes", [1024, 64])
 def test_another_memory_at_a_warm_start(megabytes: int) -> None:
     """It is applied, whatever the regions were made for."""

@@ -43,6 +43,7 @@ def whole(tmp_path: Path) -> Iterator[RunningInstance]:
         yield instance
 
 
+@pytest.mark.slow
 def test_under_load(whole: RunningInstance) -> None:
     """Every process is another one after it. Clients on the host and remote ones see no wrong value, no count that is off, no refusal.
 
@@ -71,6 +72,7 @@ def test_under_load(whole: RunningInstance) -> None:
     assert counted["acknowledged"] > 100
 
 
+@pytest.mark.slow
 def test_counters_of_remote_clients(whole: RunningInstance) -> None:
     """What must not be sent twice goes through workers and router that are replaced, by several clients at once, and counts once each."""
     stop = threading.Event()
@@ -109,6 +111,7 @@ def test_counters_of_remote_clients(whole: RunningInstance) -> None:
         assert [int(client.get(f"n{n}") or 0) for n in range(6)] == [counts[f"n{n}"] for n in range(6)]
 
 
+@pytest.mark.slow
 def test_the_log_goes_on(whole: RunningInstance) -> None:
     """The keeper's successor goes on where it was: everything is on the disk afterwards, without a snapshot."""
     with shmcache.connect(whole.url) as client:
@@ -124,6 +127,7 @@ def test_the_log_goes_on(whole: RunningInstance) -> None:
         assert client.mget(["before", "after"]) == [b"1", b"1"]
 
 
+@pytest.mark.slow
 def test_refused_when_not_whole(whole: RunningInstance) -> None:
     """With a process missing, or another rolling restart under way, it is refused with the reason, and nothing is ended."""
     folder = whole.folder
@@ -169,7 +173,7 @@ def test_new_workers_share_memory_as_after_a_start() -> None:
         assert sum(new.values()) < 1.5 * sum(old.values())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["os._exit(1)", "os.fork = lambda fork=os.fork: setattr(os, 'fork', None) or fork()"])
 def test_workers_that_were_not_forked_start_by_themselves(tmp_path: Path, fault: str) -> None:
     """The forking process fails at once, as in a release that lacks it, or after its first fork."""
@@ -181,6 +185,7 @@ def test_workers_that_were_not_forked_start_by_themselves(tmp_path: Path, fault:
         assert "child died" not in instance.log()
 
 
+@pytest.mark.slow
 def test_needs_the_word(whole: RunningInstance) -> None:
     done = restart(whole)
     assert done.returncode != 0
@@ -215,6 +220,7 @@ def test_gives_up_on_a_successor_that_does_not_serve() -> None:
     assert len(ended) == 2
 
 
+@pytest.mark.slow
 def test_a_worker_does_without_what_takes_long_to_import() -> None:
     """In a rolling restart its successor begins in an interpreter of its own, and clients wait for it."""
     program = "import sys, shmcache.server.worker.process; sys.exit('pydantic' in sys.modules)"

@@ -115,7 +115,7 @@ def test_limits_scale_with_maxmemory_and_loans_are_returned():
         wait_until(lambda: figures(instance, "limit_bytes") == [16 * MB] * 6, WAIT_S, "equal limits")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_fixed_shares_do_not_move():
     with (
         running_instance(workers=2, memory="8MB", fixed_shares=True) as instance,
@@ -127,7 +127,7 @@ def test_fixed_shares_do_not_move():
         assert figures(instance, "limit_bytes") == [4 * MB] * 2 and client.dbsize() < 210
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "volatile-ttl"])
 def test_idle_keys_give_way_to_another_shard_s_pressure_but_a_large_key_does_not(policy: str):
     with (
@@ -148,7 +148,7 @@ def test_idle_keys_give_way_to_another_shard_s_pressure_but_a_large_key_does_not
         assert client.strlen(large) == 14 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replica_and_its_promotion_keep_a_shard_above_its_share():
     options = {"workers": 2, "memory": "48MB"}
     with running_instance(relay_listen="tcp://127.0.0.1:0", **options) as primary:
@@ -199,7 +199,7 @@ def sampled_limits(instance: RunningInstance) -> Iterator[set[tuple[int, ...]]]:
         thread.join()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_limits_never_exceed_the_memory_whoever_is_killed():
     chance, tags = random.Random(0), [tag_of(shard, 4) for shard in range(4)]
@@ -234,7 +234,7 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
     assert len(seen) > 20 and max(map(sum, seen)) <= 64 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", [1, 2])
 def test_used_pages_move_only_if_they_can_be_returned(layout: int):
     """Layout 1 has no holes, like a shard with a client of an earlier release."""
@@ -253,7 +253,7 @@ def test_used_pages_move_only_if_they_can_be_returned(layout: int):
         assert taken_bytes(instance) <= 2 * taken_bytes_max(32 * MB)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_full_instance_without_eviction_starts_from_its_append_only_file(tmp_path: Path):
     """The shards were large one after the other, but load at the same time."""
     options = {"workers": 2, "memory": "48MB", "policy": "noeviction", "aof": "everysec"}
@@ -268,7 +268,7 @@ def test_a_full_instance_without_eviction_starts_from_its_append_only_file(tmp_p
         assert dbsize(instance) == keys
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stopped_worker_delays_no_other_move():
     with running_instance(workers=3, memory="48MB", worker_timeout=0) as instance:
         with stopped(instance.worker_pid(2)):
@@ -276,7 +276,7 @@ def test_a_stopped_worker_delays_no_other_move():
         await_room(instance, 48)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_slow", [False, True])
 def test_a_lower_maxmemory_evicts_nothing_while_all_data_fit(is_slow: bool):
     with (
@@ -296,7 +296,7 @@ def test_a_lower_maxmemory_evicts_nothing_while_all_data_fit(is_slow: bool):
         assert client.strlen(key) == 36 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_promotion_evicts_nothing_before_the_limits_have_followed():
     options = {"workers": 2, "memory": "48MB", "worker_timeout": 0}
     with pair(options, options | {"workers": 3}) as (primary, replica):
@@ -309,7 +309,7 @@ def test_a_promotion_evicts_nothing_before_the_limits_have_followed():
         assert dbsize(replica) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_full_active_active_peer_evicts_for_a_large_value():
     with (
         mesh(2, workers=2, memory="64MB") as (small, large),
@@ -324,7 +324,7 @@ def test_a_full_active_active_peer_evicts_for_a_large_value():
             wait_until(lambda: reader.strlen(tag_of(0, 2)), WAIT_S, "the value arrives")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-density"])
 def test_the_target_of_a_slot_move_borrows(policy: str):
@@ -341,7 +341,7 @@ def test_the_target_of_a_slot_move_borrows(policy: str):
         assert (sum(figures(target, "keys")), sum(figures(target, "evicted"))) == (keys + 1, 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_values_of_different_times_load_from_the_append_only_file(tmp_path: Path):
     """The first shard has more records, so it still holds its value when the second one loads its own."""
     first, second = tag_of(0, 2), tag_of(1, 2)
@@ -359,7 +359,7 @@ def test_large_values_of_different_times_load_from_the_append_only_file(tmp_path
             assert client.strlen(second) == 54 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_names_the_limit_that_a_stored_value_exceeds(tmp_path: Path):
     with running_instance(workers=2, memory="32MB", data_dir=str(tmp_path), aof="always") as instance:
         with shmcache.connect(instance.url, timeout=WAIT_S) as client:
@@ -369,7 +369,7 @@ def test_a_start_names_the_limit_that_a_stored_value_exceeds(tmp_path: Path):
             instance.start(fixed_shares=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_value_takes_free_memory_instead_of_evicting():
     with (
         running_instance(workers=2, memory="16MB", log_size="1MB") as instance,
@@ -393,7 +393,7 @@ def test_stats_show_each_shard_s_limit_and_the_exact_total():
     assert total(shards)["memory_bytes"] == 8 * MB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_waits_for_borrowed_memory_that_is_unused_instead_of_evicting():
     with (
         running_instance(workers=3, memory="48MB") as instance,

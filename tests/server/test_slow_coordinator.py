@@ -100,6 +100,7 @@ def test_a_decider_without_regions_is_not_awaited(commits):
     assert not commits()
 
 
+@pytest.mark.slow
 def test_a_read_from_a_killed_worker_is_not_mixed_with_later_ones():
     """The successor is not held, so an MSET can pass between two reads of a script."""
     keys = "b", "c", "a"  # Of shards 0, 1 and 2.

@@ -61,6 +61,7 @@ def limited() -> Iterator[RunningInstance]:
         yield instance
 
 
+@pytest.mark.slow
 def test_a_message_without_an_end(limited: RunningInstance) -> None:
     """It is ended, its memory comes back, and clients that send much in whole messages stay."""
     pid = limited.router_pid()
@@ -76,6 +77,7 @@ def test_a_message_without_an_end(limited: RunningInstance) -> None:
     assert limited.router_pid() == pid
 
 
+@pytest.mark.slow
 def test_port_of_the_logs(limited: RunningInstance) -> None:
     """Nobody has more to say there than what to subscribe to, before the handshake and after it."""
     region = ReplicationRegion.open(limited.name)

@@ -122,7 +122,7 @@ def test_workers_stay_after_a_pause_of_the_whole_instance(instance, client):
     assert worker_pids(instance) == pids
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_shards_take_writes_again_after_a_worker_stopped_during_an_mset():
     """With the default timeout. The worker is stopped again and again, until it has locked another shard."""
     with (

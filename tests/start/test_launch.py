@@ -213,6 +213,7 @@ def test_sizes():
         memory_bytes(64_000 * MB, 6 * MB)
 
 
+@pytest.mark.slow
 def test_served_data_are_kept_and_lose_privacy_for_good(name, url):
     with running_instance(name=name, listen=",", ephemeral=False) as instance, shmcache.connect(url) as client:
         client.set("k", 1)
@@ -229,7 +230,7 @@ def test_served_data_are_kept_and_lose_privacy_for_good(name, url):
         assert not client.attachment.is_private()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_overtaken", [False, True])
 def test_server_without_names_ends(name, url, is_overtaken):
     """It leaves a successor alone, and its clients go there."""
@@ -249,7 +250,7 @@ def test_server_without_names_ends(name, url, is_overtaken):
         assert cache.incr("n") == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_server_of_another_layout(name, url):
     def change_layout():
         with open(f"/dev/shm/shmcache.{name}.directory", "r+b") as file:
@@ -266,7 +267,7 @@ def test_server_of_another_layout(name, url):
         assert stop(name) == second != pid
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["redis", "tcp", "visits", "daemon"])
 def test_each_kind_of_client_keeps_it_alive(way):
     with running_instance(resp="127.0.0.1:0", idle_timeout="3s") as instance:
@@ -285,7 +286,7 @@ def test_each_kind_of_client_keeps_it_alive(way):
         assert instance.process.wait(60) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_waiters_and_subscribers_outlast_a_kill(name, url):
     with shmcache.connect(url, start=True, timeout=500) as client, ThreadPoolExecutor(1) as pool:
         client.execute_command("LEASE", "k", "first", 400_000)
@@ -313,7 +314,7 @@ def holders_of_start(name):
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("victim", ["starter", "server"])
 def test_kill_at_each_step_of_a_start(name, url, victim):
@@ -332,7 +333,7 @@ def test_kill_at_each_step_of_a_start(name, url, victim):
         stop(name)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_clients_come_around_the_idle_end(name, url, monkeypatch):
     monkeypatch.setenv("SHMCACHE_IDLE_TIMEOUT", "1")

@@ -43,6 +43,7 @@ def in_container(program):
     return done.stderr
 
 
+@pytest.mark.slow
 def test_own_instance_then_default():
     log = in_container("""
 cache = shmcache.Cache()
@@ -73,7 +74,7 @@ assert not shmcache.connect().attachment.is_private()
     assert "shmcache stop u0" in log
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_serve_ends_an_unused_own_instance_and_keeps_its_clients():
     in_container("""
 assert found(start=True) == "u0"
@@ -92,7 +93,7 @@ else:
 """)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("taken_mb", [58, 64])
 def test_no_space(taken_mb):
     in_container(f"""
