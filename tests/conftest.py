@@ -15,6 +15,7 @@ HUNG_S = 120
 native code, or again while it cleans up, would hold up the whole run without a word of where."""
 
 _stderr = pytest.StashKey[int]()
+_long_only = pytest.StashKey[dict[str, str]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -43,14 +44,21 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
         faulthandler.cancel_dump_traceback_later()
 
 
+def _function_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("[")[0]
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Runs before `-m` selects, so that `-m slow` sees the marks that are added here."""
+    marks = [(_function_of(item), item.get_closest_marker("long")) for item in items]
+    in_ci = {function for function, mark in marks if mark is None}
+    config.stash[_long_only] = {function: "".join(mark.args) for function, mark in marks if function not in in_ci}
     if config.getoption("--long"):
         return
     chosen, left_out, seen = [], [], set()
     for item in items:
-        function = item.nodeid.partition("[")[0]
+        function = _function_of(item)
         if item.get_closest_marker("slow_after_first") and function in seen:
             item.add_marker("slow")
         seen.add(function)
@@ -60,6 +68,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = chosen
+
+
+@pytest.fixture
+def long_only(pytestconfig: pytest.Config) -> dict[str, str]:
+    """The collected test functions of which no case runs without `--long`, and their reasons."""
+    return pytestconfig.stash[_long_only]
 
 
 @pytest.fixture(scope="session")

@@ -51,7 +51,7 @@ class Other(One):
 """
 
 
-@pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=pytest.mark.long)])
+@pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=pytest.mark.slow)])
 def test_workers_do_not_share_keys(instance, tmp_path, method):
     (tmp_path / "settings.py").write_text(SETTINGS.format(method=method, url=instance.url))
     (tmp_path / "test_users.py").write_text(TESTS)

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-LONG_S = float(os.environ.get("CHAOS_S", 600))
+from tests.support.tiers import scaled
+
+SECONDS = float(os.environ.get("CHAOS_S", scaled(3, 600)))
 
 
 def stampede(instance, processes, seconds):
@@ -21,11 +23,6 @@ def stampede(instance, processes, seconds):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_kills(instance):
-    stampede(instance, 16, 3)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-def test_kills_for_long(instance):
-    stampede(instance, 1000, LONG_S)
+    stampede(instance, scaled(16, 1000), SECONDS)

@@ -12,7 +12,7 @@ from shmcache.errors import DataError
 FIB_300 = 222232244629420445529739893461909967206666939096499764990979600
 
 
-@pytest.mark.parametrize("make", ["shm", pytest.param("tcp", marks=pytest.mark.long)], indirect=True)
+@pytest.mark.parametrize("make", ["shm", pytest.param("tcp", marks=pytest.mark.slow)], indirect=True)
 def test_recursion_reaches_a_depth_of_300(cache):
     @cache.memoize
     def fib(n):

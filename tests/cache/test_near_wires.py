@@ -47,7 +47,7 @@ def network():
         "both",
         {"loss": 0.3, "delay_ms": 300, "jitter_ms": 100, "duplicate": 0.1, "reorder": 0.1},
         *(
-            pytest.param(fault, marks=pytest.mark.long)
+            pytest.param(fault, marks=pytest.mark.slow)
             for fault in ("ab", "ba", {"loss": 0.1}, {"delay_ms": 100}, {"delay_ms": 700}, {"delay_ms": 2000})
         ),
     ],

@@ -133,7 +133,7 @@ def test_a_short_script_finishes_its_refreshes(local, instance, prefix, way):
     assert local.get_many(keys) == dict.fromkeys(keys[:-1], "new")
 
 
-@pytest.mark.slow
+@pytest.mark.long("endurance: it waits for 40 s")
 def test_a_load_of_40_seconds_with_the_defaults(local):
     function = local.memoize(ttl=3)(lambda: time.sleep(40) or time.time())
     assert function() == function()

@@ -11,10 +11,10 @@ from tests.chaos.accounts import check_accounts, check_contents, wait_for_expiry
 from tests.chaos.crowd import Crowd
 from tests.chaos.fail_points import OF_TRANSACTIONS, FailPoints, churn
 from tests.support.instance import running_instance
+from tests.support.tiers import scaled
 
 SHARDS = 2
-SHORT_S = 12.0
-LONG_S = float(os.environ.get("CHAOS_S", 1800))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 1800)))
 
 
 def attack(folder: Path, patch: pytest.MonkeyPatch, seconds: float) -> int:
@@ -41,15 +41,9 @@ def attack(folder: Path, patch: pytest.MonkeyPatch, seconds: float) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_workers_die_at_fail_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever a worker was just changing, the next one repairs it: nothing acknowledged is lost, half a
     transaction is never seen, and the memory accounts add up.
     """
-    assert attack(tmp_path, monkeypatch, SHORT_S) >= 3
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-def test_workers_die_at_fail_points_for_long(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same for half an hour, or for CHAOS_S seconds: most points are reached."""
-    assert attack(tmp_path, monkeypatch, LONG_S) >= 12
+    assert attack(tmp_path, monkeypatch, SECONDS) >= scaled(3, 12)

@@ -12,11 +12,10 @@ from tests.chaos.accounts import check_accounts, check_contents
 from tests.chaos.crowd import Crowd
 from tests.chaos.killer import Killer
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.tiers import scaled
 
 SHARDS = 2
-SHORT_S = 12.0
-LONG_S = float(os.environ.get("CHAOS_S", 3600))
-"""An hour makes thousands of kills."""
+SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 3600)))
 
 
 @pytest.fixture
@@ -44,15 +43,9 @@ def attack(instance: RunningInstance, seconds: float) -> dict[str, Any]:
     return counted
 
 
+@pytest.mark.timeout(SECONDS + 300)
 def test_kills_under_load(instance: RunningInstance) -> None:
     """No acknowledged write is lost, no value is read that was not written, counters count once, transactions
     are whole, the instance heals each time, and the memory accounts add up at the end.
     """
-    attack(instance, SHORT_S)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-def test_thousands_of_kills_under_load(instance: RunningInstance) -> None:
-    """The same for an hour, or for CHAOS_S seconds."""
-    attack(instance, LONG_S)
+    attack(instance, SECONDS)

@@ -15,10 +15,10 @@ from tests.chaos.fail_points import OF_TRANSACTIONS, FailPoints
 from tests.chaos.moves import fill, look, look_by_resp, move_elements, move_here
 from tests.chaos.transfers import DONE, FAILED, UNKNOWN, WRONG, Bank
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.tiers import scaled
 
 SHARDS = 3
-SHORT_S = 6.0
-LONG_S = float(os.environ.get("CHAOS_S", 600))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(6, 600)))
 OPTIONS: dict[str, Any] = {"workers": SHARDS, "memory": "96MB", "policy": "noeviction", "resp": "127.0.0.1:0"}
 MOVERS = (move_elements, move_here)
 READERS = (look_by_resp, look)
@@ -65,7 +65,7 @@ def attack(bank: Bank, seconds: float, strike: Callable[[RunningInstance], objec
 
 @pytest.mark.slow
 def test_moves(bank: Bank) -> None:
-    attack(bank, SHORT_S / 2, lambda instance: time.sleep(0.1))
+    attack(bank, 3, lambda instance: time.sleep(0.1))
     assert bank.counted(*MOVERS)[UNKNOWN] == 0
 
 
@@ -76,13 +76,7 @@ def end_in_the_middle(bank: Bank, points: FailPoints, seconds: float) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_workers_that_end_in_the_middle(bank: Bank, points: FailPoints) -> None:
     """Both of who carries a command out for others, and of the others."""
-    end_in_the_middle(bank, points, SHORT_S)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-def test_workers_that_end_in_the_middle_for_long(bank: Bank, points: FailPoints) -> None:
-    """The same for ten minutes, or for CHAOS_S seconds."""
-    end_in_the_middle(bank, points, LONG_S)
+    end_in_the_middle(bank, points, SECONDS)

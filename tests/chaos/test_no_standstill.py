@@ -11,11 +11,11 @@ from tests.chaos import transfers
 from tests.chaos.transfers import DONE, FAILED, UNKNOWN, WRONG
 from tests.support.instance import running_instance, wait_until
 from tests.support.stories import Client, story
+from tests.support.tiers import scaled
 
 SHARDS: Final = 4
 CLIENTS: Final = 4
-SHORT_S: Final = 5.0
-LONG_S: Final = float(os.environ.get("CHAOS_S", 600))
+SECONDS: Final = float(os.environ.get("CHAOS_S", scaled(5, 600)))
 LOST: Final = ("-UNAVAILABLE", "-TIMEOUT", "-WIDER", "-MOVED", "-ERR internal", "-ERR another shard")
 
 
@@ -62,12 +62,6 @@ def kill_workers(seconds: float) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_workers_are_killed() -> None:
-    kill_workers(SHORT_S)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-def test_workers_are_killed_for_long() -> None:
-    """The same for ten minutes, or for CHAOS_S seconds."""
-    kill_workers(LONG_S)
+    kill_workers(SECONDS)

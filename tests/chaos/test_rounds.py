@@ -2,6 +2,7 @@
 
 import array
 import contextlib
+import itertools
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ from shmcache import _engine
 from tests.chaos.fail_points import OF_TRANSACTIONS, FailPoints
 from tests.replication import pairs
 from tests.support.instance import running_instance, wait_until
+from tests.support.tiers import scaled
 from tests.support.units import A, B, C, line_to, receive, send
 
 UNITS = 8
@@ -70,12 +72,17 @@ def check_whole(cache):
     return count
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("point", "shard", "workers", "kept"),
     [
-        pytest.param(*case, *setup, marks=() if (*case, *setup) == QUICK else pytest.mark.long)
-        for case in CASES
-        for setup in SETUPS
+        QUICK,
+        *(
+            (*case, *setup)
+            for case, one in zip(CASES, itertools.cycle(SETUPS[:4]))
+            for setup in scaled([one], SETUPS)
+            if (*case, *setup) != QUICK
+        ),
     ],
 )
 def test_a_round_is_whole_or_absent(tmp_path, point, shard, workers, kept):

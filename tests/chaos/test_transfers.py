@@ -27,10 +27,10 @@ from tests.chaos.transfers import (
     move_watched,
 )
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.tiers import scaled
 
 SHARDS = 3
-SHORT_S = 4.0
-LONG_S = float(os.environ.get("CHAOS_S", 600))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(4, 600)))
 OPTIONS: dict[str, Any] = {"workers": SHARDS, "memory": "96MB", "policy": "noeviction", "resp": "127.0.0.1:0"}
 POINTS = (*OF_TRANSACTIONS, "GroupHalfApplied", "Applied")
 
@@ -131,39 +131,28 @@ def kill_gateways(bank: Bank, seconds: float) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_killed_clients(bank: Bank) -> None:
     """Clients die in the middle of transactions: sums are right at each moment, for whoever reads in a transaction, and at the end."""
-    kill_clients(bank, SHORT_S)
+    kill_clients(bank, SECONDS)
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_killed_workers(bank: Bank) -> None:
     """So do workers: what a worker had prepared outlives it."""
-    kill_workers(bank, SHORT_S)
+    kill_workers(bank, SECONDS)
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_workers_that_end_in_the_middle(tmp_path: Path) -> None:
     """Workers end where it matters: prepared, with a part of the decision noted, decided and not yet done."""
-    in_the_middle(tmp_path, SHORT_S)
+    in_the_middle(tmp_path, SECONDS)
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(SECONDS + 300)
 def test_killed_gateways(bank: Bank) -> None:
     """So do gateways."""
-    kill_gateways(bank, SHORT_S)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-@pytest.mark.parametrize("attack_by", [kill_clients, kill_workers, kill_gateways])
-def test_for_long(bank: Bank, attack_by: Callable[[Bank, float], None]) -> None:
-    """The same for ten minutes each, or for CHAOS_S seconds."""
-    attack_by(bank, LONG_S)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_S + 300)
-def test_workers_that_end_in_the_middle_for_long(tmp_path: Path) -> None:
-    """So do these."""
-    in_the_middle(tmp_path, LONG_S)
+    kill_gateways(bank, SECONDS)

@@ -17,7 +17,7 @@ from shmcache.cli.bench.contest import RunFailed
     "rows",
     [
         "port:multi,port:brpop,sparse,contended:set,client:delete",
-        pytest.param(",".join(groups.GROUPS), marks=pytest.mark.long),
+        pytest.param(",".join(groups.GROUPS), marks=pytest.mark.slow),
     ],
 )
 def test_rows_have_a_ratio_and_cpu_times(

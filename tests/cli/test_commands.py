@@ -14,6 +14,7 @@ from shmcache.cli.reply import formatted
 from shmcache.cli.stats import table
 from shmcache.cli.stats.figures import fragmentation, rate, total
 from shmcache.replication.tail import Logged, tail
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance
 
 TRACE = Path(__file__).parent.parent / "data" / "files.trace.gz"
@@ -32,7 +33,7 @@ def shmcache(*words: str, url: str | None = None, stdin: bytes = b"") -> subproc
     if url is not None:
         environment["SHMCACHE_URL"] = url
     command = [sys.executable, "-m", "shmcache.cli", *words]
-    return subprocess.run(command, input=stdin, capture_output=True, env=environment, timeout=90, check=False)
+    return preloaded.run(command, input=stdin, capture_output=True, env=environment, timeout=90, check=False)
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from shmcache.cli.doctor import command, facts
 from shmcache.cli.doctor import instance_checks as own
 from shmcache.cli.doctor.checks import MIB, Check
 from shmcache.config import load
+from tests.support import preloaded
 from tests.support.instance import running_instance
 
 KEEPER = {"data_dir": "/d", "last_snapshot": None, "aof": None, "snapshots": [1, 2], "snapshot_overdue": True, "last_error": ""}
@@ -93,6 +94,6 @@ def test_the_remedy_for_a_stopped_instance_asks_and_removes_it_alone():
         instance.stop()
         words = shlex.split(host.check_stale(instance.name, False, 0).command)[1:]
         assert f"--name={instance.name}" in words
-        done = subprocess.run([sys.executable, "-m", "shmcache.cli", *words, "--json"], input="y\n", capture_output=True, text=True, check=False)
+        done = preloaded.run([sys.executable, "-m", "shmcache.cli", *words, "--json"], input="y\n", capture_output=True, text=True, check=False)
         assert "Remove" in done.stderr
         assert json.loads(done.stdout)["removed"] == [instance.name]

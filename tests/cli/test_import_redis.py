@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import shmcache as package
+from tests.support import preloaded
 from tests.support.collections import collections, fill_collections
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.ports import silent_port
@@ -48,7 +49,7 @@ def keys_there(instance: RunningInstance) -> int:
 def begin(redis: RealRedis, target: RunningInstance, folder: Path, *words: str) -> "subprocess.Popen[bytes]":
     """An import that goes on beside the test."""
     command = [sys.executable, "-m", "shmcache.cli", "import", redis.url, target.name, *words]
-    return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment(), cwd=folder)
+    return preloaded.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment(), cwd=folder)
 
 
 def test_everything_comes(redis: RealRedis, target: RunningInstance, tmp_path: Path):

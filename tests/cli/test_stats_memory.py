@@ -5,7 +5,6 @@ import os
 import random
 import signal
 import string
-import subprocess
 import sys
 import time
 
@@ -16,6 +15,7 @@ import shmcache
 from shmcache.errors import ConfigError
 from shmcache.observation.survey import survey
 from tests.cli.test_shown import NAME, TEXT, is_text, on_terminal
+from tests.support import preloaded
 from tests.support.instance import running_instance, wait_until
 
 
@@ -34,7 +34,7 @@ def client(instance):
 
 def stats(*words):
     command = [sys.executable, "-m", "shmcache.cli", "stats", *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return preloaded.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
 def look(instance, **options):

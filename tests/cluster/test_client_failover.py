@@ -29,7 +29,7 @@ from tests.support.replica_set import SETTLE_S, has_lease, replica_set
 
 KEYS = {f"scan:{number}".encode(): b"1" for number in range(600)}
 WITH_CALLS = pytest.mark.parametrize(
-    "calls", [FEW_CALLS, pytest.param(tuple(CALLS), marks=pytest.mark.long)], ids=["few", "all"]
+    "calls", [FEW_CALLS, pytest.param(tuple(CALLS), marks=pytest.mark.slow)], ids=["few", "all"]
 )
 
 

@@ -12,8 +12,9 @@ import pytest
 import shmcache
 from tests.support.etcd import etcd_cluster
 from tests.support.replica_set import memory_of, replica_set
+from tests.support.tiers import scaled
 
-SECONDS = float(os.environ.get("CLUSTER_SECONDS", 600))
+SECONDS = float(os.environ.get("CLUSTER_SECONDS", scaled(5, 600)))
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS + 600)]
 
 
@@ -59,6 +60,7 @@ def test_no_write_fails_while_etcd_is_down(cluster):
     assert all(memory_of(node).etcd_error for node in nodes.running())
 
 
+@pytest.mark.long("endurance: it saturates the host, which would disturb the tests beside it")
 def test_a_saturated_host_causes_no_failover(cluster):
     _, nodes = cluster
     with contextlib.ExitStack() as stack:

@@ -14,6 +14,7 @@ from tests.cluster.clients import Workload, start_remote
 from tests.cluster.network import ETCD_HOST, host_of, network
 from tests.replication.pairs import wait_equal
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of
+from tests.support.tiers import scaled
 
 FAILOVER_S = 1.0
 FAULTS = []
@@ -191,7 +192,7 @@ def test_a_few_rounds(tmp_path):
 def test_random_rounds(tmp_path):
     """CLUSTER_SEED repeats a run; CLUSTER_ROUNDS sets its length."""
     seed = int(os.environ.get("CLUSTER_SEED", random.randrange(1 << 32)))
-    with rounds(seed, tmp_path, 110_000) as found:
-        for number in range(int(os.environ.get("CLUSTER_ROUNDS", 100))):
+    with rounds(seed, tmp_path, scaled(5_000, 110_000)) as found:
+        for number in range(int(os.environ.get("CLUSTER_ROUNDS", scaled(4, 100)))):
             found.run(number, found.pick.choices(FAULTS, k=found.pick.choice([1, 2, 2, 3])))
     assert found.counts["failovers"]

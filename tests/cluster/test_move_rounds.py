@@ -22,6 +22,7 @@ from tests.support import history
 from tests.support.etcd import etcd_cluster
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
+from tests.support.tiers import scaled
 
 MOVING = "moving"
 """The applications choose their keys as if the moving slots were a set of this name."""
@@ -194,11 +195,11 @@ def test_a_fault_at_each_step(tmp_path):
     with etcd_cluster() as etcd:
         etcd.wait_ready()
         with move_rounds(etcd, tmp_path) as rounds:
-            for number in range(int(os.environ.get("CLUSTER_MOVES", 20))):
+            for number in range(int(os.environ.get("CLUSTER_MOVES", scaled(4, 20)))):
                 rounds.run(number, *rounds.draw(deck))
 
 
-@pytest.mark.slow
+@pytest.mark.long("several GB")
 @pytest.mark.timeout(1800)
 def test_a_key_of_500_mb_moves_while_its_slot_and_its_set_are_served(etcd):
     options = {"memory": "1500MB", "policy": "noeviction", "failover_after": "20s"}

@@ -13,6 +13,7 @@ from shmcache.protocol.moves import Move
 from tests.cluster.move_simulation import STEP, history, settled
 from tests.cluster.simulation import Violation
 from tests.cluster.test_roles import rewrite
+from tests.support.tiers import scaled
 
 MOVE = Move(id="m", source="s0", target="s1", slots="0")
 
@@ -42,7 +43,7 @@ def test_no_slot_goes_back_when_etcd_is_restored():
 @pytest.mark.timeout(36_000)
 def test_invariants_hold_in_many_histories():
     first = int(os.environ.get("HISTORY_SEED", 100))
-    for seed in range(first, first + int(os.environ.get("HISTORIES", 500))):
+    for seed in range(first, first + int(os.environ.get("HISTORIES", scaled(10, 500)))):
         try:
             history(seed, faults=("restore", "slots")) if seed % 5 == 0 else history(seed)
         except Violation as error:

@@ -14,6 +14,7 @@ from shmcache.cluster.view import Handover, View
 from shmcache.protocol.cluster import FOREVER_US
 from shmcache.protocol.membership import ALONE, SetState
 from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
+from tests.support.tiers import scaled
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
@@ -26,7 +27,7 @@ def test_invariants_hold_under_random_faults(nodes):
 @pytest.mark.timeout(36_000)
 def test_invariants_hold_in_many_histories():
     first = int(os.environ.get("HISTORY_SEED", 100))
-    for seed in range(first, first + int(os.environ.get("HISTORIES", 2_000))):
+    for seed in range(first, first + int(os.environ.get("HISTORIES", scaled(20, 2_000)))):
         try:
             history(1 + seed % 5, seed, read_replicas=seed % 3)
         except Violation as error:

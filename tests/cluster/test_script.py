@@ -94,7 +94,7 @@ def has_ended(process):
     return True
 
 
-@pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.long)])
+@pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
 def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
     with clone.run() as script:
         first, pid = clone.printed(r"node (\w) is the primary. To kill it: kill -9 (\d+)\n")

@@ -16,6 +16,7 @@ from shmcache import _engine
 from tests.engine.generators import EVERY, KEYS, Command, key, one_of
 from tests.engine.model import ARITY, COMPARED_WITH_REDIS, HANDLERS, OF_LEASES, Failed, Model
 from tests.engine.regions import ErrorReply, execute, new_regions, settle
+from tests.support.tiers import scaled
 
 TOLERANCE_MS = 5000
 """The engine reads its own clock, a little after the model's."""
@@ -276,17 +277,10 @@ def run(examples: int, steps: int, shrink: bool) -> None:
     run_state_machine_as_test(Comparison, settings=chosen)
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(scaled(300, 3600))
 def test_engine_answers_as_the_model():
-    """Short: a few thousand steps."""
-    run(examples=150, steps=50, shrink=False)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-def test_engine_answers_as_the_model_long():
-    """Long: a hundred thousand steps and more."""
-    run(examples=1500, steps=100, shrink=True)
+    """A few thousand steps; with --long, over a hundred thousand."""
+    run(examples=scaled(150, 1500), steps=scaled(50, 100), shrink=scaled(False, True))
 
 
 def test_keys_of_the_pool_differ():

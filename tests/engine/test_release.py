@@ -74,7 +74,7 @@ def changing_sizes(regions, limit, policy, phases):
     return peak
 
 
-@pytest.mark.parametrize("policy", ["allkeys-lru", pytest.param("allkeys-random", marks=pytest.mark.long)])
+@pytest.mark.parametrize("policy", ["allkeys-lru", pytest.param("allkeys-random", marks=pytest.mark.slow)])
 def test_the_bound_holds_while_value_sizes_change(regions, policy):
     phases = range(13_000, 13_001), range(200, 201), range(300, 3000), range(20_000, 200_000), range(400, 401)
     assert changing_sizes(regions, 32 * MB, policy, phases) <= 1.05 * 32 * MB

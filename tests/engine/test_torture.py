@@ -16,6 +16,7 @@ from shmcache import _engine
 from tests.engine import torture
 from tests.engine.flag import Flag
 from tests.engine.regions import Regions, new_regions
+from tests.support.tiers import scaled
 
 READERS = 2
 SHORT_S = 5.0
@@ -78,11 +79,11 @@ def arena() -> Iterator[Arena]:
     assert [reader.exitcode for reader in made.readers] == [0] * READERS
 
 
-def run_until(done: Callable[[Arena], bool], long: bool = False) -> None:
+def run_until(done: Callable[[Arena], bool]) -> None:
     with arena() as made:
         owner = made.start_owner(1, fresh=False)
         while not done(made) and made.healthy() and owner.is_alive():
-            time.sleep(1 if long else 0.1)
+            time.sleep(0.1)
         alive = owner.is_alive()
         made.stop.set()
         owner.join(60)
@@ -93,17 +94,11 @@ def run_until(done: Callable[[Arena], bool], long: bool = False) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(scaled(180, 7200))
 def test_no_value_is_torn_or_foreign():
-    """Short: a few seconds."""
+    """For a few seconds; with --long, for a hundred million reads."""
     end = time.monotonic() + SHORT_S
-    run_until(lambda _: time.monotonic() > end)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(7200)
-def test_no_value_is_torn_or_foreign_in_a_hundred_million_reads():
-    """Long: the same until a hundred million reads."""
-    run_until(lambda made: made.reads >= LONG_READS, long=True)
+    run_until(lambda made: time.monotonic() > end and made.reads >= scaled(0, LONG_READS))
 
 
 def kill_owners(lives: int) -> None:
@@ -143,16 +138,9 @@ def kill_owners(lives: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(scaled(180, 7200))
 def test_readers_read_on_while_owners_die():
-    """Short: a few dozen deaths."""
-    kill_owners(24)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(7200)
-def test_readers_read_on_while_thousands_of_owners_die():
-    """Long."""
-    kill_owners(3000)
+    kill_owners(scaled(24, 3000))
 
 
 def test_the_check_finds_what_it_looks_for():

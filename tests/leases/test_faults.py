@@ -123,7 +123,7 @@ def test_a_waiters_reply_waits_for_the_disk(tmp_path: Path) -> None:
         assert waiter.result(SOON_S)
 
 
-@pytest.mark.parametrize("how", ["killed", pytest.param("rolled", marks=pytest.mark.long)])
+@pytest.mark.parametrize("how", ["killed", pytest.param("rolled", marks=pytest.mark.slow)])
 def test_waiters_ask_the_next_worker(instance: RunningInstance, forwarder: RunningInstance, how: str) -> None:
     # A rolling restart closes Redis connections.
     ways = ["shm", "aio-shm", "tcp", *["resp"] * (how == "killed")]

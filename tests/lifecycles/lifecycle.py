@@ -4,7 +4,6 @@ import contextlib
 import os
 import random
 import signal
-import subprocess
 import sys
 import threading
 import time
@@ -15,6 +14,7 @@ from cli.replication import relay_call
 from tests.lifecycles import workload
 from tests.persistence.calls import keeper_call
 from tests.replication.pairs import relay_pid, role, status, wait_caught_up
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, remove_objects, wait_until
 from tests.support.stories import LIBRARY, Client
 
@@ -50,7 +50,7 @@ def is_error(reply) -> bool:
 
 def cli(*words) -> None:
     command = [sys.executable, "-P", "-m", "shmcache.cli", *map(str, words)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = preloaded.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

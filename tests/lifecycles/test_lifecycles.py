@@ -17,7 +17,9 @@ from tests.support.ports import free_port
 from tests.support.real_redis import real_redis
 from tests.support.sharded import sharded_cluster
 from tests.support.stories import Client
+from tests.support.tiers import scaled
 
+SEED = int(os.environ.get("LIFECYCLE_SEED", scaled(0, random.randrange(1 << 32))))
 LONG_EVENTS = 15
 CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "2s", "resp_cluster": True, "policy": "noeviction"}
 
@@ -49,19 +51,19 @@ def test_each_event_once(redis_server_program):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 40))))
+@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 40)))))
 def test_random_events(number, redis_server_program):
     """LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
-    seed = int(os.environ.get("LIFECYCLE_SEED", random.randrange(1 << 32))) + number
+    seed = SEED + number
     print(seed, dict(live(seed, random.Random(seed).choices(EVENTS, k=LONG_EVENTS), redis_server_program)))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 12))))
+@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 12)))))
 def test_under_memory_pressure(number, redis_server_program):
     """Each event occurs once. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
-    seed = int(os.environ.get("LIFECYCLE_SEED", random.randrange(1 << 32))) + number
+    seed = SEED + number
     policy = POLICIES[seed % len(POLICIES)]
     events = events_under(policy)
     random.Random(seed).shuffle(events)
@@ -77,10 +79,10 @@ def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_prog
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", 10))))
+@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 10)))))
 def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
-    """Each event occurs twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
-    seed = int(os.environ.get("LIFECYCLE_SEED", random.randrange(1 << 32))) + number
+    """Each event occurs once, with --long twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
+    seed = SEED + number
     with (
         real_redis(redis_server_program) as reference,
         closing(Client(reference.port)) as redis,
@@ -97,7 +99,8 @@ def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
         cluster.settle()
         lifecycle = ClusterLifecycle(seed, cluster, points, redis)
         try:
-            for name in random.Random(seed).sample(2 * CLUSTER_EVENTS, 2 * len(CLUSTER_EVENTS)):
+            events = scaled(1, 2) * CLUSTER_EVENTS
+            for name in random.Random(seed).sample(events, len(events)):
                 lifecycle.step(name)
         except Exception as error:
             error.add_note(f"seed {seed}: {' '.join(lifecycle.story)}")

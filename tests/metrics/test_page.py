@@ -29,6 +29,7 @@ from shmcache.observing_options import MetricsConfig
 from shmcache.server.common.paths import socket_folder
 from shmcache.server.metrics.page.address import Address
 from tests.replication.pairs import pair
+from tests.support import preloaded
 from tests.support.browser import chromium, set_size
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.ports import free_port
@@ -36,7 +37,7 @@ from tests.support.traffic import HOSTILE_SHOWN, hostile_traffic
 
 
 def cli(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, "-m", "shmcache.cli", *words], capture_output=True, text=True, timeout=120, check=False)
+    return preloaded.run([sys.executable, "-m", "shmcache.cli", *words], capture_output=True, text=True, timeout=120, check=False)
 
 
 def address_of(instance: RunningInstance) -> Address:

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.model.shard_protocol import Command, Rule, Scenario, Violation, explore, gets, mget
+from tests.support.tiers import scaled
 
 MULTI, MSET, SET = Command((0, 1)), Command((1, 0), at_once=True), Command((1,))
 WIDE, UPPER = Command((0, 1, 2)), Command((1, 2), at_once=True)
@@ -31,6 +32,7 @@ LONG = {
     "a decider without writes": Scenario((WIDE._replace(only_reads=(0,)),), 2, gets(1, 2)),
     "a shard that is only read": Scenario((WIDE._replace(only_reads=(1,)), UPPER), 2),
 }
+SCENARIOS = QUICK | scaled({}, {f"{name}, larger": one for name, one in LONG.items()})
 NEEDED = {
     Rule.ANNOUNCE_BEFORE_PREPARE: (Scenario((MULTI,), 1), "is lost"),
     Rule.INTENTS_AT_PREPARE: (Scenario((MULTI,), 1, gets(0, 1)), "sees half"),
@@ -47,18 +49,11 @@ NEEDED = {
 }
 
 
-@pytest.mark.parametrize("name", QUICK)
+@pytest.mark.timeout(scaled(180, 3600))
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_invariants_hold(name: str) -> None:
     """Transactions are whole or absent, acknowledged writes stay, no reader sees half, and nothing deadlocks."""
-    print(f"{name}: {explore(QUICK[name])} states")
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("name", LONG)
-def test_invariants_hold_in_larger_bounds(name: str) -> None:
-    """The same with more commands, readers and faults at once."""
-    print(f"{name}: {explore(LONG[name])} states")
+    print(f"{name}: {explore(SCENARIOS[name])} states")
 
 
 @pytest.mark.parametrize("rule", Rule)

@@ -19,6 +19,7 @@ from shmcache.observation.curve import Curve
 from shmcache.observation.hot_keys import HotKeys
 from shmcache.observation.samples import await_sampling, open_samplers
 from shmcache.protocol.directory import Directory
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 STATS = [sys.executable, "-m", "shmcache.cli", "stats"]
@@ -57,7 +58,7 @@ def hottest(keys: HotKeys, work: Callable[[], object], samples: int) -> dict[byt
 
 
 def stats(*words: str, work: Callable[[], object] | None = None) -> tuple[int, str, str]:
-    with subprocess.Popen([*STATS, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+    with preloaded.Popen([*STATS, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         if work:
             wait_until(lambda: [work() for _ in range(200)] and process.poll() is not None, 60, "the end")
         out, error = process.communicate(timeout=60)

@@ -13,7 +13,7 @@ import pytest
 from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.long("the container image"), pytest.mark.timeout(1800)]
 ROOT = Path(__file__).resolve().parents[2]
 Shell = Callable[[str], str]
 # runc, because crun refuses hosts with both versions of cgroups.

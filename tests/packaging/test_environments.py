@@ -104,7 +104,7 @@ def test_smoke_on_a_newer_python(wheel, tmp_path):
     found.run("-W", "error", "-m", "tests.packaging.smoke")
 
 
-@pytest.mark.slow
+@pytest.mark.long("endurance: it repeats whole suites with other dependencies")
 @pytest.mark.timeout(2 * SUITE_S_MAX)
 def test_suites_with_the_lowest_versions(wheel, tmp_path):
     # Later releases of pyarrow need numpy 2.
@@ -114,7 +114,7 @@ def test_suites_with_the_lowest_versions(wheel, tmp_path):
     print(found.run("-m", "pytest", *options, *USERS_OF_DEPENDENCIES, timeout=SUITE_S_MAX))
 
 
-@pytest.mark.slow
+@pytest.mark.long("endurance: it repeats whole suites on another Python")
 @pytest.mark.timeout(2 * SUITE_S_MAX)
 def test_client_and_cache_on_the_newest_python(wheel, tmp_path):
     found = environment(tmp_path, newest_python(tmp_path))

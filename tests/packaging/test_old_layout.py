@@ -67,8 +67,8 @@ def test_an_old_client_reads_short_headers_through_the_worker(old: str):
     ("repeats", "rounds"),
     [
         ((100, 110), 2),
-        pytest.param((100, 110), 40, marks=pytest.mark.long),
-        pytest.param((1, 2, 100), 40, marks=pytest.mark.long),
+        pytest.param((100, 110), 40, marks=pytest.mark.slow),
+        pytest.param((1, 2, 100), 40, marks=pytest.mark.slow),
     ],
 )
 def test_an_old_reader_is_right_or_gives_up_while_the_owner_rewrites(

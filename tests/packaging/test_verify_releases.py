@@ -15,7 +15,7 @@ pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
 
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("workers", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("workers", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_verify_names_the_collections_that_an_earlier_release_has_merged(tmp_path, capsys, release, workers):
     """With one worker it merges the collections that share an id. With three it keeps them apart."""
     with (

@@ -24,6 +24,7 @@ from shmcache.persistence.segments import close_torn, open_segment, scan, segmen
 from shmcache.persistence.snapshots import MANIFEST, Manifest
 from tests.support.disk_lives import NoLog, Shards, read_back
 from tests.support.persistence_fixture import content
+from tests.support.tiers import scaled
 
 _DATA = Path(__file__).resolve().parents[1] / "fixtures/persistence/v1/log/data"
 _FILES = sorted(path.relative_to(_DATA) for path in _DATA.rglob("*") if path.is_file())
@@ -132,20 +133,15 @@ def attack(folder: Path, allowed: list[dict[str, Any]], rounds: int, seed: int) 
 
 
 @pytest.mark.slow
-def test_mutations(tmp_path: Path, allowed: list[dict[str, Any]]) -> None:
+@pytest.mark.parametrize("seed", range(1, scaled(2, 150)))
+def test_mutations(tmp_path: Path, allowed: list[dict[str, Any]], seed: int) -> None:
     tracemalloc.start()
-    counts = attack(tmp_path / "data", allowed, 400, 1)
+    counts = attack(tmp_path / "data", allowed, 400, seed)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < _MEMORY_BYTES_MAX
     assert counts["refused"] > 200
-    assert counts["right"] > 5
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 22))
-def test_many_mutations(tmp_path: Path, allowed: list[dict[str, Any]], seed: int) -> None:
-    attack(tmp_path / "data", allowed, 3_000, seed)
+    assert counts["right"] > 5 or seed > 1
 
 
 def forged(meta: bytes | None, head: Head, stored: bytes, kind: FileKind) -> bytes:

@@ -15,12 +15,12 @@ import pytest
 from tests.persistence.kill_traffic import Traffic
 from tests.persistence.killing import Rounds
 from tests.support.instance import running_instance
+from tests.support.tiers import scaled
 
 ROUNDS = 20
 """Of one instance."""
-SHORT_ROUNDS = 7
-LONG_ROUNDS = int(os.environ.get("KILL_ROUNDS", 300))
-LONG_SEED = int(os.environ.get("KILL_SEED", random.randrange(1 << 24)))
+ALL_ROUNDS = int(os.environ.get("KILL_ROUNDS", scaled(7, 300)))
+FIRST_SEED = int(os.environ.get("KILL_SEED", random.randrange(1 << 24)))
 ROUND_S_MAX = 120.0
 
 
@@ -38,15 +38,8 @@ def attack(seed: int, rounds: int, folder: Path) -> None:
         assert outcomes.count("ok") > 20 * rounds
 
 
-@pytest.mark.timeout(SHORT_ROUNDS * ROUND_S_MAX)
-def test_kill_rounds(tmp_path: Path) -> None:
-    """A few, of another seed each time."""
-    attack(random.randrange(1 << 24), SHORT_ROUNDS, tmp_path)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_ROUNDS * ROUND_S_MAX)
+@pytest.mark.timeout(ALL_ROUNDS * ROUND_S_MAX)
 def test_random_rounds(tmp_path: Path) -> None:
     """KILL_ROUNDS rounds on instances of ROUNDS each, from KILL_SEED on."""
-    for number in range(-(-LONG_ROUNDS // ROUNDS)):
-        attack(LONG_SEED + number, min(ROUNDS, LONG_ROUNDS - number * ROUNDS), tmp_path / str(number))
+    for number in range(-(-ALL_ROUNDS // ROUNDS)):
+        attack(FIRST_SEED + number, min(ROUNDS, ALL_ROUNDS - number * ROUNDS), tmp_path / str(number))

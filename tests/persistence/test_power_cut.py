@@ -19,6 +19,7 @@ from shmcache.persistence.segments import SegmentWriter
 from shmcache.persistence.walking import Walk
 from shmcache.protocol.rounds import Rounds
 from tests.support.disk_lives import Life
+from tests.support.tiers import scaled
 from tests.support.torn_disk import Operation, materialise
 
 _POLICIES = ("always", "everysec", "no")
@@ -102,10 +103,10 @@ def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
-@pytest.mark.parametrize("block", range(50))
+@pytest.mark.parametrize("block", range(scaled(1, 50)))
 def test_many_cuts(base: Path, policy: str, block: int) -> None:
-    """About a thousand cuts each."""
-    for seed in range(100 + 4 * block, 104 + 4 * block):
+    """Longer lives. With --long, each case has about a thousand cuts."""
+    for seed in range(100 + 4 * block, 100 + 4 * block + scaled(1, 4)):
         lives(base, policy, seed, 30, 3)
 
 

@@ -12,7 +12,7 @@ from tests.support.instance import instance_folder, remove_objects, role_of, wai
 KEYS = 1_000_000
 
 
-@pytest.mark.slow
+@pytest.mark.long("endurance: it waits for over a minute")
 def test_the_relay_and_the_keeper_wait_for_a_restore_of_over_a_minute(tmp_path):
     options = {"data_dir": tmp_path, "relay_listen": "tcp://127.0.0.1:0", "worker_timeout": 0}
     with instance_folder(memory="256MB", ephemeral=False, aof="everysec", **options) as instance:

@@ -13,11 +13,12 @@ import pytest
 
 from tests.support.cluster import running_cluster
 from tests.support.faults import KINDS, Schedule, execute
+from tests.support.tiers import scaled
 
 ROUNDS = 40
 """Of one cluster."""
-LONG_ROUNDS = int(os.environ.get("FAULT_ROUNDS", 1000))
-LONG_SEED = int(os.environ.get("FAULT_SEED", 1))
+LONG_ROUNDS = int(os.environ.get("FAULT_ROUNDS", scaled(16, 1000)))
+LONG_SEED = int(os.environ.get("FAULT_SEED", 2))
 ROUND_S_MAX = 60.0
 
 

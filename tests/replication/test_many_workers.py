@@ -16,6 +16,7 @@ from shmcache.replication.window import Window
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.replication.test_full_sync import SlowWorkers
 from tests.replication.test_own_writes_during_copies import Following
+from tests.support.tiers import scaled
 
 SHARDS = 64
 LAST_SLICE = {"records": b"", "done": True, "position": 640, "last_stamp": 1}
@@ -123,7 +124,7 @@ def overloaded(*instances):
 
 @pytest.mark.slow
 @pytest.mark.timeout(2 * SYNC_S_MAX)
-@pytest.mark.parametrize(("theirs", "own"), [(64, 64), (64, 4), (4, 64)])
+@pytest.mark.parametrize(("theirs", "own"), scaled([(16, 4)], [(64, 64), (64, 4), (4, 64)]))
 def test_the_link_stays_up_on_an_overloaded_host(theirs, own):
     options, value = {"memory": "512MB", "log_size": "1MB", "log_level": "info"}, bytes(60_000)
     with (

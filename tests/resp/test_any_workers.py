@@ -12,11 +12,11 @@ import pytest
 from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
 from tests.support.stories import SCRIPT, Step, Teller, difference, shortened, story
+from tests.support.tiers import scaled
 
 WORKERS = (1, 2, 3, 7)
 STEPS = 40
-QUICK_STORIES = 16
-LONG_STORIES = int(os.environ.get("STORIES", 600))
+STORIES = int(os.environ.get("STORIES", scaled(16, 600)))
 """Some 120 commands each."""
 
 KINDS = {
@@ -87,14 +87,9 @@ def compare(tellers: dict[str, Teller], seed: int) -> int:
     return sum(len(commands) for _, _, commands in steps)
 
 
+@pytest.mark.timeout(scaled(180, 3600))
 def test_random_stories(tellers: dict[str, Teller]) -> None:
     """Commands, transactions, scripts, clients that wait, in three databases: the same replies, and the same data at the end."""
-    assert sum(compare(tellers, seed) for seed in range(QUICK_STORIES)) > 1_000
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-def test_random_stories_for_long(tellers: dict[str, Teller]) -> None:
-    """The same with tens of thousands of commands, others each time."""
-    begin = random.randrange(1 << 32)
-    print(f"{sum(compare(tellers, begin + number) for number in range(LONG_STORIES))} commands from seed {begin} on")
+    first = scaled(0, random.randrange(1 << 32))
+    print(f"seeds from {first} on")
+    assert sum(compare(tellers, first + number) for number in range(STORIES)) > 1_000

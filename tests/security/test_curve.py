@@ -17,6 +17,7 @@ import shmcache
 from shmcache.errors import CacheTimeout, ConfigError, NotAuthorized, Unavailable
 from shmcache.protocol import curve
 from tests.security.conftest import Keys, make_keys, router_figures
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
 from tests.support.wire import wire
 
@@ -33,7 +34,7 @@ def ask_async(url: str, **arguments: Any) -> Any:
 def command(*words: str, **environment: str) -> "subprocess.CompletedProcess[bytes]":
     clean = {name: value for name, value in os.environ.items() if not name.startswith("SHMCACHE_")}
     line = [sys.executable, "-m", "shmcache.cli", *words]
-    return subprocess.run(line, capture_output=True, env=clean | environment, timeout=90, check=False)
+    return preloaded.run(line, capture_output=True, env=clean | environment, timeout=90, check=False)
 
 
 def test_right_keys_work(secured: RunningInstance, keys: Keys) -> None:

@@ -82,8 +82,8 @@ def test_zeromq_and_cache_borrow(started, client, poor):
         assert cache.get_or_compute(key, lambda: value) == value == cache.get(key)
 
 
-@pytest.mark.parametrize("large", [pytest.param(LOW, marks=pytest.mark.long), HIGH])
-@pytest.mark.parametrize("form", ["transaction", pytest.param("script", marks=pytest.mark.long), "mset"])
+@pytest.mark.parametrize("large", [pytest.param(LOW, marks=pytest.mark.slow), HIGH])
+@pytest.mark.parametrize("form", ["transaction", pytest.param("script", marks=pytest.mark.slow), "mset"])
 def test_a_unit_over_both_shards_borrows_for_either(started, client, large, form):
     small = LOW if large == HIGH else HIGH
     if stats(started, large == HIGH)["memory_bytes"] >= len(VALUE):

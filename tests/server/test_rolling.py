@@ -22,6 +22,7 @@ from shmcache.server.common.supervisor_requests import ask_supervisor
 from shmcache.server.supervisor.roll import Rolling
 from tests.chaos.accounts import check_contents
 from tests.chaos.crowd import Crowd
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -30,7 +31,7 @@ ROOT = Path(__file__).resolve().parents[2]
 def restart(instance: RunningInstance, *words: str) -> "subprocess.CompletedProcess[str]":
     """The command, to its end."""
     command = [sys.executable, "-m", "shmcache.cli", "restart", instance.name, *words]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
+    return preloaded.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
 
 
 @pytest.fixture

@@ -138,7 +138,7 @@ class Soak:
             self._end(slot)
 
 
-@pytest.mark.slow
+@pytest.mark.long("endurance: three cycles of filling and draining the memory")
 @pytest.mark.timeout(SECONDS + 300)
 def test_memory_and_descriptors_stay_level():
     options = {"memory": MEMORY_BYTES, "workers": WORKERS, "resp": "127.0.0.1:0", "log_level": "warning"}

@@ -11,7 +11,7 @@ import pytest
 from shmcache.protocol.presence import is_running
 
 GEVENT = "from gevent import monkey; monkey.patch_all(); import gevent"
-LONG = pytest.mark.long
+SLOW = pytest.mark.slow
 PROGRAMS = [
     pytest.param(GEVENT, "[job.get() for job in [gevent.spawn(count) for _ in range(3)]]", id="gevent"),
     pytest.param(GEVENT, "[gevent.get_hub().threadpool.apply(count) for _ in range(3)]", id="gevent thread"),
@@ -24,10 +24,10 @@ PROGRAMS = [
         "import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)",
         "[count() for _ in range(3)]",
         id="SIGCHLD ignored",
-        marks=LONG,
+        marks=SLOW,
     ),
     pytest.param(
-        "import os; os.close(0); os.close(1)", "[count() for _ in range(3)]", id="daemon", marks=LONG
+        "import os; os.close(0); os.close(1)", "[count() for _ in range(3)]", id="daemon", marks=SLOW
     ),
 ]
 PROGRAM = """
@@ -56,7 +56,7 @@ def test_first_call_starts_the_server(name, url, patch, calls):
     assert is_running(name)
 
 
-@pytest.mark.parametrize("preload", [False, pytest.param(True, marks=LONG)])
+@pytest.mark.parametrize("preload", [False, pytest.param(True, marks=SLOW)])
 def test_gunicorn_with_gevent_workers(url, tmp_path, preload):
     """With `--preload` the arbiter starts the server; it collects every child that ends."""
     (tmp_path / "app.py").write_text(APP.format(url=url, first_call='cache.get("n")' * preload))

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from shmcache.protocol.directory import Directory, DirectorySnapshot
+from tests.support import preloaded
 from tests.support.ports import free_port
 
 START_S_MAX = 60.0
@@ -85,7 +86,7 @@ class RunningInstance:
         environment["XDG_STATE_HOME"] = str(self.folder)
         environment |= self.environment
         with open(self.folder / "log", "ab") as log:
-            return subprocess.Popen(
+            return preloaded.Popen(
                 [*self.prefix, sys.executable, "-P", "-m", "shmcache.server", *words],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,

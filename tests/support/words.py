@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support import preloaded
+
 Done = subprocess.CompletedProcess[bytes]
 
 
@@ -18,7 +20,7 @@ def environment(**more: str) -> dict[str, str]:
 def shmcache(*words: object, stdin: bytes = b"", cwd: Path | None = None, **more: str) -> Done:
     """Run `shmcache WORDS...`; `more` are variables of its environment."""
     command = [sys.executable, "-m", "shmcache.cli", *map(str, words)]
-    return subprocess.run(command, input=stdin, capture_output=True, env=environment(**more), timeout=120, check=False, cwd=cwd)
+    return preloaded.run(command, input=stdin, capture_output=True, env=environment(**more), timeout=120, check=False, cwd=cwd)
 
 
 def refused(done: Done, *words: str, code: int = 1) -> None:

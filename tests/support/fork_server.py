@@ -1,0 +1,75 @@
+"""`python -P fork_server.py MODULE FD`: imports once what `python -m MODULE` needs, then forks it on request.
+
+preloaded.py is the other side. Only the standard library is imported here, besides the product.
+"""
+
+import ctypes
+import faulthandler
+import gc
+import importlib
+import json
+import os
+import runpy
+import socket
+import sys
+
+REQUEST_BYTES_MAX = 1 << 17
+_CLONE_NEWNET = 0x40000000
+
+
+def preload(module):
+    # It finds the memory of the process title through the environment, which a fork replaces.
+    importlib.import_module("setproctitle").getproctitle()
+    if module == "shmcache.server":
+        kinds = vars(importlib.import_module("shmcache.server.supervisor.processes")).values()
+        names = ["shmcache.server.supervisor.start", *(k.module for k in kinds if type(k).__name__ == "Kind")]
+    else:
+        groups = importlib.import_module("shmcache.cli.app")._GROUPS
+        names = ["shmcache.client", "shmcache.config", *(f"shmcache.cli.{group}" for group in groups)]
+    for name in names:
+        importlib.import_module(name)
+    # A garbage collection in a fork would copy every page.
+    gc.freeze()
+
+
+def await_request(control):
+    """Returns in each fork, with its request and descriptors. The server exits when `control` closes."""
+    while True:
+        message, fds, _, _ = socket.recv_fds(control, REQUEST_BYTES_MAX, 4)
+        if not message:
+            os._exit(0)
+        # The process in between exits, so that the test's process adopts the fork.
+        if (between := os.fork()) == 0:
+            if (pid := os.fork()) == 0:
+                control.close()
+                return json.loads(message), fds
+            control.send(b"%d" % pid)
+            os._exit(0)
+        os.waitpid(between, 0)
+        control.send(b"adopted")
+        for fd in fds:
+            os.close(fd)
+
+
+def become(request, fds):
+    """Take the streams, network namespace, directory, environment and arguments of the request."""
+    for number, fd in enumerate(fds[:3]):
+        os.dup2(fd, number)
+    if fds[3:] and ctypes.CDLL(None, use_errno=True).setns(fds[3], _CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), "setns")
+    for fd in fds:
+        os.close(fd)
+    os.chdir(request["cwd"])
+    os.environ.clear()
+    os.environ.update(request["env"])
+    if os.environ.get("PYTHONFAULTHANDLER"):
+        faulthandler.enable()
+    sys.argv[1:] = request["arguments"]
+    sys.modules["setproctitle"].setproctitle(request["title"])
+
+
+if __name__ == "__main__":
+    main_module, control_fd = sys.argv[1:]
+    preload(main_module)
+    become(*await_request(socket.socket(fileno=int(control_fd))))
+    runpy.run_module(main_module, run_name="__main__", alter_sys=True)
