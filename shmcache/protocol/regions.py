@@ -75,7 +75,9 @@ def remove_region(name: str) -> None:
                 hints_fd = held.enter_context(opened(name.removesuffix("data") + "hints", writable=True))
         elif name.endswith(".private") and os.fstat(fd).st_size:
             os.pwrite(fd, b"\0", 0)
-        give_back(fd, hints_fd)
+        # Clients of a drained node that was switched off still read the new owners of its slots there.
+        if not name.endswith(".cluster"):
+            give_back(fd, hints_fd)
     unlink_region(name)
 
 
