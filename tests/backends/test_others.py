@@ -115,7 +115,7 @@ def test_the_examples_run(instance, client, tmp_path):
     (info / "entry_points.txt").write_text(f"[dogpile.cache]\nshmcache = {points['shmcache']}\n")
     settings, *examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/backends.md").read_text(), re.DOTALL)
     uses = "app.test_client().get('/'); assert square(3) == 9; from django.core.cache import cache; cache.set('key', 1)"
-    (tmp_path / "settings.py").write_text(settings)
+    (tmp_path / "settings.py").write_text(settings.replace("shm://main", instance.url))
     (tmp_path / "main.py").write_text("\n".join([*examples, uses]))
     environment = {"SHMCACHE_URL": instance.url, "DJANGO_SETTINGS_MODULE": "settings", "XDG_CACHE_HOME": str(tmp_path)}
     subprocess.run([sys.executable, tmp_path / "main.py"], env=os.environ | environment, check=True)

@@ -146,7 +146,8 @@ def test_few_descriptors_a_full_disk_and_their_remedies():
         mended = found(instance, times_disk=True)
         assert mended["snapshots"].level == "ok"
         assert "everysec" in mended["sync time"].finding
-        assert int(client.config_get("maxmemory")["maxmemory"]) == 32 * MIB
+        limit = int(client.config_get("maxmemory")["maxmemory"])
+        assert Demand(limit, 0, 1, 0).total_bytes <= 76 * MIB < Demand(limit + MIB, 0, 1, 0).total_bytes
 
 
 @pytest.mark.slow

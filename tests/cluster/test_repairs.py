@@ -260,4 +260,5 @@ def test_etcd_holds_another_cluster_of_the_name(etcd, are_running):
         assert takes_writes(primary)
         assert has_keys(primary)
         wait_until(lambda: cluster("status", *here).returncode == 0, SETTLE_S)
-        wait_until(lambda: len(stored.read(20)) == 5, SETTLE_S, "all keys, and none of the other cluster")
+        own = {"cluster", "slots", "moves", "set/s0", "node/a", "node/b"}
+        wait_until(lambda: stored.read(20).keys() == own, SETTLE_S, "all keys, and none of the other cluster")

@@ -30,28 +30,21 @@ def hub_stats(instance: RunningInstance) -> dict[str, Any]:
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["stream", "zmq"])
-def test_slow_subscriber_loses_is_told_and_slows_nobody(way: str) -> None:
+def test_slow_subscriber_loses_is_told_and_slows_nobody(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that does not read loses what its queue cannot hold, learns how many, and the hub counts and
     warns.
     """
     payload = b"x" * 10_000
     total = 6_000
+    # With a small queue in the subscriber, the hub's fills up.
+    monkeypatch.setattr("shmcache.client.sockets.CHANNEL_RECEIVE_MESSAGES", 10)
     with (
         running_instance(channels=True, channel_queue=100) as instance,
         shmcache.connect(instance.url) as client,
+        shmcache.connect(instance.tcp if way == "zmq" else instance.url) as remote,
     ):
-        slow = client.pubsub(ignore_subscribe_messages=True)
+        slow = remote.pubsub(ignore_subscribe_messages=True)
         slow.subscribe("flood")
-        if way == "zmq":
-            # As if it had a small queue of its own: the other end shall fill up.
-            slow._socket.close(linger=0)
-            context = zmq.Context.instance()
-            slow._socket = context.socket(zmq.SUB)
-            slow._socket.linger = 0
-            slow._socket.rcvhwm = 10
-            slow._socket.rcvbuf = 10_000
-            slow._socket.connect(instance.snapshot().hub_endpoints[1])
-            slow._socket.subscribe(b"cflood\0")
         quick = client.pubsub(ignore_subscribe_messages=True)
         quick.subscribe("flood")
         watcher = client.pubsub(ignore_subscribe_messages=True)
