@@ -1,6 +1,19 @@
 //! Builds LuaJIT's interpreter, without the JIT compiler and the FFI, as a static library.
 
 use std::env;
+use std::path::Path;
+
+/// A rule for `make` that patches one line of LuaJIT's copy in `OUT_DIR`.
+///
+/// A string's ID decides its place in a table, and so the order of `pairs`, cjson and cmsgpack. LuaJIT takes IDs from a
+/// counter, so that order would depend on all earlier scripts. As in Lua 5.1, the patch derives the ID from the bytes.
+const STRING_ID_RULE: &str = "\
+lj_str.o: lj_str.patched
+lj_str.patched:
+\tsed 's/s->sid = g->str.id++;/s->sid = hash_dense(0, hash_sparse(0, str, len), str, len);/' lj_str.c > $@
+\tgrep -q 's->sid = hash_dense' $@
+\tcp $@ lj_str.c
+";
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
@@ -9,6 +22,8 @@ fn main() {
     } else {
         "-O2"
     };
+    let out_dir = env::var("OUT_DIR").expect("cargo sets OUT_DIR");
+    std::fs::write(Path::new(&out_dir).join("string_ids.mk"), STRING_ID_RULE).expect("OUT_DIR is writable");
     // LuaJIT's Makefile takes its variables from the environment.
     let variables = [
         (
@@ -21,6 +36,8 @@ fn main() {
         ("HOST_CC", env::var("HOST_CC").or(env::var("CC")).unwrap_or("cc".into())),
         ("HOST_CFLAGS", "-O0".into()),
         ("TARGET_AR", format!("{} rcs", env::var("AR").unwrap_or("ar".into()))),
+        // Relative to OUT_DIR/luajit-build/src, because make splits this variable at spaces.
+        ("MAKEFILES", "../../string_ids.mk".into()),
         ("TARGET_STRIP", ":".into()),
         ("TARGET_T", "libluajit.a".into()),
         ("MAKEFLAGS", format!("-j{}", env::var("NUM_JOBS").unwrap_or("1".into()))),
