@@ -338,16 +338,26 @@ class ShardModel:
 
 @final
 class Pages:
-    """A region as bytes to read, without a descriptor of its own. It is mapped as long as the object, or a buffer of it, is there."""
+    """A mapping of a whole region, which lasts as long as the object and keeps no descriptor.
 
-    def __init__(self, fd: int) -> None:
+    Every access is atomic for each aligned 8-byte word. Stores release and loads acquire. The methods raise `EngineError`
+    outside the region, for an unaligned word, and for a store to a read-only mapping.
+    """
+
+    def __init__(self, fd: int, *, writable: bool = False) -> None:
         """Raises `EngineError`: it cannot be mapped."""
 
     def __len__(self) -> int: ...
-    def __getitem__(self, part: slice) -> bytes: ...
-    def __buffer__(self, flags: int) -> memoryview: ...
-    def close(self) -> None:
-        """Nothing: for those who expect a `mmap`."""
+    def __getitem__(self, part: slice) -> bytes:
+        """A copy. Consistency across words needs a serial or a checksum."""
+
+    def load(self, at: int) -> int: ...
+    def load_column(self, at: int, step: int, count: int) -> list[int]:
+        """`count` words that are `step` bytes apart."""
+
+    def store(self, at: int, value: int) -> None: ...
+    def write(self, at: int, data: bytes) -> None:
+        """Word by word. The other bytes of a partly covered word keep their values."""
 
 @final
 class Line:

@@ -5,29 +5,28 @@ increments the counter, so a kill in between leaves the previous document.
 """
 
 import json
-import mmap
 import struct
 import zlib
 from typing import Any, Final
 
+from .._engine import Pages
+
 _HEAD: Final = struct.Struct("<II")
-# Native: read and written in one move, not byte by byte.
-_COUNTER: Final = struct.Struct("@Q")
 
 
 class Bodies:
-    def __init__(self, region: mmap.mmap, counter_at: int, bodies_at: int, body_bytes: int) -> None:
+    def __init__(self, region: Pages, counter_at: int, bodies_at: int, body_bytes: int) -> None:
         self._map, self._counter_at, self._at, self._bytes = region, counter_at, bodies_at, body_bytes
 
     def _counter(self) -> int:
-        return int(_COUNTER.unpack_from(self._map, self._counter_at)[0])
+        return self._map.load(self._counter_at)
 
     def read(self) -> Any:
         """None if nothing was written, or the region is corrupt."""
         while True:
             counter = self._counter()
             start = self._at + (counter & 1) * self._bytes
-            length, checksum = _HEAD.unpack_from(self._map, start)
+            length, checksum = _HEAD.unpack(self._map[start : start + _HEAD.size])
             start += _HEAD.size
             data = self._map[start : start + min(length, self._bytes - _HEAD.size)]
             if counter == self._counter():
@@ -38,5 +37,5 @@ class Bodies:
         assert len(data) <= self._bytes - _HEAD.size, "the limits bound every document"
         counter = self._counter() + 1
         start = self._at + (counter & 1) * self._bytes
-        self._map[start : start + _HEAD.size + len(data)] = _HEAD.pack(len(data), zlib.crc32(data)) + data
-        _COUNTER.pack_into(self._map, self._counter_at, counter)
+        self._map.write(start, _HEAD.pack(len(data), zlib.crc32(data)) + data)
+        self._map.store(self._counter_at, counter)

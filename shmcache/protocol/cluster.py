@@ -13,12 +13,11 @@ Only the agent writes it. It lives as long as the data regions, so a restarted w
 Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended.
 """
 
-import mmap
 import struct
 import time
 from dataclasses import dataclass, field, fields
 from enum import IntEnum
-from typing import Any, Final, Self, cast
+from typing import Any, Final, Self
 
 from .._engine import CUTOVER_AT, LEASE_EPOCH_AT, LEASE_UNTIL_AT, SERVED_SERIAL_AT, SERVED_SLOTS_AT, Pages
 from .bodies import Bodies
@@ -37,7 +36,6 @@ _BODIES_AT: Final = SERVED_SLOTS_AT + 2048
 _BODY_BYTES: Final = 1 << 19
 """The most nodes and sets, with the longest names, need about 300 KB."""
 _BYTES: Final = _BODIES_AT + 2 * _BODY_BYTES
-_U64: Final = struct.Struct("@Q")
 
 
 def boot_us() -> int:
@@ -207,21 +205,21 @@ class ClusterRegion:
     def take(cls, instance: str, *, gid: int = -1) -> Self:
         """Writable: as it was left, or new with an expired lease. Raises NoSpace, LayoutMismatch."""
 
-        def form(region: mmap.mmap) -> None:
-            _HEADER.pack_into(region, 0, bytes(8), CLUSTER_LAYOUT_VERSION)
+        def form(region: Pages) -> None:
+            region.write(0, _HEADER.pack(bytes(8), CLUSTER_LAYOUT_VERSION))
 
         with taken(cluster_name(instance), _MAGIC, _BYTES, gid, "the cluster region", form) as fd:
             return cls(instance, fd, writable=True)
 
     def word(self, word: Word) -> int:
-        return int(_U64.unpack_from(self._map, _WORDS_AT + 8 * word)[0])
+        return self._map.load(_WORDS_AT + 8 * word)
 
     def guard(self, word: Word, value: int) -> tuple[Pages, int, int]:
-        """For the engine, which compares the word with this value. Only of a read-only region."""
-        return cast(Pages, self._map), _WORDS_AT + 8 * word, value
+        """For the engine, which compares the word with this value."""
+        return self._map, _WORDS_AT + 8 * word, value
 
     def store(self, word: Word, value: int) -> None:
-        _U64.pack_into(self._map, _WORDS_AT + 8 * word, value)
+        self._map.store(_WORDS_AT + 8 * word, value)
 
     def lease_left_us(self) -> int:
         """Negative if the lease has ended."""
@@ -262,12 +260,13 @@ class ClusterRegion:
 
     def store_served_slots(self, bitmap: bytes, is_cutover: bool = False) -> None:
         """Makes the node sharded. Both the old and the new slots must be safe to serve meanwhile."""
+        assert len(bitmap) == _BODIES_AT - SERVED_SLOTS_AT
         serial = self.word(Word.SERVED_SERIAL)
         if not serial:
-            self._map[SERVED_SLOTS_AT:_BODIES_AT] = bitmap
+            self._map.write(SERVED_SLOTS_AT, bitmap)
         self.store(Word.SERVED_SERIAL, serial | 1)
         self.store(Word.CUTOVER, 1)
-        self._map[SERVED_SLOTS_AT:_BODIES_AT] = bitmap
+        self._map.write(SERVED_SLOTS_AT, bitmap)
         self.store(Word.CUTOVER, is_cutover)
         self.store(Word.SERVED_SERIAL, (serial | 1) + 1)
 
@@ -276,4 +275,4 @@ class ClusterRegion:
         self.store(Word.ORDERS, memory.orders.serial)
 
     def close(self) -> None:
-        self._map.close()
+        """Nothing to release: the mapping ends with its last reference."""

@@ -62,14 +62,13 @@ import contextlib
 import enum
 import fcntl
 import glob
-import mmap
 import os
 import struct
 import sys
 import time
 import zlib
 from dataclasses import dataclass, replace
-from typing import Any, Final, Literal, Self, cast, get_args
+from typing import Any, Final, Literal, Self, get_args
 
 from .._engine import Pages
 from ..errors import InstanceExists, InstanceNotFound, LayoutMismatch, Unavailable
@@ -104,8 +103,6 @@ _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS
 _SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sII24x")
 _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
 _U32: Final = struct.Struct("<I")
-# Native, so that the version word is read and written in one move, not byte by byte.
-_U64: Final = struct.Struct("@Q")
 _INVERTED: Final = 0xFFFFFFFF
 _READ_ATTEMPTS_MAX: Final = 100
 _READ_PAUSE_S: Final = 0.001
@@ -114,7 +111,6 @@ _NAMED_MAX: Final = 5
 """Instances that a message names at most."""
 
 assert sys.byteorder == "little"
-assert _U64.size == 8
 assert (_HEADER.size, _BODY.size, _SHARD.size, _HUB.size) == (64, 33888, 512, 544)
 
 
@@ -324,10 +320,9 @@ class Directory:
             fd, _MAGIC, DIRECTORY_LAYOUT_VERSION, _HEADER.size, whose, "use the same release of shmcache on both sides",
             writable=writable, also=SHARDED_LAYOUT_VERSION,
         )  # fmt: skip
-        self._body_bytes = _HEADER.unpack_from(self._map)[4]
+        self._body_bytes = _HEADER.unpack(self._map[: _HEADER.size])[4]
         self.traits = _traits(fd)
         if len(self._map) < _HEADER.size + 2 * self._body_bytes:
-            self._map.close()
             raise LayoutMismatch(f"{whose} is shorter than its header declares: use the same release of shmcache on both sides")
 
     @classmethod
@@ -344,16 +339,16 @@ class Directory:
     @property
     def version(self) -> int:
         """Changes with every change of the directory; cheap enough to poll."""
-        return int(_U64.unpack_from(self._map, _VERSION_AT)[0])
+        return self._map.load(_VERSION_AT)
 
     def guard(self, version: int) -> tuple[Pages, int, int]:
         """Where a client's view of the region has its version, for `_engine.Dispatcher`, and which one it is to be."""
-        return cast(Pages, self._map), _VERSION_AT, version
+        return self._map, _VERSION_AT, version
 
     @property
     def retired(self) -> bool:
         """Whether this region is no longer the instance's: open it by name again."""
-        return bool(_U32.unpack_from(self._map, _RETIRED_AT)[0])
+        return self._map.load(_LAYOUT_AT) >> 8 * (_RETIRED_AT - _LAYOUT_AT) != 0
 
     def snapshot(self) -> DirectorySnapshot:
         """The directory now. Raises Unavailable if what it holds is damaged."""
@@ -367,8 +362,7 @@ class Directory:
         raise Unavailable(f"the directory of instance {self.instance!r} is corrupt")
 
     def close(self) -> None:
-        """Unmap."""
-        self._map.close()
+        """Nothing to release: the mapping ends with its last reference."""
 
 
 def _traits(fd: int) -> Trait:
@@ -386,7 +380,7 @@ def ask_to_end(instance: str) -> bool:
     """Ask this user's background server, of any release, to end unless it has clients. False if there is none."""
     with contextlib.suppress(OSError, InstanceNotFound), opened(directory_name(instance), writable=True) as fd:
         if Trait.BACKGROUND in _traits(fd) and os.fstat(fd).st_uid == os.geteuid():
-            os.pwrite(fd, b"\1", _END_REQUEST_AT)
+            Pages(fd, writable=True).write(_END_REQUEST_AT, b"\1")
             return True
     return False
 
@@ -407,11 +401,11 @@ def _retire(fd: int) -> None:
     size = os.fstat(fd).st_size
     if size < _HEADER.size:
         return
-    with mmap.mmap(fd, size) as region:
-        if region[: len(_MAGIC)] == _MAGIC:
-            _U32.pack_into(region, _RETIRED_AT, 1)
-            # By two: the body in force stays the same one.
-            _U64.pack_into(region, _VERSION_AT, _U64.unpack_from(region, _VERSION_AT)[0] + 2)
+    region = Pages(fd, writable=True)
+    if region[: len(_MAGIC)] == _MAGIC:
+        region.write(_RETIRED_AT, _U32.pack(1))
+        # By two: the body in force stays the same one.
+        region.store(_VERSION_AT, region.load(_VERSION_AT) + 2)
 
 
 def _holder(instance: str, fd: int) -> str:
@@ -435,14 +429,14 @@ class DirectoryWriter:
         size = _HEADER.size + 2 * len(body)
         # Taken now, because touching a page that a full /dev/shm cannot give is a SIGBUS.
         os.posix_fallocate(fd, 0, size)
-        self._map = mmap.mmap(fd, size)
+        self._map = Pages(fd, writable=True)
         self._body_bytes = len(body)
         self._version = 0
-        self._map[_HEADER.size : _HEADER.size + len(body)] = body
+        self._map.write(_HEADER.size, body)
         # The magic comes last: before it the region is nobody's.
-        self._map[8 : _HEADER.size] = _HEADER.pack(_MAGIC, DIRECTORY_LAYOUT_VERSION, 0, 0, len(body))[8:]
-        self._map[_TRAITS_AT] = traits
-        self._map[:8] = _MAGIC
+        self._map.write(0, _HEADER.pack(bytes(8), DIRECTORY_LAYOUT_VERSION, 0, 0, len(body)))
+        self._map.write(_TRAITS_AT, bytes([traits]))
+        self._map.write(0, _MAGIC)
 
     @classmethod
     def create(cls, snapshot: DirectorySnapshot, *, mode: int = 0o600, gid: int = -1, traits: Trait = Trait.NONE) -> Self:
@@ -492,8 +486,8 @@ class DirectoryWriter:
 
     def take_end_request(self) -> bool:
         """Whether `ask_to_end` was called since the last time."""
-        if is_asked := bool(self._map[_END_REQUEST_AT]):
-            self._map[_END_REQUEST_AT] = 0
+        if is_asked := any(self._map[_END_REQUEST_AT : _END_REQUEST_AT + 1]):
+            self._map.write(_END_REQUEST_AT, b"\0")
         return is_asked
 
     def publish(self, snapshot: DirectorySnapshot) -> None:
@@ -510,8 +504,8 @@ class DirectoryWriter:
         assert len(body) == self._body_bytes
         version = self._version + 1
         start = _HEADER.size + (version & 1) * self._body_bytes
-        self._map[start : start + self._body_bytes] = body
-        _U64.pack_into(self._map, _VERSION_AT, version)
+        self._map.write(start, body)
+        self._map.store(_VERSION_AT, version)
         self._version, self._current = version, snapshot
 
     def update(self, **changes: Any) -> None:
@@ -520,7 +514,7 @@ class DirectoryWriter:
 
     def mark_sharded(self) -> None:
         """After the cluster region has the served slots."""
-        _U32.pack_into(self._map, _LAYOUT_AT, SHARDED_LAYOUT_VERSION)
+        self._map.write(_LAYOUT_AT, _U32.pack(SHARDED_LAYOUT_VERSION))
         self.update(is_sharded=True)
 
     def update_shard(self, shard: int, **changes: Any) -> None:
@@ -537,5 +531,6 @@ class DirectoryWriter:
 
     def close(self) -> None:
         """Unmap and give up the lock. Without `retire` the region stays, as after a crash."""
-        self._map.close()
+        # The mapping holds the lock, too.
+        del self._map
         os.close(self._fd)

@@ -15,12 +15,13 @@ Every word is written whole, by one aligned store, and by one process: `Row.BASE
 before that by the supervisor.
 """
 
-import mmap
 import secrets
 import struct
+import time
 from enum import IntEnum
 from typing import Final, Self
 
+from .._engine import Pages
 from .directory import SHARDS_MAX
 from .names import persistence_name
 from .regions import mapped, opened, taken
@@ -32,8 +33,8 @@ _WORDS_AT: Final = 64
 _ROWS_AT: Final = _WORDS_AT + 64 * 8
 _ROW_BYTES: Final = 64
 _BYTES: Final = _ROWS_AT + SHARDS_MAX * _ROW_BYTES
-# Native: read and written in one move, not byte by byte.
-_U64: Final = struct.Struct("@Q")
+_TEXT_ATTEMPTS_MAX: Final = 10
+_TEXT_PAUSE_S: Final = 0.001
 
 
 class State(IntEnum):
@@ -76,6 +77,8 @@ class Word(IntEnum):
     """1: the instance has stopped with acknowledged writes that are not on disk. `Text.SNAPSHOT_ERROR` has the cause."""
     STOP_PROGRESS = 11
     """Grows while the keeper writes during a stop; the supervisor waits as long as it does."""
+    TEXT_SERIAL = 23
+    """Grows by 1 before and after each change of a text."""
 
 
 class Text(IntEnum):
@@ -120,7 +123,7 @@ class PersistenceRegion:
         """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
         whose = f"the persistence region of instance {instance!r}"
         self._map = mapped(fd, _MAGIC, PERSISTENCE_LAYOUT_VERSION, _BYTES, whose, "start with --cold", writable=writable)
-        self.shards = _HEADER.unpack_from(self._map)[2]
+        self.shards = _HEADER.unpack(self._map[: _HEADER.size])[2]
 
     @classmethod
     def open(cls, instance: str, *, writable: bool = False) -> Self:
@@ -132,34 +135,45 @@ class PersistenceRegion:
     @classmethod
     def take(cls, instance: str, shards: int, *, gid: int = -1) -> Self:
         """The supervisor's view: as an earlier run left it, or a new one with a new lineage. Raises NoSpace, LayoutMismatch."""
-        def form(region: mmap.mmap) -> None:
-            _HEADER.pack_into(region, 0, bytes(8), PERSISTENCE_LAYOUT_VERSION, shards)
-            _U64.pack_into(region, _WORDS_AT + 8 * Word.LINEAGE, secrets.randbits(63) | 1)
+        def form(region: Pages) -> None:
+            region.write(0, _HEADER.pack(bytes(8), PERSISTENCE_LAYOUT_VERSION, shards))
+            region.store(_WORDS_AT + 8 * Word.LINEAGE, secrets.randbits(63) | 1)
 
         with taken(persistence_name(instance), _MAGIC, _BYTES, gid, "the persistence region", form) as fd:
             return cls(instance, fd, writable=True)
 
     def word(self, word: Word) -> int:
-        return int(_U64.unpack_from(self._map, _WORDS_AT + 8 * word)[0])
+        return self._map.load(_WORDS_AT + 8 * word)
 
     def store(self, word: Word, value: int) -> None:
-        _U64.pack_into(self._map, _WORDS_AT + 8 * word, value)
+        self._map.store(_WORDS_AT + 8 * word, value)
 
     def text(self, text: Text) -> str:
-        return self._map[text : text + _TEXT.size].rstrip(b"\0").decode(errors="ignore")
+        """Empty if the writer stays in the middle of a change."""
+        for _ in range(_TEXT_ATTEMPTS_MAX):
+            serial = self.word(Word.TEXT_SERIAL)
+            data = self._map[text : text + _TEXT.size]
+            if serial % 2 == 0 and self.word(Word.TEXT_SERIAL) == serial:
+                return data.rstrip(b"\0").decode(errors="ignore")
+            time.sleep(_TEXT_PAUSE_S)
+        return ""
 
     def store_text(self, text: Text, value: str) -> None:
-        _TEXT.pack_into(self._map, text, value.encode(errors="replace"))
+        data = _TEXT.pack(value.encode(errors="replace"))
+        serial = self.word(Word.TEXT_SERIAL) | 1
+        self.store(Word.TEXT_SERIAL, serial)
+        self._map.write(text, data)
+        self.store(Word.TEXT_SERIAL, serial + 1)
 
     def store_unsaved(self, cause: str) -> None:
         self.store_text(Text.SNAPSHOT_ERROR, cause)
         self.store(Word.UNSAVED, 1)
 
     def row(self, shard: int, row: Row) -> int:
-        return int(_U64.unpack_from(self._map, _ROWS_AT + _ROW_BYTES * shard + 8 * row)[0])
+        return self._map.load(_ROWS_AT + _ROW_BYTES * shard + 8 * row)
 
     def store_row(self, shard: int, row: Row, value: int) -> None:
-        _U64.pack_into(self._map, _ROWS_AT + _ROW_BYTES * shard + 8 * row, value)
+        self._map.store(_ROWS_AT + _ROW_BYTES * shard + 8 * row, value)
 
     @property
     def state(self) -> State:
@@ -176,5 +190,4 @@ class PersistenceRegion:
         return any(self.row(shard, Row.RESTORING) for shard in range(self.shards))
 
     def close(self) -> None:
-        """Unmap."""
-        self._map.close()
+        """Nothing to release: the mapping ends with its last reference."""

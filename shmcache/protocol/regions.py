@@ -6,12 +6,11 @@ The small regions (directory, replication, persistence), which Python itself rea
 import contextlib
 import errno
 import fcntl
-import mmap
 import os
 import pwd
 import struct
 from collections.abc import Callable, Iterator
-from typing import Final, cast
+from typing import Final
 
 import posix_ipc
 
@@ -146,7 +145,7 @@ def opened(name: str, absent: str = "", *, writable: bool = False) -> Iterator[i
 
 
 @contextlib.contextmanager
-def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: Callable[[mmap.mmap], None]) -> Iterator[int]:
+def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: Callable[[Pages], None]) -> Iterator[int]:
     """A descriptor of the object to write in, as it was left or new: `form` fills in what a new one begins with, but for the magic. Raises NoSpace."""
     fd = create_region(name, gid=gid)
     try:
@@ -155,10 +154,10 @@ def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: 
                 os.posix_fallocate(fd, 0, size_bytes)
             except OSError as error:
                 raise NoSpace(f"no room for {whose}: {error.strerror}") from None
-            with mmap.mmap(fd, size_bytes) as region:
-                form(region)
-                # The magic comes last: before it the region is nobody's.
-                region[: len(magic)] = magic
+            region = Pages(fd, writable=True)
+            form(region)
+            # The magic comes last: before it the region is nobody's.
+            region.write(0, magic)
         yield fd
     finally:
         os.close(fd)
@@ -166,7 +165,7 @@ def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: 
 
 def mapped(
     fd: int, magic: bytes, layout: int, least_bytes: int, whose: str, advice: str, *, writable: bool = False, also: int | None = None
-) -> mmap.mmap:
+) -> Pages:
     """All of an open object, whose version is `layout` or `also`.
 
     Raises InstanceNotFound if it is shorter than `least_bytes`, LayoutMismatch; `whose` begins the messages.
@@ -174,10 +173,8 @@ def mapped(
     size = os.fstat(fd).st_size
     if size < least_bytes:
         raise InstanceNotFound(f"{whose} is not ready")
-    # To read from, the engine's pages are as good as Python's, and keep no descriptor in a client's program.
-    region = mmap.mmap(fd, size, access=mmap.ACCESS_WRITE) if writable else cast(mmap.mmap, Pages(fd))
-    found_magic, found = _START.unpack_from(region)
+    region = Pages(fd, writable=writable)
+    found_magic, found = _START.unpack(region[: _START.size])
     if found_magic != magic or found not in (layout, also):
-        region.close()
         raise LayoutMismatch(f"{whose} has layout version {found}, this release needs {layout}: {advice}")
     return region

@@ -18,12 +18,11 @@ Every word is written whole, by one aligned store. Positions and stamps only gro
 """
 
 import dataclasses
-import mmap
 import secrets
 import struct
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, Final, Literal, Self, cast
+from typing import Any, Final, Literal, Self
 
 from .._engine import Pages
 from ..errors import InstanceNotFound
@@ -46,8 +45,6 @@ _ACKS_AT: Final = _STAMPS_AT + SHARDS_MAX * 8
 _BODIES_AT: Final = _ACKS_AT + REPLICAS_MAX * SHARDS_MAX * 8
 BODY_BYTES: Final = 1 << 18
 _BYTES: Final = _BODIES_AT + 2 * BODY_BYTES
-# Native: read and written in one move, not byte by byte.
-_U64: Final = struct.Struct("@Q")
 
 Role = Literal["primary", "replica"]
 
@@ -174,6 +171,10 @@ def _unpack_identity(data: dict[str, Any]) -> Identity:
     return Identity(**data)
 
 
+def _ack_at(row: int, shard: int) -> int:
+    return _ACKS_AT + 8 * (SHARDS_MAX * row + shard)
+
+
 class ReplicationRegion:
     """Read-only view of an instance's replication region; the relay has a writable one."""
 
@@ -182,8 +183,7 @@ class ReplicationRegion:
         whose = f"the replication region of instance {instance!r}"
         self._map = mapped(fd, _MAGIC, REPLICATION_LAYOUT_VERSION, _BYTES, whose, "start with --cold", writable=writable)
         self._bodies = Bodies(self._map, _WORDS_AT + 8 * Word.BODY, _BODIES_AT, BODY_BYTES)
-        self.shards = _HEADER.unpack_from(self._map)[2]
-        self._acks = memoryview(self._map)[_ACKS_AT : _ACKS_AT + 8 * REPLICAS_MAX * SHARDS_MAX].cast("Q")
+        self.shards = _HEADER.unpack(self._map[: _HEADER.size])[2]
 
     @classmethod
     def open(cls, instance: str) -> Self:
@@ -198,8 +198,8 @@ class ReplicationRegion:
 
         Raises NoSpace, LayoutMismatch.
         """
-        def form(region: mmap.mmap) -> None:
-            _HEADER.pack_into(region, 0, bytes(8), REPLICATION_LAYOUT_VERSION, shards)
+        def form(region: Pages) -> None:
+            region.write(0, _HEADER.pack(bytes(8), REPLICATION_LAYOUT_VERSION, shards))
 
         with taken(replication_name(instance), _MAGIC, _BYTES, gid, "the replication region", form) as fd:
             region_ = cls(instance, fd, writable=True)
@@ -220,11 +220,11 @@ class ReplicationRegion:
         region.store_identity(dataclasses.replace(identity, history=secrets.randbits(63), fork=None))
         for row in range(REPLICAS_MAX):
             region.clear_row(row)
-        struct.pack_into("<I", region._map, _SHARDS_AT, shards)
+        region._map.write(_SHARDS_AT, struct.pack("<I", shards))
         region.close()
 
     def word(self, word: Word) -> int:
-        return int(_U64.unpack_from(self._map, _WORDS_AT + 8 * word)[0])
+        return self._map.load(_WORDS_AT + 8 * word)
 
     def replicas_needed(self) -> tuple[int, int] | None:
         """How many must be good for a write to be taken, and after which silence in ms one is not; None if no relay has said so."""
@@ -233,14 +233,14 @@ class ReplicationRegion:
 
     def guards(self, *words: Word) -> list[tuple[Pages, int, int]]:
         """Where a client's view of the region has these words, for `_engine.Dispatcher`, and what they are."""
-        return [(cast(Pages, self._map), _WORDS_AT + 8 * word, self.word(word)) for word in words]
+        return [(self._map, _WORDS_AT + 8 * word, self.word(word)) for word in words]
 
     def store(self, word: Word, value: int) -> None:
-        _U64.pack_into(self._map, _WORDS_AT + 8 * word, value)
+        self._map.store(_WORDS_AT + 8 * word, value)
 
     def stamp(self, shard: int) -> int:
         """Up to which stamp the writes of this shard of the primary are applied here."""
-        return int(_U64.unpack_from(self._map, _STAMPS_AT + 8 * shard)[0])
+        return self._map.load(_STAMPS_AT + 8 * shard)
 
     def upstream_table(self) -> SlotTable:
         """Of the primary; without shards until the relay's handshake."""
@@ -252,7 +252,7 @@ class ReplicationRegion:
         return table.shards > 0 and self.stamp(table.shard_of(slot)) >= stamp
 
     def store_stamp(self, shard: int, stamp: int) -> None:
-        _U64.pack_into(self._map, _STAMPS_AT + 8 * shard, stamp)
+        self._map.store(_STAMPS_AT + 8 * shard, stamp)
 
     def clear_stamps(self) -> None:
         """Nothing is known of the upstream's logs any more: whoever waits for a write of its own goes on waiting."""
@@ -261,22 +261,24 @@ class ReplicationRegion:
 
     def acks(self, shard: int) -> list[int]:
         """Of every replica that has acknowledged anything: the position in this shard's log up to which it has applied it."""
-        return list(filter(None, self._acks[shard::SHARDS_MAX].tolist()))
+        return list(filter(None, self._map.load_column(_ack_at(0, shard), 8 * SHARDS_MAX, REPLICAS_MAX)))
 
     def standby_position(self, shard: int) -> int | None:
         """Up to where all standbys have this shard's log; None if there is no standby."""
-        rows = self.word(Word.STANDBY_ROWS) & ~IN_CLUSTER
+        word = self.word(Word.STANDBY_ROWS)
+        rows = word & ~IN_CLUSTER
         if rows & STANDBY_ABSENT:
             return 0
-        return min((self._acks[SHARDS_MAX * row + shard] for row in range(rows.bit_length()) if rows >> row & 1), default=None)
+        position = min((self._map.load(_ack_at(row, shard)) for row in range(rows.bit_length()) if rows >> row & 1), default=None)
+        # After a change of the standbys, a row that was just read may belong to another replica.
+        return position if position is None or self.word(Word.STANDBY_ROWS) == word else 0
 
     def store_ack(self, row: int, shard: int, position: int) -> None:
-        _U64.pack_into(self._map, _ACKS_AT + 8 * (SHARDS_MAX * row + shard), position)
+        self._map.store(_ack_at(row, shard), position)
 
     def clear_row(self, row: int) -> None:
         """No replica has this row any more."""
-        start = _ACKS_AT + 8 * SHARDS_MAX * row
-        self._map[start : start + 8 * SHARDS_MAX] = bytes(8 * SHARDS_MAX)
+        self._map.write(_ack_at(row, 0), bytes(8 * SHARDS_MAX))
 
     def identity(self) -> Identity | None:
         """As stored last; None if there is none (or the region is damaged)."""
@@ -287,6 +289,4 @@ class ReplicationRegion:
         self._bodies.write(dataclasses.asdict(identity))
 
     def close(self) -> None:
-        """Unmap."""
-        self._acks.release()
-        self._map.close()
+        """Nothing to release: the mapping ends with its last reference."""

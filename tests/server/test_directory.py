@@ -100,7 +100,7 @@ def test_half_written_change_leaves_the_body_in_force(name: str) -> None:
     reader = Directory.open(name)
     before = reader.snapshot()
     start = 64 + writer._body_bytes
-    writer._map[start : start + 5000] = os.urandom(5000)
+    writer._map.write(start, os.urandom(5000))
     assert reader.snapshot() == before
     writer.update(state="serving")
     assert reader.snapshot() == replace(before, state="serving")
@@ -112,17 +112,16 @@ def test_other_layout_version_is_a_typed_error_and_can_be_replaced(name: str) ->
     old one.
     """
     writer = DirectoryWriter.create(new_snapshot(name, 1, 1))
-    writer._map[8:12] = (99).to_bytes(4, "little")
+    writer._map.write(8, (99).to_bytes(4, "little"))
     with pytest.raises(LayoutMismatch, match="99"):
         Directory.open(name)
     left_behind = writer._map
     fcntl.flock(writer._fd, fcntl.LOCK_UN)
     os.close(writer._fd)
     successor = DirectoryWriter.create(new_snapshot(name, 1, 2))
-    assert left_behind[12] == 1
+    assert left_behind[12:13] == b"\1"
     assert Directory.open(name).snapshot().epoch == 2
     successor.close()
-    left_behind.close()
 
 
 @pytest.mark.parametrize("size", [0, 10, 64, 5000])
@@ -182,7 +181,7 @@ def test_only_a_sharded_node_has_a_directory_that_earlier_releases_refuse(name: 
     early = Directory.open(name)
     for version, is_sharded in ((2, False), (3, True)):
         body = directory.pack_body(writer.current)
-        assert writer._map[8] == version
+        assert writer._map[8:9] == bytes([version])
         assert (int.from_bytes(body[:4], "little") == zlib.crc32(body[4:])) != is_sharded
         assert early.snapshot().is_sharded == Directory.open(name).snapshot().is_sharded == is_sharded
         writer.mark_sharded()

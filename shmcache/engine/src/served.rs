@@ -25,7 +25,7 @@ pub struct ServedSlots(Arc<Pages>);
 impl ServedSlots {
     pub fn map(region: BorrowedFd) -> io::Result<ServedSlots> {
         let pages = Pages::new(region)?;
-        if pages.place().1 < SERVED_SLOTS_AT as usize + SlotSet::BYTES {
+        if pages.bytes() < SERVED_SLOTS_AT + SlotSet::BYTES as u64 {
             return Err(io::Error::other("the cluster region is not ready"));
         }
         Ok(ServedSlots(Arc::new(pages)))
@@ -39,9 +39,7 @@ impl ServedSlots {
     #[inline]
     pub fn serial(&self) -> u64 {
         fence(Ordering::Acquire);
-        let serial = self.0.word(SERVED_SERIAL_AT);
-        fence(Ordering::Acquire);
-        serial
+        self.0.word(SERVED_SERIAL_AT)
     }
 
     /// Only of a sharded node.

@@ -30,7 +30,7 @@ class GatewayRoute(LocalRoute):
 class Topology:
     def __init__(self, gateway: "Gateway") -> None:
         self._gateway = gateway
-        self._users = Pages(gateway.guard.turn_descriptor)
+        self._users = gateway.guard.turn
         self._told: Any = None
         self._logs: Any = None
         self._took_writes = False

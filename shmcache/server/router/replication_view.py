@@ -1,9 +1,7 @@
 """What a router knows of its instance's replication: the role, and how far the logs have come."""
 
-import struct
 import time
 from collections.abc import Sequence
-from typing import Final
 
 from ..._engine import LOG_HEAD_STAMP_AT, EngineError, Pages
 from ...errors import ShmcacheError
@@ -14,8 +12,6 @@ from ...protocol.replication import ReplicationRegion, Word
 from ...protocol.slot_table import SlotTable
 from .cluster_view import ClusterView
 from .forwarder import Primary
-
-_U64: Final = struct.Struct("@Q")
 
 
 class ReplicationView:
@@ -94,7 +90,7 @@ class ReplicationView:
             self._logs = self._logs or [_mapped(record.log_name) for record in self._snapshot.shards]
         except (OSError, EngineError, ShmcacheError):
             return []
-        stamps = [_U64.unpack_from(log, LOG_HEAD_STAMP_AT)[0] for log in self._logs]
+        stamps = [log.load(LOG_HEAD_STAMP_AT) for log in self._logs]
         return stamps if any(stamps) else []
 
 

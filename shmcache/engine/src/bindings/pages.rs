@@ -1,55 +1,86 @@
-//! `Pages`: a region as a read-only buffer.
-#![allow(unsafe_code)]
+//! `Pages`: Python's only access to the bytes of a region. It exports no buffer, so `struct` and numpy cannot bypass it.
 
 use super::convert::borrow_fd;
 use super::errors::EngineError;
+use crate::layout::WORD;
 use crate::memory::Pages;
-use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PySlice};
-use std::ffi::c_int;
 
 #[pyclass(name = "Pages", module = "shmcache._engine", frozen)]
 pub struct PyPages(pub Pages);
 
+impl PyPages {
+    fn check_range(&self, at: u64, bytes: u64) -> PyResult<()> {
+        match at.checked_add(bytes).is_some_and(|end| end <= self.0.bytes()) {
+            true => Ok(()),
+            false => Err(EngineError::new_err(format!("{bytes} bytes at {at} are outside the region"))),
+        }
+    }
+
+    fn check_word(&self, at: u64) -> PyResult<()> {
+        match at.is_multiple_of(WORD) {
+            true => self.check_range(at, WORD),
+            false => Err(EngineError::new_err(format!("the word at {at} is not aligned"))),
+        }
+    }
+
+    fn check_writable(&self) -> PyResult<()> {
+        match self.0.is_writable() {
+            true => Ok(()),
+            false => Err(EngineError::new_err("the region is mapped read-only")),
+        }
+    }
+}
+
 #[pymethods]
 impl PyPages {
     #[new]
-    fn new(fd: i32) -> PyResult<PyPages> {
-        let pages = Pages::new(borrow_fd(fd)?).map_err(|error| EngineError::new_err(error.to_string()))?;
+    #[pyo3(signature = (fd, *, writable = false))]
+    fn new(fd: i32, writable: bool) -> PyResult<PyPages> {
+        let pages = Pages::map(borrow_fd(fd)?, writable).map_err(|error| EngineError::new_err(error.to_string()))?;
         Ok(PyPages(pages))
     }
 
     fn __len__(&self) -> usize {
-        self.0.place().1
+        self.0.bytes() as usize
     }
 
     fn __getitem__<'py>(&self, py: Python<'py>, part: &Bound<'py, PySlice>) -> PyResult<Bound<'py, PyBytes>> {
-        let (base, bytes) = self.0.place();
-        let part = part.indices(bytes as isize)?;
+        let part = part.indices(self.0.bytes() as isize)?;
         if part.step != 1 {
-            return Err(EngineError::new_err("only bytes that follow each other"));
+            return Err(EngineError::new_err("a slice of a region must have step 1"));
         }
         PyBytes::new_with(py, part.slicelength, |out| {
-            // SAFETY: `indices` keeps the part within the mapping, and `out` has its length. Who writes there meanwhile may leave a mix of
-            // old and new bytes in the copy, which is why whoever reads compares a checksum.
-            unsafe { std::ptr::copy_nonoverlapping(base.add(part.start as usize), out.as_mut_ptr(), out.len()) };
+            self.0.read(part.start as u64, out);
             Ok(())
         })
     }
 
-    /// SAFETY: called by Python, with a `view` to fill in.
-    unsafe fn __getbuffer__(slf: Bound<Self>, view: *mut ffi::Py_buffer, flags: c_int) -> PyResult<()> {
-        let (base, bytes) = slf.get().0.place();
-        // SAFETY: the view holds a reference to `slf`, and with it the mapping; it is read-only.
-        let failed = unsafe { ffi::PyBuffer_FillInfo(view, slf.as_ptr(), base.cast(), bytes as isize, 1, flags) } != 0;
-        match failed {
-            true => Err(PyErr::fetch(slf.py())),
-            false => Ok(()),
-        }
+    fn load(&self, at: u64) -> PyResult<u64> {
+        self.check_word(at)?;
+        Ok(self.0.word(at))
     }
 
-    fn close(&self) {}
+    fn load_column(&self, at: u64, step: u64, count: u64) -> PyResult<Vec<u64>> {
+        (0..count)
+            .map(|row| self.load(at.saturating_add(row.saturating_mul(step))))
+            .collect()
+    }
+
+    fn store(&self, at: u64, value: u64) -> PyResult<()> {
+        self.check_writable()?;
+        self.check_word(at)?;
+        self.0.store(at, value);
+        Ok(())
+    }
+
+    fn write(&self, at: u64, data: &[u8]) -> PyResult<()> {
+        self.check_writable()?;
+        self.check_range(at, data.len() as u64)?;
+        self.0.write(at, data);
+        Ok(())
+    }
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {

@@ -1,11 +1,12 @@
 //! Mapped shared memory. One of the few modules that touch raw memory; everything above it is safe code.
 //!
-//! Three views with different rights:
+//! Four views with different rights:
 //! * [`OwnerMap`]: the data region as its only writer sees it. Nobody else can change it, so plain slices may be lent, tied to `&self`, while all
 //!   stores take `&mut self`.
 //! * [`ReaderMap`]: the data region as everybody else sees it, read-only. It changes under the reader: only relaxed atomic words leave it,
 //!   each checked against the bounds.
 //! * [`SharedMap`]: a region with several writers (hints, log): only atomic words and bytes.
+//! * [`Pages`]: a small region whose layout Python defines: only atomic words, with release and acquire.
 //!
 //! Bytes are moved as whole aligned words with relaxed atomic loads and stores, which is what makes a race between the owner
 //! and a reader defined behaviour: the reader gets stale or mixed *words*, and the bucket protocol throws those away.
@@ -13,12 +14,14 @@
 
 mod object;
 mod owner;
+mod pages;
 mod reader;
 mod shared;
 
 pub use object::{commit, format_object, object_bytes, release, system_page_bytes};
 pub use owner::OwnerMap;
-pub use reader::{Pages, ReaderMap};
+pub use pages::Pages;
+pub use reader::ReaderMap;
 pub use shared::SharedMap;
 
 use crate::layout::{padded, WORD};

@@ -1,6 +1,6 @@
 //! Read-only mappings.
 
-use super::{object_bytes, Mapping};
+use super::Mapping;
 use crate::sync::Ordering;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -9,31 +9,6 @@ use std::sync::atomic::AtomicU64;
 /// The data region in the hands of anyone else: read-only to the MMU.
 pub struct ReaderMap {
     mapping: Mapping,
-}
-
-/// A small region that Python reads as a buffer of bytes. Unlike Python's own mapping it keeps no descriptor: a program that closes all that
-/// it has, as a daemon does, would have another file under that number, and lose it when the mapping goes.
-pub struct Pages {
-    mapping: Mapping,
-}
-
-impl Pages {
-    pub fn new(fd: BorrowedFd) -> io::Result<Pages> {
-        Ok(Pages {
-            mapping: Mapping::new(fd, object_bytes(fd)?, false)?,
-        })
-    }
-
-    /// A word as it is now. Panics outside of the region.
-    #[inline]
-    pub fn word(&self, at: u64) -> u64 {
-        self.mapping.word(at).load(Ordering::Relaxed)
-    }
-
-    /// Where its bytes begin, and how many there are. They are there as long as `self`.
-    pub fn place(&self) -> (*mut u8, usize) {
-        (self.mapping.base, self.mapping.bytes as usize)
-    }
 }
 
 impl ReaderMap {

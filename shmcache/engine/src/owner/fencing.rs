@@ -37,7 +37,8 @@ impl Fence {
         let Some(region) = region else { return UNFENCED };
         self.checked_us = now_us(self.checked_us);
         let epoch = region.word(LEASE_EPOCH_AT);
-        self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT);
+        // The second load of the epoch detects a lease that already belongs to the next one.
+        self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT) || region.word(LEASE_EPOCH_AT) != epoch;
         let epoch = if self.is_closed { 0 } else { epoch };
         if epoch != self.epoch {
             (self.epoch, self.resumed_us) = (epoch, self.checked_us);
@@ -74,11 +75,13 @@ impl Owner {
             })
     }
 
-    /// The time that is left for holders to reclaim permits of a key which this shard does not know. None outside of a cluster.
+    /// The time that is left for holders to reclaim permits of a key which this shard does not know.
     pub fn reclaim_ms(&self, key: &[u8]) -> Option<u64> {
-        self.cluster.as_ref()?;
         let gained = self.fence.gained.as_ref().filter(|(slots, _)| slots.has(slot_of(key)));
         let since_us = self.fence.resumed_us.max(gained.map_or(0, |(_, at_us)| *at_us));
+        if since_us == 0 {
+            return None;
+        }
         let left_us = (since_us + RECLAIM_US).saturating_sub(boot_us());
         (left_us > 0).then(|| left_us.div_ceil(1000))
     }

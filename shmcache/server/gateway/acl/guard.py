@@ -58,7 +58,6 @@ class Guard:
         self.acl_file: str = settings.acl_file
         self.journal = Journal()
         self.turn = self._shared.turn
-        self.turn_descriptor = self._shared.turn_descriptor
         self.seen = self._shared.seen
         self.failed = 0
         """AUTH with a wrong password, since the start."""
@@ -74,7 +73,7 @@ class Guard:
     # --- changes ------------------------------------------------------------------------------------
     def keep_up(self) -> None:
         """`follow`, if there is anything. The port compares the same word for each packet."""
-        if self.turn[0] != self.seen:
+        if self.turn.load(0) != self.seen:
             self.follow()
 
     def follow(self) -> None:
@@ -84,7 +83,7 @@ class Guard:
             self._shared.follow()
         except ConfigError as error:
             # The old rules stay in force; tried again when they change once more.
-            self._shared.seen = self.turn[0]
+            self._shared.seen = self.turn.load(0)
             self._log.error("the ACL users cannot be read", reason=str(error))
         self._changed(before)
 
@@ -160,5 +159,4 @@ class Guard:
         return ResponseError("NOPERM", _DENIED.get(kind) or f"this user has no permissions to run the '{what}' command")
 
     def close(self) -> None:
-        self.turn.release()
         self._shared.close()

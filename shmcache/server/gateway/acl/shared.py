@@ -7,19 +7,18 @@ outdated is written anew, beside and renamed. A gateway that starts again finds 
 
 import contextlib
 import fcntl
-import mmap
 import os
-import struct
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from ...._engine import EngineError, Pages
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
 from ....text_files import decoded
 from .users import DEFAULT, BadRule, User, default_user, parse
 
-_TURN = struct.Struct("=Q")
+_TURN_BYTES = 8
 _GONE = "-"
 """Begins the line that says that a user was deleted."""
 _OUTDATED_BYTES = 65_536
@@ -91,7 +90,7 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
     path = users_path(folder, instance)
     try:
         write_beside(path, text_of(users))
-        write_beside(turn_file(folder, instance), "\0" * _TURN.size)
+        write_beside(turn_file(folder, instance), "\0" * _TURN_BYTES)
     except OSError as error:
         raise ConfigError(f"resp: {path}: {error.strerror}") from None
     return users[DEFAULT]
@@ -111,23 +110,21 @@ class SharedUsers:
         self._path = users_path(folder, instance)
         try:
             self._handle = os.open(turn_path or turn_file(folder, instance), os.O_RDWR | os.O_CLOEXEC)
-            self._memory = mmap.mmap(self._handle, _TURN.size)
-        except (OSError, ValueError) as error:
+            self.turn = Pages(self._handle, writable=True)
+            """Its only word is another number after each change, whoever made it."""
+        except (OSError, EngineError) as error:
             raise ConfigError(f"resp: {self._path}: {error}") from None
-        self.turn = memoryview(self._memory).cast("Q")
-        """Its only element is another number after each change, whoever made it."""
-        self.turn_descriptor = self._handle
         self.seen = -1
         self.users: dict[str, User] = {}
         self._inode = self._read_bytes = self._live_bytes = 0
         with self._locked():
             # The one before this may have died between the file and the number: let the others look again.
-            self.turn[0] += 1
+            self.turn.store(0, self.turn.load(0) + 1)
         self.follow()
 
     def follow(self) -> None:
         """Take over what another gateway has changed. Raises ConfigError."""
-        turn = self.turn[0]
+        turn = self.turn.load(0)
         try:
             with open(self._path, "rb") as file:
                 inode = os.fstat(file.fileno()).st_ino
@@ -153,7 +150,7 @@ class SharedUsers:
     def change(self, how: Callable[[dict[str, User]], dict[str, User]]) -> None:
         """Have `how` make the new users out of those in force; what it raises leaves all as it was. Raises CommandFailed if that cannot be written."""
         with self._locked():
-            if self.turn[0] != self.seen:
+            if self.turn.load(0) != self.seen:
                 self.follow()
             old, users = self.users, how(dict(self.users))
             changed = [user for name, user in users.items() if old.get(name) is not user]
@@ -166,7 +163,8 @@ class SharedUsers:
                 self._write(users, "".join([*(f"{_GONE}{user.name}\n" for user in gone), *(f"{user.line}\n" for user in changed)]))
             except OSError as error:
                 raise CommandFailed("ERR", f"the users cannot be written: {error.strerror}") from None
-            self.turn[0] = self.seen = self.turn[0] + 1
+            self.seen = self.turn.load(0) + 1
+            self.turn.store(0, self.seen)
             self.users, self._live_bytes = users, live_bytes
 
     def _write(self, users: dict[str, User], lines: str) -> None:
@@ -193,6 +191,4 @@ class SharedUsers:
             fcntl.flock(self._handle, fcntl.LOCK_UN)
 
     def close(self) -> None:
-        self.turn.release()
-        self._memory.close()
         os.close(self._handle)
