@@ -17,7 +17,7 @@ from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
 OTHER_STORES = {
-    r"pack_into|mmap\.mmap\(|import mmap\b.*as|from mmap|memmap|multiprocessing.*shared_memory|from_address": {
+    r"pack_into|mmap\.mmap\(|import mmap\b.*as|from mmap|memmap|\bshared_memory\b|from_address": {
         # Anonymous memory with a benchmark's results.
         "cli/bench/crowds.py"
     },
