@@ -891,11 +891,11 @@ RENEWAL_BURST_COUNT: Final = 50
 RENEWAL_BURST_GAP_S: Final = 0.01
 """The longest pause within such a burst, and how long the idle thread waits."""
 PERMIT_CLUSTER_MS: Final = 2_000
-"""LEASE_REMOTE_MS for a permit in a cluster, where a renewal may pass two routers."""
+"""LEASE_REMOTE_MS for a permit of an instance with replicas, where a renewal may pass two routers."""
 RENEWAL_RETRY_S: Final = 0.1
-"""In a cluster, a renewal of a lock or permit that has failed is repeated after this time."""
+"""With replicas, a renewal of a lock or permit that has failed is repeated after this time."""
 RENEWAL_FORWARDED_S_MAX: Final = 0.6
-"""The timeout of renewals at a cluster's replica. A forwarded write also waits until the replica has it."""
+"""The timeout of renewals at a forwarding replica. A forwarded write also waits until the replica has it."""
 LOCK_CONFIRMATIONS_MAX: Final = 3
 """Attempts to get a new lock to the standby while half of its TTL is left."""
 LOCK_TTL_S: Final = 10

@@ -34,6 +34,11 @@ def in_cluster(client: ClientCore) -> bool:
     return client._route.set_epoch is not None or client._sets is not None
 
 
+def is_replicated(client: ClientCore) -> bool:
+    """Whether the primary can change, with or without a cluster. False also before the first connection."""
+    return client._route.is_replicated or in_cluster(client)
+
+
 def node_of(client: ClientCore) -> dict[object, object]:
     """By connected set: it changes with the primary, and with a node that answers the reads."""
     routes = {one.name: one.client._route for one in set_clients(client)}
@@ -57,17 +62,22 @@ def _is_transient(command: Command) -> bool:
     return command[0] in ("LEASE", "LEAVE")
 
 
+def depends_on_server(command: Command) -> bool:
+    """Whether `client_for` needs a connected client to choose the `ack` of this command."""
+    return is_critical(command) or _is_transient(command)
+
+
 def without_ack(client: _Client) -> _Client:
-    return client.with_options(ack=0) if client._options.ack or in_cluster(client) else client
+    return client.with_options(ack=0) if client._options.ack or is_replicated(client) else client
 
 
 def client_for(client: _Client, commands: Sequence[Command]) -> _Client:
     """The client with the `ack` that these commands need."""
-    if not commands or not (client._options.ack or in_cluster(client)):
+    if not commands or not (client._options.ack or is_replicated(client)):
         return client
     if all(map(_is_transient, commands)):
         return client.with_options(ack=0)
-    if client._options.ack is None and any(map(is_critical, commands)):
+    if client._options.ack is None and in_cluster(client) and any(map(is_critical, commands)):
         # The call times out first, so a silent standby counts as an outage.
         return client.with_options(ack="standby", ack_timeout=client.timeout / _ACK_SHARE)
     return client

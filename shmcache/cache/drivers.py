@@ -22,7 +22,7 @@ from ..protocol.commands import SlotMap, slot_of_key
 from ..protocol.plain_sockets import is_monkey_patched
 from ..protocol.slot_owners import SlotOwners
 from . import exits
-from .acks import client_for, in_cluster, is_critical, node_of
+from .acks import client_for, depends_on_server, in_cluster, is_replicated, node_of
 from .arguments import tag_key
 from .background import Command, start_thread
 from .flights import Flight
@@ -142,9 +142,9 @@ class Driver(ABC):
     async def persevere(self, commands: Sequence[Command], *, transaction: bool = False, needed: bool = False) -> tuple[list[Any], bool]:
         """As `batch`, for commands that the client does not repeat although that is harmless here.
 
-        In a cluster they are repeated while their outcome is unknown. Returns their results, and whether they were.
+        With replicas they are repeated while their outcome is unknown. Returns their results, and whether they were.
         """
-        if not in_cluster(self.client):
+        if not is_replicated(self.client):
             return await self.batch(commands, transaction=transaction, needed=needed), False
         _checked((await self._answered_here(commands, needed)).values())
         attempts = 0
@@ -158,12 +158,14 @@ class Driver(ABC):
         return await self._ask(send, commands, repeats_until=until), attempts > 1
 
     async def catch_up(self) -> None:
-        """Wait until each cluster replica that answers this client's reads has all writes of its primary."""
+        """Wait until each forwarding replica that answers this client's reads has all writes of its primary."""
         deadline = self.client._deadline(None)
         for attempt in count(1):
             try:
                 for target in set_clients(self.client):
-                    if (slots := slots_of(target.client)) is not None and slots.forwarded and in_cluster(target.client):
+                    slots = slots_of(target.client)
+                    # A primary of the first release neither coordinates its shards nor knows the probe.
+                    if slots is not None and slots.forwarded and (slots.reaches or in_cluster(target.client)):
                         await self._catch_up(target, slots)
                 return
             except WrongSet as error:
@@ -251,8 +253,7 @@ class Driver(ABC):
     async def _ask(self, send: Callable[[Any], Any], commands: Sequence[Command] = (), *, repeats_until: float = 0) -> Any:
         state, client, began = self.state, self.client, time.monotonic()
         try:
-            if client._route.known is None and client._sets is None and any(map(is_critical, commands)):
-                # Their `ack` depends on whether the server is in a cluster.
+            if client._route.known is None and client._sets is None and any(map(depends_on_server, commands)):
                 await self.result(client.open())  # type: ignore[attr-defined]
             sender = client_for(client, commands)
             result = await (self._repeat(send, sender, repeats_until) if repeats_until else self.result(send(sender)))

@@ -10,7 +10,16 @@ from abc import ABC, abstractmethod
 from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
 
-from ..errors import CommandFailed, DataError, LockError, LockLost, LockTimeout, OutcomeUnknown, ShmcacheError
+from ..errors import (
+    CommandFailed,
+    DataError,
+    LockError,
+    LockLost,
+    LockTimeout,
+    OutcomeUnknown,
+    ReadOnly,
+    ShmcacheError,
+)
 from ..limits import (
     LEASE_REMOTE_MS,
     LEASE_RENEW_MS,
@@ -19,7 +28,7 @@ from ..limits import (
     PERMIT_CLUSTER_MS,
     PERMIT_TTL_S_MAX,
 )
-from .acks import in_cluster
+from .acks import is_replicated
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
 from .cluster_holds import LockRenewal, PermitRenewal, confirm_lock
@@ -202,7 +211,7 @@ class Lock(_Guard):
         may_hold = True
         with contextlib.suppress(OutcomeUnknown):
             may_hold = await driver.call(*take, wait_ms=wait_ms, needed=True)
-        if in_cluster(driver.client):
+        if is_replicated(driver.client):
             token = await confirm_lock(driver, renew, self._ttl_ms) if may_hold else None
             return None if token is None else (token, LockRenewal(renew, self._ttl_ms))
         found = await driver.call("GETSTAMP", self.name, needed=True)
@@ -233,7 +242,7 @@ class Semaphore(_Guard):
         if not (is_direct := writes_by_line(driver.client, [self.name])):
             await driver.open(self.name, needed=True)
             is_direct = writes_by_line(driver.client, [self.name])
-        remote_ms = PERMIT_CLUSTER_MS if in_cluster(driver.client) else LEASE_REMOTE_MS
+        remote_ms = PERMIT_CLUSTER_MS if is_replicated(driver.client) else LEASE_REMOTE_MS
         hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (remote_ms, LEASE_RENEW_MS)
         if self._ttl_ms is not None:
             hold_ms, every_ms = self._ttl_ms, self._ttl_ms // 3
@@ -242,20 +251,23 @@ class Semaphore(_Guard):
         if word == LOAD and (time.monotonic() - began) * 1000 > every_ms:
             # The grant may be old, if this process was stopped or its event loop was blocked.
             word, *rest = await driver.call(*lease, "RENEW", rest[0], needed=True)
-        if word == LOAD and in_cluster(driver.client):
-            return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms)
+        # Behind a router the client may not know yet that a replica has joined.
+        if word == LOAD and (not is_direct or is_replicated(driver.client)):
+            return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms, rest[0])
         return (rest[0], Renewal([(*lease, "RENEW", rest[0])], every_ms / 1000)) if word == LOAD else None
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder)]
 
     async def _give_back(self, driver: Driver, hold: _Hold) -> None:
-        if isinstance(hold.renewal, PermitRenewal):
-            is_lost = not await hold.renewal.release(driver)
-        else:
-            (was_held,) = await driver.batch(self._withdrawal(hold.holder), needed=True)
-            is_lost = not was_held and self._ttl_ms is not None
-        if is_lost:
+        try:
+            if isinstance(hold.renewal, PermitRenewal):
+                was_held = await hold.renewal.release(driver)
+            else:
+                (was_held,) = await driver.batch(self._withdrawal(hold.holder), needed=True)
+        except ReadOnly as error:
+            raise LockLost(f"a permit of {self.name!r:.80} ended when its server became a replica", self.name) from error
+        if not was_held and (self._ttl_ms is not None or is_replicated(driver.client)):
             raise LockLost(f"a permit of {self.name!r:.80} expired before it was released", self.name)
 
 

@@ -18,7 +18,7 @@ from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARD
 from ..protocol.needs import Ack
 from ..protocol.search import own_instance
 from . import packing, pickles
-from .acks import in_cluster, request_options, without_ack
+from .acks import is_replicated, request_options, without_ack
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool
 from .dropped import DroppedWrites, dropped_at
@@ -61,7 +61,7 @@ def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> list[A
     is_partial = outage.down is not None and any(outage.is_partial(key_of(command)) for command in commands)
     errors = [outage.error_for(key_of(command)) if is_partial else None for command in commands]
     pipeline = pipeline_of(without_ack(client), [command for command, error in zip(commands, errors, strict=True) if error is None])
-    is_forwarded = in_cluster(client) and not client.writes_by_line and are_local(client, map(key_of, commands))
+    is_forwarded = is_replicated(client) and not client.writes_by_line and are_local(client, map(key_of, commands))
     results = iter(pipeline.execute(raise_on_error=False, timeout=RENEWAL_FORWARDED_S_MAX if is_forwarded else None))
     return [error or next(results) for error in errors]
 

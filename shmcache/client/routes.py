@@ -286,6 +286,12 @@ class LocalRoute:
         return age if self._node is None else min(age, self._node.region.lease_age_us() / 1e6)
 
     @property
+    def is_replicated(self) -> bool:
+        """Whether the instance has had a relay, or waits for replicas. False before the first attachment."""
+        attachment = self.attachment
+        return attachment is not None and (Trait.ACKS in attachment.directory.traits or self._replication_region() is not None)
+
+    @property
     def takes_writes(self) -> bool:
         """Whether the instance is a primary, or a replica that forwards writes."""
         region = self._replication_region()
@@ -423,6 +429,8 @@ class RouterRoute:
         self._is_direct, self.only_loopback, self._changed = is_direct, only_loopback, changed
         self._recheck_at = 0.0
         self.set_epoch: int | None = None
+        self.is_replicated = False
+        """As in `LocalRoute`, by the latest `topology` reply."""
         self.layout: Layout | None = None
         """Once the router turns out to be of a cluster with several sets."""
         self.replicas: Replicas | None = None
@@ -475,6 +483,7 @@ class RouterRoute:
         """Take the slot maps of a `topology` reply. Returns the clock there."""
         known, self.epoch, clock_us = read_topology(answer)
         self._write_slots = read_write_slots(answer)
+        self.is_replicated = self.forwards or answer.get("is_replicated") is True
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
         return clock_us

@@ -9,7 +9,8 @@ any release can retire what another one left behind.
     12     4     retired: 0, or 1 for good once the instance has stopped or a successor took over
     16     8     version: grows with every change; its lowest bit names the body in force
     24     8     body size in bytes
-    32     1     traits of the server: 1 a client has started it, 2 it keeps the private mark right
+    32     1     traits of the server: 1 a client has started it, 2 it keeps the private mark right,
+                 4 its writes wait for replicas (`--ack`)
     33     1     1: another process asks a server with trait 1 to end if it has no clients
     34     30    zero
     64           body 0, body 1
@@ -120,6 +121,7 @@ class Trait(enum.IntFlag):
     NONE = 0
     BACKGROUND = 1
     PRIVATE_MARK = 2
+    ACKS = 4
 
 
 @dataclass(frozen=True, slots=True)

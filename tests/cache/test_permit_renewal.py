@@ -15,7 +15,8 @@ def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_perm
     answered_during: str, withdrawals: int
 ) -> None:
     withdrawn: list[object] = []
-    state: Any = SimpleNamespace(renewals=SimpleNamespace(withdraw=withdrawn.append))
+    client = SimpleNamespace(_route=SimpleNamespace(is_replicated=True))
+    state: Any = SimpleNamespace(client=client, renewals=SimpleNamespace(withdraw=withdrawn.append))
     renewal = PermitRenewal(state, b"limit:a", b"holder", 1, None)
 
     async def call(command: str, *_: object, needed: bool) -> list[object]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from ..._engine import LOG_HEAD_STAMP_AT, EngineError, Pages
 from ...errors import ShmcacheError
 from ...limits import REPLICATION_LOOK_S
-from ...protocol.directory import DirectorySnapshot
+from ...protocol.directory import DirectorySnapshot, Trait, traits_of
 from ...protocol.regions import opened
 from ...protocol.replication import ReplicationRegion, Word
 from ...protocol.slot_table import SlotTable
@@ -58,6 +58,11 @@ class ReplicationView:
             return Primary(self._upstream) if self._upstream else None
         self._orders = self._cluster.orders_serial
         return self._cluster.primary(self._upstream) if self._upstream else None
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether the instance has had a relay, or waits for replicas."""
+        return self._region is not None or Trait.ACKS in traits_of(self._snapshot.instance)
 
     @property
     def is_replica(self) -> bool:

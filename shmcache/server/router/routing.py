@@ -414,6 +414,8 @@ class Routing:
         if call == "topology":
             primary, coordinates = self._replication.primary_table if self._forwards else None, self._replication.primary_coordinates
             result = topology(self._snapshot, primary, coordinates=coordinates, is_compact=arguments.get("compact") is True)
+            if self._replication.is_replicated:
+                result["is_replicated"] = True
             if self._cluster is not None:
                 result["cluster"] = describe(self._cluster.memory()) | {
                     "has_lease": self._cluster.has_lease(),

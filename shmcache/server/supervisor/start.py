@@ -105,7 +105,8 @@ def _run(config: Config, launch: Launch | None) -> int:
     log = logger(process="supervisor", instance=plan.instance, pid=os.getpid())
     # Given back in the reverse order, the name of the instance last: the next start finds all the rest free.
     with contextlib.ExitStack() as held:
-        directory = _take_name(config, plan, held, Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE))
+        traits = Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE)
+        directory = _take_name(config, plan, held, traits | (Trait.ACKS if config.replication.ack != "0" else Trait.NONE))
         joined = next((check_cluster(config, agent, log) for agent in settings[AGENT]), None)
         plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.is_sharded)
         directory.update(slots=plan.table.packed)
