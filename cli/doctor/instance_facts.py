@@ -26,6 +26,7 @@ from ..connection import call_process
 from . import instance_checks as checks
 from .checks import Check, command_for, quoted
 from .instance_checks import Demand, Process
+from .security_checks import read_findings, security_checks
 
 _ASK_S: Final = 3.0
 _THROTTLE_WATCH_S: Final = 0.5
@@ -136,6 +137,7 @@ class Running:
         yield checks.check_heartbeats(self.name, [vitals.time - shard["heartbeat_ms"] / 1000 for shard in vitals.shards])
         yield checks.check_free_memory(self.name, self._blockers)
         yield from self._unanswered
+        yield from security_checks(self.name, read_findings(self.name, _ASK_S))
         if self._relay:
             yield checks.check_replication(self.name, with_node_names(self._relay, vitals.cluster))
         if vitals.cluster:

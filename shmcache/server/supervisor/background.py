@@ -26,7 +26,7 @@ from .start import complain, run
 _MB: Final = 1 << 20
 _PATHS: Final = (
     "DATA_DIR", "DATA_KEY_FILE", "RUNTIME_DIR", "SERVER_KEY", "AUTHORIZED", "LOST_WRITES_FOLDER",
-    "RESP_ACL_FILE", "RESP_TLS_CERT", "RESP_TLS_KEY", "RESP_TLS_CA",
+    "RESP_ACL_FILE", "RESP_PASSWORD_FILE", "RESP_TLS_CERT", "RESP_TLS_KEY", "RESP_TLS_CA",
 )  # fmt: skip
 
 

@@ -60,6 +60,7 @@ from .regions import (
 )
 from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
+from .security_findings import missing_files
 from .sizing import existing_sizes
 from .watch import Supervisor
 
@@ -119,6 +120,9 @@ def _run(config: Config, launch: Launch | None) -> int:
             settings[GATEWAY] = begin_port(config, plan, settings[GATEWAY], held, log)
             gateway = settings[GATEWAY][0]
             settings[AGENT] = [replace(agent, resp_port=gateway.port or (gateway.tls.port if gateway.tls else 0)) for agent in settings[AGENT]]
+        absent = [missing["text"] for missing in missing_files(config)]
+        for text in absent:
+            log.warning("a security file is missing", detail=text)
         privacy = held.enter_context(contextlib.closing(Privacy(config)))
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
@@ -166,7 +170,8 @@ def _run(config: Config, launch: Launch | None) -> int:
                 + addresses(settings[GATEWAY])
                 + ready_text(config)
                 + f"pid {os.getpid()}, "
-                f"started in {time.monotonic() - started:.2f} s",
+                f"started in {time.monotonic() - started:.2f} s"
+                + "".join(f". WARNING: {text}" for text in absent),
                 log,
             )
 

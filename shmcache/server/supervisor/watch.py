@@ -38,6 +38,7 @@ from .recorder import Recorder
 from .restarts import has_failed, recent, restart_delay_s
 from .roll import Rolling
 from .runtime_files import RuntimeFiles
+from .security_findings import findings
 from .successors import Successor
 from .watchdog import Watchdog
 
@@ -196,6 +197,8 @@ class Supervisor:
                 return self._start_on_demand(str(arguments["role"]), dict(arguments.get("settings", {})))
             case "about":
                 return self._lifetime.about()
+            case "security":
+                return findings(self._config)
             case "compare_options":
                 return {"ignored": ignored_variables(self._config, arguments["variables"], arguments["directory"])}
             case "restart":

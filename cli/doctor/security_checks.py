@@ -1,0 +1,29 @@
+"""The checks of an instance's security options, from its supervisor's findings."""
+
+import os
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from shmcache.errors import ShmcacheError
+from shmcache.protocol.directory import Directory
+from shmcache.protocol.supervisor_requests import ask_supervisor, socket_folder
+
+from .checks import Check, quoted
+
+
+def read_findings(instance: str, timeout_s: float) -> dict[str, Any]:
+    """Empty if the supervisor does not answer, or is of a release without this request."""
+    try:
+        folder = socket_folder(Directory.open(instance).snapshot())
+        return ask_supervisor(folder, instance, "security", timeout_s)
+    except ShmcacheError:
+        return {}
+
+
+def security_checks(instance: str, findings: Mapping[str, Any]) -> Iterator[Check]:
+    for missing in findings.get("missing_files", ()):
+        advice = "correct the path and restart the instance"
+        if missing["option"] == "--resp-acl-file":
+            advice += ", or create the users and run ACL SAVE"
+        command = f"ls -l {quoted(os.path.dirname(missing['path']))}"
+        yield Check(f"{missing['option']} of {instance}", "warn", missing["text"], advice, command)
