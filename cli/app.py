@@ -10,6 +10,7 @@ import typer
 
 from .instance import add_choice
 from .options import add_key_options
+from .spellings import add_spellings
 
 _GROUPS: dict[str, tuple[str, ...]] = {
     "serving": ("serve", "stop"),
@@ -63,6 +64,7 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
         importlib.import_module(f".{module}", __package__).register(app)
     add_key_options(app)
     add_choice(app)
+    add_spellings(app)
     return app
 
 

@@ -19,6 +19,7 @@ _INTRODUCTION: Final = """\
 <!-- Generated from cli/ by `python -m shmcache.cli.reference > docs/reference/cli.md`; do not edit. -->
 
 `shmcache COMMAND --help` (or `-h`) describes a command, and `shmcache --version` prints the version.
+Options that take seconds also accept a unit: `500ms`, `10s`, `5m`, `1h`, `2d`.
 See also [exit codes](#exit-codes) and [environment variables](#environment-variables).
 """
 

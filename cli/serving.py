@@ -39,7 +39,7 @@ def _parameter(option: Any) -> inspect.Parameter:
         text += f" One of {', '.join(option.choices)}."
     unit = f" {option.unit}" if option.unit and option.unit != "bytes" else ""
     text += f" Default: {option.default_text}{unit}." if option.default_text else ""
-    metavar = {"bytes": "SIZE", "ms": "DURATION"}.get(option.unit) or {int: "N", tuple: "LIST"}.get(option.kind, "VALUE")
+    metavar = {"bytes": "SIZE", "ms": "DURATION", "s": "DURATION"}.get(option.unit) or {int: "N", tuple: "LIST"}.get(option.kind, "VALUE")
     declared = typer.Option(flags, metavar=metavar, help=text, show_default=False, rich_help_panel=option.group)
     annotation = Annotated[kind, declared]
     return inspect.Parameter(option.name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)

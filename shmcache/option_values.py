@@ -6,6 +6,8 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator
 
+from .protocol.durations import milliseconds_of
+
 _SIZE: Final = re.compile(r"(\d{1,20}(?:\.\d{1,20})?)\s*([kmgt]?)i?b?", re.IGNORECASE | re.ASCII)
 _POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 
@@ -37,18 +39,30 @@ def parse_list(value: object) -> object:
     )
 
 
-_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)?")
-_DURATION_MS: Final = {None: 1, "ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_NO_DURATION: Final = "expected a duration such as 500ms, 300s, 5m or 1h"
 
 
 def parse_duration(value: object) -> object:
     """Milliseconds of "300s", "5m", "1h", "250" (ms). What is not text is left to the type check."""
     if not isinstance(value, str):
         return value
-    match = _DURATION.fullmatch(value.strip())
-    if match is None:
-        raise ValueError("expected a duration such as 300s, 5m or 1h")
-    return int(float(match[1]) * _DURATION_MS[match[2]])
+    if (ms := milliseconds_of(value)) is not None:
+        return int(ms)
+    try:
+        return int(float(value) if "." in value else value)
+    except (ValueError, OverflowError):
+        raise ValueError(_NO_DURATION) from None
+
+
+def parse_seconds(value: object) -> object:
+    """As `parse_duration`, for an option that counts whole seconds."""
+    if not isinstance(value, str):
+        return value
+    if (ms := milliseconds_of(value)) is None and (ms := milliseconds_of(f"{value}s")) is None:
+        return parse_duration(value)
+    if ms % 1000:
+        raise ValueError("expected whole seconds")
+    return int(ms) // 1000
 
 
 def parse_time(value: object) -> object:
@@ -69,6 +83,7 @@ def parse_time(value: object) -> object:
 
 
 Duration = Annotated[int, BeforeValidator(parse_duration)]
+Seconds = Annotated[int, BeforeValidator(parse_seconds)]
 Moment = Annotated[int, BeforeValidator(parse_time)]
 Size = Annotated[int, BeforeValidator(parse_size)]
 TextList = Annotated[tuple[str, ...], BeforeValidator(parse_list)]

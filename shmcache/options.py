@@ -14,7 +14,7 @@ from .limits import (
     WORKER_TIMEOUT_MS_MIN,
     WORKER_TIMEOUT_S,
 )
-from .option_values import NOTIFY_LETTERS, Duration, Moment, Size, TextList, is_tcp
+from .option_values import NOTIFY_LETTERS, Duration, Moment, Seconds, Size, TextList, is_tcp
 from .protocol.directory import ROUTER_ENDPOINTS_MAX, SHARDS_MAX
 from .protocol.names import check_address, check_instance_name
 from .protocol.needs import parse_ack
@@ -108,7 +108,7 @@ class MemoryConfig(Group):
     lfu_log_factor: int = Field(
         default=10, ge=0, le=1000, description="How slowly the LFU frequency counter grows."
     )
-    lfu_decay: int = Field(
+    lfu_decay: Duration = Field(
         default=60_000,
         ge=0,
         description="Time after which an unused key's LFU counter drops by one.",
@@ -193,8 +193,8 @@ class LimitsConfig(Group):
         description="Maximum number of one shard's requests in flight at the router.",
         json_schema_extra={"unit": "requests"},
     )
-    script_time: int = Field(default=4_000, ge=10, le=600_000, json_schema_extra={"unit": "ms"}, description="How long a script (EVAL, FCALL) may run.")
-    unavailable_wait: int = Field(
+    script_time: Duration = Field(default=4_000, ge=10, le=600_000, json_schema_extra={"unit": "ms"}, description="How long a script (EVAL, FCALL) may run.")
+    unavailable_wait: Duration = Field(
         default=1_000,
         ge=0,
         description="How long the router holds a request for a shard that is down.",
@@ -288,7 +288,7 @@ class ReplicationConfig(Group):
     node: int = Field(
         default=0, ge=0, le=511, description="Unique number of this instance among active-active peers, 1 to 511; 0: no peers."
     )
-    tombstone_life: int = Field(
+    tombstone_life: Duration = Field(
         default=3_600_000,
         ge=1_000,
         description="How long active-active peers remember a deletion; a longer partition can bring deleted keys back.",
@@ -304,7 +304,7 @@ class ReplicationConfig(Group):
     ack: str = Field(
         default="0", description="Replicas that must apply a write before it is acknowledged: a number, `quorum`, `all`, or `standby` (a cluster's standby, if there is one)."
     )
-    ack_timeout: int = Field(
+    ack_timeout: Duration = Field(
         default=1_000, ge=1, description="Maximum time a write waits for replica acknowledgements.", json_schema_extra={"unit": "ms"}
     )
     replicas: int = Field(
@@ -383,7 +383,7 @@ class ChannelsConfig(Group):
         description="Number of each channel's newest messages kept for replay; 0: limited by age only.",
         json_schema_extra={"unit": "messages"},
     )
-    channel_replay_seconds: int = Field(
+    channel_replay_seconds: Seconds = Field(
         default=0,
         ge=0,
         description="Maximum age of messages kept for replay; 0: any age. Nothing is kept if both limits are 0.",

@@ -6,7 +6,7 @@ from typing import Final, Literal
 from pydantic import Field, field_validator
 
 from .limits import RESP_CLIENTS_MAX, RESP_PROCESSES_MAX
-from .option_values import Size, is_tcp
+from .option_values import Seconds, Size, is_tcp
 from .options import Group
 
 UNIX: Final = "unix://"
@@ -32,7 +32,7 @@ class RespConfig(Group):
         default=10_000, ge=1, le=RESP_CLIENTS_MAX, description="Maximum number of connections for each of these processes.",
         json_schema_extra={"unit": "connections"},
     )
-    resp_timeout: int = Field(
+    resp_timeout: Seconds = Field(
         default=0, ge=0, description="Close a connection that has been idle for this long; 0: never.", json_schema_extra={"unit": "s"}
     )
     resp_output: Size = Field(
