@@ -17,8 +17,8 @@ from tests.support.tiers import scaled
 
 ROUNDS = 40
 """Of one cluster."""
-LONG_ROUNDS = int(os.environ.get("FAULT_ROUNDS", scaled(16, 1000)))
-LONG_SEED = int(os.environ.get("FAULT_SEED", 2))
+ALL_ROUNDS = int(os.environ.get("FAULT_ROUNDS", scaled(len(KINDS) + 2, 1000)))
+FIRST_SEED = int(os.environ.get("FAULT_SEED", 1))
 ROUND_S_MAX = 60.0
 
 
@@ -47,18 +47,11 @@ def schedule_of(seed: int, count: int) -> Schedule:
     return Schedule(seed, count, replicas=2 - seed % 2)
 
 
-@pytest.mark.timeout(300)
-def test_every_kind_of_fault_once(tmp_path: Path) -> None:
-    """A fixed seed: each kind in a round of its own."""
-    attack(schedule_of(1, len(KINDS)), tmp_path)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LONG_ROUNDS * ROUND_S_MAX)
+@pytest.mark.timeout(ALL_ROUNDS * ROUND_S_MAX)
 def test_random_rounds(tmp_path: Path) -> None:
-    """FAULT_ROUNDS rounds on clusters of ROUNDS each, from FAULT_SEED on."""
-    for number in range(-(-LONG_ROUNDS // ROUNDS)):
+    """FAULT_ROUNDS rounds on clusters of ROUNDS each, from FAULT_SEED on. Each cluster begins with every kind once."""
+    for number in range(-(-ALL_ROUNDS // ROUNDS)):
         folder = tmp_path / str(number)
         folder.mkdir()
-        count = min(ROUNDS, LONG_ROUNDS - number * ROUNDS)
-        attack(schedule_of(LONG_SEED + number, count), folder)
+        count = min(ROUNDS, ALL_ROUNDS - number * ROUNDS)
+        attack(schedule_of(FIRST_SEED + number, count), folder)
