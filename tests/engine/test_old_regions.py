@@ -24,7 +24,7 @@ from tests.support.region_fixture import (
     TOMBSTONES,
     load,
 )
-from tests.support.releases import RELEASES
+from tests.support.releases import EARLY_RELEASES
 
 FIXTURES = Path(__file__).parent.parent / "fixtures/regions"
 
@@ -85,7 +85,7 @@ def collections_of(owner: _engine.Owner) -> list[Any]:
 
 
 @pytest.mark.parametrize("outcome", ["aborted", "committed"])
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", EARLY_RELEASES)
 def test_a_region_of_each_release_opens_with_its_digest(release: str, outcome: str):
     regions, commits = load(FIXTURES / f"{release}.zlib"), outcome == "committed"
     owner = _engine.Owner.attach(*regions.descriptors(), commits)
@@ -134,7 +134,7 @@ def random_writes(count: int) -> Iterator[list[list[bytes]]]:
 @pytest.mark.parametrize(
     "count", [4000, pytest.param(1_000_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])]
 )
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", EARLY_RELEASES)
 def test_a_region_of_each_release_follows_the_model_through_writes_and_a_kill(release: str, count: int):
     regions, model = load(FIXTURES / f"{release}.zlib"), Model()
     owner = regions.attach()

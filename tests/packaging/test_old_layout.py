@@ -13,9 +13,10 @@ from shmcache import _engine
 from tests.engine.regions import regions
 from tests.replication.pairs import primary, replica, wait_caught_up
 from tests.support.instance import instance_folder, running_instance
-from tests.support.releases import BUILD_S_MAX, output, served_by
+from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, output, served_by
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
+early = pytest.mark.parametrize("old", EARLY_RELEASES, indirect=True)
 
 READER = """
 import select, sys
@@ -57,6 +58,7 @@ with shmcache.connect(sys.argv[1], timeout=60) as c:
 """
 
 
+@early
 def test_an_old_client_reads_short_headers_through_the_worker(old: str):
     """Half of the strings are too large for a short header, so it can read those by itself."""
     with running_instance(workers=2) as instance:
@@ -127,6 +129,7 @@ def run_tools(python: str, tools: dict[str, list[object]]) -> dict[str, str | No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("layout", "value_bytes"), [(1, 10), (2, 10), (2, 600)])
+@early
 def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout: int, value_bytes: int):
     """With large values, only small overflow buckets stop them."""
     keys = [f"key:{number}" for number in range(3000)]
@@ -152,6 +155,7 @@ def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout:
 
 
 @pytest.mark.slow
+@early
 def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, tmp_path: Path):
     """Afterwards the old server refuses the regions and leaves them as they are."""
     python = tmp_path / "python"
@@ -193,6 +197,7 @@ def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, t
 
 
 @pytest.mark.slow
+@early
 def test_a_start_with_layout_1_lets_the_old_server_take_over(old: str):
     values = {b"key:%d" % number: b"%d" % number for number in range(5000)}
     with instance_folder(workers=2, ephemeral=False) as instance:

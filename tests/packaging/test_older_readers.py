@@ -10,7 +10,7 @@ import shmcache
 from shmcache.cli.doctor import facts
 from tests.engine.releasing import LARGE, releasing_shard
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import BUILD_S_MAX, RELEASES, release_python
+from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
@@ -37,7 +37,7 @@ def running(release: str, program: str, *words: str) -> Iterator[subprocess.Pope
         yield process
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", EARLY_RELEASES)
 def test_an_idle_client_holds_the_memory_until_it_leaves(release: str):
     with releasing_shard() as shard:
         with running(release, READER + IDLE, *shard.paths) as old:
@@ -76,7 +76,7 @@ def test_doctor_names_the_client():
         )
 
     with running_instance(workers=1, memory="64MB") as instance, shmcache.connect(instance.url) as client:
-        with running(RELEASES[0], program, instance.url) as old:
+        with running(EARLY_RELEASES[0], program, instance.url) as old:
             client.mset(LARGE)
             client.flushall()
             client.config_set("maxmemory", "8mb")

@@ -8,13 +8,13 @@ import typer
 
 from cli.replication import verify
 from tests.replication.pairs import primary, replica, wait_equal
-from tests.support.releases import BUILD_S_MAX, RELEASES, release_python, served_by
+from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python, served_by
 from tests.support.shared_ids import FIXTURE, GROUPS, TYPES, keys_of
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", EARLY_RELEASES)
 @pytest.mark.parametrize("workers", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_verify_names_the_collections_that_an_earlier_release_has_merged(tmp_path, capsys, release, workers):
     """With one worker it merges the collections that share an id. With three it keeps them apart."""

@@ -10,7 +10,9 @@ import venv
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = ("fa4f0f5", "2663ed6")
+EARLY_RELEASES = ("fa4f0f5", "2663ed6")
+"""They have region layout 1, and no clusters."""
+RELEASES = (*EARLY_RELEASES, "d4b18a8b")
 BUILD_S_MAX = 900
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag

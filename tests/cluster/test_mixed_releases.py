@@ -1,0 +1,70 @@
+"""A cluster of the first release that has clusters is upgraded node by node, and works in each mixture."""
+
+import pytest
+
+import shmcache
+from tests.replication.pairs import wait_equal
+from tests.support.instance import wait_until
+from tests.support.releases import BUILD_S_MAX, release_python, served_by
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of
+from tests.support.sharded import sharded_cluster
+
+KEYS = [f"key{number}" for number in range(200)]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(BUILD_S_MAX)
+def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path):
+    old = served_by(release_python("d4b18a8b"))
+    options = {"ephemeral": False, "failover_after": "4s", "aof": "everysec"}
+    with sharded_cluster(etcd, ((2, 1), (1, 3)), starts=False, **options) as cluster:
+        for name, node in cluster.nodes.items():
+            node.prefix, node.options["data_dir"] = old, tmp_path / name
+        cluster.start()
+        first, second = cluster.sets.values()
+        rounds = 0
+
+        def write_and_compare():
+            nonlocal rounds
+            cluster.settle()
+            rounds += 1
+            with shmcache.connect(first.primary().tcp, timeout=SETTLE_S, ack=1, ack_timeout=30) as client:
+                pipeline = client.pipeline()
+                for key in KEYS:
+                    pipeline.incr(key)
+                assert pipeline.execute() == [rounds] * len(KEYS)
+                assert client.dbsize() == len(KEYS)
+            for nodes in (first, second):
+                wait_equal(*nodes.running(), seconds=SETTLE_S)
+
+        def upgrade(node):
+            assert node.stop() == 0
+            node.prefix = []
+            node.start()
+            write_and_compare()
+
+        def hand_over(nodes):
+            primary, standby = nodes.settle()
+            agent_call(primary, "hand_over")
+            wait_until(lambda: nodes.primary() is standby, SETTLE_S, "a planned failover")
+            write_and_compare()
+
+        def restart_primary_from_disk(nodes):
+            primary, _ = nodes.settle()
+            nodes.kill_host(primary)
+            nodes.primary(other_than=primary)
+            primary.start()
+            write_and_compare()
+
+        write_and_compare()
+        upgrade(first.settle()[1])
+        for change in (hand_over, hand_over, restart_primary_from_disk, restart_primary_from_disk):
+            change(first)
+        upgrade(first.primary())
+        assert not any(node.prefix for node in first.running())
+        for slots, target in (("0-4095", "s1"), ("0-8191", "s0")):
+            cluster.move(slots, target)
+            write_and_compare()
+        for node in second.settle():
+            upgrade(node)
+        assert all(memory_of(node).owners == cluster.owners for node in cluster.running())
