@@ -203,8 +203,11 @@ class ControlChannel:
     def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0, timeout: float | None = None) -> Any:
         """Result of one control call. Raises Unavailable, NotAuthorized, CacheTimeout, ResponseError, ProtocolError."""
         from shmcache.protocol.control import Call
+        from shmcache.protocol.directory import clock_lead_of
 
-        return self._caller.call(Call(endpoint, name, arguments or {}, slot), timeout or self._timeout)
+        # A socket's file name begins with the name of its instance.
+        lead_us = clock_lead_of(endpoint.rpartition("/")[2].partition(".")[0]).monotonic_us if endpoint.startswith("ipc://") else 0
+        return self._caller.call(Call(endpoint, name, arguments or {}, slot, lead_us), timeout or self._timeout)
 
     def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):

@@ -94,7 +94,7 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
         "guards": guards,
         "epoch": attachment.snapshot.epoch,
         "plan": slots.tag,
-        "ahead_us": 0,
+        "ahead_us": route.clock.ahead_us or 0,
         "reaches": slots.reaches,
     }
 

@@ -46,6 +46,12 @@ if TYPE_CHECKING:
     from .search import Search
 
 POLL_S = CLIENT_POLL_MS / 1000
+_CLOCK_SKEW_S_MIN = 0.1
+"""A local server that refuses a request so long before its deadline has another clock."""
+_OTHER_TIME_NAMESPACE = (
+    "the server's monotonic clock is probably ahead of this process's. Run both in one time namespace, "
+    "or upgrade the server and let both read /proc/self/timens_offsets"
+)
 _OVERDUE_S = CLIENT_OVERDUE_MS / 1000
 next_request_id = count(1).__next__
 _clock = time.monotonic
@@ -103,7 +109,7 @@ class Route(Protocol):
     """For messages to people."""
     epoch: int
     clock: RemoteClock
-    """Of the host there; not known, and not needed, where that is this host."""
+    """Of the host there, or of the server's time namespace on this host."""
     sees_workers: bool
     """Whether a change of `target` tells that a worker was replaced."""
 
@@ -196,7 +202,8 @@ class Request:
         if target.epoch is None:
             return self.header(route, at, target.endpoint)
         number = self.number = self.number or next_request_id()
-        flag, deadline_us = frames.deadline_at(at, target.endpoint, target.node.clock if target.node else None)
+        clock = target.node.clock if target.node else route.clock if route.sees_workers else None
+        flag, deadline_us = frames.deadline_at(at, target.endpoint, clock)
         return frames.pack_header(self.flags | flag, self.slot, with_epoch(self.plan, target.epoch), number, deadline_us)
 
     def shorten_wait(self, now: float) -> None:
@@ -498,7 +505,10 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         request.outcome = _final(route, request, error, deadline)
         return
     clock = node.clock if node else route.clock
-    if isinstance(refusal, CacheTimeout) and clock.ahead_us is not None and _clock() < deadline.at:
+    if isinstance(refusal, CacheTimeout) and route.sees_workers:
+        if (early_s := deadline.at - _clock()) > _CLOCK_SKEW_S_MIN:
+            refusal = CacheTimeout(f"{refusal}, {early_s:.1f} s early: {_OTHER_TIME_NAMESPACE}")
+    elif isinstance(refusal, CacheTimeout) and clock.ahead_us is not None and _clock() < deadline.at:
         # Too late by a clock that is not the one there any more: another host answers at that address, or it has started anew.
         clock.forget()
         return _postpone(request, idle)

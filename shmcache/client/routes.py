@@ -244,6 +244,7 @@ class LocalRoute:
         targets = tuple(map(_target, snapshot.shards))
         new = Attachment(directory, snapshot, version, reader, slots, targets, mark)
         self.epoch = snapshot.epoch
+        self.clock.ahead_us = directory.clock_lead().monotonic_us
         self.message_bytes = most_of(snapshot.shards[0].message_bytes)
         self.attachment = new
         self.known = slots

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ..errors import InstanceNotFound
 from ..limits import AGENT_STALL_S, CLUSTER_TROUBLE_SHOWN_S, ETCD_SILENCE_S
-from ..protocol.cluster import FOREVER_US, ClusterRegion, Memory, Word, boot_us
+from ..protocol.cluster import FOREVER_US, ClusterRegion, Memory, Word
 from ..protocol.membership import name_of, replica_id_of
 from ..protocol.moves import Move
 from ..protocol.shown import shown
@@ -29,7 +29,7 @@ def read_status(instance: str) -> Status | None:
         return None
     with closing(region):
         memory, words = region.memory(), {word: region.word(word) for word in Word}
-    return status_of(memory, words, boot_us(), time.time())
+    return status_of(memory, words, region.now_us(), time.time())
 
 
 def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: float) -> Status:

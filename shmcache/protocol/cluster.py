@@ -5,12 +5,15 @@ Only the agent writes it. It lives as long as the data regions, so a restarted w
     offset  size    content
     0       8       magic "SHMCCLUS"
     8       4       layout version
-    12      52      zero
+    12      4       zero
+    16      8       the offset of CLOCK_BOOTTIME in the latest server's time namespace, modulo 2^64
+    24      40      zero
     64      64 x 8  words, uint64: see `Word`
     576     2048    the slots that this node serves, as bits (`slot_owners.bitmap_of`)
     2624    1048576 two bodies (bodies.py) with a `Memory`
 
-Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended.
+Times are microseconds of CLOCK_BOOTTIME, which also counts while the host is suspended. They are those of the
+server's time namespace.
 """
 
 import struct
@@ -21,6 +24,8 @@ from typing import Any, Final, Self
 
 from .._engine import CUTOVER_AT, LEASE_EPOCH_AT, LEASE_UNTIL_AT, SERVED_SERIAL_AT, SERVED_SLOTS_AT, Pages
 from .bodies import Bodies
+from .clocks import own_offsets
+from .directory import clock_lead_of
 from .membership import NodeRecord, Orders, SetState, name_of
 from .moves import MoveOrders, MoveProgress, Moves
 from .names import cluster_name
@@ -31,6 +36,7 @@ CLUSTER_LAYOUT_VERSION: Final = 2
 FOREVER_US: Final = 1 << 62
 _MAGIC: Final = b"SHMCCLUS"
 _HEADER: Final = struct.Struct("<8sI")
+_BOOT_OFFSET_AT: Final = 16
 _WORDS_AT: Final = 64
 _BODIES_AT: Final = SERVED_SLOTS_AT + 2048
 _BODY_BYTES: Final = 1 << 19
@@ -192,6 +198,7 @@ class ClusterRegion:
         whose, advice = f"the cluster region of instance {instance!r}", "start with --cold"
         self._map = mapped(fd, _MAGIC, CLUSTER_LAYOUT_VERSION, _BYTES, whose, advice, writable=writable)
         self._bodies = Bodies(self._map, _WORDS_AT + 8 * Word.BODY, _BODIES_AT, _BODY_BYTES)
+        self._lead_us = clock_lead_of(instance).boot_us
 
     @classmethod
     def open(cls, instance: str) -> Self:
@@ -221,14 +228,32 @@ class ClusterRegion:
     def store(self, word: Word, value: int) -> None:
         self._map.store(_WORDS_AT + 8 * word, value)
 
+    def now_us(self) -> int:
+        """The server's CLOCK_BOOTTIME, also for a process in another time namespace."""
+        return boot_us() + self._lead_us
+
+    def adopt_clock(self) -> bool:
+        """For a server that starts. In a new time namespace it clears all times and returns True."""
+        offsets = own_offsets()
+        if offsets is None or (offset := offsets.boot_us % (1 << 64)) == self._map.load(_BOOT_OFFSET_AT):
+            return False
+        for word in Word:
+            if word.name.endswith("_US"):
+                self.store(word, 0)
+        memory = self.memory()
+        memory.heartbeat_us, memory.pending = 0, memory.pending and Pending(memory.pending.state, 0)
+        self.store_memory(memory)
+        self._map.store(_BOOT_OFFSET_AT, offset)
+        return True
+
     def lease_left_us(self) -> int:
         """Negative if the lease has ended."""
-        return self.word(Word.LEASE_UNTIL_US) - boot_us()
+        return self.word(Word.LEASE_UNTIL_US) - self.now_us()
 
     def lease_age_us(self) -> int:
         """For how long another node may have taken writes: 0 with a lease, FOREVER_US before the first."""
         ended_us = max(self.word(Word.LEASE_UNTIL_US), self.word(Word.LEASE_ENDED_US))
-        return max(0, boot_us() - ended_us) if ended_us else FOREVER_US
+        return max(0, self.now_us() - ended_us) if ended_us else FOREVER_US
 
     def store_lease(self, epoch: int, until_us: int) -> None:
         before_us = self.word(Word.LEASE_UNTIL_US)

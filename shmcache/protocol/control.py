@@ -59,6 +59,8 @@ class Call(NamedTuple):
     arguments: dict[str, Any]
     slot: int = 0
     """Selects the worker behind a router."""
+    lead_us: int = 0
+    """For an `ipc://` endpoint: by how much the monotonic clock is ahead in its time namespace."""
 
 
 class Caller:
@@ -93,7 +95,10 @@ class Caller:
         results: dict[_Key, Any] = {}
         for key, one in calls.items():
             socket, request_id = self._socket(one.endpoint), next(self._request_ids)
-            flag, deadline_us = frames.deadline_at(until, one.endpoint) if self._is_interactive else (0, 0)
+            until_there = until + one.lead_us / 1e6
+            flag, deadline_us = (
+                frames.deadline_at(until_there, one.endpoint) if self._is_interactive else (0, 0)
+            )
             header = frames.pack_header(frames.CONTROL | flag, one.slot, 0, request_id, deadline_us)
             message = [header, codec.encode_control(one.name, one.arguments)]
             waiting[request_id] = key

@@ -12,7 +12,10 @@ any release can retire what another one left behind.
     32     1     traits of the server: 1 a client has started it, 2 it keeps the private mark right,
                  4 its writes wait for replicas (`--ack`)
     33     1     1: another process asks a server with trait 1 to end if it has no clients
-    34     30    zero
+    34     6     zero
+    40     16    the server's time namespace: offsets of CLOCK_MONOTONIC and CLOCK_BOOTTIME against the host's,
+                 each in microseconds plus 2^63; 0 = not said
+    56     8     zero
     64           body 0, body 1
 
     offset size  body
@@ -72,7 +75,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, Self, get_args
 
 from .._engine import Pages
-from ..errors import InstanceExists, InstanceNotFound, LayoutMismatch, Unavailable
+from ..errors import InstanceExists, InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
+from .clocks import Offsets, own_offsets
 from .names import directory_name, instance_of, region_name
 from .regions import create_region, is_current, is_locked, mapped, not_permitted, opened, unlink_region
 from .slot_table import SlotTable
@@ -99,6 +103,8 @@ _RETIRED_AT: Final = 12
 _VERSION_AT: Final = 16
 _TRAITS_AT: Final = 32
 _END_REQUEST_AT: Final = 33
+_OFFSETS_AT: Final = 40
+_OFFSET_BIAS: Final = 1 << 63
 _LOCK_ATTEMPTS_MAX: Final = 2_000
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
 _SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sII24x")
@@ -347,6 +353,13 @@ class Directory:
         """Where a client's view of the region has its version, for `_engine.Dispatcher`, and which one it is to be."""
         return self._map, _VERSION_AT, version
 
+    def clock_lead(self) -> Offsets:
+        """By how much the server's clocks are ahead of this process's; zero unless both know their time namespace."""
+        words, own = self._map.load_column(_OFFSETS_AT, 8, len(Offsets._fields)), own_offsets()
+        if own is None or not all(words):
+            return Offsets()
+        return Offsets(*(word - _OFFSET_BIAS - offset for word, offset in zip(words, own, strict=True)))
+
     @property
     def retired(self) -> bool:
         """Whether this region is no longer the instance's: open it by name again."""
@@ -376,6 +389,13 @@ def traits_of(instance: str) -> Trait:
     with contextlib.suppress(OSError, InstanceNotFound), opened(directory_name(instance)) as fd:
         return _traits(fd)
     return Trait.NONE
+
+
+def clock_lead_of(instance: str) -> Offsets:
+    """As `Directory.clock_lead`; zero if there is no such instance."""
+    with contextlib.suppress(OSError, ShmcacheError), opened(directory_name(instance)) as fd:
+        return Directory(instance, fd).clock_lead()
+    return Offsets()
 
 
 def ask_to_end(instance: str) -> bool:
@@ -438,7 +458,13 @@ class DirectoryWriter:
         # The magic comes last: before it the region is nobody's.
         self._map.write(0, _HEADER.pack(bytes(8), DIRECTORY_LAYOUT_VERSION, 0, 0, len(body)))
         self._map.write(_TRAITS_AT, bytes([traits]))
+        self.publish_offsets()
         self._map.write(0, _MAGIC)
+
+    def publish_offsets(self) -> None:
+        """Repeated while the server runs, because the restore of a checkpointed container changes them."""
+        for number, offset_us in enumerate(own_offsets() or ()):
+            self._map.store(_OFFSETS_AT + 8 * number, offset_us + _OFFSET_BIAS)
 
     @classmethod
     def create(cls, snapshot: DirectorySnapshot, *, mode: int = 0o600, gid: int = -1, traits: Trait = Trait.NONE) -> Self:

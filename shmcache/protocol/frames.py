@@ -3,7 +3,7 @@
 0        1       2         4           8                    16                   24
 | version | flags |  slot   |   epoch   |     request id     |    deadline, us    |   in a reply: the shard's last stamp
 
-A deadline is a moment of the receiving host's monotonic clock (flag HOST_CLOCK): processes of one host share it, others learn it
+A deadline is a moment of the receiving host's monotonic clock (flag HOST_CLOCK): processes of one time namespace share it, others learn it
 (clocks.py), so that time spent in queues and on the wire counts. Who does not know it yet says what time is left; that becomes a moment in the first
 process of the server that reads it.
 """
@@ -100,7 +100,7 @@ def deadline_at(at: float, endpoint: str, clock: RemoteClock | None = None) -> t
     if at == math.inf:
         return 0, 0
     if endpoint.startswith(("line:", "ipc:", "unix:")):
-        return HOST_CLOCK, int(at * 1e6) + 1
+        return HOST_CLOCK, max(1, int(at * 1e6) + 1 + ((clock and clock.ahead_us) or 0))
     if clock is not None and clock.ahead_us is not None:
         return HOST_CLOCK, max(1, int(at * 1e6) + clock.ahead_us)
     return 0, max(1, int((at - time.monotonic()) * 1e6))

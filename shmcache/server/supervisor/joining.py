@@ -296,6 +296,7 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
         contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as replication,
         contextlib.closing(ClusterRegion.take(plan.instance, gid=plan.gid)) as region,
     ):
+        has_new_clock = region.adopt_clock()
         identity, former = replication.identity(), region.memory()
         assert identity is not None
         was_other = former.cluster not in ("", config.cluster.cluster)
@@ -318,7 +319,7 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
             region.store(Word.SERVED_SERIAL, 0)
             region.store(Word.CUTOVER, 0)
         region.store_lease(0, 0)
-        if memory is not former:
+        if memory is not former or has_new_clock:
             # The promises of a former server in this place are not known.
             region.store(Word.PROMISE_UNTIL_US, boot_us() + config.cluster.failover_after * 1000)
         region.store_memory(memory)

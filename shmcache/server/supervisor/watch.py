@@ -328,6 +328,7 @@ class Supervisor:
         if not self._serving or self._signals or time.monotonic() < self._look_at:
             return
         self._look_at = time.monotonic() + _LOOP_S_MAX
+        self._directory.publish_offsets()
         self._requests.renew()
         for child in self._children:
             if child.ready and not all(path.exists() for path in child.sockets) and not (self._rolling and self._rolling.expects(child)):
