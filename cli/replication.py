@@ -64,9 +64,13 @@ def replicate(primary: Address, name: Instance = "default", timeout: Timeout = 3
     print(as_text(relay_call(name, "replicate", {"primary": primary}, timeout, start=True)))
 
 
-def promote(name: Instance = "default", timeout: Timeout = 10.0) -> None:
+def promote(
+    name: Instance = "default",
+    timeout: Timeout = 10.0,
+    accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Also during a full sync, when the replica's data are incomplete.")] = False,
+) -> None:
     """Promote a replica to primary (failover). The former primary becomes its replica once it is reachable."""
-    print(as_text(relay_call(name, "promote", timeout=timeout)))
+    print(as_text(relay_call(name, "promote", {"needs_complete": not accept_loss}, timeout)))
 
 
 def demote(primary: Address, name: Instance = "default", timeout: Timeout = 10.0) -> None:

@@ -126,6 +126,8 @@ class Relay:
         """Note who this instance is now; in the region before anything follows from it."""
         self.identity = replace(self.identity, **changes)
         self.region.store_identity(self.identity)
+        if (syncs := self.region.word(Word.FULL_SYNCS)) % 2 != self.identity.syncing:
+            self.region.store(Word.FULL_SYNCS, syncs + 1)
         self.region.store(Word.EPOCH, self.identity.epoch)
         self.region.store(Word.IS_REPLICA, int(self.identity.role == "replica"))
 

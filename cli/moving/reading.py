@@ -18,6 +18,7 @@ from shmcache.protocol import kernel
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.cluster import ClusterRegion
 from shmcache.protocol.directory import Directory, even_slots
+from shmcache.protocol.full_syncs import without_full_sync
 from shmcache.protocol.slot_owners import ALL_SLOTS, Served
 
 from ..sets import note_one_node
@@ -81,8 +82,9 @@ class LiveSource:
 
     def __iter__(self) -> Iterator[Record]:
         served = _served_slots(self._name)
-        for shard in range(self._shards):
-            yield from entries(self._reader, shard, lambda key: self._client.dump(key, timeout=EXPORT_TIMEOUT_S), served.mask)
+        with without_full_sync(self._name):
+            for shard in range(self._shards):
+                yield from entries(self._reader, shard, lambda key: self._client.dump(key, timeout=EXPORT_TIMEOUT_S), served.mask)
         if _served_slots(self._name) != served:
             raise SlotsMoved
 

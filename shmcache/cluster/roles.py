@@ -279,10 +279,11 @@ def _is_abandoned(view: View) -> bool:
 
 def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
     """`waits`: for nodes that do not answer."""
-    own = view.report().stamp
+    own = view.report()
     for node in view.eligible_others():
         peer = view.peer(node.id)
         is_silent = now_us - peer.heard_us > view.timing.silence or peer.report.stamp < 0
-        if waits if is_silent else (peer.report.stamp, view.id) > (own, node.id):
+        is_newer = (peer.report.stamp, peer.report.rank, view.id) > (own.stamp, own.rank, node.id)
+        if waits if is_silent else is_newer:
             return False
-    return own >= 0
+    return own.stamp >= 0

@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass, field, replace
 
 from ..protocol.cluster import Memory
-from ..protocol.membership import NodeRecord, RelayReport, Report, SetState, canonical
+from ..protocol.membership import NodeRecord, RelayReport, Report, SetState, canonical, name_of
 from ..protocol.slot_owners import SlotOwners
 from .timing import Timing
 
@@ -169,10 +169,16 @@ class View:
             state=memory.state.text,
             owners_version=memory.owners.version,
             stamp=relay.stamp if is_able and self.reaches_etcd else -1,
+            rank=self._rank(),
             libraries=relay.libraries,
             can_stand_by=is_able and not relay.is_syncing and not relay.needs_sync,
             has_doubt=memory.pending is not None,
         )
+
+    def _rank(self) -> int:
+        """A copy can have the newest write of one shard, and still lack older writes of another."""
+        state, name = self.memory.state, self.memory.node.name
+        return 2 if name_of(state.primary) == name else int(name_of(state.standby) == name)
 
     def answer(self, call: Report, now_us: int) -> Report:
         """Handle a `renew`. The promise must be stored before the answer is sent. Raises ValueError."""

@@ -110,10 +110,7 @@ class Appender:
 
     def rebase(self, starts: dict[int, int]) -> int:
         """Begin a segment that nothing leads to, for a snapshot that begins after this; returns its number. Raises OSError."""
-        self._is_based, self._stuck = False, []
-        self._abandon()
-        if self._region.state not in (State.FULL, State.FAILED):
-            self._region.store(Word.STATE, State.BASING)
+        self._lose_base()
         numbers = segment_numbers(self._folder)
         # Number 1 begins with nothing: it needs no snapshot.
         number = numbers[-1] + 1 if numbers else 2
@@ -123,6 +120,19 @@ class Appender:
             self._say_trouble(error)
             raise
         return number
+
+    def suspend(self) -> None:
+        """Take nothing more until `rebase`. The disk keeps the state that it has."""
+        self._settle()
+        if self.takes:
+            self._end_writer()
+        self._lose_base()
+
+    def _lose_base(self) -> None:
+        self._is_based, self._stuck = False, []
+        self._abandon()
+        if self._region.state not in (State.FULL, State.FAILED):
+            self._region.store(Word.STATE, State.BASING)
 
     def based(self) -> None:
         """The snapshot that it leads on from is on the disk."""

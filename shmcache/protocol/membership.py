@@ -210,6 +210,8 @@ class Report(Record):
     """Requested, or in the answer given. 0: none."""
     stamp: int = -1
     """A primary's clock. Of other nodes their newest stamp, or -1 if they cannot take over now."""
+    rank: int = 0
+    """Decides between equal stamps: 2 if the sender's name was the primary, 1 if it was the standby."""
     libraries: str = ""
     can_stand_by: bool = False
     has_doubt: bool = False

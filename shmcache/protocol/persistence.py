@@ -77,6 +77,8 @@ class Word(IntEnum):
     """1: the instance has stopped with acknowledged writes that are not on disk. `Text.SNAPSHOT_ERROR` has the cause."""
     STOP_PROGRESS = 11
     """Grows while the keeper writes during a stop; the supervisor waits as long as it does."""
+    FULL_SYNCS = 16
+    """The replication region's word of this name when the append-only file last restarted."""
     TEXT_SERIAL = 23
     """Grows by 1 before and after each change of a text."""
 

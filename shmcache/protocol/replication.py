@@ -79,6 +79,8 @@ class Word(IntEnum):
     """Of a cluster's primary: `digest_word` of the function libraries that all its standbys have; 0: not known."""
     UPSTREAM_IS_SPREAD = 20
     """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
+    FULL_SYNCS = 21
+    """Grows by 1 before the first record of a full or partial sync, and after its last: odd while `Identity.syncing`."""
 
 
 IN_CLUSTER: Final = 1 << 62

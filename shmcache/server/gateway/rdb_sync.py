@@ -9,6 +9,7 @@ from ...client.blocking import Client
 from ...errors import CommandFailed
 from ...limits import EXPORT_TIMEOUT_S, RDB_REQUESTS_MAX, RDB_SYNC_BYTES_MAX
 from ...protocol.databases import split
+from ...protocol.full_syncs import without_full_sync
 from .arguments import syntax, word
 from .rows import answers
 
@@ -60,7 +61,10 @@ class _RdbFile:
 def _build(instance: str, with_keys: bool) -> bytes:
     """It runs in a thread, with its own client. Raises ShmcacheError."""
     file = _RdbFile()
-    with Client(f"shm://{instance}?direct=true", timeout=EXPORT_TIMEOUT_S) as client:
+    with (
+        without_full_sync(instance),
+        Client(f"shm://{instance}?direct=true", timeout=EXPORT_TIMEOUT_S) as client,
+    ):
         if len(libraries := client.function_dump()) > _TRAILER_BYTES:
             file.add(libraries)
         # Redis refuses a file that repeats a key.

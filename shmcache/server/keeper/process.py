@@ -5,6 +5,8 @@
 
 All reading of the logs is in one place, so that a snapshot and the append-only file see the same frames: where a snapshot ends, a frame ends, and a round
 (shmcache/protocol/rounds.py).
+
+Nothing of a full sync is written while it runs: the disk keeps the previous complete state until a snapshot of the new one has finished.
 """
 
 import contextlib
@@ -47,6 +49,7 @@ from ...protocol import codec, frames
 from ...protocol.attach import open_reader, open_tailer
 from ...protocol.directory import Directory
 from ...protocol.doorbell import Doorbell, Ringer
+from ...protocol.full_syncs import INCOMPLETE, FullSyncs
 from ...protocol.persistence import PersistenceRegion, State, Text, Word
 from ...protocol.replication import ReplicationRegion
 from ...protocol.rounds import Rounds, WholeRounds
@@ -89,6 +92,7 @@ class Keeper:
         self._cipher = open_cipher(settings.data_key_file)
         self._directory = Directory.open(settings.instance)
         self._region = PersistenceRegion.open(settings.instance, writable=True)
+        self._syncs = FullSyncs(settings.instance, self._region.word(Word.FULL_SYNCS))
         self._context = zmq.Context(io_threads=1)
         self._admin = self._context.socket(zmq.ROUTER)
         limit_router(self._admin, settings.message_bytes)
@@ -230,6 +234,7 @@ class Keeper:
 
     def _finish(self) -> None:
         """The workers have ended: go on until the disk has everything, or does not take it."""
+        self._follow_syncs()
         if self._aof is None:
             if self._settings.saves_last and self._walk is not None:
                 # It may end before the last writes.
@@ -252,6 +257,8 @@ class Keeper:
     def _unsaved(self) -> str:
         """What a cold start would not find; empty if the disk has all that it is to have."""
         aof = self._aof
+        if self._syncs.is_running:
+            return ""
         if aof is not None and not aof.is_based:
             return f"the append-only file has a gap, and no snapshot could close it ({self.last_error or aof.last_error})"
         if self._owes_snapshot:
@@ -277,14 +284,14 @@ class Keeper:
             self._aof.step(now)
             if self._gathering is not None:
                 self._gathering.synced(records)
-            if not self._aof.is_based and self._walk is None and now >= self._retry_at:
-                self._rebase(self._aof.last_error)
+            if not self._aof.is_based and self._walk is None and now >= self._retry_at and not self._syncs.is_running:
+                self._rebase(self._aof.last_error or "a full sync has ended")
         walk = self._walk
         if walk is not None:
             busy |= self._rounds.has_begun and walk.step(self._rounds.positions)
             if walk.done or walk.error is not None:
                 self._finish_snapshot()
-        elif self._times.is_due(now):
+        elif self._times.is_due(now) and not self._syncs.is_running:
             self._begin_snapshot("scheduled")
         if self._archive is not None:
             self._archive.step(now, self._aof, self._last.number if self._last else 0)
@@ -301,15 +308,16 @@ class Keeper:
 
     def _drain(self) -> bool:
         """Hand on what is new in the logs, a round. True if there was something."""
-        aof, walk = self._aof, self._walk
-        if aof is not None and not aof.takes and not aof.needs_base:
-            # The disk is full: what the rings have is kept there.
-            return False
+        aof = self._aof
+        # While the disk is full, the records stay in the rings.
+        is_full = aof is not None and not aof.takes and not aof.needs_base
         try:
-            frames = self._rounds.next()
+            frames = [] if is_full else self._rounds.next()
         except _Lost as lost:
             self._overtaken(lost.shard, lost.reason)
             return True
+        self._follow_syncs()
+        walk = self._walk
         for shard, frame in frames:
             self._times.records += frame.last_seq - frame.first_seq + 1
             if walk is not None:
@@ -318,8 +326,24 @@ class Keeper:
             aof.append(frames)
         return bool(frames)
 
+    def _follow_syncs(self) -> None:
+        """Stop all writing if the logs may contain a part of a full sync. Call it after reading them, and before writing."""
+        if not self._syncs.poll():
+            return
+        if self._walk is not None:
+            self._drop_walk("a full sync has begun")
+        if self._aof is not None:
+            self._aof.suspend()
+        self._retry_at = 0.0
+
     def _overtaken(self, shard: int, reason: str) -> None:
         """Writes were faster than the disk, by more than a ring."""
+        seen = self._syncs.count
+        self._follow_syncs()
+        if self._syncs.is_running or self._syncs.count != seen:
+            # The records of a full sync are not needed.
+            self._open_tailers({})
+            return
         self.overtaken += 1
         self._log.error("log overrun: a shard's write log was overwritten before it was saved", shard=shard, reason=reason)
         if self._walk is not None:
@@ -367,18 +391,28 @@ class Keeper:
     def _rebase(self, reason: str) -> None:
         """Begin the append-only file anew, with a snapshot that it leads on from."""
         assert self._aof is not None
+        self._follow_syncs()
         self._retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
         if self._walk is not None:
             self._drop_walk("the append-only file is restarting")
         self._open_tailers({})
+        if self._syncs.is_running:
+            return self._aof.suspend()
         self._log.info("restarting the append-only file with a snapshot", reason=reason)
         try:
             segment = self._aof.rebase(dict(enumerate(self._rounds.positions)))
         except OSError as error:
             return self._snapshot_failed(error)
+        self._region.store(Word.FULL_SYNCS, self._syncs.count)
         self._start_walk(segment, is_base=True)
 
     def _begin_snapshot(self, reason: str) -> None:
+        """Does nothing during a full sync."""
+        self._follow_syncs()
+        if self._syncs.is_running:
+            return
+        if self._aof is not None and self._aof.needs_base:
+            return self._rebase(reason)
         self._log.info("snapshot started", reason=reason)
         segment = 0
         if self._aof is not None:
@@ -504,7 +538,7 @@ class Keeper:
                 if self._walk is None:
                     self._begin_snapshot("asked for")
                     if self._walk is None:
-                        return reply(ShmcacheError(f"snapshot failed: {self.last_error}"))
+                        return reply(ShmcacheError(f"snapshot failed: {INCOMPLETE if self._syncs.is_running else self.last_error}"))
                 if arguments.get("wait", True):
                     return self._waiting.append(reply)
                 reply({"number": self._walk.number})
@@ -560,6 +594,7 @@ class Keeper:
         """Stop listening."""
         if self._walk is not None:
             self._walk.close()
+        self._syncs.close()
         self._selector.close()
         self._bell.close()
         self._ringer.close()

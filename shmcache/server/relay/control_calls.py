@@ -6,6 +6,7 @@ from typing import Any
 
 from ...errors import ConfigError, ResponseError
 from ...protocol.directory import Directory
+from ...protocol.full_syncs import INCOMPLETE
 from ...replication import verify_calls
 from ...replication.relay import Relay
 from ...replication.siblings import PartialSync
@@ -92,6 +93,8 @@ class RelayCalls:
                 relay.need_replicas(int(arguments["replicas"]), int(arguments["silence_ms"]), lambda: reply(self.status()))
                 return None
             case "promote":
+                if arguments.get("needs_complete") and relay.identity.syncing:
+                    raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: promote another replica, or add --accept-loss")
                 relay.promote(lambda error: reply(error or self.status()))
                 return None
             case "switchover":

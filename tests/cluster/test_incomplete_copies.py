@@ -1,0 +1,151 @@
+"""The intermediate state of a full sync reaches no disk or backup, and never replaces complete data."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import shmcache
+from cli.moving.reading import FolderSource
+from cli.replication import relay_call
+from shmcache.protocol.persistence import PersistenceRegion, State
+from shmcache.protocol.replication import ReplicationRegion
+from tests.cluster.simulation import settled
+from tests.replication.pairs import primary, wait_caught_up
+from tests.support.instance import running_instance, wait_until
+from tests.support.replica_set import SETTLE_S, replica_set
+
+KEYS = 40_000
+
+
+def fill(instance):
+    with shmcache.connect(instance.url, timeout=SETTLE_S) as client:
+        for first in range(0, KEYS, 2_000):
+            client.mset({f"k{number}": bytes(500) for number in range(first, first + 2_000)})
+
+
+def size(instance):
+    with shmcache.connect(f"{instance.url}?direct=true", timeout=SETTLE_S) as client:
+        return client.dbsize()
+
+
+def is_syncing(instance):
+    region = ReplicationRegion.open(instance.name)
+    identity = region.identity()
+    region.close()
+    return identity.syncing
+
+
+def stall_sync(source, target, begin):
+    """Stop the source's relay while the target has a part of the keys and the newest write."""
+    relay, router = source.child_pid("relay"), source.router_pid()
+    # A replica asks the router for the relay's address.
+    os.kill(router, signal.SIGSTOP)
+    try:
+        begin()
+        os.kill(relay, signal.SIGSTOP)
+    finally:
+        os.kill(router, signal.SIGCONT)
+    with (
+        shmcache.connect(f"{source.url}?direct=true", timeout=SETTLE_S) as writer,
+        shmcache.connect(f"{target.url}?direct=true", timeout=SETTLE_S) as reader,
+    ):
+
+        def is_partial():
+            os.kill(relay, signal.SIGCONT)
+            os.sched_yield()
+            os.kill(relay, signal.SIGSTOP)
+            if reader.dbsize() > 1_000:
+                writer.set("during", 1, nx=True)
+            return reader.get("during")
+
+        # It must not finish the sync while this process waits for a core.
+        os.setpriority(os.PRIO_PROCESS, relay, 19)
+        wait_until(is_partial, SETTLE_S, "a part of the keys")
+    assert is_syncing(target)
+    assert size(target) < KEYS
+    return relay
+
+
+def command(instance, *words):
+    line = [sys.executable, "-m", "shmcache.cli", *words]
+    environment = os.environ | {"SHMCACHE_RUNTIME_DIR": str(instance.folder)}
+    return subprocess.run(line, capture_output=True, text=True, timeout=SETTLE_S, env=environment)
+
+
+def keys_on_disk(folder):
+    return {record.key for record in FolderSource(folder)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["reboot", "graceful stop"])
+def test_a_node_that_was_syncing_does_not_win_after_a_restart_of_all(etcd, ending):
+    with replica_set(etcd, (1, 1), starts=False, aof="always") as nodes:
+        for node in nodes.nodes.values():
+            node.options["data_dir"] = node.folder / "data"
+        a, b = nodes.nodes.values()
+        b.start()
+        fill(b)
+        stall_sync(b, a, a.start)
+        if ending == "reboot":
+            nodes.kill_host(a)
+        else:
+            assert a.stop() == 0
+        nodes.kill_host(b)
+        assert len(keys_on_disk(a.folder / "data")) == 0
+        nodes.start()
+        assert size(nodes.primary()) == KEYS + 1
+
+
+@pytest.mark.slow
+def test_a_replica_keeps_its_previous_state_on_disk_until_it_has_the_new_one(tmp_path):
+    folder = tmp_path / "data"
+    with primary() as source, running_instance(data_dir=folder, aof="always") as target:
+        fill(source)
+        with shmcache.connect(target.url, timeout=SETTLE_S) as client:
+            client.set("old", 1)
+        begin = lambda: relay_call(target.name, "replicate", {"primary": source.tcp}, SETTLE_S, start=True)  # noqa: E731
+        relay = stall_sync(source, target, begin)
+        try:
+            for words in (
+                ["promote", target.name],
+                ["snapshot", "save", target.name],
+                ["snapshot", "export", str(tmp_path / "export"), target.name],
+            ):
+                refused = command(target, *words)
+                assert refused.returncode
+                assert "a full sync is in progress" in refused.stderr
+            assert not (tmp_path / "export").exists()
+            # A new keeper must not save the incomplete data either.
+            keeper = target.child_pid("keeper")
+            os.kill(keeper, signal.SIGKILL)
+            wait_until(lambda: set(target.pids_of("keeper")) - {keeper}, SETTLE_S, "a new keeper")
+            assert "a full sync is in progress" in command(target, "snapshot", "save", target.name).stderr
+            assert keys_on_disk(folder) == {b"old"}
+        finally:
+            os.kill(relay, signal.SIGCONT)
+        wait_caught_up(target, SETTLE_S)
+        region = PersistenceRegion.open(target.name)
+        wait_until(lambda: region.state == State.GOOD, SETTLE_S, "the append-only file restarts")
+        region.close()
+        assert target.stop() == 0
+        found = keys_on_disk(folder)
+        assert (len(found), b"old" in found) == (KEYS + 1, False)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_the_former_primary_wins_among_equal_stamps(seed):
+    """A replica with the newest write may lack older writes of another shard."""
+    world = settled(3, seed)
+    world.kill(world.primary, 100)
+    world.run(3_000)
+    world.run_until_healthy(20_000)
+    last = world.primary
+    assert last.name != "a"
+    for node in list(world.nodes.values()):
+        world.kill(node, 100)
+        world.nodes[node.name].log = list(last.log)
+    world.pause_ms(20_000)
+    assert [node.name for node in world.writers()] == [last.name]
