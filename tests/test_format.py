@@ -1,5 +1,6 @@
 """Files are formatted by `ruff format` and rustfmt, except the older ones in `unformatted.txt`."""
 
+import functools
 import os
 import subprocess
 import sys
@@ -8,7 +9,7 @@ from pathlib import Path
 from tests.support.programs import program_or_skip
 
 ROOT = Path(__file__).resolve().parents[1]
-EXEMPT = set((ROOT / "tests/unformatted.txt").read_text().split())
+LISTED = set((ROOT / "tests/unformatted.txt").read_text().split())
 LAST_UNCHECKED_COMMIT = "2663ed6"
 
 
@@ -16,10 +17,27 @@ def run(*command, **options):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, **options)
 
 
+def renamed(names, root=ROOT, since=LAST_UNCHECKED_COMMIT):
+    """Today's names of these files, after the renames that git sees in each commit and in the index."""
+    names, options = set(names), ["--find-renames", "--diff-filter=R", "--name-status"]
+    for words in (["log", "--reverse", "--format=", f"{since}..HEAD"], ["diff", "HEAD"]):
+        found = run("git", "-C", root, *words, *options)
+        assert found.returncode == 0, found.stderr
+        for _, old, new in (line.split("\t") for line in found.stdout.splitlines() if line):
+            if old in names:
+                names = names - {old} | {new}
+    return names
+
+
+@functools.cache
+def exempt():
+    return renamed(LISTED)
+
+
 def checked(*patterns):
     listed = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *patterns)
     assert listed.stdout, listed.stderr
-    return [name for name in listed.stdout.splitlines() if name not in EXEMPT and (ROOT / name).exists()]
+    return [name for name in listed.stdout.splitlines() if name not in exempt() and (ROOT / name).exists()]
 
 
 def test_python_is_formatted():
@@ -39,5 +57,17 @@ def test_rust_is_formatted(monkeypatch):
 
 def test_the_list_of_exempt_files_only_shrinks():
     older = run("git", "ls-tree", "-r", "--name-only", LAST_UNCHECKED_COMMIT)
-    assert not EXEMPT - set(older.stdout.splitlines()), f"new files are not exempt {older.stderr}"
-    assert not [name for name in EXEMPT if not (ROOT / name).exists()], "remove these from the list"
+    assert not exempt() - renamed(older.stdout.splitlines()), f"new files are not exempt {older.stderr}"
+    assert not [name for name in exempt() if not (ROOT / name).exists()], "remove these from the list"
+
+
+def test_an_exemption_follows_renames(tmp_path):
+    def git(*words):
+        done = run("git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@localhost", *words)
+        assert done.returncode == 0, done.stderr
+
+    (tmp_path / "first.py").write_text("x=1\n")
+    for words in ("init", "add .", "commit -m one", "mv first.py second.py", "commit -m two"):
+        git(*words.split())
+    git("mv", "second.py", "third.py")
+    assert renamed({"first.py", "other.py"}, tmp_path, "HEAD~") == {"third.py", "other.py"}
