@@ -170,6 +170,10 @@ class SecurityConfig(Group):
         default="",
         description="Public keys of other instances: one key or its file, or a directory or file as for `--authorized`, with keys named by host.",
     )
+    operator_keys: str = Field(
+        default="",
+        description="Public keys, in the form of `--authorized`, that may change roles in addition to the nodes' keys; empty: every authorized key may.",
+    )
 
 
 class LimitsConfig(Group):

@@ -27,3 +27,11 @@ def security_checks(instance: str, findings: Mapping[str, Any]) -> Iterator[Chec
             advice += ", or create the users and run ACL SAVE"
         command = f"ls -l {quoted(os.path.dirname(missing['path']))}"
         yield Check(f"{missing['option']} of {instance}", "warn", missing["text"], advice, command)
+    if findings.get("lacks_operator_keys"):
+        yield Check(
+            f"operator keys of {instance}",
+            "warn",
+            "every authorized CURVE key, also an application's, can start a failover or change roles",
+            "list the operators' public keys, and restart the instance with --operator-keys",
+            serve_option="--operator-keys /etc/shmcache/operators",
+        )

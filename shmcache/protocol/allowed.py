@@ -38,13 +38,17 @@ class AllowList:
     def __len__(self) -> int:
         return len(self._keys)
 
-    def callback(self, domain: str, key: bytes) -> bool:
-        """As the authenticator of pyzmq calls it: whether `key`, in Z85, may connect."""
+    def has(self, key: bytes) -> bool:
+        """Whether `key`, in Z85, is on the list now."""
         try:
             self._refresh()
         except Exception:
             self._log.exception("cannot read the list of authorized keys", path=str(self._path))
-        if key in self._keys:
+        return key in self._keys
+
+    def callback(self, domain: str, key: bytes) -> bool:
+        """As the authenticator of pyzmq calls it: whether `key` may connect."""
+        if self.has(key):
             return True
         self.denied += 1
         if self._clock() >= self._log_at:
@@ -66,6 +70,6 @@ class AllowList:
         self._seen = signature
         try:
             self._keys = load_allowed(self._path) if signature else {}
-            self._log.info("authorized keys reloaded", keys=len(self._keys))
+            self._log.info("authorized keys reloaded", path=str(self._path), keys=len(self._keys))
         except ConfigError as error:
             self._log.error("cannot reload the authorized keys; the previous ones stay in use", reason=str(error))

@@ -36,14 +36,15 @@ from ...protocol.membership import Report, name_of
 from ...protocol.security import Security
 from ...protocol.slot_owners import text_of
 from ..common import exit_codes
+from ..common.callers import KeyedRouter
 from ..common.logs import configure_logs, logger
+from ..common.operators import Operators
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import AgentSettings
 from ..common.sockets import keep_alive, limit_router, listen, send_now
 from ..common.stats import process_stats
 from ..common.versions import OWN_VERSION
-from .callers import KeyedRouter
 from .etcd_thread import EtcdThread
 from .node import Node
 from .peers import Peers
@@ -65,6 +66,8 @@ class Agent:
         self._view = self._node.view
         self._context = zmq.Context(io_threads=1)
         self._security = Security(**settings.security, log=log)
+        keys = settings.operator_keys
+        self._operators = Operators(keys, settings.security, self._region, log) if keys else None
         self._selector = Selector()
         self._selector.add_bell(etcd.fileno(), self._node.hear_etcd)
         self._peers = Peers(self._context, self._selector, self._security, self._on_answer, log)
@@ -258,6 +261,8 @@ class Agent:
         if name == "stats" and is_local:
             return process_stats()
         if name == "hand_over":
+            if self._operators is not None and not is_local:
+                self._operators.check(key, name)
             self._hand_over(str(arguments.get("to", "")))
         elif name == "refresh":
             self._node.read_now()

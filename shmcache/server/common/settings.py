@@ -136,6 +136,7 @@ class RelaySettings(RelayOptions, Settings):
     """Empty: beside `relay_listen`."""
     compress: bool
     security: dict[str, str]
+    operator_keys: str = ""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -158,6 +159,7 @@ class AgentSettings(Settings):
     etcd: dict[str, Any]
     """An `EtcdSettings`."""
     security: dict[str, str]
+    operator_keys: str = ""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

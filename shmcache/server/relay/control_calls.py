@@ -23,6 +23,8 @@ _ROLE_CHANGES = {
     "fence": "use `shmcache cluster failover`",
 }
 """Calls that a cluster node refuses, and what to do instead."""
+READING_CALLS = frozenset({"digests", "entries", "large_keys", "replicas", "served", "lineage", "replication"})
+"""With `--operator-keys`, other hosts need an operator's or a node's key for all other calls."""
 
 
 class RelayCalls:

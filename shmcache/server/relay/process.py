@@ -51,9 +51,11 @@ from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
 from ...replication.steering import Steering
 from ..common import exit_codes
+from ..common.callers import KeyedRouter
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.logs import configure_logs, logger
 from ..common.malloc import keep_memory
+from ..common.operators import Operators
 from ..common.paths import bell_path, remove_socket
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
@@ -67,7 +69,7 @@ from ..common.sockets import (
 )
 from ..common.unfinished import Unfinished
 from ..common.worker_line import WorkerLine
-from .control_calls import RelayCalls
+from .control_calls import READING_CALLS, RelayCalls
 from .link_sockets import SocketWires
 from .questions import Question
 
@@ -85,7 +87,11 @@ class RelayProcess:
         self.context = zmq.Context(io_threads=1)
         self.security = Security(**settings.security, log=log)
         self.selector = Selector()
-        self._admin, self._peers = self._router(), self._router()
+        self._admin, self._peers = self._router(), self._router(KeyedRouter if settings.operator_keys else None)
+        self._operators: Operators | None = None
+        if settings.operator_keys:
+            cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
+            self._operators = Operators(settings.operator_keys, settings.security, cluster, log)
         keep_alive(self._peers)
         self._peers.router_handover = 1
         self._log_socket = self.context.socket(zmq.PUB)
@@ -111,8 +117,8 @@ class RelayProcess:
         self._told_hub: Any = None
         self.steering: Steering | None = None
 
-    def _router(self) -> "zmq.Socket[bytes]":
-        socket = self.context.socket(zmq.ROUTER)
+    def _router(self, kind: type[KeyedRouter] | None = None) -> Any:
+        socket = self.context.socket(zmq.ROUTER, kind)
         limit_router(socket, RELAY_CALL_BYTES_MAX)
         return socket
 
@@ -374,6 +380,8 @@ class RelayProcess:
         if len(message) != 2:
             return self._on_call(self._peers, message)
         try:
+            if self._operators is not None:
+                self._operators.check(self._peers.key, "acknowledge")
             for shard in self.relay.acknowledged(message[:1], message[1], time.monotonic()):
                 self._ringer.ring(self._worker_bells[shard])
         except ResponseError as error:
@@ -407,6 +415,8 @@ class RelayProcess:
             if not header.flags & frames.CONTROL:
                 raise ProtocolError("a relay answers control calls only")
             call, arguments = codec.decode_control(message[-1])
+            if self._operators is not None and socket is self._peers and call not in READING_CALLS:
+                self._operators.check(socket.key, call)
             result = self._calls.carry_out(call, arguments, route, reply, trusted=socket is self._admin)
         except _engine.Busy as error:
             # Nothing was done: whoever asks again is answered.

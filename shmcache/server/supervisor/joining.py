@@ -66,6 +66,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         failover_ms=options.failover_after,
         etcd=etcd_settings(options).to_json(),
         security=security_settings(config),
+        operator_keys=_absolute(config.security.operator_keys),
         folder=str(plan.folder),
         gid=plan.gid,
         log_level=config.log.log_level,

@@ -1,5 +1,6 @@
 """What the configuration means on this host: numbers, names, settings of the children. No processes here."""
 
+import os
 from collections.abc import Set
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -227,6 +228,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         compress=options.compress,
         lost_writes_folder=options.lost_writes_folder or (str(state_dir(plan.instance) / "lost-writes") if config.cluster.cluster else ""),
         security=security_settings(config),
+        operator_keys=config.security.operator_keys and os.path.abspath(config.security.operator_keys),
         slot_ranges=tuple(slot_ranges(even_slots(plan.workers))),
         folder=str(plan.folder),
         gid=plan.gid,

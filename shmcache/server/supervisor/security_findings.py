@@ -10,7 +10,7 @@ from ...protocol import curve
 from ...protocol.shown import shown
 
 _FILE_OPTIONS: Final = {
-    "security": ("server_key", "authorized", "peer_keys"),
+    "security": ("server_key", "authorized", "peer_keys", "operator_keys"),
     "resp": ("resp_acl_file", "resp_password_file", "resp_tls_cert", "resp_tls_key", "resp_tls_ca"),
     "persistence": ("data_key_file",),
     "cluster": ("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file"),
@@ -67,4 +67,10 @@ def missing_files(config: Config) -> list[dict[str, str]]:
 
 def findings(config: Config) -> dict[str, Any]:
     """The supervisor's answer to the request `security`, which `doctor` sends."""
-    return {"missing_files": missing_files(config)}
+    security = config.security
+    endpoints = [*config.network.listen, config.replication.relay_listen, config.cluster.agent_listen]
+    uses_curve = any(curve.needs_curve(security.curve, endpoint) for endpoint in endpoints)
+    return {
+        "missing_files": missing_files(config),
+        "lacks_operator_keys": uses_curve and not security.operator_keys,
+    }

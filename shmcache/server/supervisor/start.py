@@ -23,6 +23,7 @@ from ...protocol.shown import shown
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile
 from ..common.logs import configure_logs, logger
+from ..common.operators import check_operator_keys
 from ..common.paths import figures_path, former_runtime_dirs, group_id, prepare_runtime_dir, runtime_dir
 from ..common.supervisor_requests import requests_path
 from ..common.systemd import is_journal, notify_ready, with_priority
@@ -101,6 +102,9 @@ def _run(config: Config, launch: Launch | None) -> int:
     begins = {kind: kind.begins(config) for kind in KINDS}
     if launch and settings[AGENT]:
         raise ConfigError("cluster: an auto-started instance cannot be a node: start it with `shmcache serve`")
+    if config.security.operator_keys:
+        endpoints = [*(relay.relay_listen for relay in settings[RELAY]), *(agent.listen for agent in settings[AGENT])]
+        check_operator_keys(config.security.operator_keys, config.security.curve, endpoints)
     prepare_runtime_dir(plan.folder, plan.gid)
     adopt_libraries(plan.folder, plan.instance, plan.gid, former_runtime_dirs())
     log = logger(process="supervisor", instance=plan.instance, pid=os.getpid())

@@ -1,4 +1,4 @@
-"""Which CURVE key a call to the agent came with."""
+"""Which CURVE key a call to the agent or the relay came with."""
 
 from typing import Any
 
