@@ -1,7 +1,7 @@
 """The real `View` and `decide` in a simulated world: drifting clocks, lost and late messages, kills, pauses.
 
-Each step checks that at most one node writes, that a new primary has every acknowledged write, and that no
-read replica gets a role.
+Each step checks that at most one node writes, that a new primary has every acknowledged write or else the
+newest remaining copy, and that no read replica gets a role.
 Times are milliseconds.
 """
 
@@ -9,6 +9,7 @@ import copy
 import heapq
 import itertools
 import random
+from functools import partial
 
 from shmcache.cluster import roles
 from shmcache.cluster.view import Handover, View
@@ -18,8 +19,12 @@ from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetSta
 STEP = 20
 FAILOVER_MS = 1_500
 READ_REPLICAS = ("r", "s")
-SHORT_FAULTS = tuple("host agent pause stall slow forget busy lag planned isolate cut etcd".split())
+SHORT_FAULTS = tuple(
+    "host agent pause stall slow forget busy lag planned isolate cut etcd unheard restart restart sync".split()
+)
 FAULTS = (*SHORT_FAULTS * 8, "doubt", "alone")
+SAVE_MS = {"none": 0, "snapshots": 8_000, "everysec": 1_000, "always": STEP}
+"""How often each persistence mode brings the disk up to date."""
 
 
 class Violation(AssertionError):
@@ -46,6 +51,8 @@ class Node:
         self.paused_until = self.busy_until = self.read_at = self.synced_at = 0
         self.obeyed, self.end = Orders(serial=-1), 0
         self.log, self.acks, self.is_syncing, self.needs_sync = [], {}, False, False
+        self.disk = [], 0
+        """A log, and how much of it is saved."""
 
     def clock(self, at=None):
         return int((10_000 + (self.world.t if at is None else at)) * 1000 * self.rate)
@@ -58,6 +65,14 @@ class Node:
     def has_lease(self):
         return self.runs and self.clock() < self.lease[1]
 
+    @property
+    def stamp(self):
+        return 0 if self.is_syncing else 1 + max(self.log[-1:], default=0)
+
+    def save(self):
+        """An incomplete copy counts as none."""
+        self.disk = self.log, 0 if self.is_syncing else len(self.log)
+
     def start_agent(self):
         self.view = View(copy.copy(self.memory), self.promise_us, FAILOVER_MS, self.clock())
         self.view.resume_lease(self.lease[1])
@@ -65,7 +80,9 @@ class Node:
     def store(self):
         if self.view.memory.state.version < self.memory.state.version:
             raise Violation(f"{self.id} goes back to an older state")
-        self.memory, self.promise_us = copy.copy(self.view.memory), self.view.promise_us
+        self.promise_us = self.view.promise_us
+        if self.view.memory != self.memory:
+            self.memory = copy.copy(self.view.memory)
 
     def run_agent(self):
         world = self.world
@@ -105,7 +122,7 @@ class Node:
             epoch=orders.epoch or 1,
             is_syncing=self.is_syncing,
             needs_sync=self.needs_sync,
-            stamp=0 if self.is_syncing else 1 + max(self.log[-1:], default=0),
+            stamp=self.stamp,
             close=tuple(node for node, have in acks.items() if length - have <= 1_000 // STEP),
             reached=reached,
             is_drained=orders.is_paused and all(acks.get(node) == length for node in orders.standbys),
@@ -157,16 +174,25 @@ class World:
         self.cuts, self.events, self.numbers = set(), [], itertools.count(1)
         self.etcd_down_until = self.etcd_slow_until = self.quiet_until = self.heal_at = 0
         self.acked, self.wrote_at, self.wrote_epoch = (0, 0), 0, 0
+        modes = random.Random(seed).choices(list(SAVE_MS), k=len(names))
+        self.save_ms = {name: SAVE_MS[mode] for name, mode in zip(names, modes, strict=True)}
+        self.story = []
+        self.is_punctual = False
+        """No message is late, so that pauses can be compared with the documented times."""
+        self.unheard_until = self.changed_at = 0
 
     def reaches(self, one, other):
         return (one, other) not in self.cuts
+
+    def is_late(self, chance):
+        return self.random.random() < chance and not self.is_punctual
 
     def later(self, delay, action, *arguments):
         heapq.heappush(self.events, (self.t + delay, next(self.numbers), action, arguments))
 
     def send(self, sender, to, handler, *arguments):
         for _ in range(1 + (self.random.random() < 0.01)):
-            delay = 1_000 if self.random.random() < 0.03 else STEP
+            delay = 1_000 if self.is_late(0.03) else STEP
             self.later(delay, self.deliver, sender.name, self.nodes[to], handler, arguments)
 
     def deliver(self, sender, node, handler, arguments):
@@ -178,7 +204,7 @@ class World:
             self.later(node.paused_until - self.t, self.deliver, node.name, node, handler, arguments)
 
     def ask_etcd(self, node, put):
-        is_late = put is not None and (self.t < self.etcd_slow_until or self.random.random() < 0.05)
+        is_late = put is not None and (self.t < self.etcd_slow_until or self.is_late(0.05))
         asked = node, node.view, node.clock(), put, self.reaches(node.name, "etcd")
         self.later(1_500 if is_late else STEP, self.run_etcd, *asked)
 
@@ -188,7 +214,8 @@ class World:
             self.registered[node.name] = node.memory.node.following(self.registered.get(node.name), 4)
         if works and put is not None and put.old == self.state.text:
             self.change_state(SetState.parse(put.new))
-        state = self.state if works and self.reaches("etcd", node.name) else None
+        is_heard = self.t >= self.unheard_until and self.reaches("etcd", node.name)
+        state = self.state if works and is_heard else None
         if view is node.view:
             self.deliver(node.name, node, Node.on_etcd, (asked_us, state, dict(self.registered)))
 
@@ -200,17 +227,28 @@ class World:
         if state.epoch > self.state.epoch and state.primary != self.state.standby:
             # The primary was lost without a standby, or with it: acknowledged writes may be lost.
             self.acked = 0, 0
+            self.check_newest(state)
         elif state.epoch > self.state.epoch and state.is_planned and self.primary.log:
             # A planned failover loses no write at all.
             self.acked = max(self.acked, (len(self.primary.log), self.primary.log[-1]))
-        self.state = state
+        self.state, self.changed_at = state, self.t
+
+    def check_newest(self, state):
+        """A takeover passes over a newer copy only after it has waited for that node."""
+        winner = self.nodes[name_of(state.primary)]
+        if state.cause != "abandoned" or winner.id != state.primary or self.t - self.changed_at > 50_000:
+            return
+        for node in self.nodes.values():
+            if node.name in self.registered.keys() - READ_REPLICAS and node.stamp > max(winner.stamp, 1):
+                raise Violation(f"{self.t} ms: {winner.id} takes over, although {node.id} has newer data")
 
     def step(self):
         self.t += STEP
         if self.t >= self.heal_at:
             self.cuts = set()
         if self.faults and self.t >= self.quiet_until and self.random.random() < STEP / 1_500:
-            getattr(self, f"fault_{self.random.choice(self.faults)}")()
+            self.story.append(fault := self.random.choice(self.faults))
+            getattr(self, f"fault_{fault}")()
         while self.events and self.events[0][0] <= self.t:
             _, _, action, arguments = heapq.heappop(self.events)
             action(*arguments)
@@ -222,6 +260,9 @@ class World:
                 if self.t >= node.busy_until:
                     node.run_relay()
         self.write()
+        for node in self.nodes.values():
+            if node.runs and (every_ms := self.save_ms[node.name]) and self.t % every_ms == 0:
+                node.save()
 
     def run(self, ms):
         for _ in range(ms // STEP):
@@ -279,6 +320,28 @@ class World:
     def kill(self, node, away_ms):
         self.nodes[node.name] = Node(self, node.name, node.life + 1, self.t + away_ms)
 
+    def reboot(self, node, away_ms):
+        """It keeps its disk."""
+        if self.nodes[node.name] is node:
+            self.kill(node, away_ms)
+            log, length = self.nodes[node.name].disk = node.disk
+            self.nodes[node.name].log = log[:length]
+
+    def restart(self, node, away_ms, *, loses, is_graceful=False):
+        """`loses`: "nothing", "memory" or "disk", which includes the memory."""
+        if self.nodes[node.name] is not node:
+            return
+        if is_graceful and node.view is not None:
+            node.view.is_leaving = True
+            if node.view.is_primary:
+                node.view.handover = Handover("", node.clock() + 1_000_000)
+            self.later(1_000, partial(self.restart, node, away_ms, loses=loses))
+        elif loses == "nothing":
+            node.view = None
+            self.pause(node, away_ms)
+        else:
+            (self.reboot if loses == "memory" else self.kill)(node, away_ms)
+
     def cut(self, side, other, ms, *, both_ways=True):
         self.cuts = {(x, y) for x in side for y in other if x != y}
         self.cuts |= {(y, x) for x, y in self.cuts if both_ways}
@@ -289,6 +352,24 @@ class World:
 
     def fault_host(self):
         self.kill(self.any_node(), self.random.choice((100, 5_000)))
+
+    def fault_restart(self):
+        """Of one node or all, in any manner."""
+        pick = self.random.choice
+        how = {"loses": pick(("nothing", "memory", "memory", "disk")), "is_graceful": pick((False, True))}
+        for node in pick(([self.primary], [self.any_node()], list(self.nodes.values()))):
+            self.restart(node, pick((100, 500, 5_000)), **how)
+
+    def fault_sync(self):
+        """A restart follows while a node is in a full sync."""
+        if (node := self.any_node()) is not self.primary:
+            self.kill(node, 0)
+            self.nodes[node.name].is_syncing, self.nodes[node.name].synced_at = True, self.t + 3_000
+            self.later(self.random.choice((500, 2_000)), self.fault_restart)
+
+    def fault_unheard(self):
+        """etcd executes requests, and its replies are lost."""
+        self.unheard_until = self.t + self.random.choice((500, 3_000))
 
     def fault_agent(self):
         self.any_node().view = None
@@ -381,11 +462,14 @@ class World:
 def history(nodes, seed, ms=20_000, faults=FAULTS, read_replicas=0):
     """Random faults, then none. Raises Violation."""
     world = World(nodes, seed, faults, read_replicas)
-    world.run(ms)
-    world.faults = ()
-    world.run(max(world.heal_at, world.quiet_until, world.etcd_down_until, world.t) - world.t + 6_000)
-    # Without a standby, a takeover waits 60 s on a clock that may be slow.
-    world.run_until_healthy(80_000)
+    try:
+        world.run(ms)
+        world.faults = ()
+        world.run(max(world.heal_at, world.quiet_until, world.etcd_down_until, world.t) - world.t + 9_000)
+        # Without a standby, a takeover waits 60 s on a clock that may be slow.
+        world.run_until_healthy(80_000)
+    except Violation as error:
+        raise Violation(f"{error}; faults: {' '.join(world.story)}") from error
     return world
 
 

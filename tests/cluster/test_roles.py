@@ -13,6 +13,7 @@ from shmcache.cluster.timing import Timing
 from shmcache.cluster.view import Handover, View
 from shmcache.protocol.cluster import FOREVER_US
 from shmcache.protocol.membership import ALONE, SetState
+from tests.cluster.simulated_outages import survive_outage
 from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
 from tests.support.tiers import scaled
 
@@ -26,12 +27,17 @@ def test_invariants_hold_under_random_faults(nodes):
 @pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_invariants_hold_in_many_histories():
-    first = int(os.environ.get("HISTORY_SEED", 100))
+    """Each ends with a fault that lasts. HISTORY_SEED is the first seed, and HISTORIES their number."""
+    first, findings = int(os.environ.get("HISTORY_SEED", 100)), []
     for seed in range(first, first + int(os.environ.get("HISTORIES", scaled(20, 2_000)))):
+        nodes = 1 + seed % 5
         try:
-            history(1 + seed % 5, seed, read_replicas=seed % 3)
+            world = history(nodes, seed, read_replicas=seed % 3)
+            if nodes > 1:
+                survive_outage(world)
         except Violation as error:
-            pytest.fail(f"seed {seed}: {error}")
+            findings.append(f"seed {seed}: {error}")
+    assert not findings, "\n".join(findings)
 
 
 def rewrite(monkeypatch, owner, name, old, new):
