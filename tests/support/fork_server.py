@@ -14,7 +14,6 @@ import socket
 import sys
 
 REQUEST_BYTES_MAX = 1 << 17
-_CLONE_NEWNET = 0x40000000
 
 
 def preload(module):
@@ -35,7 +34,7 @@ def preload(module):
 def await_request(control):
     """Returns in each fork, with its request and descriptors. The server exits when `control` closes."""
     while True:
-        message, fds, _, _ = socket.recv_fds(control, REQUEST_BYTES_MAX, 4)
+        message, fds, _, _ = socket.recv_fds(control, REQUEST_BYTES_MAX, 5)
         if not message:
             os._exit(0)
         # The process in between exits, so that the test's process adopts the fork.
@@ -52,11 +51,12 @@ def await_request(control):
 
 
 def become(request, fds):
-    """Take the streams, network namespace, directory, environment and arguments of the request."""
+    """Take the streams, namespaces, directory, environment and arguments of the request."""
     for number, fd in enumerate(fds[:3]):
         os.dup2(fd, number)
-    if fds[3:] and ctypes.CDLL(None, use_errno=True).setns(fds[3], _CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "setns")
+    for fd in fds[3:]:
+        if ctypes.CDLL(None, use_errno=True).setns(fd, 0):
+            raise OSError(ctypes.get_errno(), "setns")
     for fd in fds:
         os.close(fd)
     os.chdir(request["cwd"])

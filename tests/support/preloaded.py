@@ -104,14 +104,16 @@ _start_environment = _start_variables(os.environ)
 
 
 def _parse(command):
-    """The network namespace's path or None, the module and its arguments. None for other commands."""
-    words, namespace = list(map(str, command)), None
-    if Path(words[0]).name == "nsenter" and words[1].startswith("--net=") and words[2] == "--":
-        words, namespace = words[3:], words[1].removeprefix("--net=")
+    """The paths of the namespaces, the module and its arguments. None for other commands."""
+    words, namespaces = list(map(str, command)), []
+    if Path(words[0]).name == "nsenter":
+        while words[1].startswith(("--net=", "--mount=")):
+            namespaces.append(words.pop(1).partition("=")[2])
+        words = words[2:] if words[1] == "--" else words
     if words[1:2] == ["-P"]:
         del words[1]
     if words[:2] == [sys.executable, "-m"] and words[2] in MODULES:
-        return namespace, words[2], words[3:]
+        return namespaces, words[2], words[3:]
     return None
 
 
@@ -133,7 +135,7 @@ class Popen(subprocess.Popen):
         streams = [number if fd == -1 else fd for number, fd in enumerate((ends[0], ends[3], ends[5]))]
         if self._parsed is None or any(map(os.isatty, streams)):
             return super()._execute_child(*arguments)
-        namespace, module, words = self._parsed
+        namespaces, module, words = self._parsed
         request = {
             "arguments": words,
             "title": " ".join([sys.executable, "-m", module, *words]),
@@ -141,7 +143,7 @@ class Popen(subprocess.Popen):
             "cwd": os.path.abspath(self._directory),
         }
         with contextlib.ExitStack() as stack:
-            if namespace:
+            for namespace in namespaces:
                 streams.append(stack.enter_context(open(namespace)).fileno())
             self.pid = _fork(module, request, streams)
         self._child_created = True

@@ -79,10 +79,10 @@ class ReplicaSet:
     def kill_processes(self, node: RunningInstance) -> None:
         children = psutil.Process(node.pid).children()
         node.kill()
-        wait_until(lambda: not any(map(_is_alive, children)), SETTLE_S, "the end of its processes")
+        wait_until(lambda: not any(map(is_alive, children)), SETTLE_S, "the end of its processes")
 
 
-def _is_alive(process: psutil.Process) -> bool:
+def is_alive(process: psutil.Process) -> bool:
     with contextlib.suppress(psutil.Error):
         return process.status() != psutil.STATUS_ZOMBIE
     return False
