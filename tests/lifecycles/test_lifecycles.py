@@ -81,7 +81,7 @@ def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_prog
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 10)))))
 def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
-    """Each event occurs once, with --long twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
+    """Each event occurs once, with --long twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats that of seed S."""
     seed = SEED + number
     with (
         real_redis(redis_server_program) as reference,
