@@ -560,6 +560,9 @@ def allow_suspension(owner: Owner, can_borrow: bool) -> None:
 def note_failed_borrow(owner: Owner, refusal: str, pause_ms: int) -> None:
     """The reason for OOM errors. For `pause_ms`, small writes are refused without being suspended."""
 
+def spare_keys(owner: Owner, token: int, keys: list[bytes], duration_ms: int) -> None:
+    """Evict none of these keys for `duration_ms`, or until the next call with this token."""
+
 def take_asked_shortage(owner: Owner) -> tuple[int, int]:
     """As `Suspended.limits`, of the shard's part in another worker's recent transaction."""
 
@@ -584,6 +587,9 @@ class Suspended:
     @property
     def shards(self) -> list[int]:
         """Other shards, one of which has refused the unit."""
+    @property
+    def keys(self) -> dict[int, list[bytes]]:
+        """The keys that the unit declares, by shard."""
     @property
     def is_large(self) -> bool:
         """Whether it ignores the pause of `note_failed_borrow`."""
@@ -746,6 +752,10 @@ class Owner:
         Those go to this shard's own log too, with the stamp and node they came with. A group takes effect as a group (record by record if the own log's
         ring is too small for it). Raises `EngineError` on a corrupt record, a `set_ref`, a call that ends inside a group, and when there is no memory
         (the message names OutOfMemory or NoSpace; the latter is a `NoSpace`): whole groups before it are applied, nothing after it is."""
+    def begin_load(self) -> None:
+        """Until `end_load`, `apply` gets the shard's data from disk. It evicts whole collections, and logs no eviction."""
+    def end_load(self) -> bool:
+        """False if all records have to be applied once more, which happens at most once. The shard is empty then."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:
         """Mark the entries of these slots (None: all) as not confirmed, for about `budget_us`. Begin with cursor 0 and go on with what is
         returned until that is 0. Entries written meanwhile are not marked. A marked entry is served as ever, loses against any set or delete that

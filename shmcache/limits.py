@@ -862,6 +862,8 @@ ROOM_WAIT_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
 """Writes that wait for room at one worker, with the requests behind them. Above either limit all waits end."""
 ROOM_ATTEMPTS_MAX: Final = 8
 """How often one write waits for room."""
+ROOM_SPARED_KEYS_MAX: Final = 4_096
+"""Keys of a waiting write that another shard is asked not to evict."""
 ROOM_SLICE_US: Final = 500
 """How long a worker evicts for a waiting write before it looks for other requests."""
 BORROW_S_MAX: Final = 5.0

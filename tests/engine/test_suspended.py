@@ -123,3 +123,18 @@ def test_an_abandoned_batch_keeps_its_earlier_results(shard):
         job.abandon(owner, "stopping"), ext_hook=lambda _, data: msgpack.unpackb(data)[0]
     )
     assert (first, rest, owner.command("GET", "count")) == (1, ["UNAVAILABLE"] * 2, b"1")
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+def test_slices_take_the_new_pages_of_a_large_value(writers, policy):
+    """The write itself then only copies."""
+    owner = writers(64 * MB, policy=policy).owner
+    _engine.allow_suspension(owner, True)
+    job = start(owner, ("SET", "large", bytes(20 * MB)))
+    assert job.evict(owner, 0) is None
+    assert owner.stats()["heap_committed_bytes"] <= 4 * MB
+    assert evict(owner, job)
+    taken_bytes = owner.stats()["heap_committed_bytes"]
+    assert finish(owner, job) == ["OK"]
+    assert owner.stats()["heap_committed_bytes"] == taken_bytes
+    owner.verify()

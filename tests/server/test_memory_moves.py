@@ -218,7 +218,7 @@ def test_memory_follows_the_pressure_and_comes_back():
 
 
 def pressure_after(policy: str, **growth: int) -> Pressure:
-    names = ("evicted", "parts", "refaults", "out_of_memory", "eviction_age_ms", "expires")
+    names = ("evicted", "parts", "refaults", "out_of_memory", "eviction_age_ms", "expires", "spared_bytes")
     header = dict.fromkeys(names, 0) | {"policy": policy, "keys": 1000, "used_bytes": MB}
     pressure = Pressure()
     pressure.update(header, 0)
@@ -233,4 +233,5 @@ def test_the_pressure_of_each_policy():
     assert pressure_after("volatile-lru", evicted=160, eviction_age_ms=500).value == 2
     assert pressure_after("noeviction", out_of_memory=1).value == float("inf")
     assert pressure_after("allkeys-lru", out_of_memory=1).value == 0
-    assert evictable_bytes({"policy": "volatile-ttl", "keys": 4, "expires": 1, "used_bytes": 100}) == 25
+    header = {"policy": "volatile-ttl", "keys": 4, "expires": 1, "used_bytes": 120, "spared_bytes": 20}
+    assert evictable_bytes(header) == 25

@@ -26,6 +26,15 @@ pub fn prefix(database: u8) -> Vec<u8> {
     }
 }
 
+/// Call `with` with a key of this database as it is stored.
+#[inline]
+pub fn with_key(database: u8, key: &[u8], with: impl FnOnce(&[u8])) {
+    match database {
+        0 => with(key),
+        other => with(&[&prefix(other), key].concat()),
+    }
+}
+
 /// Call `with` with the command as it is stored: its keys and key patterns have the database's prefix.
 #[inline]
 pub fn in_database<T>(database: u8, spec: &Spec, args: &Args, with: impl FnOnce(&Args) -> T) -> T {

@@ -55,4 +55,5 @@ def evictable_bytes(header: Mapping[str, Any]) -> int:
     if header["policy"] == "noeviction":
         return 0
     eligible = header["expires" if header["policy"].startswith("volatile-") else "keys"]
-    return int(header["used_bytes"] * min(1, eligible / max(1, header["keys"])))
+    unneeded_bytes = max(0, header["used_bytes"] - header["spared_bytes"])
+    return int(unneeded_bytes * min(1, eligible / max(1, header["keys"])))

@@ -85,7 +85,7 @@ class Service:
         self._waiters = Waiters(owner, self._supersede)
         self._peers = PeerCalls(directory, self._doors.watch, self._doors.unwatch)
         self._borrower = Borrower(owner, limit)
-        self._room = RoomWaits(owner, settings.shards, self._doors, self._borrower, self._peers, Handlers(self._answer, self._resume, self._abandon))
+        self._room = RoomWaits(owner, settings.shard, settings.shards, self._doors, self._borrower, self._peers, Handlers(self._answer, self._resume, self._abandon))
         self._fenced_writes = 0
 
     def bind(self) -> None:

@@ -4,7 +4,13 @@ from typing import Any, Final
 
 from ... import _engine
 from ...errors import ProtocolError
-from ...limits import SURVEY_IDS_MAX, SURVEY_KEYS_BYTES_MAX, SURVEY_PARTS_MAX
+from ...limits import (
+    ROOM_SPARED_KEYS_MAX,
+    ROOM_WAIT_S_MAX,
+    SURVEY_IDS_MAX,
+    SURVEY_KEYS_BYTES_MAX,
+    SURVEY_PARTS_MAX,
+)
 
 _LIVE_OPTIONS: Final = (
     *("memory_bytes", "policy", "samples", "lfu_log_factor", "lfu_decay_ms"),
@@ -25,6 +31,11 @@ def answer_owner_call(owner: _engine.Owner, call: str, arguments: dict[str, Any]
         )
     if call == "collection_size":
         return list(owner.collection_size(arguments["id"], arguments.get("slot"), SURVEY_PARTS_MAX) or ())
+    if call == "spare":
+        duration_ms = min(arguments["duration_ms"], int(ROOM_WAIT_S_MAX * 1000))
+        return _engine.spare_keys(
+            owner, arguments["token"], arguments["keys"][:ROOM_SPARED_KEYS_MAX], duration_ms
+        )
     if call == "spike":
         return owner.note_spike(int(arguments["ns"]))
     if call == "spikes":

@@ -9,7 +9,7 @@ from ... import _engine
 from ...errors import ConfigError
 from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX, SYNC_MS
 from ...persistence.blocks import open_cipher
-from ...persistence.recovery import Loaded, Restore, is_over_limit, load
+from ...persistence.recovery import NOWHERE, Loaded, Restore, is_over_limit, load
 from ...persistence.snapshots import read_manifest
 from ...protocol.persistence import PersistenceRegion, Row
 from ...protocol.slot_owners import bitmap_of, mask_of
@@ -39,7 +39,11 @@ def restore_shard(
             if forbidden := mask_of(settings.restore.forbidden_slots):
                 # The shard is still marked as restoring, so no later start takes it for data.
                 refuse_foreign_keys(settings.instance, shard, bitmap_of(forbidden), settings.data_dir)
-        region.store_row(shard, Row.BASE, owner.log_position)
+        evicted = owner.stats()["evicted"]
+        if evicted:
+            log.warning("the data on disk exceed the memory limit: keys were evicted", evicted=evicted)
+        # The files still have the evicted keys. A later DEL of one logs nothing, so the files must begin anew.
+        region.store_row(shard, Row.BASE, NOWHERE if evicted else owner.log_position)
         region.store_row(shard, Row.RESTORING, 0)
         return loaded
     finally:
@@ -101,7 +105,12 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
             ) from None
 
     cipher = open_cipher(settings.data_key_file)
-    loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
+    owner.begin_load()
+    while True:
+        loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
+        if owner.end_load():
+            break
+        log.info("reading from disk again, without the collections that do not fit")
     if settings.in_cluster and snapshot is not None:
         # The node with the newest stamp becomes the primary, and a deletion leaves no entry with its stamp.
         owner.raise_stamp(max((shard.last_stamp for shard in snapshot.shards), default=0))

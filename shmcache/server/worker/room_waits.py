@@ -1,5 +1,6 @@
 """Writes that wait for room, and the later requests of their senders (docs/internals/memory-limit.md)."""
 
+import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Hashable
@@ -14,6 +15,7 @@ from ...limits import (
     BORROW_PAUSE_MS_PER_SHARD,
     ROOM_ATTEMPTS_MAX,
     ROOM_SLICE_US,
+    ROOM_SPARED_KEYS_MAX,
     ROOM_WAIT_BYTES_MAX,
     ROOM_WAIT_MESSAGES_MAX,
     ROOM_WAIT_S_MAX,
@@ -60,6 +62,9 @@ class _Wait:
     until: float = 0.0
     attempts: int = 0
     attempt: _Attempt = field(default_factory=_Attempt)
+    token: int = field(default_factory=lambda: secrets.randbits(63))
+    sparing: set[int] = field(default_factory=set)
+    """The other shards that were asked to spare its keys."""
 
     @property
     def evicts(self) -> bool:
@@ -77,6 +82,7 @@ class RoomWaits:
     def __init__(
         self,
         owner: _engine.Owner,
+        shard: int,
         shards: int,
         doors: Doors,
         borrower: Borrower,
@@ -90,7 +96,7 @@ class RoomWaits:
             peers,
             handlers,
         )
-        self._pause_ms = BORROW_PAUSE_MS_PER_SHARD * shards
+        self._shard, self._pause_ms = shard, BORROW_PAUSE_MS_PER_SHARD * shards
         self.waits: dict[Hashable, _Wait] = {}
         """By sender, in order of arrival."""
         self._messages = self._bytes = 0
@@ -137,6 +143,7 @@ class RoomWaits:
     def _begin_attempt(self, wait: _Wait) -> None:
         job, now = wait.job, time.monotonic()
         if wait.position != job.position:
+            self._release_keys(wait)
             deadline_us = frames.to_host_clock(frames.unpack_header(wait.message[-2])).deadline_us
             wait_s = (
                 min(ROOM_WAIT_S_MAX, (deadline_us / 1e6 - now) * _DEADLINE_SHARE)
@@ -153,25 +160,58 @@ class RoomWaits:
         attempt = wait.attempt = _Attempt()
         needed_bytes, wanted_bytes = job.limits
         answered = partial(self._answered, attempt, job.is_large)
+        keys, duration_ms = job.keys, max(0, int((wait.until - now) * 1000))
+        _engine.spare_keys(self._owner, wait.token, keys.pop(self._shard, []), duration_ms)
         # Without a known shortage, it has waited behind another write, or its script's key is undeclared.
         if wait.attempts > (ROOM_ATTEMPTS_MAX if wanted_bytes or job.shards else 1):
             attempt.may_evict = False
             answered("" if wait.evicts else f"{wait.attempts - 1} attempts did not make room")
-        elif job.shards:
-            attempt.blocked_until, attempt.answers_missing = wait.until, len(job.shards)
-            for shard in job.shards:
-                self._peers.ask(
-                    shard,
-                    "borrow",
-                    {},
-                    lambda refusal: answered("a worker does not answer" if refusal is None else refusal),
-                )
-        elif needed_bytes:
+        elif job.shards or needed_bytes:
             attempt.blocked_until = wait.until
-            self._borrower.borrow(needed_bytes, wanted_bytes, answered)
+            self._spare(wait, keys, duration_ms, partial(self._borrow, wait, attempt, answered))
         elif wait.evicts and self._borrower.can_borrow and now >= self._asks_for_free_at:
             attempt.blocked_until = min(wait.slices_until, now + BORROW_FREE_S_MAX)
             self._borrower.borrow(0, wanted_bytes, partial(self._offered, attempt, wanted_bytes))
+
+    def _spare(
+        self, wait: _Wait, keys: dict[int, list[bytes]], duration_ms: int, then: Callable[[], None]
+    ) -> None:
+        """Other shards evict for a write that borrows. First each learns which keys the write needs."""
+        missing = set(keys)
+        wait.sparing |= missing
+
+        def answered(shard: int, _result: Any) -> None:
+            missing.remove(shard)
+            if not missing:
+                then()
+
+        if not keys:
+            then()
+        for shard, own in keys.items():
+            arguments = {"token": wait.token, "keys": own[:ROOM_SPARED_KEYS_MAX], "duration_ms": duration_ms}
+            self._peers.ask(shard, "spare", arguments, partial(answered, shard))
+
+    def _release_keys(self, wait: _Wait) -> None:
+        _engine.spare_keys(self._owner, wait.token, [], 0)
+        while wait.sparing:
+            arguments = {"token": wait.token, "keys": [], "duration_ms": 0}
+            self._peers.ask(wait.sparing.pop(), "spare", arguments, lambda _result: None)
+
+    def _borrow(self, wait: _Wait, attempt: _Attempt, answered: Callable[[str], None]) -> None:
+        if not attempt.blocked_until:
+            # The write has stopped waiting meanwhile.
+            return
+        shards = wait.job.shards
+        attempt.answers_missing = len(shards)
+        for shard in shards:
+            self._peers.ask(
+                shard,
+                "borrow",
+                {},
+                lambda refusal: answered("a worker does not answer" if refusal is None else refusal),
+            )
+        if not shards:
+            self._borrower.borrow(*wait.job.limits, answered)
 
     def _answered(self, attempt: _Attempt, is_large: bool, refusal: str) -> None:
         attempt.answers_missing -= 1
@@ -224,6 +264,8 @@ class RoomWaits:
 
     def _remove(self, sender: Any) -> _Wait:
         wait = self.waits.pop(sender)
+        wait.attempt.blocked_until = 0
+        self._release_keys(wait)
         self._messages, self._bytes = self._messages - 1 - len(wait.behind), self._bytes - wait.held_bytes
         self._set_waiting(sender, False)
         return wait

@@ -512,6 +512,14 @@ impl PyOwner {
         py.detach(|| owner.apply(records)).map_err(errors::apply)
     }
 
+    fn begin_load(&mut self) -> PyResult<()> {
+        self.get().map(Owner::begin_load)
+    }
+
+    fn end_load(&mut self) -> PyResult<bool> {
+        self.get().map(Owner::end_load)
+    }
+
     fn barrier(&mut self, py: Python<'_>, slots: &[u8]) -> PyResult<()> {
         self.get()?.barrier(&slot_set(slots)?).map_err(|fail| errors::fail(py, fail))
     }

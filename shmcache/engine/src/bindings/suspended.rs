@@ -7,6 +7,7 @@ use crate::lines::senders::{self, Sender, SENDER_BITS};
 use crate::owner::clearance::Progress;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[pyclass(name = "Suspended", module = "shmcache._engine")]
@@ -50,6 +51,11 @@ impl PySuspended {
     #[getter]
     fn shards(&self) -> Vec<u16> {
         self.job.lack().shards.clone()
+    }
+
+    #[getter]
+    fn keys(&self) -> BTreeMap<u16, Vec<Vec<u8>>> {
+        self.job.lack().keys.clone()
     }
 
     #[getter]
@@ -103,6 +109,12 @@ fn take_asked_shortage(owner: &mut PyOwner) -> PyResult<(u64, u64)> {
 }
 
 #[pyfunction]
+fn spare_keys(owner: &mut PyOwner, token: u64, keys: Vec<Bound<PyBytes>>, duration_ms: u64) -> PyResult<()> {
+    let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
+    owner.parts().map(|(owner, _)| owner.spare(token, &keys, duration_ms))
+}
+
+#[pyfunction]
 fn sender_of(line: u64, request: u64) -> Sender {
     senders::sender_of(line, request)
 }
@@ -113,5 +125,6 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(allow_suspension, module)?)?;
     module.add_function(wrap_pyfunction!(note_failed_borrow, module)?)?;
     module.add_function(wrap_pyfunction!(take_asked_shortage, module)?)?;
+    module.add_function(wrap_pyfunction!(spare_keys, module)?)?;
     module.add_function(wrap_pyfunction!(sender_of, module)?)
 }

@@ -425,7 +425,11 @@ impl Owner {
     /// Run commands within the open group of another worker's transaction; their results. `event`: what their changes are called, 0: as they say.
     /// `reserve`: that of the command of which they are parts.
     pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve) -> Result<Vec<u8>, Unfit> {
-        let Job { batch, mut out, .. } = Job::new(payload, FLAG_TRANSACTION)?;
+        let job = Job::new(payload, FLAG_TRANSACTION)?;
+        if job.batch.count() > 1 && self.evicts() {
+            job.each_key(&job.unit_at(0), |key| self.note_operand(key));
+        }
+        let Job { batch, mut out, .. } = job;
         let outer = std::mem::replace(&mut self.admission.reserve, reserve);
         let (mut is_too_large, mut expected_to) = (false, 0);
         for number in 0..batch.count() {
@@ -437,6 +441,7 @@ impl Owner {
                 if number >= expected_to {
                     expected_to = self.expect_keys_from(&batch, number);
                 }
+                self.note_operand(args[1]);
                 self.peek(args[1], &mut out);
                 continue;
             }

@@ -217,6 +217,7 @@ impl Owner {
         let result = self.carry_out(spec, args, out);
         self.end_admission(outer);
         self.unpin();
+        self.release_operands();
         self.event = 0;
         if let Err(fail) = result {
             out.rewind(mark);
@@ -276,6 +277,7 @@ impl Owner {
     #[inline]
     pub(crate) fn try_run(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         self.admit(spec, args)?;
+        self.note_operands(spec, args);
         let result = self.run_admitted(spec, args, out).inspect_err(|fail| self.note_shortage(fail));
         self.sample_command(spec, args);
         result

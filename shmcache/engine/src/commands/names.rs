@@ -105,7 +105,6 @@ pub fn copy(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), F
         out.flag(false);
         return Ok(());
     }
-    owner.keep(args[1]);
     let kind = entry.meta.kind();
     let (value, deadline) = (owner.value(&entry).to_vec(), owner.deadline(&entry));
     let opened = kind.is_collection().then(|| owner.opened(args[1], kind, entry));

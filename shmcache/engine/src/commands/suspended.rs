@@ -1,14 +1,16 @@
 //! Jobs that stop before a unit which lacks memory (`owner/shortage.rs`), and go on when the worker has made room.
 
-use super::batch::{Job, Unfit};
+use super::batch::{Job, Unfit, Unit};
 use super::latencies::Latencies;
-use super::{resolve, Fail};
+use super::{table, Fail};
+use crate::databases;
 use crate::owner::clearance::{Clearance, Progress};
 use crate::owner::lease_table::Caller;
 use crate::owner::shortage::{MayWait, LARGE_WRITE_BYTES};
 use crate::owner::Owner;
 use crate::plan::script_keys;
 use crate::scripting::Entry;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// What a job's next unit waits for.
@@ -20,6 +22,8 @@ pub struct Lack {
     /// Otherwise one of these shards has refused.
     pub shards: Vec<u16>,
     pub is_large: bool,
+    /// The keys that it declares, by shard.
+    pub keys: BTreeMap<u16, Vec<Vec<u8>>>,
     clearance: Option<Clearance>,
 }
 
@@ -51,6 +55,33 @@ impl Job<'_> {
             to_evict: self.next >= self.defers_from,
             to_borrow: self.next >= self.borrows_from,
             is_large: self.batch.bytes() as u64 >= LARGE_WRITE_BYTES && self.is_next_unit_large(),
+        }
+    }
+
+    /// Visit the keys that the commands of a unit declare.
+    pub(crate) fn each_key(&self, unit: &Unit, mut visit: impl FnMut(&[u8])) {
+        for number in unit.commands.clone() {
+            let args = self.batch.args(number);
+            match table::find(args[0]) {
+                Some(spec) if spec.arity_fits(args.len()) => {
+                    let stored = spec.named.and_then(|named| named.stored(&args));
+                    spec.key_positions(&args)
+                        .map(|at| args[at])
+                        .chain(stored)
+                        .for_each(&mut visit);
+                }
+                None if Entry::of(args[0]).is_some_and(Entry::runs_script) => {
+                    let database = self
+                        .batch
+                        .requester(number)
+                        .and_then(Result::ok)
+                        .map_or(0, |requester| requester.database);
+                    args[script_keys(&args)]
+                        .iter()
+                        .for_each(|key| databases::with_key(database as u8, key, &mut visit));
+                }
+                _ => {}
+            }
         }
     }
 
@@ -148,6 +179,7 @@ impl Owner {
         job.alone_until = job.alone_until.max(job.unit_at(start).results.end);
         let mut lack = Lack {
             is_large: job.may_wait_for_room().is_large,
+            keys: self.keys_by_shard(job),
             ..Lack::default()
         };
         match shortage.map(|shortage| self.for_whole_unit(shortage)) {
@@ -156,33 +188,18 @@ impl Owner {
                 lack.is_large |= shortage.is_large;
                 lack.clearance = (shortage.needed_bytes == 0).then(|| self.begin_clearance(shortage));
             }
-            None => lack.shards = self.other_shards(job),
+            None => lack.shards = lack.keys.keys().copied().filter(|&shard| shard != self.own_shard()).collect(),
         }
         job.lack = Some(Box::new(lack));
         true
     }
 
-    /// Those of the keys that the job's next unit declares.
-    fn other_shards(&self, job: &Job) -> Vec<u16> {
-        let mut shards = Vec::new();
-        for args in job.unit_at(job.next).commands.map(|number| job.batch.args(number)) {
-            let keys: Vec<&[u8]> = match resolve(&args) {
-                Ok(spec) => spec
-                    .key_positions(&args)
-                    .map(|at| args[at])
-                    .chain(spec.named.and_then(|named| named.stored(&args)))
-                    .collect(),
-                Err(_) if Entry::of(args[0]).is_some_and(Entry::runs_script) => args[script_keys(&args)].to_vec(),
-                Err(_) => continue,
-            };
-            shards.extend(
-                keys.into_iter()
-                    .map(|key| self.shard_of(key))
-                    .filter(|&shard| shard != self.own_shard()),
-            );
-        }
-        shards.sort_unstable();
-        shards.dedup();
+    /// The keys that the job's next unit declares, by shard.
+    fn keys_by_shard(&self, job: &Job) -> BTreeMap<u16, Vec<Vec<u8>>> {
+        let mut shards = BTreeMap::<u16, Vec<Vec<u8>>>::new();
+        job.each_key(&job.unit_at(job.next), |key| {
+            shards.entry(self.shard_of(key)).or_default().push(key.to_vec())
+        });
         shards
     }
 }

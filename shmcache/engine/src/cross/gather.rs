@@ -131,6 +131,7 @@ impl Owner {
     /// See that a key that a command comes upon can be looked up: of another shard, a copy of it. Fails if this command has not been told to look there.
     pub fn reach(&mut self, key: &[u8]) -> Result<(), Fail> {
         self.check_served([key])?;
+        self.note_operand(key);
         if !self.has_slots() || self.owns_slot(crate::slots::slot_of(key)) {
             return Ok(());
         }

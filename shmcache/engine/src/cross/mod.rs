@@ -103,6 +103,7 @@ fn moved() -> Fail {
 
 /// Within the open group.
 fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    owner.note_operands(spec, args);
     if let Some(answer) = owner.predict(spec, args) {
         answer.write(out);
         return Ok(());

@@ -319,6 +319,12 @@ impl Owner {
     ) -> Result<(), Fail> {
         self.open_group();
         round.settled = 0;
+        // An earlier command of a transaction must not evict the key of a later one.
+        for (job, unit, _) in &round.units {
+            if unit.commands.len() > 1 && self.evicts() {
+                jobs[*job].each_key(unit, |key| self.note_operand(key));
+            }
+        }
         if round.is_remote || round.locks_all {
             round.is_remote = true;
             let peers = self.peers();

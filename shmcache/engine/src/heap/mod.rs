@@ -63,6 +63,9 @@ pub fn entry_pages(map: &OwnerMap, from: u64, to: u64) -> Vec<(u64, u64)> {
     found
 }
 
+/// A split of the index adds no more overflow buckets than this: it frees about as many as it takes.
+const SPLIT_BUCKETS_MAX: u64 = 8;
+
 pub struct Heap {
     base: u64,
     /// The heap never takes more pages than this.
@@ -83,6 +86,8 @@ pub struct Heap {
     pub emptying: Option<Emptying>,
     /// Where the next search for pages to empty begins.
     hand: u64,
+    /// Free overflow buckets that a group's commit may yet need.
+    pub reserved_buckets: u64,
 }
 
 impl Heap {
@@ -96,6 +101,7 @@ impl Heap {
             used_bytes: 0,
             large: BTreeMap::new(),
             unsure: false,
+            reserved_buckets: 0,
             pins: None,
             aside: BTreeMap::new(),
             emptying: None,
@@ -166,11 +172,16 @@ impl Heap {
         self.allocate_place(map, bucket_class(bytes), u64::MAX)
     }
 
-    /// See to it that the next `count` calls of `allocate_bucket` succeed, splits of the index between them included.
+    /// Keep an overflow bucket free for each of `count` new keys, and some more for splits of the index.
     pub fn reserve_buckets(&mut self, map: &mut OwnerMap, count: u64) -> Result<(), Full> {
-        // A split that follows a new key may take buckets too: twice 128 bytes per key at most.
-        let (class, wanted) = (bucket_class(map.overflow_bytes()), count * (1 + 4 * BUCKET_BYTES / map.overflow_bytes()));
-        self.reserve_places(map, class, wanted, u64::MAX)
+        self.reserved_buckets = count;
+        self.reserve_places(map, bucket_class(map.overflow_bytes()), count + 2 * SPLIT_BUCKETS_MAX, u64::MAX)
+    }
+
+    /// Whether a split of the index leaves the reserved overflow buckets alone.
+    #[inline]
+    pub fn has_buckets_for_split(&self, map: &OwnerMap) -> bool {
+        self.reserved_buckets == 0 || self.slabs.free_places(bucket_class(map.overflow_bytes())) >= self.reserved_buckets + SPLIT_BUCKETS_MAX
     }
 
     /// Have so many free places of a class.
@@ -221,10 +232,10 @@ impl Heap {
         self.slabs.numbers().into()
     }
 
-    /// Where the slab of this number begins, if it holds overflow buckets.
+    /// Where the slab of this number begins, if it holds overflow buckets. A large group reserves many that stay empty.
     pub fn bucket_slab(&self, number: u64) -> Option<Offset> {
         let slab = &self.slabs[number as u32];
-        (is_bucket_class(slab.class) && self.slabs.is_alive(number as u32)).then(|| Offset(self.base + slab.first_page * PAGE_BYTES))
+        (is_bucket_class(slab.class) && self.slabs.is_alive(number as u32) && slab.used() > 0).then(|| Offset(self.base + slab.first_page * PAGE_BYTES))
     }
 
     pub fn free_bucket(&mut self, map: &mut OwnerMap, offset: Offset) {
@@ -238,7 +249,8 @@ impl Heap {
         // Saturating: until the index has been walked after an attach this is an estimate.
         self.used_bytes = self.used_bytes.saturating_sub(class_footprint(slab.class));
         // The last slab with free places stays: a class that swings about zero would take and give pages for ever.
-        if slab.used() == 0 && !slab.is_held && self.slabs.free_places(slab.class) > slab.free() {
+        let reserved = || if is_bucket_class(slab.class) { self.reserved_buckets } else { 0 };
+        if slab.used() == 0 && !slab.is_held && self.slabs.free_places(slab.class) > slab.free() + reserved() {
             self.drop_slab(map, number);
         }
     }

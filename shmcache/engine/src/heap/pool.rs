@@ -93,12 +93,31 @@ impl Pool {
         self.free.take(pages).ok_or(Full::Limit)
     }
 
-    /// Whether `take` would succeed, if the system has the memory.
-    pub fn has(&self, pages: u64, taken_max: u64) -> bool {
-        [&self.free, &self.retired, &self.leaving]
+    /// The pages of a hole that `take` would fill, if any. None if it would fail although the system has the memory.
+    pub fn lacking(&self, pages: u64, taken_max: u64) -> Option<Range<u64>> {
+        if [&self.free, &self.retired, &self.leaving]
             .iter()
             .any(|runs| runs.best_fit(pages).is_some())
-            || self.hole_for(pages, taken_max).is_some()
+        {
+            return Some(0..0);
+        }
+        self.hole_for(pages, taken_max)
+            .map(|(hole, missing)| hole.start..hole.start + missing)
+    }
+
+    /// Fill the holes among these pages, and fault them in, so that a write into them only copies.
+    pub fn prefault(&mut self, map: &mut OwnerMap, pages: Range<u64>) -> Result<(), Full> {
+        for (first, count) in self
+            .holes
+            .within(pages)
+            .into_iter()
+            .filter(|&(first, _)| first <= self.end)
+            .collect::<Vec<_>>()
+        {
+            self.fill(map, first..first + count)?;
+            map.populate(self.base + first * PAGE_BYTES, count * PAGE_BYTES);
+        }
+        Ok(())
     }
 
     /// The hole to fill, and how many of its pages the free run before it lacks. The smallest hole completes an extent first.

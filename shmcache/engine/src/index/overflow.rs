@@ -43,13 +43,34 @@ impl Index {
 
     /// Replace a chain's last word by a link to a new overflow bucket that begins with that word.
     pub(super) fn extend(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints, bucket: u64) -> Result<Span, Full> {
-        let last_at = self.chain(map, bucket).last().expect("the bucket itself").last_at;
+        let overflow = self.empty_overflow(map, heap, hints)?;
+        Ok(self.extend_with(map, hints, bucket, overflow))
+    }
+
+    /// An overflow bucket without words that no chain links to.
+    pub fn empty_overflow(&self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints) -> Result<Offset, Full> {
         let overflow = self.allocate_overflow(map, heap, hints, map.overflow_bytes())?;
+        Span::of_overflow(overflow)
+            .places()
+            .for_each(|at| map.store(at, IndexWord::EMPTY.0));
+        Ok(overflow)
+    }
+
+    /// As `empty_place`, for a full chain and an overflow bucket from `empty_overflow`.
+    pub fn place_in(&self, map: &mut OwnerMap, hints: &Hints, hash: u64, overflow: Offset) -> Place {
+        let bucket = self.state.bucket_of(hash);
+        Place {
+            bucket,
+            at: self.extend_with(map, hints, bucket, overflow).first_at + WORD,
+        }
+    }
+
+    fn extend_with(&self, map: &mut OwnerMap, hints: &Hints, bucket: u64, overflow: Offset) -> Span {
+        let last_at = self.chain(map, bucket).last().expect("the bucket itself").last_at;
         let span = Span::of_overflow(overflow);
-        span.places().for_each(|at| map.store(at, IndexWord::EMPTY.0));
         self.copy_word(map, hints, last_at, span.first_at);
         self.link_overflow(map, Place { bucket, at: last_at }, overflow);
-        Ok(span)
+        span
     }
 
     /// Copy the overflow bucket at the position `from` elsewhere; the caller frees it. False if there is no memory, or nothing says whose it is.

@@ -76,9 +76,9 @@ impl Mapping {
         })
     }
 
-    /// Fault in a page for writing, so that the mapping's advice decides its size. Failure is no error: kernels before 5.14 lack the call.
-    fn populate(&self, at: u64) {
-        self.advise(at, 1, libc::MADV_POPULATE_WRITE);
+    /// Fault in pages for writing, so that the mapping's advice decides their size. Failure is no error: kernels before 5.14 lack the call.
+    fn populate(&self, at: u64, bytes: u64) {
+        self.advise(at, bytes, libc::MADV_POPULATE_WRITE);
     }
 
     fn advise(&self, at: u64, bytes: u64, advice: libc::c_int) {

@@ -36,8 +36,13 @@ impl OwnerMap {
     fn request_huge_pages(&self, at: u64, bytes: u64) {
         let end = (at + bytes).min(self.mapping.bytes);
         for extent in (at.next_multiple_of(EXTENT_BYTES)..end).step_by(EXTENT_BYTES as usize) {
-            self.mapping.populate(extent);
+            self.mapping.populate(extent, 1);
         }
+    }
+
+    /// Fault in pages that have memory.
+    pub fn populate(&self, at: u64, bytes: u64) {
+        self.mapping.populate(at, bytes);
     }
 
     /// Punch a hole. No reader may be on its way into it.

@@ -55,7 +55,7 @@ impl SharedMap {
 
     /// Before `commit` of a page there: `fallocate` does not follow the mapping's advice.
     pub fn request_small_page(&self, at: u64) {
-        self.mapping.populate(at);
+        self.mapping.populate(at, 1);
     }
 
     /// Punch a hole. No other process may be on its way into it.

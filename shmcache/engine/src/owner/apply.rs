@@ -104,6 +104,16 @@ impl Owner {
     }
 
     pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
+        if self.is_dropped_root(record) {
+            return Ok(self.replay_group(&[*record])? > 0);
+        }
+        let result = self.replay_alone(record);
+        self.operands.end_group();
+        result
+    }
+
+    #[inline]
+    fn replay_alone(&mut self, record: &Record) -> Result<bool, ApplyError> {
         self.event = record.event;
         let newest = self.last_stamp;
         self.see_stamp(record.stamp);
@@ -211,10 +221,11 @@ impl Owner {
         Ok(true)
     }
 
-    /// True if the key's slot was flushed, or its collection deleted, after the record was made.
+    /// True if the key's slot was flushed, or its collection deleted, after the record was made, or if this shard has dropped that collection.
     #[inline]
     fn comes_too_late(&self, record: &Record) -> bool {
         self.node != 0 && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
+            || self.is_for_dropped_subkey(record)
     }
 
     /// True if an entry yields to a record of its key: it is older, or stale and thereby worth nothing.
@@ -313,6 +324,12 @@ impl Owner {
             _ => {}
         }
         match record.effect {
+            Effect::Set if self.is_dropped_root(record) => {
+                // The peer that wrote the root may have freed subkeys for this shard's eviction, so it has to evict the key too.
+                let origin = if self.is_loading() { origin } else { self.next_origin() };
+                self.hold_slot(record.key);
+                self.pend(record.key, None, origin, Effect::Evicted);
+            }
             Effect::Set => {
                 let offset = self.new_entry(record.key, record.kind, record.value, record.deadline, origin, None)?;
                 self.map.set_stamp(offset, record.stamp);
@@ -339,6 +356,7 @@ impl Owner {
                     meta: self.map.meta(offset),
                     place: None,
                 };
+                self.note_operand(record.key);
                 let kind = entry.meta.kind();
                 let value = self.value(&entry).to_vec();
                 let deadline = match record.effect {

@@ -3,6 +3,8 @@
 use super::room::Survey;
 use super::shortage::Shortage;
 use super::Owner;
+use crate::layout::EXTENT_PAGES;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// One step looks at so many buckets, or evicts so many bytes.
@@ -27,6 +29,8 @@ pub struct Clearance {
     survey: Option<(u64, Survey)>,
     /// The fewest bytes that were missing, and when.
     best: Option<(u64, Instant)>,
+    /// The heap pages that the entry needs and that have no memory yet; None until it has room.
+    new_pages: Option<Range<u64>>,
 }
 
 impl Owner {
@@ -38,6 +42,7 @@ impl Owner {
             growth_bytes,
             survey: Some((0, self.begin_survey())),
             best: None,
+            new_pages: None,
         }
     }
 
@@ -46,7 +51,7 @@ impl Owner {
         self.set_time();
         self.refresh_served();
         self.lease_epoch();
-        if !self.evicts() || !self.removes_keys() {
+        if !self.removes_keys() {
             return Progress::Failed;
         }
         (self.kept, self.pinned) = (clearance.shortage.kept.clone(), clearance.shortage.pinned.clone());
@@ -59,6 +64,22 @@ impl Owner {
         progress
     }
 
+    /// Take one extent of the entry's pages from the system, and fault it in.
+    fn take_pages(&mut self, clearance: &mut Clearance) -> Progress {
+        let pages = clearance
+            .new_pages
+            .get_or_insert_with(|| self.pages_to_take(clearance.shortage.run_bytes));
+        let extent = pages.start..pages.end.min((pages.start + 1).next_multiple_of(EXTENT_PAGES));
+        if extent.is_empty() {
+            return Progress::Done;
+        }
+        pages.start = extent.end;
+        match self.heap.pool.prefault(&mut self.map, extent) {
+            Ok(()) => Progress::Unfinished,
+            Err(_) => Progress::Failed,
+        }
+    }
+
     fn clear_step(&mut self, clearance: &mut Clearance) -> Progress {
         let used = self.used_bytes();
         let missing = (used + clearance.growth_bytes).saturating_sub(self.memory_bytes);
@@ -66,11 +87,17 @@ impl Owner {
             // If the entry fits only in place of its old value, the write itself clears the rest.
             let run_bytes = clearance.shortage.run_bytes;
             clearance.best = None;
-            return match run_bytes == 0 || used + run_bytes > self.memory_bytes || self.has_run(run_bytes) {
-                true => Progress::Done,
+            if run_bytes == 0 || used + run_bytes > self.memory_bytes {
+                return Progress::Done;
+            }
+            return match self.has_run(run_bytes) {
+                true => self.take_pages(clearance),
                 false if self.prepare_run(run_bytes) => Progress::Unfinished,
                 false => Progress::Failed,
             };
+        }
+        if !self.evicts() {
+            return Progress::Failed;
         }
         if let Some((next, survey)) = &mut clearance.survey {
             let buckets = self.index.state.buckets();

@@ -203,6 +203,17 @@ impl Collections {
         found.map(|&each| (each.id, each)).collect()
     }
 
+    /// Whether a collection has subkeys and no root.
+    pub fn is_rootless(&self, id: CollectionId) -> bool {
+        self.by_id.get(&id).is_some_and(|known| known.roots.is_empty())
+    }
+
+    /// Offsets of all roots; None if there are more than `most` collections.
+    pub fn all_roots(&self, most: usize) -> Option<impl Iterator<Item = Offset> + '_> {
+        let roots = || self.by_id.values().flat_map(|collection| &collection.roots).map(|&root| Offset(root));
+        (self.by_id.len() <= most).then(roots)
+    }
+
     pub fn is_any_dying(&self) -> bool {
         !self.dying.is_empty()
     }
@@ -490,11 +501,13 @@ impl Owner {
 
     /// Free some parts of collections that are gone. True if any were.
     pub(super) fn free_dying(&mut self) -> bool {
-        let mut freed = 0;
-        while let (true, Some(&id)) = (freed < FREE_SLICE, self.collections.dying.front()) {
+        let (mut freed, mut passed) = (0, 0);
+        while let (true, Some(&id)) = (freed < FREE_SLICE && passed < self.collections.dying.len(), self.collections.dying.front()) {
             if self.pinned.contains(&id) {
-                // The command under way still reads it.
-                break;
+                // The command under way still reads it, and may need the memory of those behind it.
+                self.collections.dying.rotate_left(1);
+                passed += 1;
+                continue;
             }
             if !self.serves_slot(id.slot) {
                 self.collections.foreign.extend(self.collections.dying.pop_front());
@@ -538,6 +551,11 @@ impl Owner {
         }
     }
 
+    /// A promotion: the former primary sends no further root.
+    pub(super) fn condemn_rootless_at_tick(&mut self) {
+        self.collections.is_search_due = true;
+    }
+
     /// The same for imported parts alone. A replica may be between the parts and the root of a later write.
     pub(super) fn condemn_imported_rootless(&mut self) {
         self.collections.condemn_where(|collection| collection.is_imported);
@@ -572,9 +590,9 @@ impl Owner {
         }
     }
 
-    /// Whether the command under way works on the collection with this root.
-    pub(super) fn is_pinned(&self, root: Offset) -> bool {
-        !self.pinned.is_empty() && rooted_at(&self.map, root.0).is_some_and(|id| self.pinned.contains(&id))
+    /// Whether the command or the records under way work on this collection.
+    pub(super) fn is_collection_needed(&self, id: CollectionId) -> bool {
+        self.pinned.contains(&id) || self.operands.has_collection(id) || self.is_persistent(id)
     }
 
     pub(super) fn part_id(&self, offset: Offset) -> CollectionId {

@@ -11,7 +11,7 @@ use super::prepared::Written;
 use super::{Owner, Refused};
 use crate::databases;
 use crate::failpoint::{pass, FailPoint};
-use crate::index::EXPECTED;
+use crate::index::{Found, Place, EXPECTED};
 use crate::intents::Intents;
 use crate::layout::*;
 use crate::log::mark::{self, Mark};
@@ -228,6 +228,7 @@ impl Owner {
         };
         if let Err(refused) = written.and_then(|()| self.reserve(entries.len(), bytes)) {
             entries.iter().for_each(|(_, offset)| self.free_entry(*offset));
+            self.release_buckets();
             return Err(refused);
         }
         // Their stamps are larger than those of what was evicted for them.
@@ -403,6 +404,8 @@ impl Owner {
         self.drop_others();
         self.unwrite_group();
         let Some(Group { overlay, .. }) = self.group.take() else { return };
+        self.operands.end_group();
+        self.release_buckets();
         overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
         overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = overlay.recycled();
@@ -429,6 +432,8 @@ impl Owner {
     /// The end of a committed group: free the entries that it has not linked.
     pub(super) fn close_group(&mut self, mut group: Group) {
         self.end_script_effects(true);
+        self.operands.end_group();
+        self.release_buckets();
         group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
         group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = group.overlay.recycled();
@@ -439,6 +444,7 @@ impl Owner {
         self.log.commit();
         pass(FailPoint::GroupLogged);
         self.link_writes(writes);
+        self.release_buckets();
     }
 
     /// See that nothing can refuse the open group's commit any more; else it is abandoned.
@@ -452,10 +458,11 @@ impl Owner {
     pub(super) fn reserve_for_group(&mut self) -> Result<(), Refused> {
         self.unwrite_group();
         // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
-        match self.group.as_ref().map_or(0, |group| group.overlay.writes.len()) {
-            0 => Ok(()),
-            pending => self.reserve(pending, Owner::group_bytes),
+        let writes = self.group.as_ref().map_or(&[][..], |group| &group.overlay.writes);
+        if writes.is_empty() {
+            return Ok(());
         }
+        self.reserve(writes.iter().filter(|write| write.pending.offset.is_some()).count(), Owner::group_bytes)
     }
 
     /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
@@ -537,7 +544,7 @@ impl Owner {
         for (key, pending) in writes {
             match pending.offset {
                 Some(offset) => {
-                    let place = self.place_for(key).expect("buckets are reserved");
+                    let place = self.reserved_place_for(key);
                     if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, offset)) {
                         self.link(place, key, offset);
                     }
@@ -554,6 +561,30 @@ impl Owner {
             pass(FailPoint::GroupHalfApplied);
         }
         self.committing = false;
+    }
+
+    /// As `place_for`, without making room.
+    #[inline]
+    fn reserved_place_for(&mut self, key: &[u8]) -> (Place, Option<Found>) {
+        self.heap.reserved_buckets = self.heap.reserved_buckets.saturating_sub(1);
+        let hash = self.index.hash(key);
+        if let Some(found) = self.index.find(&self.map, hash, key) {
+            return (found.place, Some(found));
+        }
+        let place = self.index.empty_place(&mut self.map, &mut self.heap, &mut self.hints, hash).unwrap_or_else(|_| {
+            let overflow = self.spare_buckets.pop().expect("`reserve` has an overflow bucket for each key");
+            self.index.place_in(&mut self.map, &self.hints, hash, overflow)
+        });
+        (place, None)
+    }
+
+    /// The group has ended: it needs no overflow buckets any more.
+    #[inline]
+    fn release_buckets(&mut self) {
+        self.heap.reserved_buckets = 0;
+        while let Some(overflow) = self.spare_buckets.pop() {
+            self.heap.free_bucket(&mut self.map, overflow);
+        }
     }
 
     /// What the open group takes in the log.
@@ -580,9 +611,14 @@ impl Owner {
         while let Err(full) = self.heap.reserve_buckets(&mut self.map, count as u64) {
             self.make_way(full)?;
         }
-        // Without marks a shard that evicts can still free a place in the chain.
-        if !self.commit_bucket_marks() && !self.evicts() {
-            return Err(Refused::NoSpace);
+        // On a full /dev/shm, only the free buckets that have marks already can be used. The group takes them now.
+        let taken = if self.commit_bucket_marks() { 0 } else { count };
+        while self.spare_buckets.len() < taken {
+            match self.index.empty_overflow(&mut self.map, &mut self.heap, &mut self.hints) {
+                Ok(overflow) => self.spare_buckets.push(overflow),
+                Err(_) if self.evict_one() => {}
+                Err(_) => return Err(Refused::NoSpace),
+            }
         }
         if bytes(self) <= self.log.max_group_bytes() {
             return Ok(());

@@ -15,6 +15,7 @@ impl Owner {
         self.refresh_served();
         self.map.store(header::HEARTBEAT_MS, self.now_ms);
         self.review_pins();
+        self.operands.expire(self.now_ms);
         self.review_sampling(begun);
         let mut more = false;
         while self.walk_slice(super::rebuild::SLICE_BUCKETS)? {

@@ -25,6 +25,7 @@ pub(crate) mod crash_tests;
 #[cfg(test)]
 mod crash_tests_nodes;
 mod create;
+mod dropped;
 mod evict;
 pub mod expecting;
 mod expiry;
@@ -47,6 +48,7 @@ mod list_tests;
 pub mod limit;
 pub mod marks;
 mod moving;
+mod operands;
 pub mod order;
 mod overlay;
 mod overwrite;
@@ -235,6 +237,10 @@ pub struct Owner {
     pinned: SmallVec<[CollectionId; 4]>,
     /// Keys that the command under way needs: not to be evicted.
     kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
+    operands: operands::Operands,
+    dropped: dropped::Dropped,
+    /// Overflow buckets that are set aside for the open group's commit: see `Owner::reserve`.
+    spare_buckets: Vec<Offset>,
     lately: expecting::Lately,
     pub leases: lease_table::LeaseTable,
     pub parked: crate::parked::Parked,

@@ -7,6 +7,7 @@ use crate::heap::{Emptying, Heap, Wanted};
 use crate::index::Found;
 use crate::layout::*;
 use smallvec::SmallVec;
+use std::ops::Range;
 
 /// Slabs or stretches that are tried: each but the last had something in it that could not be moved.
 const TRIES_MAX: usize = 8;
@@ -64,10 +65,19 @@ impl Owner {
 
     /// Whether an entry of `bytes` gets its pages without moving others.
     pub(super) fn has_run(&self, bytes: u64) -> bool {
+        bytes <= MAX_SLAB_ENTRY_BYTES || self.lacking_pages(bytes).is_some()
+    }
+
+    /// The pages that such an entry would take from the system; none if it has no run.
+    pub(super) fn pages_to_take(&self, bytes: u64) -> Range<u64> {
+        self.lacking_pages(bytes).unwrap_or_default()
+    }
+
+    fn lacking_pages(&self, bytes: u64) -> Option<Range<u64>> {
         let taken_max = self
             .page_bound(Heap::footprint(bytes) + BUCKET_BYTES)
             .min(self.heap.page_limit);
-        bytes <= MAX_SLAB_ENTRY_BYTES || self.heap.pool.has(bytes.div_ceil(PAGE_BYTES), taken_max)
+        self.heap.pool.lacking(bytes.div_ceil(PAGE_BYTES), taken_max)
     }
 
     /// One slice of work towards `has_run`, between requests. False if that is reached, or if moving does not help.

@@ -26,6 +26,7 @@ impl Owner {
             if self.node == 0 {
                 // A promotion ends the full sync, so its walks no longer keep the index from shrinking.
                 self.walked_until_ms = 0;
+                self.condemn_rootless_at_tick();
             }
         }
         self.map.store(header::REPLICA, replica as u64);

@@ -8,7 +8,7 @@ use super::admission::Reserve;
 use super::collections::rooted_at;
 use super::group::MANY;
 use super::large::{Large, PART_BYTES};
-use super::shortage::Shape;
+use super::shortage::{Shape, AT_ONCE_BYTES_MAX};
 use super::{Owner, Policy, Refused};
 use crate::commands::events::is_move;
 use crate::failpoint::{pass, FailPoint};
@@ -40,12 +40,21 @@ pub(super) struct Survey {
     pub staying_bytes: u64,
 }
 
+impl From<Full> for Refused {
+    fn from(full: Full) -> Refused {
+        match full {
+            Full::Limit => Refused::OutOfMemory,
+            Full::System => Refused::NoSpace,
+        }
+    }
+}
+
 impl Owner {
     /// Memory for an entry of `bytes`; evicts what the policy lets it. `replaced`: what goes as soon as the entry is linked.
     #[inline]
     pub(super) fn allocate(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
         // A new key may need an overflow bucket as well.
-        if self.used_bytes() + Heap::footprint(bytes) + BUCKET_BYTES <= self.memory_limit() {
+        if bytes <= AT_ONCE_BYTES_MAX && self.used_bytes() + Heap::footprint(bytes) + BUCKET_BYTES <= self.memory_limit() {
             if let Ok(offset) = self.allocate_within_bound(bytes) {
                 return Ok(offset);
             }
@@ -161,6 +170,7 @@ impl Owner {
 
     /// As `expect_room`, of a collection that the key gets in place of what it has. If both do not fit beside each other the old one goes first.
     pub(super) fn make_room_for(&mut self, key: &[u8], bytes: u64) -> Result<(), Refused> {
+        self.keep(key);
         if bytes <= MAX_SLAB_ENTRY_BYTES || self.used_bytes().saturating_add(bytes) <= self.memory_limit() {
             return Ok(());
         }
@@ -169,7 +179,6 @@ impl Owner {
             .find(&self.map, self.index.hash(key), key)
             .filter(|_| !self.in_group());
         let old_bytes = old.map_or(0, |old| self.bytes_of(&old));
-        self.keep(key);
         if !self.may_allocate(bytes, Shape::Entries, self.memory_limit().saturating_add(old_bytes)) {
             if self.open_reserve() {
                 return self.make_room_for(key, bytes);
@@ -178,7 +187,7 @@ impl Owner {
         }
         if let Some(old) = old.filter(|_| old_bytes > MAX_SLAB_ENTRY_BYTES) {
             // Its elements have been copied, or are not wanted.
-            self.unpin();
+            self.pinned.clear();
             self.erase(&old, Effect::Delete);
             self.must_complete();
         }
@@ -220,53 +229,76 @@ impl Owner {
     }
 
     /// An entry that fits into the limit, if need be in place of the key's old value: now it is about pages side by side.
+    ///
+    /// An attempt may search the whole heap. So the work between two attempts doubles, and their number is logarithmic.
     fn allocate_large(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
-        let (needed, pages) = (Heap::footprint(bytes) + BUCKET_BYTES, bytes.div_ceil(PAGE_BYTES));
+        let needed = Heap::footprint(bytes) + BUCKET_BYTES;
+        let (mut slabs, mut slabs_left, mut evicted_bytes) = (1, self.heap.slab_numbers(), needed / 16);
         loop {
-            let fits_beside = self.used_bytes().saturating_add(needed) <= self.memory_limit();
-            let mut full = Full::Limit;
-            let bound = self.page_bound(if fits_beside { needed } else { 0 });
-            self.heap.page_bound = bound;
-            if fits_beside {
-                if !self.has_run(bytes) && !self.clear_stretch(pages, None, bound) {
-                    self.release_for(pages);
-                }
-                match self.heap.allocate(&mut self.map, bytes) {
-                    Ok(offset) => return Ok(offset),
-                    Err(why) => full = why,
-                }
-                if self.clear_stretch(pages, None, u64::MAX) {
-                    continue;
-                }
-            }
-            if let Some(old) = self.old_value(replaced).filter(|old| !self.heap.is_viewed(old.offset, old.meta.entry_bytes())) {
-                let is_large = old.meta.entry_bytes() > MAX_SLAB_ENTRY_BYTES;
-                let clears = |taken_max| self.clear_stretch(pages, Some(old.offset), taken_max);
-                if is_large && [bound, u64::MAX].into_iter().any(clears) || !is_large && !fits_beside {
-                    // Its word may have moved.
-                    let deletion = replaced.and_then(|old| old.deletion).unwrap_or_else(|| self.next_origin());
-                    self.old_value(replaced)
-                        .filter(|old| self.shut_out_views(old.place.bucket, old.offset, old.meta))
-                        .inspect(|old| self.take_out(old, deletion));
-                    while self.free_dying() {}
-                    continue;
-                }
-            }
-            let refused = match full {
-                Full::Limit => Refused::OutOfMemory,
-                Full::System => Refused::NoSpace,
+            let full = match self.allocate_beside(bytes) {
+                Ok(offset) => return Ok(offset),
+                Err(full) => full,
             };
-            let committed = self.used_bytes() - self.heap.used_bytes() + self.heap.committed_bytes();
-            let helps = full == Full::Limit || self.can_make_room(needed, committed);
-            let before = self.used_bytes();
-            if self.compact(true)
-                || helps && (self.evict_until(0, before.saturating_sub(needed / 16)).is_ok() || self.used_bytes() < before)
-            {
+            // The key has one old value, so this succeeds once at most.
+            if self.give_up_old_value(bytes, replaced) {
                 continue;
             }
-            self.open_bucket();
-            return Err(refused);
+            let compacted = (0..slabs.min(slabs_left)).take_while(|_| self.compact(true)).count() as u64;
+            if compacted > 0 {
+                (slabs, slabs_left) = (2 * compacted, slabs_left - compacted);
+                continue;
+            }
+            let before = self.used_bytes();
+            let committed = before - self.heap.used_bytes() + self.heap.committed_bytes();
+            if full == Full::Limit || self.can_make_room(needed, committed) {
+                // Less than was wanted may be enough.
+                let _ = self.evict_until(0, before.saturating_sub(evicted_bytes));
+            }
+            if self.used_bytes() >= before {
+                self.open_bucket();
+                return Err(full.into());
+            }
+            evicted_bytes = evicted_bytes.saturating_mul(2);
         }
+    }
+
+    /// Pages for a large entry, if moving other entries is all that it takes.
+    fn allocate_beside(&mut self, bytes: u64) -> Result<Offset, Full> {
+        let (needed, pages) = (Heap::footprint(bytes) + BUCKET_BYTES, bytes.div_ceil(PAGE_BYTES));
+        if self.used_bytes().saturating_add(needed) > self.memory_limit() {
+            self.heap.page_bound = self.page_bound(0);
+            return Err(Full::Limit);
+        }
+        self.heap.page_bound = self.page_bound(needed);
+        if !self.has_run(bytes) && !self.clear_stretch(pages, None, self.heap.page_bound) {
+            self.release_for(pages);
+        }
+        self.heap.allocate(&mut self.map, bytes).or_else(|full| {
+            // Holes cost no moving, so a search prefers them. On a full /dev/shm it must leave them out.
+            let taken_max = if full == Full::System { self.heap.pool.taken_pages() } else { u64::MAX };
+            if self.clear_stretch(pages, None, taken_max) { self.heap.allocate(&mut self.map, bytes) } else { Err(full) }
+        })
+    }
+
+    /// Delete the key's old value if the new one then has room. False if it stays.
+    fn give_up_old_value(&mut self, bytes: u64, replaced: Option<Replaced>) -> bool {
+        let Some(old) = self.old_value(replaced).filter(|old| !self.heap.is_viewed(old.offset, old.meta.entry_bytes())) else {
+            return false;
+        };
+        let helps = if old.meta.entry_bytes() > MAX_SLAB_ENTRY_BYTES {
+            let taken = [self.heap.page_bound, u64::MAX, self.heap.pool.taken_pages()];
+            taken.into_iter().any(|taken_max| self.clear_stretch(bytes.div_ceil(PAGE_BYTES), Some(old.offset), taken_max))
+        } else {
+            self.used_bytes().saturating_add(Heap::footprint(bytes) + BUCKET_BYTES) > self.memory_limit()
+        };
+        // Its word may have moved.
+        let Some(old) = self.old_value(replaced).filter(|old| helps && self.shut_out_views(old.place.bucket, old.offset, old.meta)) else {
+            return false;
+        };
+        let deletion = replaced.and_then(|old| old.deletion).unwrap_or_else(|| self.next_origin());
+        self.take_out(&old, deletion);
+        while self.free_dying() {}
+        true
     }
 
     /// Delete the value that a key has until it gets a new one, which is now certain to follow. `link` opens the bucket again.
@@ -317,10 +349,7 @@ impl Owner {
         if self.heap.recall(&mut self.map) || self.find_pages() || self.evict_one() {
             return Ok(());
         }
-        Err(match full {
-            Full::Limit => Refused::OutOfMemory,
-            Full::System => Refused::NoSpace,
-        })
+        Err(full.into())
     }
 
     // ------------------------------------------------------------ what evicting can do
@@ -369,7 +398,7 @@ impl Owner {
     }
 
     /// Whether this owner evicts living keys.
-    pub(super) fn evicts(&self) -> bool {
+    pub(crate) fn evicts(&self) -> bool {
         !self.replica && !self.is_importing && self.evictor.policy != Policy::NoEviction
     }
 
@@ -395,7 +424,8 @@ impl Owner {
     pub(super) fn is_needed(&self, offset: Offset, meta: Meta) -> bool {
         self.kept.iter().any(|kept| kept.as_slice() == self.key_at(offset))
             || self.is_waiting(self.key_at(offset))
-            || meta.is_collection() && self.is_pinned(offset)
+            || self.is_operand(self.key_at(offset))
+            || meta.is_collection() && rooted_at(&self.map, offset.0).is_some_and(|id| self.is_collection_needed(id))
             || self.heap.is_viewed(offset, meta.entry_bytes())
             || self.is_foreign(offset)
     }

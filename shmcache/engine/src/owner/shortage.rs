@@ -5,13 +5,14 @@
 use super::admission::Reserve;
 use super::{Owner, Refused};
 use crate::commands::Fail;
+use crate::layout::PAGE_BYTES;
 use crate::parts::CollectionId;
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// A write evicts for itself up to so many entries of average size, and so many bytes.
+/// A write evicts for itself up to so many entries of average size, and so many bytes. It also takes so many bytes from the system.
 const AT_ONCE_ENTRIES_MAX: u64 = 4096;
-const AT_ONCE_BYTES_MAX: u64 = 16 << 20;
+pub(super) const AT_ONCE_BYTES_MAX: u64 = 16 << 20;
 /// A write of this size borrows even during a pause: asking costs less than receiving it did.
 pub const LARGE_WRITE_BYTES: u64 = 1 << 20;
 /// A write above this part of the limit may fill the shard before the supervisor brings free memory, so it asks for that.
@@ -154,7 +155,13 @@ impl Owner {
             || run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes + at_once_bytes && !self.has_run(run_bytes);
         let is_sudden = bytes >= LARGE_WRITE_BYTES.max(self.memory_bytes / SUDDEN_DIVISOR);
         let asks_first = missing > 0 && is_sudden && self.shortages.can_borrow == Some(true);
-        self.shortages.latest = if bytes <= limit && self.may_defer() && (missing > at_once_bytes || asks_first || must_move()) {
+        let must_evict = || self.evicts() && (missing > at_once_bytes || asks_first || must_move());
+        // The kernel takes several times as long to provide new pages as the write takes to fill them.
+        let must_take = || {
+            let fits = run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes;
+            fits && self.pages_to_take(run_bytes).count() as u64 * PAGE_BYTES > AT_ONCE_BYTES_MAX
+        };
+        self.shortages.latest = if bytes <= limit && self.may_defer() && (must_evict() || must_take()) {
             // The old value counts as room, if `limit` says so.
             let wanted_bytes = (used_bytes + bytes + MARGIN_BYTES).saturating_sub(limit - self.memory_bytes);
             Some(Shortage {
@@ -183,7 +190,7 @@ impl Owner {
     /// Running a script twice may take longer than evicting. A command with a reserve would use that instead of failing.
     fn may_defer(&self) -> bool {
         let may_wait = self.shortages.may_wait.to_evict && self.can_repeat();
-        may_wait && !self.in_script && self.granted_reserve() == Reserve::None && self.evicts() && self.walk.is_none()
+        may_wait && !self.in_script && self.granted_reserve() == Reserve::None && self.walk.is_none()
     }
 
     /// Before memory is filled for a value: refuse one that the shard cannot hold.

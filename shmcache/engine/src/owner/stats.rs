@@ -56,6 +56,8 @@ pub struct Counters {
     pub release_blocked: u64,
     /// Gauge: the limit, or what writes may use while a lowered one is being reached.
     pub ceiling_bytes: u64,
+    /// Gauge: the keys of waiting writes, which are not evicted (`operands.rs`).
+    pub spared_bytes: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -85,7 +87,7 @@ impl Counters {
     }
 
     /// In the order of the header's words, which is for ever: new ones come last.
-    fn words(&mut self) -> [(&'static str, &mut u64); 26] {
+    fn words(&mut self) -> [(&'static str, &mut u64); 27] {
         [
             ("hits", &mut self.hits),
             ("misses", &mut self.misses),
@@ -113,6 +115,7 @@ impl Counters {
             ("held_bytes", &mut self.held_bytes),
             ("release_blocked", &mut self.release_blocked),
             ("ceiling_bytes", &mut self.ceiling_bytes),
+            ("spared_bytes", &mut self.spared_bytes),
         ]
     }
 }
@@ -199,6 +202,7 @@ impl Owner {
         (self.counters.taken_bytes, self.counters.releasable_bytes) = (self.taken_bytes(), self.releasable_bytes());
         (self.counters.held_bytes, self.counters.release_blocked) = (self.held_bytes(), self.is_release_blocked().into());
         self.counters.ceiling_bytes = self.memory_bytes.max(self.ceiling_bytes);
+        self.counters.spared_bytes = self.operands.spared_bytes();
         self.counters.flush_marks_dropped = self.flush_marks.dropped;
         self.counters.publish(&mut self.map);
     }

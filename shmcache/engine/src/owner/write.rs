@@ -286,7 +286,7 @@ impl Owner {
                 return;
             }
             let (old, new) = (self.index.state.split(), self.index.state.buckets());
-            if self.used_bytes() + BUCKET_BYTES + WORD > self.memory_limit() {
+            if self.used_bytes() + BUCKET_BYTES + WORD > self.memory_limit() || !self.heap.has_buckets_for_split(&self.map) {
                 return;
             }
             let Ok(moved) = self.index.split(&mut self.map, &mut self.heap, &mut self.hints) else {

@@ -330,6 +330,9 @@ impl Scripts {
         let Some(program) = program else {
             return Ok(keyspaces::run(&mut session, args, out)?);
         };
+        for &key in &args[script_keys(args)] {
+            crate::databases::with_key(session.database, key, |key| session.owner.note_operand(key));
+        }
         (session.owner.in_script, session.owner.admission.script_allows_oom) = (true, flags.map(|flags| flags.allow_oom));
         // A function could keep a wrong guess in its library's variables.
         if !program.is_function {

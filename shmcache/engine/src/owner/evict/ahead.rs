@@ -45,7 +45,9 @@ impl Owner {
 
     /// Held locks and larger victims go only for a write that needs their memory.
     pub(in crate::owner) fn evict_smaller_than(&mut self, bytes: u64) -> bool {
-        let Some(victim) = self.next_victim() else { return false };
+        let Some(victim) = self.may_drop().then(|| self.next_victim()).flatten() else {
+            return false;
+        };
         let is_smaller = self.bytes_of(&victim) < bytes;
         if is_smaller {
             self.evict(&victim);

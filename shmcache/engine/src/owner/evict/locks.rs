@@ -39,6 +39,10 @@ impl Locks {
         self.table.is_empty()
     }
 
+    pub fn len(&self) -> u64 {
+        self.table.len() as u64
+    }
+
     pub fn clear(&mut self) {
         self.table.clear();
     }

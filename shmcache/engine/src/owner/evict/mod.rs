@@ -19,7 +19,6 @@ use super::{Entry, Owner};
 use crate::hints::{Hints, COUNTER_INIT, MARK_CLOCK, MARK_COUNTER, MARK_DENSITY};
 use crate::index::Found;
 use crate::layout::*;
-use crate::log::Effect;
 use crate::memory::OwnerMap;
 use ahead::Pressure;
 use density::Density;
@@ -143,8 +142,12 @@ impl Owner {
         if self.free_dying() || self.drop_tombstone(DROP_PROBES) {
             return true;
         }
-        if self.evicts() && self.keys > 0 {
-            if let Some(victim) = self.next_victim().or_else(|| self.last_victim()) {
+        if self.evicts() && self.may_drop() {
+            let victim = self.next_victim();
+            if victim.is_none() && self.drop_rootless() {
+                return true;
+            }
+            if let Some(victim) = victim.or_else(|| self.last_victim()) {
                 self.evict(&victim);
                 self.evictor.pressure = Pressure::Evicting;
                 return true;
@@ -158,6 +161,6 @@ impl Owner {
         if self.evictor.mode == MARK_DENSITY {
             self.leave_ghost(found);
         }
-        self.erase(found, Effect::Evicted);
+        self.drop_key(found);
     }
 }

@@ -14,7 +14,7 @@ const POOL: usize = 16;
 const GROUP_MAX: u64 = 16;
 /// Small shards have smaller groups: one victim for so many keys.
 const KEYS_PER_VICTIM: u64 = 256;
-/// Buckets to look into before a sampling gives up (sparse index, few volatile keys).
+/// Buckets that a sampling looks into. Keys may be sparse among subkeys, or among keys without a TTL.
 const PROBES_MAX: u64 = 4096;
 /// So many buckets ahead, an overflow bucket is prefetched.
 const BUCKETS_AHEAD: u64 = 6;
@@ -35,6 +35,14 @@ enum Fallback {
     Nothing,
     Newest,
     Locks,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Search {
+    /// Up to PROBES_MAX buckets.
+    Short,
+    /// Further, up to all buckets, until there is a candidate.
+    UntilFound,
 }
 
 #[derive(Default)]
@@ -67,27 +75,67 @@ impl Pool {
 }
 
 impl Owner {
-    /// The entry to evict next. It is no held lock.
+    /// The entry to evict next, if a short search finds one. It is no held lock.
     pub(super) fn next_victim(&mut self) -> Option<Found> {
+        if self.eligible_keys() == 0 {
+            return None;
+        }
         if self.evictor.pool.due == 0 {
-            self.sample(|_, _| true);
+            self.sample(Search::Short, |_, _| true);
         }
         self.take_victim(Fallback::Nothing).or_else(|| {
             // The best candidates must all stay. Read the entries, so that such ones do not crowd out the others.
-            self.sample(|owner, found| !owner.is_needed(found().offset, found().meta) && !owner.is_held_lock(&found()));
+            self.sample(Search::Short, Owner::is_ordinary_victim);
             self.take_victim(Fallback::Newest)
         })
     }
 
-    /// After `next_victim` has found nothing: a held lock will do.
+    /// After `next_victim` has found nothing: a key from anywhere in the index, else a held lock. None if the policy has no key to evict.
     pub(super) fn last_victim(&mut self) -> Option<Found> {
-        if self.evictor.locks.is_empty() {
+        let locks = self.evictor.locks.len();
+        // The short search has seen the roots, unless there are very many.
+        let roots = self
+            .few_roots()
+            .map_or(0, |roots| roots.filter(|root| self.is_candidate(root.word)).count());
+        let unseen = self.eligible_keys().saturating_sub(roots as u64);
+        if unseen > locks {
+            self.sample(Search::UntilFound, Owner::is_ordinary_victim);
+            if let Some(victim) = self.take_victim(Fallback::Newest) {
+                return Some(victim);
+            }
+        }
+        if unseen == 0 || locks == 0 {
             return None;
         }
-        self.sample(|owner, found| !owner.is_needed(found().offset, found().meta));
+        self.sample(Search::UntilFound, |owner, found| {
+            !owner.is_needed(found().offset, found().meta)
+        });
         let victim = self.take_victim(Fallback::Locks);
         self.evictor.pool.clear();
         victim
+    }
+
+    fn is_ordinary_victim(&self, found: &dyn Fn() -> Found) -> bool {
+        !self.is_needed(found().offset, found().meta) && !self.is_held_lock(&found())
+    }
+
+    /// How many keys the policy chooses from, at most.
+    fn eligible_keys(&self) -> u64 {
+        match self.walk {
+            // The counts are estimates until the walk after an attach ends.
+            Some(_) => u64::MAX,
+            None if self.evictor.policy.volatile_only() => self.expires,
+            None => self.keys,
+        }
+    }
+
+    /// The roots of all large collections, if looking at them takes no longer than a short search.
+    fn few_roots(&self) -> Option<impl Iterator<Item = Found> + '_> {
+        Some(
+            self.collections
+                .all_roots(PROBES_MAX as usize)?
+                .filter_map(|root| self.found_at(root)),
+        )
     }
 
     /// Make this victim the next one again.
@@ -128,32 +176,46 @@ impl Owner {
     }
 
     /// Choose the next group of victims, from `samples` entries for each. `accepts` gets a way to read the entry.
-    fn sample(&mut self, accepts: impl Fn(&Owner, &dyn Fn() -> Found) -> bool) {
+    fn sample(&mut self, search: Search, accepts: impl Fn(&Owner, &dyn Fn() -> Found) -> bool) {
         let buckets = self.index.state.buckets();
         let group = (self.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX);
         let mut pool = std::mem::take(&mut self.evictor.pool);
         let (pooled, salt) = (pool.candidates.len(), self.evictor.random());
         let seen = |pool: &Pool| (pool.candidates.len() - pooled) as u64;
-        for _ in 0..PROBES_MAX.min(buckets) {
-            if seen(&pool) >= group * self.evictor.samples {
+        let consider = |pool: &mut Pool, place: Place, word: IndexWord| {
+            let found = || Found {
+                place,
+                word,
+                offset: word.offset(),
+                meta: self.meta_of(word.offset()),
+            };
+            if self.is_candidate(word) && accepts(self, &found) {
+                // Any odd multiplier mixes the word into a random score.
+                let score = self.score(place, word).unwrap_or((word.0 ^ salt).wrapping_mul(salt | 1));
+                pool.candidates.push(Candidate {
+                    score,
+                    bucket: place.bucket,
+                    word,
+                });
+            }
+        };
+        for probes in 0..buckets {
+            if seen(&pool) >= group * self.evictor.samples || probes >= PROBES_MAX && (search == Search::Short || seen(&pool) > 0)
+            {
                 break;
             }
             let bucket = if pool.hand + 1 < buckets { pool.hand + 1 } else { 0 };
             pool.hand = bucket;
             self.prefetch_overflow((bucket + BUCKETS_AHEAD).min(buckets - 1));
-            self.index.for_each(&self.map, bucket, |place, word| {
-                let found = || Found {
-                    place,
-                    word,
-                    offset: word.offset(),
-                    meta: self.meta_of(word.offset()),
-                };
-                if self.is_candidate(word) && accepts(self, &found) {
-                    // Any odd multiplier mixes the word into a random score.
-                    let score = self.score(place, word).unwrap_or((word.0 ^ salt).wrapping_mul(salt | 1));
-                    pool.candidates.push(Candidate { score, bucket, word });
-                }
-            });
+            self.index
+                .for_each(&self.map, bucket, |place, word| consider(&mut pool, place, word));
+        }
+        if seen(&pool) < self.evictor.samples && buckets > PROBES_MAX {
+            // A few large collections can fill a shard.
+            self.few_roots()
+                .into_iter()
+                .flatten()
+                .for_each(|root| consider(&mut pool, root.place, root.word));
         }
         pool.rank((seen(&pool) / self.evictor.samples).clamp(1, group));
         for candidate in pool.candidates.iter().rev().take(pool.due as usize) {

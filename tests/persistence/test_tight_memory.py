@@ -1,0 +1,41 @@
+"""A cold start whose data on disk exceed `--memory`."""
+
+import pytest
+
+import shmcache
+from tests.support.instance import remove_objects, running_instance, wait_until
+from tests.support.large_collections import additions
+from tests.support.room import PATIENCE_S
+
+KEYS, FIELDS = 120, 200
+"""Of 1 KB each: 25 MB."""
+
+
+def cold_start(instance, **options):
+    instance.stop()
+    remove_objects(instance.name)
+    instance.start(**options)
+    return shmcache.connect(instance.url, timeout=PATIENCE_S)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("aof", ["always", "off"])
+def test_whole_hashes_load_and_evicted_ones_stay_gone(tmp_path, aof):
+    with running_instance(workers=2, memory="64MB", data_dir=str(tmp_path), aof=aof) as instance:
+        with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
+            for number in range(KEYS):
+                client.execute_command(*additions("hash", f"h{number}", range(FIELDS - 1), 1_000)[0])
+            for number in range(KEYS):
+                client.pipeline().hset(f"h{number}", "last", 1).expire(f"h{number}", 3600).execute()
+            if aof == "off":
+                client.execute_command("SAVE")
+        with cold_start(instance, memory="8MB") as client:
+            lengths = {key: client.hlen(key) for key in client.scan_iter()}
+            assert set(lengths.values()) == {FIELDS}
+            assert len(lengths) >= 15
+            # The keys that the load has evicted are missing, so the log has no deletion of them.
+            client.delete(*(f"h{number}" for number in range(KEYS)))
+            wait_until(lambda: client.set("after", 1), PATIENCE_S)
+        if aof == "always":
+            with cold_start(instance, memory="64MB") as client:
+                assert list(client.scan_iter()) == [b"after"]
