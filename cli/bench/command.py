@@ -15,6 +15,7 @@ def register(app: typer.Typer) -> None:
     from .observing import observing
     from .replay_command import replay
     from .report import report
+    from .scaling import scaling
     from .sets import sets
     from .slowest import slowest
     from .suite import add_suite
@@ -31,6 +32,7 @@ def register(app: typer.Typer) -> None:
     group.command("observing")(observing)
     group.command("replay")(replay)
     group.command("report")(report)
+    group.command("scaling")(scaling)
     group.command("sets")(sets)
     group.command("slowest")(slowest)
     add_suite(group)

@@ -1,0 +1,77 @@
+"""The measurements of `shmcache bench scaling`."""
+
+import contextlib
+import itertools
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import shmcache
+from shmcache.protocol.directory import Directory
+
+from . import temporary
+from .scaling_cases import CASES, Case, Command
+from .suite import Row
+
+GROWTH: Final = 10
+RATIO_MAX: Final = 15
+_REPEATS_MAX: Final = 3
+"""A ratio above the target is measured again, because a busy host can only add CPU time."""
+_TIMEOUT_S: Final = 600.0
+_BYTES_PER_ELEMENT: Final = 2_000
+
+
+def run(
+    elements: int, worker_counts: Sequence[int], policies: Sequence[str], names: Sequence[str]
+) -> list[Row]:
+    """A row has its worst ratio of all worker counts and policies, alone and in a transaction."""
+    worst: dict[str, tuple[float, str]] = {}
+    for workers in worker_counts:
+        memory = max(64 << 20, elements * _BYTES_PER_ELEMENT) * workers
+        with (
+            temporary.instance(workers=workers, memory=memory) as instance,
+            shmcache.connect(f"shm://{instance}", timeout=_TIMEOUT_S) as client,
+        ):
+            clock = _cpu_clock(instance)
+            for policy, name, is_transaction in itertools.product(policies, names, (False, True)):
+                client.execute_command("CONFIG", "SET", "maxmemory-policy", policy)
+                measure = partial(_cpu_ns, client, clock, CASES[name], is_transaction)
+                small_ns, large_ns = _best(measure, elements)
+                note = f"{small_ns / 1e6:.1f} and {large_ns / 1e6:.1f} ms with {policy}, {workers} worker(s)"
+                found = large_ns / small_ns, note + ", in a transaction" * is_transaction
+                worst[name] = max(worst.get(name, found), found)
+    return [Row(name, ratio, "ratio", f"<= {RATIO_MAX}", note=note) for name, (ratio, note) in worst.items()]
+
+
+def _best(measure: Callable[[int], int], elements: int) -> tuple[int, int]:
+    small_ns, large_ns = measure(elements // GROWTH), measure(elements)
+    for _ in range(_REPEATS_MAX - 1):
+        if large_ns > RATIO_MAX * small_ns:
+            large_ns = min(large_ns, measure(elements))
+    return max(1, small_ns), large_ns
+
+
+def _cpu_clock(instance: str) -> Callable[[], int]:
+    """The CPU time of all workers, in nanoseconds."""
+    with contextlib.closing(Directory.open(instance)) as directory:
+        # The ids of clock_getcpuclockid(3).
+        clocks = [~shard.owner_pid << 3 | 2 for shard in directory.snapshot().shards]
+    return lambda: sum(map(time.clock_gettime_ns, clocks))
+
+
+def _cpu_ns(
+    client: shmcache.Client, clock: Callable[[], int], case: Case, is_transaction: bool, elements: int
+) -> int:
+    def send(commands: list[Command], *, transaction: bool) -> None:
+        pipeline = client.pipeline(transaction=transaction)
+        for command in commands:
+            pipeline.execute_command(*command)
+        pipeline.execute()
+
+    client.flushall()
+    send([command for fill in case.fills for command in fill(elements)], transaction=False)
+    commands = case.commands(elements)
+    before_ns = clock()
+    send(commands, transaction=is_transaction)
+    return clock() - before_ns
