@@ -9,9 +9,11 @@ from typing import Any
 from shmcache.limits import STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
 from shmcache.protocol.cluster import ClusterRegion, Memory, Word
 from shmcache.protocol.membership import Orders, RelayReport, name_of, replica_id_of
+from shmcache.protocol.replication import Word as ReplicationWord
 from shmcache.protocol.shown import shown
 from shmcache.protocol.slot_owners import text_of
 
+from .disk_watch import DiskWatch
 from .greeting import Welcome
 from .library_acks import LibraryAcks, Request
 from .move_target import Connect
@@ -29,6 +31,7 @@ class Steering:
         self.mover = Mover(relay, self._memory, connect)
         self.whole_slots = WholeSlots(relay, region)
         self.library_acks = LibraryAcks(relay.libraries, relay.acks, relay.region, request)
+        self._disk = DiskWatch(relay.snapshot.instance)
         self._orders = Orders(serial=-1)
         self._obeyed = -1
         """The serial of the orders that all workers have."""
@@ -124,6 +127,9 @@ class Steering:
             epoch=relay.identity.epoch,
             is_syncing=relay.identity.syncing,
             needs_sync=relay.needs_sync,
+            link_error=shown(next((one.last_error for one in relay.links.values()), ""))[:500],
+            disk_error=self._disk.error(relay.heads(), now),
+            lacks_replicas=orders.role == "primary" and self._lacks_replicas(),
             stamp=self._stamp,
             libraries=relay.libraries.digest() or "",
             close=tuple(close),
@@ -137,6 +143,10 @@ class Steering:
             loss_is_partial=relay.loss.is_partial,
             loss_file=shown(relay.loss.file),
         )
+
+    def _lacks_replicas(self) -> bool:
+        needed, silence_ms = self._relay.region.replicas_needed() or (0, 0)
+        return bool(silence_ms) and self._relay.region.word(ReplicationWord.REPLICAS_GOOD) < needed
 
     def _note_answers(
         self, serial: int, is_caught_up: bool, wants_stamp: bool, answers: list[dict[str, Any]]

@@ -674,6 +674,8 @@ RESP_ROLE_POLL_MS: Final = 50
 """A gateway in a cluster reads its node's role and lease this often, and after each packet."""
 RESP_HELD_POLL_MS: Final = 5
 """The same while commands are held."""
+RESP_QUORUM_ASK_S: Final = 2.0
+"""How long SENTINEL CKQUORUM waits for the primary's agent."""
 RESP_REPLICAS_ASK_S: Final = 0.1
 """SENTINEL REPLICAS waits this long for the primary's list of healthy replicas. Clients give Sentinels short timeouts."""
 RESP_REPLICAS_KNOWN_S: Final = 1.0
@@ -1061,9 +1063,13 @@ ETCD_LOGIN_S: Final = 2.0
 """etcd checks a password with bcrypt."""
 ETCD_SILENCE_S: Final = 5.0
 """After so long without an answer, an agent reports etcd as lost."""
+ETCD_PROBE_S: Final = 5.0
+"""How often a primary or standby checks that etcd would accept a write."""
 ETCD_REPLY_BYTES_MAX: Final = 4 << 20
 ETCD_SWAP_KEYS_MAX: Final = 128
 """etcd's default `--max-txn-ops`."""
+DISK_STALL_S: Final = 5.0
+"""A node under `--aof always` counts as unable to write if its disk has not synced a write for so long."""
 AGENT_TICK_MS: Final = 50
 AGENT_HEALTHY_TICK_MS: Final = 125
 AGENT_STALL_S: Final = 2.0

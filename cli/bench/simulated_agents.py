@@ -14,7 +14,6 @@ from dataclasses import replace
 from typing import Any, Final, cast
 
 from shmcache.cluster.etcd import Etcd
-from shmcache.cluster.mirror import Mirror
 from shmcache.cluster.registry import FORMAT, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import Unavailable
@@ -77,7 +76,7 @@ class _Host:
 class Agent:
     def __init__(self, url: str, memory: Memory) -> None:
         host, self.client = _Host(memory), CountingEtcd(url)
-        self.thread = EtcdThread(Mirror(self.client))
+        self.thread = EtcdThread(self.client)
         self.node = Node(cast(ClusterRegion, host), self.thread, FAILOVER_AFTER_MS, host)
         self.view, self.memory = self.node.view, self.node.view.memory
         self.peers: list[Agent] = []

@@ -76,6 +76,10 @@ class Access:
         """Raises Unavailable, ConfigError."""
         return Registry.parse(self._etcd.read(self.timeout_s))
 
+    def alarms(self) -> list[str]:
+        """etcd's. Raises Unavailable, ConfigError."""
+        return self._etcd.alarms(self.timeout_s)
+
     def apply(self, change: Change) -> None:
         """Raises ConfigError if a compared key has changed, Unavailable if the outcome is unknown."""
         if not self.try_apply(change):
@@ -124,7 +128,7 @@ class Access:
             dealer.sndtimeo = int(self.timeout_s * 1000) + 1
             security.client(dealer, endpoint)
 
-        _check_port(endpoint, self.timeout_s)
+        check_port(endpoint, self.timeout_s)
         try:
             answer = control.call(
                 endpoint, name, arguments, self.timeout_s, prepare=prepare, is_sealed=is_sealed
@@ -154,7 +158,7 @@ def _etcd_settings(cluster: str, options: Mapping[str, Any]) -> EtcdSettings:
     return etcd_settings(load({"cluster": cluster, **options}, environ={}).cluster)
 
 
-def _check_port(endpoint: str, timeout_s: float) -> None:
+def check_port(endpoint: str, timeout_s: float) -> None:
     """ZeroMQ would retry in silence. This names the cause, and a dead process is noticed at once."""
     port = endpoint.rpartition(":")[2]
     if not endpoint.startswith("tcp://") or not port.isdecimal() or int(port) > 65535:

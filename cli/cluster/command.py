@@ -35,11 +35,13 @@ def register(app: typer.Typer) -> None:
 
 @with_access
 def status(access: "Access", as_json: Json = False) -> None:
-    """Show roles, leases, lags and problems. Exits with 1 if a set has no primary, 3 if it has no standby."""
+    """Show roles and problems. Exits with 1 if a set takes no writes, 2 if unknown, 3 without failover."""
+    from .inspection import inspect
     from .status import as_text, describe, exit_code
     from .survey import take_survey
 
-    found = describe(take_survey(access))
+    survey = take_survey(access)
+    found = describe(survey, inspect(access, survey))
     print(json.dumps(found, indent=1) if as_json else as_text(found))
     raise typer.Exit(exit_code(found))
 

@@ -3,7 +3,7 @@
 import contextlib
 from pathlib import Path
 
-from shmcache.errors import ConfigError
+from shmcache.errors import CacheTimeout, ConfigError
 from shmcache.limits import STANDBY_LAG_BYTES_MAX
 from shmcache.protocol import control
 from shmcache.protocol.directory import Directory
@@ -24,14 +24,25 @@ def check_ready(instance: str, timeout_s: float) -> str:
     """Raises ShmcacheError unless the node takes writes, or is a replica that keeps up."""
     state = call_agent(instance, "state", timeout_s)
     with contextlib.closing(Directory.open(instance)) as directory:
-        if (phase := directory.snapshot().state) != "serving":
-            raise ConfigError(f"not ready: the instance is {phase}")
+        snapshot = directory.snapshot()
+    if snapshot.state != "serving":
+        raise ConfigError(f"not ready: the instance is {snapshot.state}")
+    if shards := [str(record.shard) for record in snapshot.shards if record.state != "serving"]:
+        raise ConfigError(f"not ready: no worker serves shard(s) {', '.join(shards)}")
+    # A read replica stores no writes of its own, so its disk does not matter to its clients.
+    if (error := state["memory"].get("write_error")) and not state["memory"]["node"].get("is_read_replica"):
+        raise ConfigError(f"not ready: {error}")
+    try:
+        control.call(process_endpoint(instance, "router"), "topology", {}, timeout_s)
+    except CacheTimeout:
+        raise ConfigError("not ready: the router does not answer") from None
     if state["is_leaving"]:
         raise ConfigError("not ready: the node is leaving")
     if state["lease_left_ms"]:
         return "ready: primary"
     if not state["hears_primary"]:
-        raise ConfigError("not ready: the node has no lease and hears no primary")
+        etcd = f"; {error}" if (error := state["memory"]["etcd_error"]) else ""
+        raise ConfigError(f"not ready: the node has no lease and hears no primary{etcd}")
     # The agent's report does not tell a new replica from one that has finished its full sync.
     links = control.call(process_endpoint(instance, "relay"), "replicas", {}, timeout_s)["links"]
     is_able = state["report"]["can_stand_by"] or state["memory"]["node"].get("is_read_replica")

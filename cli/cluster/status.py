@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
+from shmcache.cluster.etcd import NO_SPACE
 from shmcache.option_values import format_size
 from shmcache.protocol.cluster import FOREVER_US
 from shmcache.protocol.membership import NodeRecord, SetState, name_of
@@ -10,29 +11,42 @@ from shmcache.protocol.moves import CANCELLED, Move
 from shmcache.protocol.shown import shown
 from shmcache.protocol.slot_owners import mask_of
 
+from .inspection import Inspection
 from .survey import Answer, Survey
 
-EXIT_CODES: Final = {"no_primary": 1, "unknown": 2, "no_standby": 3, "ok": 0}
+EXIT_CODES: Final = {
+    "no_primary": 1,
+    "no_writes": 1,
+    "unknown": 2,
+    "no_standby": 3,
+    "no_failover": 3,
+    "ok": 0,
+}
 """By the health of a set, the worst first."""
 _HEALTH: Final = {
     "no_primary": "NO PRIMARY: it takes no writes",
-    "unknown": "its replicas hear a primary that does not answer this command",
+    "no_writes": "WRITES FAIL",
+    "unknown": "this command cannot tell whether it takes writes",
     "no_standby": "takes writes, NO STANDBY",
+    "no_failover": "takes writes, NO FAILOVER",
     "ok": "ok",
 }
 _COLUMNS: Final = ("node", "role", "lease", "lag", "lost writes", "release", "zone", "address")
 
 
-def describe(survey: Survey) -> dict[str, Any]:
+def describe(survey: Survey, inspection: Inspection | None = None) -> dict[str, Any]:
+    inspection = inspection or Inspection()
     registry, nodes, moves = survey.registry, list(survey.nodes().values()), survey.moves()
     return {
         "cluster": survey.cluster,
         "id": survey.cluster_id,
         "format": registry.format if registry and not survey.is_foreign else None,
-        "etcd": {"reachable": registry is not None, "error": survey.etcd_error},
-        "sets": [_describe_set(survey, name, nodes) for name in survey.sets()],
+        "etcd": {"reachable": registry is not None, "error": survey.etcd_error, "alarms": inspection.alarms},
+        "sets": [_describe_set(survey, inspection, name, nodes) for name in survey.sets()],
         "moves": [_describe_move(survey, move) for move in (*moves.queue, *moves.failed)],
-        "warnings": list(dict.fromkeys(_warnings(survey))),
+        "warnings": list(
+            dict.fromkeys((*map(_alarm_text, inspection.alarms), *_warnings(survey, inspection)))
+        ),
     }
 
 
@@ -42,22 +56,42 @@ def exit_code(found: dict[str, Any]) -> int:
     return next(code for health, code in EXIT_CODES.items() if health in healths)
 
 
-def _health(survey: Survey, set_name: str) -> str:
+def _alarm_text(name: str) -> str:
+    return NO_SPACE if name == "NOSPACE" else f"etcd has raised the alarm {name}: see `etcdctl alarm list`"
+
+
+def _health(survey: Survey, inspection: Inspection, set_name: str) -> tuple[str, str]:
+    """A key of EXIT_CODES, and its cause unless the nodes' problems tell it."""
     state = survey.state(set_name)
     primary, standby = survey.answers.get(state.primary), survey.answers.get(state.standby)
     if primary is None and any(one.hears_primary for one in survey.running(set_name)):
-        return "unknown"
-    if primary is None or not primary.lease_left_ms:
-        return "no_primary"
+        return "unknown", "its replicas hear a primary that does not answer this command"
+    if not survey.running(set_name) and state.primary in survey.unasked:
+        return "unknown", survey.errors[state.primary]
+    if primary is None:
+        return "no_primary", ""
+    if not primary.lease_left_ms:
+        return "no_primary", f"node {primary.node.name} has no lease"
+    if error := primary.memory.write_error or inspection.errors.get(state.primary):
+        return "no_writes", error
     is_close = primary.relay is not None and state.standby in primary.relay.close
-    return "ok" if state.has_standby and (standby is not None or is_close) else "no_standby"
+    if not state.has_standby or (standby is None and not is_close):
+        return "no_standby", ""
+    if inspection.alarms:
+        return "no_failover", f"etcd has raised the alarm {', '.join(inspection.alarms)}"
+    if standby is not None and (error := standby.memory.etcd_error or standby.memory.write_error):
+        return "no_failover", f"the standby, {standby.node.name}, cannot take over: {error}"
+    return "ok", ""
 
 
-def _describe_set(survey: Survey, name: str, nodes: list[NodeRecord]) -> dict[str, Any]:
-    state = survey.state(name)
+def _describe_set(
+    survey: Survey, inspection: Inspection, name: str, nodes: list[NodeRecord]
+) -> dict[str, Any]:
+    state, (health, cause) = survey.state(name), _health(survey, inspection, name)
     return {
         "name": name,
-        "health": _health(survey, name),
+        "health": health,
+        "cause": cause or None,
         "slots": survey.owners.count(name),
         "is_added": not survey.is_outside(name),
         "has_started": state.version > 0,
@@ -120,17 +154,31 @@ def _problems(answer: Answer, primary: Answer | None) -> Iterator[str]:
         yield "it takes no role until it restarts, or `shmcache cluster leave --cancel` runs there"
     if not answer.reaches_etcd:
         yield answer.memory.etcd_error or "etcd does not answer it"
+    if answer.memory.write_error and primary is not answer:
+        yield f"it could take no writes: {answer.memory.write_error}"
     if answer.relay is None:
         yield "its relay does not answer"
     elif answer.relay.is_syncing or answer.relay.needs_sync:
         yield "a full sync is in progress" if answer.relay.is_syncing else "it needs a full sync"
+    elif primary and primary is not answer and (lag := _lag_problem(answer, primary)):
+        yield lag
     elif primary and primary.relay and primary.relay.libraries != answer.relay.libraries:
         yield "its function libraries differ from the primary's"
     if primary is not None and primary is not answer and not answer.hears_primary:
         yield "the primary's agent does not reach it"
 
 
-def _warnings(survey: Survey) -> Iterator[str]:
+def _lag_problem(answer: Answer, primary: Answer) -> str:
+    """Why the primary would not choose this replica as its standby."""
+    if answer.relay is None or primary.relay is None or answer.node.id in primary.relay.close:
+        return ""
+    detail = f": {answer.relay.link_error}" if answer.relay.link_error else ""
+    if all(node_id != answer.node.id for node_id, _, _ in primary.relay.lags):
+        return f"its relay is not connected to the primary's{detail}"
+    return "" if answer.node.is_read_replica else f"it does not keep up with the primary's log{detail}"
+
+
+def _warnings(survey: Survey, inspection: Inspection) -> Iterator[str]:
     if survey.registry is None:
         yield f"{survey.etcd_error}. Without etcd there is no failover"
     if survey.has_etcd_lost_slots and not survey.is_foreign:
@@ -156,7 +204,7 @@ def _warnings(survey: Survey) -> Iterator[str]:
                 f"set {name} has not started, so the keys of its {survey.owners.count(name)} slots are "
                 f"unavailable: start a node with --replica-set {name}"
             )
-        elif state.version and _health(survey, name) == "no_primary" and not is_any_running:
+        elif state.version and _health(survey, inspection, name)[0] == "no_primary" and not is_any_running:
             names = " or ".join(filter(None, map(name_of, (state.primary, state.standby))))
             yield f"if {names} cannot return soon: `shmcache cluster failover {name} --accept-loss`"
     for answer in survey.answers.values():
@@ -207,6 +255,7 @@ def as_text(found: dict[str, Any]) -> str:
             slots = f"{one['slots']} slots" if one["is_added"] else "not added"
             roles = f"{slots}, {roles if one['has_started'] else 'not started'}"
         lines.append(f"set {one['name']}: {_HEALTH[one['health']]} ({roles})")
+        lines += [f"  cause: {one['cause']}"] if one["cause"] else []
         rows = [list(_COLUMNS), *map(_cells, one["nodes"])] if one["nodes"] else []
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines += ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]

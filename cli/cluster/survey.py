@@ -5,7 +5,14 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 
 from shmcache.cluster.registry import Registry
-from shmcache.errors import ConfigError, ProtocolError, ShmcacheError, Unavailable
+from shmcache.errors import (
+    CacheTimeout,
+    ConfigError,
+    NotAuthorized,
+    ProtocolError,
+    ShmcacheError,
+    Unavailable,
+)
 from shmcache.limits import CLUSTER_NODES_MAX
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.membership import NodeRecord, RelayReport, Report, SetState
@@ -28,12 +35,20 @@ class Answer:
     is_handing_over: bool = False
     is_leaving: bool = False
     has_left: bool = False
+    is_resp_public: bool = False
     move: MoveReport | None = None
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:
         """Raises ProtocolError."""
-        flags = ("reaches_etcd", "hears_primary", "is_handing_over", "is_leaving", "has_left")
+        flags = (
+            "reaches_etcd",
+            "hears_primary",
+            "is_handing_over",
+            "is_leaving",
+            "has_left",
+            "is_resp_public",
+        )
         try:
             return cls(
                 Memory.from_json(found["memory"]),
@@ -74,6 +89,8 @@ class Survey:
     """By id."""
     errors: dict[str, str] = field(default_factory=dict)
     """By id: why a node gave no answer."""
+    unasked: set[str] = field(default_factory=set)
+    """The ids of the nodes whose silence may be due to this command's keys."""
     owners: SlotOwners = field(default_factory=SlotOwners)
     """The newest that etcd or a node has under `cluster_id`."""
 
@@ -244,6 +261,10 @@ def _ask_all(access: Access, survey: Survey, nodes: dict[str, NodeRecord]) -> No
             answer = future.result()
         except ShmcacheError as error:
             survey.errors[node_id] = str(error)
+            # An agent that refuses a key says nothing.
+            is_silent = isinstance(error, CacheTimeout) and nodes[node_id].key
+            if is_silent or isinstance(error, ConfigError | NotAuthorized):
+                survey.unasked.add(node_id)
             continue
         survey.answers[answer.node.id] = answer
         survey.records[answer.node.id] = answer.node

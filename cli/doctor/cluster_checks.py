@@ -16,6 +16,8 @@ _REMEDIES: Final[dict[str, tuple[Level, str, str]]] = {
     "agent_stalled": ("fail", "check whether the agent crashed or is stopped", "history"),
     "superseded": ("fail", "stop this instance, or restart it with another --node-name", "stop"),
     "no_primary": ("fail", "check that primary and standby run and reach each other", "cluster status"),
+    "no_writes": ("fail", "repair the disk, or start the missing replicas", "cluster status"),
+    "unfit": ("warn", "repair the disk; the node is not the standby until then", "cluster status"),
     "unstarted_sets": ("fail", "start a node of each set in --initial-sets", "cluster status"),
     "no_etcd": ("warn", "restore the connection to etcd; the roles stay until then", "cluster status"),
     "no_standby": ("warn", "start another node of the set, or wait for its full sync", "cluster status"),
@@ -33,6 +35,8 @@ class EtcdMember:
     url: str
     version: str = ""
     error: str = ""
+    refusal: str = ""
+    """Why it would refuse a write, although it answers reads."""
 
 
 @dataclass(slots=True)
@@ -47,6 +51,9 @@ class Peer:
     """One for each port that fails."""
     ports: list[str] = field(default_factory=list)
     """The processes that answer."""
+    trouble: str = ""
+    """Why it takes no writes as the primary, or could not take over as the standby."""
+    is_primary: bool = False
     host: str = ""
     memory_bytes: int = 0
     settings: dict[str, str] = field(default_factory=dict)
@@ -70,6 +77,9 @@ def check_etcd(instance: str, members: Sequence[EtcdMember]) -> Check:
     finding = f"{len(good)} of {len(members)} address(es) answer"
     if good:
         finding += f", version {', '.join(sorted({member.version for member in good}))}"
+    if refusals := dict.fromkeys(member.refusal for member in good if member.refusal):
+        advice = "until etcd accepts writes there is no failover, and a primary depends on its standby"
+        return Check(name, "fail", "; ".join(refusals), advice, command_for(instance, "cluster status"))
     if len(good) == len(members):
         return Check(name, "ok", finding)
     finding = "; ".join([finding, *dict.fromkeys(member.error for member in members if member.error)])
@@ -79,6 +89,9 @@ def check_etcd(instance: str, members: Sequence[EtcdMember]) -> Check:
 
 def check_peer(instance: str, peer: Peer) -> Check:
     name, command = f"node {peer.name} from {instance}", command_for(instance, "cluster status")
+    if peer.trouble and not peer.faults:
+        advice = "run `shmcache doctor` on that node"
+        return Check(name, "fail" if peer.is_primary else "warn", peer.trouble, advice, command)
     if not peer.unresolved and not peer.faults:
         return Check(name, "ok", f"{', '.join(peer.ports)} answer")
     if peer.is_stopped:

@@ -70,9 +70,10 @@ def ask_etcd(settings: EtcdSettings, memory: Memory) -> EtcdMember:
         with closing(Etcd(settings, prefix_of(memory.cluster))) as etcd:
             version = etcd.check_version(CLUSTER_DOCTOR_S)
             Registry.parse(etcd.read(CLUSTER_DOCTOR_S)).check(memory)
+            refusal = etcd.probe(CLUSTER_DOCTOR_S)
     except _FAULTS as error:
         return EtcdMember(url, error=str(error))
-    return EtcdMember(url, version)
+    return EtcdMember(url, version, refusal=refusal)
 
 
 def _peer_of(node: NodeRecord) -> Peer:
@@ -109,6 +110,12 @@ def ask_node(node: NodeRecord, memory: Memory, security: dict[str, Any]) -> Peer
         found = call(endpoint, "state", is_sealed=True)
         if (found["cluster"], found["memory"]["node"]["id"]) != (memory.cluster_id, node.id):
             raise ValueError("another node answers there")
+        theirs = Memory.from_json(found["memory"])
+        peer.is_primary = theirs.role == "primary"
+        if peer.is_primary and (theirs.write_error or not found["lease_left_ms"]):
+            peer.trouble = f"it is the primary, and writes fail: {theirs.write_error or 'it has no lease'}"
+        elif theirs.role == "standby" and theirs.etcd_error:
+            peer.trouble = f"it is the standby, and cannot take over: {theirs.etcd_error}"
 
     relay: dict[str, str] = {}
 

@@ -1,7 +1,9 @@
 """A small client of etcd's JSON gateway (etcd 3.4 or later): linearizable reads and compare-and-swap."""
 
 import base64
+import contextlib
 import json
+import os
 import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -9,8 +11,8 @@ from typing import Any, Final, NamedTuple
 
 import urllib3
 
-from ..errors import ConfigError, Unavailable
-from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX
+from ..errors import ConfigError, LimitExceeded, ShmcacheError, Unavailable
+from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX, ETCD_SWAP_KEYS_MAX
 from ..protocol.secret_files import check_private
 from ..text_files import read_text
 from .settings import EtcdSettings
@@ -18,6 +20,14 @@ from .settings import EtcdSettings
 _OLDEST: Final = (3, 4)
 # gRPC status codes.
 _INVALID_ARGUMENT, _PERMISSION_DENIED, _FAILED_PRECONDITION, _UNAUTHENTICATED = 3, 7, 9, 16
+_RESOURCE_EXHAUSTED, _UNAVAILABLE = 8, 14
+_UNEXECUTED: Final = frozenset({_INVALID_ARGUMENT, _PERMISSION_DENIED, _UNAUTHENTICATED})
+"""etcd gives these before it executes a transaction."""
+_NO_GATEWAY: Final = -1
+NO_SPACE: Final = (
+    "etcd refuses writes, because its database is full (alarm NOSPACE): "
+    "run `etcdctl compact`, `etcdctl defrag` and `etcdctl alarm disarm`"
+)
 
 
 class Entry(NamedTuple):
@@ -46,6 +56,22 @@ class _Refused(Exception):
         super().__init__(text)
         self.code = code
 
+    @property
+    def is_no_space(self) -> bool:
+        """The code alone also stands for too many requests."""
+        return self.code == _RESOURCE_EXHAUSTED and "database space exceeded" in str(self)
+
+
+@dataclass(slots=True)
+class _Attempts:
+    """What the failed attempts of one request say about its effect."""
+
+    may_arrive: bool = False
+    """One got no definite answer, so etcd may have executed it, or may do so later."""
+    is_no_space: bool = False
+    """etcd executes the write that exceeds its quota, and gives it the same error as refused ones."""
+    refusal: str = ""
+
 
 def _encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
@@ -64,9 +90,14 @@ class Etcd:
     def __init__(self, settings: EtcdSettings, prefix: str) -> None:
         """Reads the certificates and the password. Raises ConfigError."""
         self._urls, self._prefix, self._user = list(settings.urls), prefix, settings.user
-        self._password, self._token = _password(settings.password_file), ""
-        context = _tls_context(settings) if any(url.startswith("https:") for url in self._urls) else None
-        self._pool = urllib3.PoolManager(retries=False, ssl_context=context)
+        self._settings, self._password, self._token = settings, _password(settings.password_file), ""
+        self._tls_version = _tls_version(settings)
+        self._pool = _pool(settings)
+        self._attempts = _Attempts()
+        self.refusal = ""
+        """Why etcd refused the latest write or probe that it answered; empty if it accepted that."""
+        self.void_writes = 0
+        """Counts the failed swaps that have had no effect, and never will."""
 
     def close(self) -> None:
         self._pool.clear()
@@ -94,10 +125,13 @@ class Etcd:
 
         Values are compared, not revisions: those repeat after etcd is restored from a backup.
         The same transaction then reads the keys written at revision `since` or later, and those of `also`.
+        If it has no room for that, a second one does. Raises LimitExceeded if the keys do not fit into one.
         """
         if not (old or new or since):
             reply = self._call("/v3/kv/range", self._range(), timeout_s)
             return self._listing(True, reply, [reply])
+        if max(len(old), len(new)) > ETCD_SWAP_KEYS_MAX:
+            raise LimitExceeded(f"etcd: a transaction has at most {ETCD_SWAP_KEYS_MAX} keys")
         compare, success = [], []
         for name, value in old.items():
             test = {"target": "VALUE", "value": _encoded(value)}
@@ -111,12 +145,53 @@ class Etcd:
             *({"key": self._key(one)} for one in also),
         ]
         reads = [{"request_range": one} for one in ranges]
-        # Without comparisons, the transaction cannot fail.
-        request = {"compare": compare, "success": success + reads, "failure": reads if compare else []}
-        reply = self._call("/v3/kv/txn", request, timeout_s)
+        if len(success) + len(reads) > ETCD_SWAP_KEYS_MAX:
+            succeeded = self._write({"compare": compare, "success": success}, new, timeout_s).get("succeeded")
+            reply = self._call("/v3/kv/txn", {"success": reads}, timeout_s) | {"succeeded": succeeded}
+        else:
+            # Without comparisons, the transaction cannot fail.
+            request = {"compare": compare, "success": success + reads, "failure": reads if compare else []}
+            reply = (
+                self._write(request, new, timeout_s) if new else self._call("/v3/kv/txn", request, timeout_s)
+            )
         replies = [one["response_range"] for one in reply["responses"][-len(reads) :]]
         # The JSON omits what is false or empty.
         return self._listing(bool(reply.get("succeeded")), reply, replies)
+
+    def probe(self, timeout_s: float) -> str:
+        """Returns `refusal`. etcd checks quota and permissions also for a put whose comparison fails."""
+        key = self._key("probe")
+        never = {"key": key, "result": "EQUAL", "target": "CREATE", "create_revision": "-1"}
+        try:
+            self._write({"compare": [never], "success": [{"request_put": {"key": key}}]}, {}, timeout_s)
+        except ShmcacheError:
+            if not self._attempts.refusal:
+                raise
+        return self.refusal
+
+    def alarms(self, timeout_s: float) -> list[str]:
+        """The names of the raised ones, such as NOSPACE and CORRUPT."""
+        reply = self._call("/v3/maintenance/alarm", {"action": "GET"}, timeout_s)
+        return sorted({str(one.get("alarm", "NONE")) for one in reply.get("alarms", ())} - {"NONE"})
+
+    def _write(self, request: dict[str, Any], new: Mapping[str, str], timeout_s: float) -> dict[str, Any]:
+        try:
+            reply = self._call("/v3/kv/txn", request, timeout_s)
+        except ShmcacheError:
+            attempts = self._attempts
+            self.refusal = attempts.refusal or self.refusal
+            if new and not attempts.may_arrive:
+                self.void_writes += not attempts.is_no_space or self._lacks(new, timeout_s)
+            raise
+        self.refusal = ""
+        return reply
+
+    def _lacks(self, new: Mapping[str, str], timeout_s: float) -> bool:
+        """Whether etcd is known not to have these values."""
+        with contextlib.suppress(ShmcacheError):
+            found = self.peek(list(new), timeout_s).values
+            return any(found.get(name, "") != value for name, value in new.items())
+        return False
 
     def check_version(self, timeout_s: float) -> str:
         """Returns the version."""
@@ -143,6 +218,8 @@ class Etcd:
 
     def _call(self, path: str, request: Any, timeout_s: float) -> dict[str, Any]:
         """Try each address once. The one that answers is tried first the next time."""
+        self._attempts = attempts = _Attempts()
+        self._reload_certificates()
         failures = []
         is_tls_fault = True
         for _ in range(len(self._urls)):
@@ -150,10 +227,15 @@ class Etcd:
             try:
                 return self._call_logged_in(url, path, request, timeout_s)
             except _Refused as refusal:
+                if refusal.is_no_space:
+                    attempts.is_no_space, attempts.refusal = True, NO_SPACE
+                    raise Unavailable(NO_SPACE) from None
+                attempts.may_arrive |= refusal.code not in _UNEXECUTED
                 self._raise_if_final(url, refusal)
-                failures.append(f"{url}: {refusal}")
+                failures.append(f"{url}: {refusal}{_hint(url, refusal)}")
                 is_tls_fault = False
             except (urllib3.exceptions.HTTPError, OSError) as error:
+                attempts.may_arrive |= not _is_unsent(error)
                 failures.append(f"{url}: {_reason(error, timeout_s)}")
                 is_tls_fault &= _is_tls_refusal(error)
             self._urls.append(self._urls.pop(0))
@@ -161,6 +243,14 @@ class Etcd:
             options = "--etcd-ca, --etcd-cert, --etcd-key and the URL's scheme and host"
             raise ConfigError(f"etcd: TLS failed ({'; '.join(failures)}); check {options}")
         raise Unavailable(f"etcd is unreachable ({'; '.join(failures)})")
+
+    def _reload_certificates(self) -> None:
+        """If their files have changed. A pair that is only half renewed is tried again at the next call."""
+        if (version := _tls_version(self._settings)) != self._tls_version:
+            with contextlib.suppress(ConfigError):
+                pool = _pool(self._settings)
+                self._pool.clear()
+                self._pool, self._tls_version = pool, version
 
     def _call_logged_in(self, url: str, path: str, request: Any, timeout_s: float) -> dict[str, Any]:
         if self._token or not self._user or request is None:
@@ -171,6 +261,8 @@ class Etcd:
                 if not self._token or refusal.code not in (_UNAUTHENTICATED, _INVALID_ARGUMENT):
                     raise
         self._token = ""
+        with contextlib.suppress(ConfigError):
+            self._password = _password(self._settings.password_file)
         login = {"name": self._user, "password": self._password}
         reply = self._request(f"{url}/v3/auth/authenticate", login, max(timeout_s, ETCD_LOGIN_S))
         self._token = str(reply["token"])
@@ -190,7 +282,8 @@ class Etcd:
             hint = "etcd's JSON gateway needs a client certificate without a common name"
         else:
             return
-        raise ConfigError(f"etcd: {url} refused this node ({text}); {hint}")
+        self._attempts.refusal = f"etcd: {url} refused this node ({text}); {hint}"
+        raise ConfigError(self._attempts.refusal)
 
     def _request(self, url: str, request: Any, timeout_s: float) -> dict[str, Any]:
         response = self._pool.request(
@@ -211,10 +304,31 @@ class Etcd:
             reply = dict(json.loads(body))
         except (ValueError, TypeError):
             text = body[:200].decode(errors="replace").strip()
-            raise _Refused(0, f"HTTP {response.status}, not etcd's JSON: {text!r}") from None
+            code = _NO_GATEWAY if response.status == 404 and request is not None else 0
+            raise _Refused(code, f"HTTP {response.status}, not etcd's JSON: {text!r}") from None
         if response.status != 200:
             raise _Refused(reply.get("code", 0), str(reply.get("message") or reply.get("error")))
         return reply
+
+
+def _hint(url: str, refusal: _Refused) -> str:
+    """For faults of one member's configuration, after which the other members are still tried."""
+    if refusal.code == _NO_GATEWAY:
+        return ": etcd's JSON gateway is off; add `enable-grpc-gateway: true` to its configuration file"
+    is_own_connection = refusal.code == _UNAVAILABLE and not str(refusal).startswith("etcdserver:")
+    if is_own_connection and url.startswith("https:"):
+        return (
+            ": etcd's JSON gateway cannot connect to its own server; with --client-cert-auth, "
+            "etcd's server certificate needs the extended key usage clientAuth, too"
+        )
+    return ""
+
+
+def _is_unsent(error: BaseException) -> bool:
+    """Whether no connection came about. In TLS 1.3 the refusal of a certificate arrives as the reply."""
+    if _is_tls_refusal(error):
+        return "CERTIFICATE" in str(getattr(error.args[0], "reason", ""))
+    return isinstance(error, urllib3.exceptions.ConnectTimeoutError)
 
 
 def _is_tls_refusal(error: BaseException) -> bool:
@@ -240,6 +354,22 @@ def _password(path: str) -> str:
         return read_text(path).rstrip("\r\n")
     except OSError as error:
         raise ConfigError(f"etcd_password_file: {path}: {error.strerror}") from None
+
+
+def _pool(settings: EtcdSettings) -> urllib3.PoolManager:
+    """Raises ConfigError."""
+    has_tls = any(url.startswith("https:") for url in settings.urls)
+    return urllib3.PoolManager(retries=False, ssl_context=_tls_context(settings) if has_tls else None)
+
+
+def _tls_version(settings: EtcdSettings) -> list[tuple[int, int, int]]:
+    """Differs after any of the files is rewritten or replaced, also behind a symbolic link."""
+    found = []
+    for path in filter(None, (settings.ca, settings.cert, settings.key)):
+        with contextlib.suppress(OSError):
+            status = os.stat(path)
+            found.append((status.st_ino, status.st_size, status.st_ctime_ns))
+    return found
 
 
 def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:

@@ -12,12 +12,12 @@ Invariants, with messages lost, late or doubled and agents killed at any point:
 
 from dataclasses import dataclass, replace
 
-from ..limits import ETCD_PUT_RETRY_MS
+from ..limits import ETCD_PUT_RETRY_MS, SWITCHOVER_S_MAX
 from ..protocol.cluster import FOREVER_US, Pending
 from ..protocol.membership import ALONE, NO_STANDBY, Orders, Report, name_of
-from .standbys import is_fit, wanted_standby
+from .standbys import awaits_read, is_fit, wanted_standby
 from .timing import Timing
-from .view import View
+from .view import Handover, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +37,8 @@ class Decision:
     put: Put | None = None
     renewal: Report | None = None
     """For every other node of the set."""
+    reads: bool = False
+    """The next step needs a new read of etcd."""
 
 
 def decide(view: View, now_us: int) -> Decision:
@@ -56,7 +58,8 @@ def decide(view: View, now_us: int) -> Decision:
         _order(view, _orders_to_follow(view))
     lease_until_us = lease_until(view, now_us)
     put = _put(view, now_us, has_lease=lease_until_us > now_us) if sends else None
-    return Decision(lease_until_us, put, _renewal(view, now_us))
+    reads = view.is_primary and view.reaches_etcd and awaits_read(view, now_us)
+    return Decision(lease_until_us, put, _renewal(view, now_us), reads)
 
 
 def lease_until(view: View, now_us: int) -> int:
@@ -93,7 +96,7 @@ def _can_put(view: View) -> bool:
 
 def _propose(view: View, now_us: int, **changes: object) -> None:
     state = view.memory.state.successor(f"{view.id}/{now_us}", failover_ms=view.failover_ms, **changes)
-    view.memory.pending, view.put_at_us = Pending(state, now_us), 0
+    view.memory.pending, view.put_at_us, view.open_puts = Pending(state, now_us), 0, 0
 
 
 def _put(view: View, now_us: int, *, has_lease: bool) -> Put | None:
@@ -115,7 +118,7 @@ def _renewal(view: View, now_us: int) -> Report | None:
         return None
     view.renew_at_us = now_us + view.timing.renew
     # A primary that is heard but hears no answers must not keep the others from taking over.
-    binds = view.is_primary and now_us - max(view.heard_us, view.woke_us) < view.timing.deaf
+    binds = view.is_primary and not view.is_deaf(now_us)
     renewal = replace(view.report(), number=now_us, promise_ms=view.failover_ms if binds else 0)
     versions = (view.peer(node.id).report.owners_version for node in view.others())
     return view.with_owners(renewal, min(versions, default=renewal.owners_version))
@@ -139,6 +142,7 @@ def _lead(view: View, now_us: int) -> bool:
     memory, relay = view.memory, view.relay
     if view.handover is not None and now_us >= view.handover.until_us:
         view.handover = None
+    _watch_disk(view, now_us)
     is_obeyed = relay is not None and relay.serial == memory.orders.serial
     if is_obeyed and (memory.orders.role, memory.orders.epoch) == ("primary", memory.state.epoch):
         memory.ready_epoch = memory.state.epoch
@@ -150,13 +154,22 @@ def _lead(view: View, now_us: int) -> bool:
         return True
     obeyed = relay if relay is not None and relay.serial == memory.orders.serial else None
     if obeyed and memory.orders.is_paused and obeyed.is_drained:
-        state, cause = memory.state, "leave" if view.is_leaving else "request"
+        state, cause = memory.state, "leave" if view.is_leaving or obeyed.disk_error else "request"
         _propose(view, now_us, epoch=state.epoch + 1, primary=state.standby, standby=view.id, cause=cause)
     elif wanted != memory.state.standby and (not view.candidate or (obeyed and wanted in obeyed.reached)):
         _propose(view, now_us, standby=wanted)
     elif _is_put_due(view, now_us):
         _propose(view, now_us)
     return True
+
+
+def _watch_disk(view: View, now_us: int) -> None:
+    """A primary that cannot write starts a planned failover. A standby with the same fault is not fit."""
+    if view.relay is None or not view.relay.disk_error:
+        view.disk_good_us = now_us
+    is_due = now_us - view.disk_good_us >= view.timing.silence and view.handover is None
+    if is_due and _can_put(view) and is_fit(view, view.memory.state.standby, now_us):
+        view.handover = Handover("", now_us + int(SWITCHOVER_S_MAX * 1e6))
 
 
 def _is_put_due(view: View, now_us: int) -> bool:

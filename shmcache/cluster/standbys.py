@@ -28,18 +28,35 @@ def wanted_standby(view: View, now_us: int) -> str:
     if not state.has_standby:
         return candidates[0] if candidates else _without_standby(view)
     standby = view.peer(state.standby)
-    since_us = max(view.woke_us, view.changed_us)
-    if now_us - max(standby.renewed_us, since_us) >= timing.silence:
-        return candidates[0] if candidates else NO_STANDBY
+    if now_us - _silent_since_us(view) >= timing.silence:
+        return candidates[0] if candidates else state.standby if awaits_read(view, now_us) else NO_STANDBY
     unfit_us = now_us - max(view.standby_fit_us, view.woke_us)
     declines = standby.heard_us > view.changed_us and not standby.report.can_stand_by
     if candidates and (declines or unfit_us >= timing.silence):
+        return candidates[0]
+    # After an outage of etcd itself, the standby gets time to reach it again.
+    is_cut_off = standby.report.lacks_etcd and now_us - view.etcd_back_us >= timing.behind
+    if is_cut_off and candidates and not view.peer(candidates[0]).report.lacks_etcd:
         return candidates[0]
     if unfit_us >= timing.behind or (
         declines and unfit_us >= timing.renew and not _is_any_coming(view, now_us)
     ):
         return NO_STANDBY
     return state.standby
+
+
+def awaits_read(view: View, now_us: int) -> bool:
+    """Whether the standby has missed a renewal, and no read of etcd that began later has succeeded.
+
+    Until then this node may be the one that receives nothing. Its put would still arrive, and would take
+    the right to take over from a healthy standby.
+    """
+    missed_us = _silent_since_us(view) + 2 * view.timing.renew
+    return view.memory.state.has_standby and view.etcd_asked_us < missed_us <= now_us
+
+
+def _silent_since_us(view: View) -> int:
+    return max(view.peer(view.memory.state.standby).renewed_us, view.woke_us, view.changed_us)
 
 
 def _without_standby(view: View) -> str:
@@ -56,7 +73,7 @@ def _is_any_coming(view: View, now_us: int) -> bool:
 
 
 def _candidates(view: View, now_us: int) -> list[str]:
-    """The best first: the present candidate, then those of another zone, then the closest."""
+    """The best first: the present candidate, then those that reach etcd, of another zone, the closest."""
     found = [
         node
         for node in view.eligible_others()
@@ -65,5 +82,8 @@ def _candidates(view: View, now_us: int) -> list[str]:
         and now_us - view.peer(node.id).steady_since_us >= view.timing.steady
     ]
     close, zone = view.relay.close if view.relay else (), view.memory.node.zone
-    found.sort(key=lambda node: (node.id != view.candidate, node.zone == zone, close.index(node.id)))
+    found.sort(
+        key=lambda node: (view.peer(node.id).report.lacks_etcd, node.zone == zone, close.index(node.id))
+    )
+    found.sort(key=lambda node: node.id != view.candidate)
     return [node.id for node in found]

@@ -19,7 +19,7 @@ class Timing:
     steady: int
     """1 s of answers before a replica can become the standby."""
     deaf: int
-    """2 s without any answer: the primary requests no more promises."""
+    """2 s: how long a node that knows no state waits for the others to tell theirs."""
     behind: int
     """5 s: a standby that lags so long is dropped, even if no replica can replace it."""
     heartbeat: int

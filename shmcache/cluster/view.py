@@ -57,6 +57,13 @@ class View:
     relay: RelayReport | None = None
     """None while the relay does not answer."""
     reaches_etcd: bool = False
+    """The latest request succeeded, and etcd is not known to refuse this node's writes."""
+    etcd_asked_us: int = 0
+    """When the latest successful read began."""
+    etcd_back_us: int = 0
+    """When `reaches_etcd` last became true."""
+    open_puts: int = field(init=False)
+    """How many of the requests that carried the pending put may have taken effect, or still may."""
     stored: SetState | None = None
     """What etcd had at the latest read, which `memory.nodes` is from, too."""
     is_etcd_behind: bool = False
@@ -64,6 +71,8 @@ class View:
     candidate: str = ""
     """The replica that is becoming the standby."""
     standby_fit_us: int = 0
+    disk_good_us: int = 0
+    """When the relay last reported no disk error."""
     handover: Handover | None = None
     is_leaving: bool = False
     renew_at_us: int = 0
@@ -72,7 +81,9 @@ class View:
 
     def __post_init__(self) -> None:
         self.timing = Timing.of(self.failover_ms)
-        self.woke_us = self.changed_us = self.ran_us
+        self.woke_us = self.changed_us = self.disk_good_us = self.ran_us
+        # The previous agent's requests are not known.
+        self.open_puts = int(self.memory.pending is not None)
 
     @property
     def id(self) -> str:
@@ -154,9 +165,35 @@ class View:
 
     def see_etcd(self, stored: SetState, asked_us: int, now_us: int) -> None:
         """The result of a linearizable read that began at `asked_us`."""
-        self.reaches_etcd, self.stored = True, stored
+        if not self.reaches_etcd:
+            self.etcd_back_us = now_us
+        self.reaches_etcd, self.stored, self.etcd_asked_us = True, stored, asked_us
         self.see(stored, now_us)
+        pending = self.memory.pending
+        is_absent = pending is not None and stored.text == self.memory.state.text
+        # After a longer gap, the put may have had its consequences in an etcd that was then restored.
+        if pending and is_absent and pending.sent_us < asked_us and not self._may_lead(asked_us):
+            # Other nodes count the heartbeat timeout from the put's effect, which can only be later.
+            self.memory.pending = replace(pending, sent_us=asked_us)
         self.is_etcd_behind = stored.version < self.memory.state.version and asked_us > self.changed_us
+
+    def note_put_sent(self, text: str) -> None:
+        """Before each request that carries a put of this value."""
+        self.open_puts += self._is_pending(text)
+
+    def note_put_void(self, text: str) -> None:
+        """Such a request has had no effect, and never will. If that holds for all, the put is dropped."""
+        if self._is_pending(text):
+            self.open_puts -= 1
+            if not self.open_puts:
+                self.memory.pending = self.handover = None
+
+    def _is_pending(self, text: str) -> bool:
+        return self.memory.pending is not None and self.memory.pending.state.text == text
+
+    def is_deaf(self, now_us: int) -> bool:
+        """Whether no node has answered for as long as a lease lasts."""
+        return now_us - max(self.heard_us, self.woke_us) >= self.timing.lease
 
     def report(self) -> Report:
         relay, memory = self.relay, self.memory
@@ -171,7 +208,8 @@ class View:
             stamp=relay.stamp if is_able and self.reaches_etcd else -1,
             rank=self._rank(),
             libraries=relay.libraries,
-            can_stand_by=is_able and not relay.is_syncing and not relay.needs_sync,
+            can_stand_by=is_able and not (relay.is_syncing or relay.needs_sync or relay.disk_error),
+            lacks_etcd=bool(memory.etcd_error),
             has_doubt=memory.pending is not None,
         )
 
@@ -207,6 +245,9 @@ class View:
         if sender is not None and sender.is_read_replica and sender.id != self.memory.state.standby:
             # It must not keep a deaf primary from yielding. If it is the standby, its record is outdated.
             return
+        if self.is_primary and self.is_deaf(now_us):
+            # Its latest renewals requested no promise.
+            self.renew_at_us = 0
         self.heard_us = now_us
         is_current = self.is_primary and state.epoch == self.memory.state.epoch
         peer = self.peers.get(answer.id)

@@ -78,6 +78,7 @@ def status_of(memory: Memory, words: Mapping[Word, int], now_us: int, now_s: flo
             "has_etcd": not memory.etcd_error and is_recent(Word.ETCD_CONTACT_US, ETCD_SILENCE_S),
             "etcd_silent_s": age_s(Word.ETCD_CONTACT_US),
             "etcd_error": memory.etcd_error,
+            "write_error": memory.write_error,
             "has_agent": has_agent,
             "agent_silent_s": age_s(Word.AGENT_RAN_US),
             "is_superseded": memory.is_superseded,

@@ -9,7 +9,7 @@ from .cluster_status import Status, eligible_count
 
 _CAUSES: Final = {
     "request": "on request",
-    "leave": "{former} was stopping or leaving",
+    "leave": "{former} was stopping, leaving or unable to write",
     "silence": "the standby no longer heard {former}",
     "restart": "{former} restarted without its data",
     "abandoned": "primary and standby lost their data",
@@ -92,6 +92,12 @@ def _role_troubles(status: Status) -> Iterator[Trouble]:
     elif not status["hears_primary"]:
         silence = _span(status["primary_silent_s"])
         yield Trouble("no_primary", f"no primary: node {status['primary']} has been silent for {silence}")
+    # A router of an earlier release has no such field.
+    if error := status.get("write_error"):
+        if status["role"] == "primary":
+            yield Trouble("no_writes", f"writes fail: {error}")
+        else:
+            yield Trouble("unfit", f"this node could take no writes: {error}")
     if names := unstarted_sets(status):
         yield Trouble("unstarted_sets", f"keys are unavailable until these sets start: {', '.join(names)}")
     if not status["has_etcd"]:

@@ -80,7 +80,7 @@ class Pending:
 
     state: SetState
     sent_us: int
-    """When it was first sent."""
+    """It has not taken effect before: when it was first sent, or when a later read that lacked it began."""
 
 
 @dataclass(slots=True)
@@ -106,7 +106,7 @@ class Memory:
     """By name: the newest that etcd has had (cluster/other_sets.py)."""
     pending: Pending | None = None
     heartbeat_us: int = 0
-    """When the latest successful put of this node was first sent."""
+    """`Pending.sent_us` of this node's latest successful put."""
     ready_epoch: int = 0
     """The epoch in which all workers are known to be primaries."""
     epoch_min: int = 0
@@ -116,6 +116,8 @@ class Memory:
     """Another server has registered under this node's name. This one takes no further part."""
     etcd_error: str = ""
     """Why etcd cannot be used at present."""
+    write_error: str = ""
+    """Why writes fail on this node, even with a lease."""
     failovers: int = 0
     """Changes of the primary that this node has seen."""
     planned_failovers: int = 0

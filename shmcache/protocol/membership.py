@@ -170,6 +170,12 @@ class RelayReport(Record):
     is_syncing: bool = False
     """The data are incomplete: a full sync has begun."""
     needs_sync: bool = False
+    link_error: str = ""
+    """Of a replica: why it does not follow the primary."""
+    disk_error: str = ""
+    """Why writes fail on this node's disk, or would if it were the primary."""
+    lacks_replicas: bool = False
+    """Of a primary: it refuses writes because of `--min-replicas-to-write`."""
     stamp: int = -1
     """The newest in the data; -1 unless the agent has asked for it."""
     libraries: str = ""
@@ -214,5 +220,7 @@ class Report(Record):
     """Decides between equal stamps: 2 if the sender's name was the primary, 1 if it was the standby."""
     libraries: str = ""
     can_stand_by: bool = False
+    lacks_etcd: bool = False
+    """etcd refuses the sender, or has been silent for long. So the sender could not take over."""
     has_doubt: bool = False
     """The sender does not know the outcome of its put. The primary's next put settles it."""

@@ -44,14 +44,21 @@ def etcd_is_unheard(world, _):
     world.unheard_until = world.t + LASTING_MS
 
 
+def etcd_refuses_puts(world, node):
+    world.refuses_until = world.t + LASTING_MS
+    world.random.choice((world.fault_planned, lambda: world.pause(node, 2_000)))()
+
+
 OUTAGES = (
     dies,
     stops,
     is_isolated,
+    drops_incoming,
     drops_outgoing,
     loses_one_link,
     etcd_is_down,
     etcd_is_unheard,
+    etcd_refuses_puts,
 )
 
 

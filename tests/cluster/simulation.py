@@ -22,7 +22,7 @@ READ_REPLICAS = ("r", "s")
 SHORT_FAULTS = tuple(
     "host agent pause stall slow forget busy lag planned isolate cut etcd unheard restart restart sync".split()
 )
-FAULTS = (*SHORT_FAULTS * 8, "doubt", "alone")
+FAULTS = (*SHORT_FAULTS * 8, *["refusal", "late_refusal"] * 4, "doubt", "alone")
 SAVE_MS = {"none": 0, "snapshots": 8_000, "everysec": 1_000, "always": STEP}
 """How often each persistence mode brings the disk up to date."""
 
@@ -93,7 +93,7 @@ class Node:
         if decision.renewal is not None:
             for other in self.view.others():
                 world.send(self, other.name, Node.on_renew, self.name, decision.renewal)
-        if decision.put is not None or world.t >= self.read_at:
+        if decision.put is not None or decision.reads or world.t >= self.read_at:
             self.read_at = world.t + 1_000
             world.ask_etcd(self, decision.put)
 
@@ -111,6 +111,10 @@ class Node:
         else:
             self.view.see_etcd(state, asked_us, self.clock())
             self.view.memory.nodes = nodes
+
+    def on_refusal(self, put):
+        self.view.note_put_void(put.new)
+        self.on_etcd(0, None, None)
 
     def relay_report(self):
         orders, length = self.obeyed, len(self.log)
@@ -179,7 +183,7 @@ class World:
         self.story = []
         self.is_punctual = False
         """No message is late, so that pauses can be compared with the documented times."""
-        self.unheard_until = self.changed_at = 0
+        self.unheard_until = self.refuses_until = self.changed_at = 0
 
     def reaches(self, one, other):
         return (one, other) not in self.cuts
@@ -204,6 +208,8 @@ class World:
             self.later(node.paused_until - self.t, self.deliver, node.name, node, handler, arguments)
 
     def ask_etcd(self, node, put):
+        if put is not None:
+            node.view.note_put_sent(put.new)
         is_late = put is not None and (self.t < self.etcd_slow_until or self.is_late(0.05))
         asked = node, node.view, node.clock(), put, self.reaches(node.name, "etcd")
         self.later(1_500 if is_late else STEP, self.run_etcd, *asked)
@@ -212,11 +218,14 @@ class World:
         works = arrives and self.t >= self.etcd_down_until
         if works and self.nodes[node.name] is node:
             self.registered[node.name] = node.memory.node.following(self.registered.get(node.name), 4)
-        if works and put is not None and put.old == self.state.text:
+        is_refused = put is not None and self.t < self.refuses_until
+        if works and put is not None and put.old == self.state.text and not is_refused:
             self.change_state(SetState.parse(put.new))
         is_heard = self.t >= self.unheard_until and self.reaches("etcd", node.name)
         state = self.state if works and is_heard else None
-        if view is node.view:
+        if view is node.view and is_refused and state is not None:
+            self.deliver(node.name, node, Node.on_refusal, (put,))
+        elif view is node.view:
             self.deliver(node.name, node, Node.on_etcd, (asked_us, state, dict(self.registered)))
 
     def change_state(self, state):
@@ -370,6 +379,18 @@ class World:
     def fault_unheard(self):
         """etcd executes requests, and its replies are lost."""
         self.unheard_until = self.t + self.random.choice((500, 3_000))
+
+    def fault_refusal(self):
+        """etcd answers reads and refuses puts, while another fault calls for one."""
+        self.refuses_until = self.t + self.random.choice((500, 1_400, 5_000))
+        getattr(self, f"fault_{self.random.choice(('planned', 'pause', 'slow', 'forget', 'isolate'))}")()
+
+    def fault_late_refusal(self):
+        """The first request of a planned failover is late, and arrives after its repetition was refused."""
+        primary = self.primary
+        self.fault_planned()
+        self.etcd_slow_until, self.refuses_until = self.t + 200, self.t + 1_300
+        self.later(1_400, self.cut, [primary.name], [*self.nodes, "etcd"], 4_000)
 
     def fault_agent(self):
         self.any_node().view = None

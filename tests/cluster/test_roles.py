@@ -86,6 +86,7 @@ OMISSIONS = {
     ),
     "a standby in doubt stops renewing": (View, "answer", " and not self._may_lead(now_us)", "", "doubt"),
     "a lone primary needs heartbeats": (Timing, "of", "30_000", "900_000", "alone"),
+    "a put that may arrive is kept": (View, "note_put_void", "not self.open_puts", "True", "late_refusal"),
     "a primary stops before it hands over": (roles, "_lead", " and obeyed.is_drained", "", "planned"),
 }
 

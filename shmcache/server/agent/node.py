@@ -72,6 +72,8 @@ class Node:
         if 0 < self._etcd.busy_since_us < now_us - ETCD_SILENCE_S * 1e6:
             view.reaches_etcd = False
         decision = decide(view, now_us)
+        if decision.reads and not self._etcd.busy_since_us:
+            self.read_now()
         self._put = decision.put or (self._put if view.memory.pending else None)
         registration = self._registration()
         can_send = not (self._etcd.busy_since_us or registration or self._put)
@@ -80,7 +82,7 @@ class Node:
         self._store(decision.lease_until_us, is_report_latest=is_report_latest)
         self._region.store(Word.AGENT_RAN_US, now_us)
         if not self._etcd.busy_since_us:
-            self._ask_etcd(registration or swap, now_us)
+            self._ask_etcd(registration or swap, now_us, is_urgent=decision.reads)
         return decision
 
     def _store(self, lease_until_us: int, *, is_report_latest: bool) -> None:
@@ -154,19 +156,23 @@ class Node:
             return None
         return Swap({key: registry.values.get(key, "") for key in (*missing, "cluster", "slots")}, missing)
 
-    def _ask_etcd(self, swap: Swap | None, now_us: int) -> None:
+    def _ask_etcd(self, swap: Swap | None, now_us: int, *, is_urgent: bool) -> None:
         memory = self.view.memory
         if swap is not None:
             self._etcd.start(swap.old, swap.new, own_keys(memory))
         elif self._put is not None:
             put, self._put = self._put, None
+            self.view.note_put_sent(put.new)
             self._etcd.start({f"set/{memory.set}": put.old}, {f"set/{memory.set}": put.new}, own_keys(memory))
         elif now_us >= self.read_at_us:
-            self._etcd.start({}, {}, own_keys(memory))
+            # A probe is a write to etcd's log, which must not delay a change of roles.
+            probes = memory.role in ("primary", "standby") and not (is_urgent or self.needs_etcd())
+            self._etcd.start({}, {}, own_keys(memory), probes=probes)
 
     def hear_etcd(self) -> None:
         result, view, now_us = self._etcd.take(), self.view, boot_us()
         memory, outcome, self.refusal = view.memory, result.outcome, None
+        view.note_put_void(result.void.get(f"set/{memory.set}", ""))
         try:
             if isinstance(outcome, ShmcacheError):
                 raise outcome
@@ -176,7 +182,10 @@ class Node:
             is_lasting = isinstance(error, ConfigError)
             if isinstance(error, ConfigError) and error is not outcome and not memory.node.incarnation:
                 self.refusal = error
-            self._read_at_us = now_us + (ETCD_POLL_MS if is_lasting else ETCD_RETRY_MS) * 1000
+            retry_at_us = now_us + (ETCD_POLL_MS if is_lasting else ETCD_RETRY_MS) * 1000
+            # A put that is refused again and again must not postpone the reads.
+            self._read_at_us = min(retry_at_us, self._read_at_us) if result.void else retry_at_us
+            memory.etcd_error = memory.etcd_error or result.refusal[:500]
             backoff_ms = min(ETCD_POLL_MS, len(memory.nodes) // ETCD_RETRY_NODES * ETCD_RETRY_MS)
             self._backoff_us = 0 if is_lasting else backoff_ms * 1000
             if is_lasting or now_us - self._region.word(Word.ETCD_CONTACT_US) > ETCD_SILENCE_S * 1e6:
@@ -185,12 +194,13 @@ class Node:
         self.mover.see_etcd(outcome, self._region.word(Word.ETCD_CONTACT_US), now_us)
         self._region.store(Word.ETCD_CONTACT_US, now_us)
         self._answered_us, self._read_at_us = now_us, now_us + ETCD_POLL_MS * 1000
-        memory.etcd_error, memory.cluster_id = "", outcome.cluster_id or memory.cluster_id
+        memory.etcd_error, memory.cluster_id = result.refusal[:500], outcome.cluster_id or memory.cluster_id
         view.see_etcd(outcome.state_of(memory.set), result.asked_us, now_us)
+        view.reaches_etcd = not result.refusal
         if (other_sets := self._other_sets.newest(memory, outcome, now_us)) != memory.other_sets:
             memory.other_sets = other_sets
         self._adopt_nodes(outcome)
-        self._registry = None if memory.is_superseded else outcome
+        self._registry = None if memory.is_superseded or result.refusal else outcome
 
     def _adopt_nodes(self, registry: Registry) -> None:
         view, memory = self.view, self.view.memory

@@ -11,7 +11,7 @@ import zmq
 
 from ... import _engine
 from ...cluster.etcd import Etcd
-from ...cluster.mirror import Mirror
+from ...cluster.health import write_error
 from ...cluster.registry import prefix_of
 from ...cluster.roles import has_left
 from ...cluster.settings import EtcdSettings
@@ -61,7 +61,7 @@ class Agent:
         self._directory = Directory.open(settings.instance)
         self._region = ClusterRegion.take(settings.instance, gid=settings.gid)
         prefix = prefix_of(self._region.memory().cluster)
-        etcd = EtcdThread(Mirror(Etcd(EtcdSettings.from_json(settings.etcd), prefix)))
+        etcd = EtcdThread(Etcd(EtcdSettings.from_json(settings.etcd), prefix))
         self._node = Node(self._region, etcd, settings.failover_ms, log)
         self._view = self._node.view
         self._context = zmq.Context(io_threads=1)
@@ -148,6 +148,7 @@ class Agent:
         self._relay.excuse(view.woke_us if boot_us() - view.ran_us <= view.timing.renew else boot_us())
         view.relay = self._relay.report(boot_us())
         node.mover.report = self._relay.move if view.relay else None
+        view.memory.write_error = write_error(view, self._settings.ack)
         decision = node.step(is_report_latest=self._relay.is_report_latest)
         now_us, memory = view.ran_us, view.memory
         replies, self._replies = self._replies, []
@@ -281,6 +282,8 @@ class Agent:
             "move": self._node.mover.report and self._node.mover.report.to_json(),
             "served": text_of(self._region.served().mask),
             "reaches_etcd": view.reaches_etcd,
+            "standby_lacks_etcd": view.peer(view.memory.state.standby).report.lacks_etcd,
+            "is_resp_public": self._settings.is_resp_public,
             "hears_primary": 0 < view.primary_heard_us > boot_us() - view.timing.promise,
             "is_handing_over": view.handover is not None,
             "is_leaving": view.is_leaving,

@@ -154,6 +154,9 @@ class AgentSettings(Settings):
     advertise: str
     """The host by which other nodes reach this one."""
     resp_port: int = 0
+    is_resp_public: bool = False
+    """Whether other hosts are meant to reach that port."""
+    ack: str = "0"
     data_dir: str = ""
     failover_ms: int
     etcd: dict[str, Any]

@@ -63,6 +63,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         listen=options.agent_listen or _agent_address(config),
         advertise=_advertised(config),
         data_dir=_absolute(config.persistence.data_dir),
+        ack=config.replication.ack,
         failover_ms=options.failover_after,
         etcd=etcd_settings(options).to_json(),
         security=security_settings(config),
@@ -75,6 +76,12 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
     Security(**settings.security).check([settings.listen])
     node_name(config)
     return [settings]
+
+
+def with_redis_port(agent: AgentSettings, host: str, port: int) -> AgentSettings:
+    """A port on loopback serves only its own host, although the node's record names it."""
+    is_local = host == "::1" or curve.is_loopback(f"tcp://{host}:{port}")
+    return replace(agent, resp_port=port, is_resp_public=bool(port) and not is_local)
 
 
 def _absolute(path: str) -> str:

@@ -41,7 +41,7 @@ from .data_source import (
     with_slot_table,
 )
 from .early_stop import interrupt_at_signals, uninterrupted
-from .joining import check_cluster, ready_text, take_cluster_region
+from .joining import check_cluster, ready_text, take_cluster_region, with_redis_port
 from .launch import Launch
 from .lifetime import Lifetime
 from .partial_data import check_partial_data, disown_data, forbidden_in_memory, with_forbidden_slots
@@ -123,7 +123,8 @@ def _run(config: Config, launch: Launch | None) -> int:
         if settings[GATEWAY]:
             settings[GATEWAY] = begin_port(config, plan, settings[GATEWAY], held, log)
             gateway = settings[GATEWAY][0]
-            settings[AGENT] = [replace(agent, resp_port=gateway.port or (gateway.tls.port if gateway.tls else 0)) for agent in settings[AGENT]]
+            port = gateway if gateway.port or gateway.tls is None else gateway.tls
+            settings[AGENT] = [with_redis_port(agent, port.host, port.port) for agent in settings[AGENT]]
         absent = [missing["text"] for missing in missing_files(config)]
         for text in absent:
             log.warning("a security file is missing", detail=text)

@@ -3,9 +3,10 @@
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ResponseError, ShmcacheError
-from ....limits import RESP_REPLICAS_ASK_S, RESP_TIMEOUT_S, SWITCHOVER_S_MAX
+from ....limits import RESP_QUORUM_ASK_S, RESP_REPLICAS_ASK_S, RESP_TIMEOUT_S, SWITCHOVER_S_MAX
 from ....protocol.channels import PATTERN
 from ....protocol.membership import NodeRecord, name_of, replica_id_of
+from ....protocol.shown import shown
 from ..arguments import word
 from ..replies import NIL_ARRAY, Push
 from .agents import PrimaryAgent
@@ -76,16 +77,6 @@ def _sentinels(standing: Standing) -> list[Entry]:
     return [_entry(standing, node, "sentinel", _is_down(standing, node), fields) for node in others]
 
 
-def _check_quorum(standing: Standing) -> str:
-    memory = standing.memory
-    usable = f"{sum(not _is_down(standing, node) for node in _others(standing, ''))} usable Sentinels."
-    if not memory.state.has_standby:
-        raise ResponseError("NOQUORUM", f"{usable} The set has no standby that could take over")
-    if memory.etcd_error:
-        raise ResponseError("NOQUORUM", f"{usable} A failover needs etcd: {memory.etcd_error}")
-    return f"OK {usable} Quorum and failover authorization can be reached"
-
-
 class Sentinel:
     def __init__(self, gateway: "Gateway") -> None:
         self._gateway = gateway
@@ -136,10 +127,35 @@ class Sentinel:
             case "SENTINELS":
                 return _sentinels(standing)
             case "CKQUORUM":
-                return _check_quorum(standing)
+                return await self._check_quorum(standing)
             case "FAILOVER":
                 return await self._fail_over(standing)
         return await self._replicas(standing)
+
+    async def _check_quorum(self, standing: Standing) -> str:
+        usable = f"{sum(not _is_down(standing, node) for node in _others(standing, ''))} usable Sentinels."
+        if reason := await self._objection(standing):
+            raise ResponseError("NOQUORUM", f"{usable} {shown(reason)}")
+        return f"OK {usable} Quorum and failover authorization can be reached"
+
+    async def _objection(self, standing: Standing) -> str:
+        """Why a write or a failover would not succeed now. Only the primary's agent knows all reasons."""
+        memory = standing.memory
+        if not memory.state.has_standby:
+            return "The set has no standby that could take over"
+        if memory.etcd_error:
+            return f"A failover needs etcd: {memory.etcd_error}"
+        try:
+            state = await self._primary.call(standing, "state", RESP_QUORUM_ASK_S)
+        except ShmcacheError as error:
+            return f"The primary does not answer: {error}"
+        if not state["lease_left_ms"]:
+            return "Writes fail: the primary has no lease"
+        if write_error := state["memory"].get("write_error"):
+            return f"Writes fail: {write_error}"
+        if state.get("standby_lacks_etcd"):
+            return "A failover needs etcd, and the standby cannot use it"
+        return ""
 
     async def _replicas(self, standing: Standing) -> list[Entry]:
         """One that lags or is in a full sync counts as down, so that readers avoid it."""
