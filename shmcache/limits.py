@@ -133,6 +133,19 @@ ALLOWED_RELOAD_S: Final = 1.0
 """At most so often a server looks whether its list of allowed keys has changed."""
 DENIAL_LOG_S: Final = 1.0
 """At most so often a refused key is logged; all are counted."""
+DNS_QUICK_S: Final = 0.02
+"""A new connection waits so long for a fresh address. Then it uses the last known one, or is retried."""
+DNS_REPEAT_S: Final = 0.05
+"""The shortest pause between two lookups of a name."""
+DNS_PREFETCH_S: Final = 60.0
+"""How often the names of a cluster's nodes are looked up while no connection needs them."""
+DNS_SILENCE_S: Final = 1.0
+"""A client checks its server's address before it uses a ZeroMQ socket that has had no reply for so long."""
+DNS_LISTEN_S: Final = 30.0
+"""A starting process waits so long for the address of a name that it listens at."""
+DNS_LOOKUPS_MAX: Final = 64
+"""Threads of one process that wait for the resolver."""
+DNS_NAMES_MAX: Final = 4096
 HANDSHAKE_BROKEN_S: Final = 1.0
 """A client whose every handshake is broken off for this long takes it for a refusal."""
 
@@ -639,6 +652,8 @@ ARCHIVE_RETRIES: Final = 5
 ARCHIVE_RETRY_S: Final = 1.0
 """First pause of the archiver after an error; it doubles up to ARCHIVE_RETRY_S_MAX."""
 ARCHIVE_RETRY_S_MAX: Final = 60.0
+ARCHIVE_SLOTS_LOOK_S: Final = 0.05
+"""How often at most a keeper with an archive checks whether the slot owners have changed."""
 ARCHIVE_STOP_S: Final = 5.0
 """At an ordered stop: how long the keeper waits for the last segment to be archived."""
 ARCHIVE_HELD_SEGMENTS_MAX: Final = 128
@@ -991,6 +1006,13 @@ MOVE_QUEUE_BYTES_MAX: Final = 64 << 20
 """Log records that a move's source keeps for a target that pauses. Then the ring may overtake the copy."""
 MOVE_CLOSE_MS: Final = 50
 """A target is close if it has caught up with its source within this time, or gets no faster."""
+MOVE_OBSTACLE_S: Final = 30.0
+"""A move fails if its target lacks replicas, or cannot write its disk or archive, for so long."""
+MOVE_SAVE_POLL_MS: Final = 25
+"""How often a move's target asks its nodes whether they have saved the copy."""
+MOVE_KEEPER_CALL_S: Final = 5.0
+MOVE_SNAPSHOT_FAILURES_MAX: Final = 1
+"""More failed snapshots for a move are an obstacle. One may be due to a burst of writes."""
 MOVE_TAIL_MS: Final = 3
 """How often a target that has caught up asks for more."""
 MOVE_REPORT_MS: Final = 100
@@ -1022,6 +1044,8 @@ MOVE_COMMAND_WAIT_S: Final = 30.0
 """It waits so long for etcd, and for the nodes to learn of a change."""
 MOVE_BYTES_SOFT_MAX: Final = 4 << 30
 """Larger slot moves are split, by an estimate."""
+MOVE_EVICTING_PARTS: Final = 4
+"""One move takes at most this part of the memory of a target that evicts for it, by an estimate."""
 MOVE_BLOCK_SLOTS_MIN: Final = 16
 """Planned moves take slots in aligned blocks of at least so many."""
 SLOT_RANGES_SOFT_MAX: Final = 6_144
@@ -1083,6 +1107,8 @@ AGENT_RELAY_BUSY_MS: Final = 5
 AGENT_RELAY_MOVE_MS: Final = 20
 """The same during a slot move, and for AGENT_RELAY_MOVE_S after the slots have changed."""
 AGENT_RELAY_MOVE_S: Final = 2.0
+AGENT_ADDRESSES_S: Final = 0.25
+"""How often the agent copies the known addresses of host names to the cluster region."""
 AGENT_FILE_RETRY_S: Final = 1.0
 AGENT_RELAY_SILENCE_S: Final = 1.0
 AGENT_RELAY_STUCK_S: Final = 5.0
