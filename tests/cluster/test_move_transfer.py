@@ -185,7 +185,8 @@ def test_different_function_libraries_fail_a_move(cluster, client, slots):
 
 
 def test_a_target_without_enough_memory_fails_the_move_and_evicts_nothing(etcd):
-    with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", memory="32mb") as cluster:
+    options = {"failover_after": "20s", "memory": "32mb", "policy": "noeviction"}
+    with sharded_cluster(etcd, ((1,), (1,)), **options) as cluster:
         keys = {name: keys_in(text_of(cluster.owners.mask(name)), 2000) for name in cluster.sets}
         with shmcache.connect(cluster.sets["s0"].primary().tcp, timeout=SETTLE_S) as client:
             for key in (*keys["s0"], *keys["s1"]):
@@ -193,7 +194,8 @@ def test_a_target_without_enough_memory_fails_the_move_and_evicts_nothing(etcd):
             cluster.start_move("0-16383", "s1")
             (failed,) = cluster.await_moves()
             assert "too little memory" in failed.error and client.dbsize() == 4000
-        assert stored_keys(cluster.sets["s1"].primary()) == 2000
+        # The target orders the drop of its partial copy after the move has left the queue.
+        wait_until(lambda: stored_keys(cluster.sets["s1"].primary()) == 2000, SETTLE_S, "the drop")
 
 
 def test_a_value_above_the_targets_message_size_fails_the_move(etcd):

@@ -241,8 +241,35 @@ def test_an_import_repeats_the_source_in_the_moving_slots_only(nodes: Nodes):
         assert node.command("MGET", OWN, OWN2) == [b"the target's", None]
 
 
-def test_an_import_evicts_nothing(nodes: Nodes):
-    source, target = nodes(), nodes(KEPT, memory_bytes=2 << 20, policy="allkeys-lru")
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-density"])
+def test_an_import_evicts_only_served_keys(nodes: Nodes, policy):
+    source, target = nodes(), nodes(KEPT, memory_bytes=2 << 20, policy=policy)
+    own, moving = keys_in(KEPT, 200), keys_in(MOVING, 250)
+    target.fill(own, bytes(5000))
+    source.fill(moving, bytes(5000))
+    target.owner.import_records(source.writer.news(), SLOTS)
+    target.serve(ALL_SLOTS)
+    assert target.command("EXISTS", *moving) == len(moving)
+    assert 0 < len(own) - target.command("EXISTS", *own) == target.owner.stats()["evicted"]
+    assert target.owner.stats()["used_bytes"] <= 2 << 20
+
+
+def test_the_end_of_a_copy_gives_replicas_a_newer_stamp_and_no_key(nodes: Nodes):
+    source, target, replica = nodes(), nodes(KEPT), nodes(KEPT)
+    source.command("SET", MOVER, 1)
+    target.command("SET", OWN, 1)
+    target.owner.import_records(source.writer.news(), SLOTS)
+    replica.owner.apply(target.writer.news())
+    before = replica.owner.last_stamp
+    target.owner.import_records(b"", SLOTS)
+    assert replica.owner.apply(target.writer.news()) and replica.owner.last_stamp > before
+    replica.serve(ALL_SLOTS)
+    assert replica.command("DBSIZE") == 2
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
+def test_an_import_fails_if_the_policy_evicts_nothing(nodes: Nodes, policy):
+    source, target = nodes(), nodes(KEPT, memory_bytes=2 << 20, policy=policy)
     own = keys_in(KEPT, 200)
     target.fill(own, bytes(5000))
     source.fill(keys_in(MOVING, 300), bytes(5000))

@@ -243,7 +243,6 @@ impl Owner {
             cluster: None,
             served: None,
             view_number: 0,
-            is_importing: false,
             held_slots: map.load(header::HELD_SLOTS),
             counters: Counters::load(&map),
             work: Work::begin(),

@@ -282,7 +282,6 @@ pub struct Owner {
     /// The slots that the node serves, as of the running unit; None unless it is sharded.
     served: Option<SlotSet>,
     view_number: u64,
-    is_importing: bool,
     /// As in the header.
     held_slots: u64,
     pub counters: Counters,

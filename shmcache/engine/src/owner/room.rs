@@ -399,7 +399,7 @@ impl Owner {
 
     /// Whether this owner evicts living keys.
     pub(crate) fn evicts(&self) -> bool {
-        !self.replica && !self.is_importing && self.evictor.policy != Policy::NoEviction
+        !self.replica && self.evictor.policy != Policy::NoEviction
     }
 
     /// Whether the entry of this word would go if everything went that may.

@@ -6,7 +6,7 @@
 use super::{ApplyError, Owner, Refused};
 use crate::commands::events::{DROPPED, DROPPING, IMPORTED};
 use crate::commands::Fail;
-use crate::layout::Origin;
+use crate::layout::{Kind, Origin};
 use crate::log::record::{records, Effect, Record};
 use crate::served::WRONG_SET;
 use crate::slots::{slot_of, SlotSet};
@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 /// Buckets walked between two looks at the clock.
 const SLICE_BUCKETS: u64 = 32;
 const BUCKETS_AHEAD: u64 = 4;
+/// Names tried for a key of the moving slots. Every slot has several among them.
+const COPY_END_KEYS_MAX: u32 = 1 << 20;
 /// Newer than every entry.
 const LATEST: Origin = Origin {
     stamp: u64::MAX,
@@ -53,15 +55,18 @@ impl Owner {
 
     /// Apply another replica set's records of these slots, and skip all others. Returns how many took effect.
     ///
-    /// Nothing is evicted for them. Nobody reads the slots, so a group need not be atomic.
+    /// The policy may evict keys of served slots for them. No client reads the slots, so a group need not be atomic.
+    /// An import without records ends a copy: see `log_copy_end`.
     pub fn import(&mut self, data: &[u8], slots: &SlotSet) -> Result<u64, Fail> {
         let own = self.admit_transfer(slots)?;
         if self.dropping().is_some_and(|dropping| !dropping.and(&own).is_empty()) {
             return Err(Fail::err("these slots are still being dropped"));
         }
-        self.is_importing = true;
-        let effective = self.import_records(data, slots, &own);
-        (self.is_importing, self.event) = (false, 0);
+        let effective = match data {
+            [] => self.log_copy_end(&own).map(|()| 0),
+            _ => self.import_records(data, slots, &own),
+        };
+        self.event = 0;
         self.publish_gauges();
         effective.map_err(|error| match error {
             ApplyError::Refused(Refused::OutOfMemory | Refused::LargerThanMemory) => {
@@ -74,6 +79,42 @@ impl Owner {
             ApplyError::Refused(refused) => refused.into(),
             other => Fail::err(other.to_string()),
         })
+    }
+
+    /// Log a write with a new stamp that leaves the data as they are.
+    ///
+    /// After a reboot of a replica set, the node with the newest stamp leads. Imported records keep their old stamps, so a
+    /// node with half of a copy could tie with the others. Only effective records reach a replica's log, hence the pair.
+    fn log_copy_end(&mut self, own: &SlotSet) -> Result<(), ApplyError> {
+        if own.is_empty() {
+            return Ok(());
+        }
+        let is_unused = |key: &Vec<u8>| own.has(slot_of(key)) && self.index.find(&self.map, self.index.hash(key), key).is_none();
+        let mut keys = (0..COPY_END_KEYS_MAX).map(|number| format!("shmcache:moved:{number}").into_bytes());
+        let Some(key) = keys.find(is_unused) else { return Ok(()) };
+        for effect in [Effect::Set, Effect::Delete] {
+            let origin = self.next_origin();
+            let outcome = self.replay(&Record {
+                seq: 0,
+                stamp: origin.stamp,
+                epoch: self.epoch,
+                node: origin.node,
+                effect,
+                kind: Kind::String,
+                event: IMPORTED,
+                more: false,
+                created: false,
+                deadline: 0,
+                key: &key,
+                value: &[],
+            });
+            // A full shard must not fail a move for this.
+            if let Err(ApplyError::Refused(_)) = outcome {
+                break;
+            }
+            outcome?;
+        }
+        Ok(())
     }
 
     fn import_records(&mut self, data: &[u8], slots: &SlotSet, own: &SlotSet) -> Result<u64, ApplyError> {
