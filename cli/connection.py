@@ -212,9 +212,7 @@ class ControlChannel:
     def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):
             from shmcache.client.access import find_access
-            from shmcache.protocol.families import choose_family
 
-            choose_family(socket, endpoint)
             access = find_access(endpoint, _options_for(endpoint, self._url), {})
             if access is not None:
                 access.secure(socket)

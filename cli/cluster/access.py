@@ -17,6 +17,7 @@ from shmcache.errors import CacheTimeout, ConfigError, InstanceNotFound, Unavail
 from shmcache.limits import CLIENT_TIMEOUT_S
 from shmcache.protocol import control, curve
 from shmcache.protocol.cluster import ClusterRegion, Memory
+from shmcache.protocol.host_addresses import addresses_of
 from shmcache.protocol.membership import NodeRecord
 from shmcache.protocol.security import Security
 
@@ -164,6 +165,7 @@ def check_port(endpoint: str, timeout_s: float) -> None:
     if not endpoint.startswith("tcp://") or not port.isdecimal() or int(port) > 65535:
         raise ConfigError(f"its address {endpoint!r} is not tcp://HOST:PORT")
     try:
-        socket.create_connection((curve.host_of(endpoint), int(port)), timeout_s).close()
+        ip = addresses_of(curve.host_of(endpoint), timeout_s)[0]
+        socket.create_connection((ip, int(port)), timeout_s).close()
     except (OSError, ValueError) as error:
         raise Unavailable(f"{endpoint}: {getattr(error, 'strerror', None) or error}") from None

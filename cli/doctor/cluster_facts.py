@@ -21,6 +21,7 @@ from shmcache.observation.shares import total_memory_bytes
 from shmcache.protocol import control
 from shmcache.protocol.cluster import ClusterRegion, Memory
 from shmcache.protocol.curve import host_of
+from shmcache.protocol.host_addresses import addresses_of
 from shmcache.protocol.membership import NodeRecord
 from shmcache.protocol.security import Security
 from shmcache.replication.greeting import reachable
@@ -171,7 +172,7 @@ def _resolve(host: str) -> None:
 
 def _connect(endpoint: str) -> None:
     """ZeroMQ would not tell a closed port from a silent one. Raises OSError."""
-    address = host_of(endpoint).strip("[]"), int(endpoint.rpartition(":")[2])
+    address = addresses_of(host_of(endpoint), CLUSTER_DOCTOR_S)[0], int(endpoint.rpartition(":")[2])
     socket.create_connection(address, CLUSTER_DOCTOR_S).close()
 
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 import zmq
 
 from .._engine import Dispatcher, LinePool
-from ..limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS
+from ..limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS, DNS_SILENCE_S
 from ..protocol.frames import request_id_of
 from ..protocol.lines import SCHEME as LINE
 from ..protocol.lines import same_path
@@ -34,7 +34,7 @@ _READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
 class _Channel:
     """One socket to one endpoint, in use by at most one call."""
 
-    __slots__ = ("_access", "endpoint", "owed", "socket", "use", "watch")
+    __slots__ = ("_access", "_heard_at", "endpoint", "owed", "socket", "use", "watch")
 
     def __init__(self, endpoint: str, access: Access | None) -> None:
         self.endpoint, self._access, self.use = endpoint, access, unmarked(endpoint)[1]
@@ -42,8 +42,11 @@ class _Channel:
         """The watch is there until the first reply."""
         self.owed: list[int] = []
         """Numbers of the requests that are not answered, one for each time that they were sent."""
+        self._heard_at = time.monotonic()
 
     def send(self, number: int, header: bytes, payload: bytes) -> bool:
+        if not self.owed and (not self.socket.dialed or time.monotonic() - self._heard_at > DNS_SILENCE_S):
+            self.socket.follow()
         if self.use == DATA and self.watch is not None:
             # The socket accepts nothing before its handshake is complete.
             self.socket.poll(CLIENT_POLL_MS, _WRITABLE)
@@ -82,6 +85,7 @@ class _Channel:
         except zmq.Again:
             self._check()
             return None
+        self._heard_at = time.monotonic()
         if self.watch is not None:
             self.watch.close()
             self.watch = None

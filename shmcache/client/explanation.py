@@ -4,6 +4,7 @@ import contextlib
 import socket
 from typing import Final
 
+from ..protocol.host_addresses import addresses_of
 from .endpoints import unmarked
 
 _WAIT_S: Final = 0.1
@@ -40,7 +41,7 @@ def _of_file(path: str) -> str:
 def _of_port(place: str) -> str:
     host, _, port = place.rpartition(":")
     try:
-        probe = socket.create_connection((host.strip("[]"), int(port)), _WAIT_S)
+        probe = socket.create_connection((addresses_of(host.strip("[]"))[0], int(port)), _WAIT_S)
     except OSError as error:
         return error.strerror or str(error)
     with probe, contextlib.suppress(OSError):

@@ -14,6 +14,7 @@ import zmq
 from ..errors import CacheTimeout, LimitExceeded, ShmcacheError
 from ..limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX
 from ..protocol.channels import FOREIGN, name_of
+from ..protocol.families import FollowingSocket
 from .exchange import Deadline
 from .hub import HubRoute, calling, hub_steps
 from .sockets import leave_alone, open_sub
@@ -72,6 +73,8 @@ class HubLink:
             leave_alone(self.socket)
             self.socket = None
         if self.socket is not None and endpoint == self._endpoint:
+            if isinstance(self.socket, FollowingSocket):
+                self.socket.follow(0)
             return self.socket
         self.disconnect()
         self._pid, self._endpoint = os.getpid(), endpoint

@@ -73,6 +73,10 @@ class _Channel:
         loop.add_reader(self._fd, self.drain)
 
     def send(self, request_id: int, header: bytes, payload: bytes, inbox: Any) -> bool:
+        if self.watch is not None and not self.watch.is_connected:
+            self._look()
+            if not self.watch.is_connected:
+                self.socket.follow()
         try:
             self.socket.send(header, MORE_NOW)
             self.socket.send(payload)

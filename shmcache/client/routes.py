@@ -20,6 +20,7 @@ from ..protocol.clocks import RemoteClock
 from ..protocol.codec import decode_results, encode_control
 from ..protocol.commands import SlotMap
 from ..protocol.directory import Directory, DirectorySnapshot, ShardRecord, Trait
+from ..protocol.host_addresses import hosts_of, prefetch
 from ..protocol.lines import endpoint_of
 from ..protocol.names import cluster_name, directory_name
 from ..protocol.presence import is_running
@@ -547,6 +548,7 @@ class RouterRoute:
             nodes = self.nodes or self._new_nodes()
             self.nodes = nodes
             nodes.note(nodes.seeds[0], answer, time.monotonic())
+            prefetch(hosts_of(nodes.known))
             return (yield from self.prepare(deadline))
         self.clock.learn(self._adopt(answer))
         self._stale = False

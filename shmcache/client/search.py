@@ -17,6 +17,7 @@ from ..limits import (
     CLIENT_SEARCH_MS,
 )
 from ..protocol import control, frames
+from ..protocol.host_addresses import hosts_of, prefetch
 from ..protocol.topology import QUESTION
 from .endpoints import PROBE, REFUSED, marked
 from .exchange import Deadline, Receive, Reply, Send, Step, next_request_id
@@ -84,6 +85,7 @@ class Search:
         if isinstance(found, ResponseError) and found.code == REFUSED:
             found = NotAuthorized(found.message)
         self._nodes.note(node, found, time.monotonic())
+        prefetch(hosts_of(self._nodes.known))
         return True
 
     @property

@@ -9,6 +9,7 @@ from ..errors import ConfigError, NotAuthorized, ProtocolError, ShmcacheError, U
 from ..limits import CLIENT_HOLD_MS, CLIENT_IDLE_S, CLIENT_INFORMANTS_MAX
 from ..protocol.cluster import ClusterRegion, Memory, Word
 from ..protocol.curve import is_loopback
+from ..protocol.host_addresses import hosts_of, prefetch
 from ..protocol.slot_owners import Served, SlotOwners
 from .nodes import Answer, Choice, Node, Nodes, members_of
 from .routes import RouterRoute
@@ -106,6 +107,7 @@ class Layout:
     def _adopt(self, owners: SlotOwners, nodes: Mapping[str, Any]) -> None:
         # The members come first, because another thread may use the owners at once.
         self.members.update({name: members_of(nodes, name) for name in (self.home, *owners.sets)})
+        prefetch(hosts_of(address for name in owners.sets for address in self.members[name]))
         if owners.version > self.owners.version:
             self.owners = owners
 

@@ -3,11 +3,12 @@ sockets.
 """
 
 import os
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import zmq
 
 from ..limits import CHANNEL_RECEIVE_MESSAGES, CLIENT_OUTSTANDING_MAX, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
+from ..protocol.families import FollowingSocket
 from .endpoints import DATA, unmarked
 
 if TYPE_CHECKING:
@@ -45,14 +46,18 @@ def _own_context() -> "zmq.Context[zmq.Socket[bytes]]":
     return _context
 
 
+def _new_socket(kind: int) -> FollowingSocket:
+    return cast(FollowingSocket, _own_context().socket(kind, FollowingSocket))
+
+
 def open_dealer(
     endpoint: str, access: "Access | None" = None
-) -> "tuple[zmq.Socket[bytes], HandshakeWatch | None]":
+) -> "tuple[FollowingSocket, HandshakeWatch | None]":
     """A DEALER that connects in the background and drops what is unsent at close; `recv` waits
     CLIENT_POLL_MS. By tcp with what tells why it does not connect; `close_dealer` closes both.
     """
     endpoint, use, server_key = unmarked(endpoint)
-    socket = _own_context().socket(zmq.DEALER)
+    socket = _new_socket(zmq.DEALER)
     socket.set(zmq.IMMEDIATE, int(use == DATA))
     socket.set(zmq.RCVTIMEO, CLIENT_POLL_MS)
     _prepare(socket, endpoint, CLIENT_OUTSTANDING_MAX)
@@ -63,18 +68,18 @@ def open_dealer(
         if access is not None:
             access.secure(socket, server_key)
         watch = HandshakeWatch(socket, endpoint, access is not None)
-    socket.connect(endpoint)
+    socket.dial(endpoint)
     return socket, watch
 
 
-def open_sub(endpoint: str, access: "Access | None" = None) -> "zmq.Socket[bytes]":
+def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
     """A SUB that connects in the background."""
     endpoint, _, server_key = unmarked(endpoint)
-    socket = _own_context().socket(zmq.SUB)
+    socket = _new_socket(zmq.SUB)
     _prepare(socket, endpoint, CHANNEL_RECEIVE_MESSAGES)
     if access is not None and endpoint.startswith("tcp://"):
         access.secure(socket, server_key)
-    socket.connect(endpoint)
+    socket.dial(endpoint)
     return socket
 
 
@@ -87,9 +92,6 @@ def _prepare(socket: "zmq.Socket[bytes]", endpoint: str, queue_messages: int) ->
     socket.set(zmq.RECONNECT_IVL, 10)
     socket.set(zmq.RECONNECT_IVL_MAX, 200)
     if endpoint.startswith("tcp://"):
-        from ..protocol.families import choose_family
-
-        choose_family(socket, endpoint)
         socket.set(zmq.TCP_KEEPALIVE, 1)
         socket.set(zmq.HEARTBEAT_IVL, 10_000)
         socket.set(zmq.HEARTBEAT_TIMEOUT, 30_000)

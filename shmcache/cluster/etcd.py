@@ -15,6 +15,7 @@ from ..errors import ConfigError, LimitExceeded, ShmcacheError, Unavailable
 from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX, ETCD_SWAP_KEYS_MAX
 from ..protocol.secret_files import check_private
 from ..text_files import read_text
+from .etcd_pool import open_pool
 from .settings import EtcdSettings
 
 _OLDEST: Final = (3, 4)
@@ -359,7 +360,7 @@ def _password(path: str) -> str:
 def _pool(settings: EtcdSettings) -> urllib3.PoolManager:
     """Raises ConfigError."""
     has_tls = any(url.startswith("https:") for url in settings.urls)
-    return urllib3.PoolManager(retries=False, ssl_context=_tls_context(settings) if has_tls else None)
+    return open_pool(_tls_context(settings) if has_tls else None)
 
 
 def _tls_version(settings: EtcdSettings) -> list[tuple[int, int, int]]:

@@ -13,7 +13,9 @@ from .._engine import crc32c
 from ..errors import CacheTimeout, ProtocolError, ResponseError
 from ..limits import CLIENT_POLL_MS
 from . import codec, frames
+from .families import connect
 from .handshake import HandshakeWatch
+from .host_addresses import Unresolved
 
 Prepare = Callable[["zmq.Socket[bytes]", str], object]
 _Key = TypeVar("_Key")
@@ -94,7 +96,11 @@ class Caller:
         waiting: dict[int, _Key] = {}
         results: dict[_Key, Any] = {}
         for key, one in calls.items():
-            socket, request_id = self._socket(one.endpoint), next(self._request_ids)
+            try:
+                socket, request_id = self._socket(one.endpoint, until), next(self._request_ids)
+            except Unresolved as error:
+                results[key] = CacheTimeout(f"{one.endpoint} is unreachable: {error.strerror}")
+                continue
             until_there = until + one.lead_us / 1e6
             flag, deadline_us = (
                 frames.deadline_at(until_there, one.endpoint) if self._is_interactive else (0, 0)
@@ -120,7 +126,7 @@ class Caller:
             self.disconnect(calls[key].endpoint)
         return results
 
-    def _socket(self, endpoint: str) -> "zmq.Socket[bytes]":
+    def _socket(self, endpoint: str, until: float) -> "zmq.Socket[bytes]":
         if (socket := self._sockets.get(endpoint)) is not None:
             return socket
         with contextlib.ExitStack() as failed:
@@ -133,7 +139,7 @@ class Caller:
             if self._is_interactive and endpoint.startswith("tcp://"):
                 is_secured = socket.get(zmq.MECHANISM) == zmq.CURVE
                 self._watches[endpoint] = HandshakeWatch(socket, endpoint, is_secured)
-            socket.connect(endpoint)
+            connect(socket, endpoint, max(0.0, until - time.monotonic()))
             failed.pop_all()
         return socket
 

@@ -20,6 +20,7 @@ from zmq.utils import z85
 from ..errors import ConfigError
 from ..limits import ALLOWED_BYTES_MAX, ALLOWED_KEYS_MAX
 from ..text_files import read_text
+from .host_addresses import host_of as host_of
 from .secret_files import check_private
 
 KEY_CHARS: Final = 40
@@ -172,11 +173,6 @@ def authorize(path: Path | str, key: bytes, name: str) -> Path:
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from None
     return path
-
-
-def host_of(endpoint: str) -> str:
-    """`HOST` of `tcp://HOST:PORT`, without the brackets of IPv6."""
-    return endpoint.removeprefix("tcp://").rpartition(":")[0].strip("[]")
 
 
 def is_loopback(endpoint: str) -> bool:

@@ -21,6 +21,7 @@ _EVENTS: Final = (
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
     | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+    | zmq.EVENT_DISCONNECTED
 )
 _numbers = count(1)
 
@@ -45,6 +46,8 @@ class HandshakeWatch:
         """Readable (edge-triggered) when `refusal` may have something new."""
         self.connected_once = False
         """Whether a handshake ever succeeded: until then nothing can have been sent."""
+        self.is_connected = False
+        """As of the latest call of `refusal`."""
         self._broken_since: float | None = None
         self._refusal: NotAuthorized | None = None
         # The descriptor tells only of what comes after a look that found nothing.
@@ -58,7 +61,10 @@ class HandshakeWatch:
             except zmq.Again:
                 return self._refusal
             kind, value = event["event"], event["value"]
-            if kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+            self.is_connected = kind == zmq.EVENT_HANDSHAKE_SUCCEEDED
+            if kind == zmq.EVENT_DISCONNECTED:
+                continue
+            if self.is_connected:
                 self.connected_once, self._broken_since = True, None
             elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
                 self._refuse("does not accept this client's key: add it to the server's --authorized keys")

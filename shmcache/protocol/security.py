@@ -9,7 +9,6 @@ import zmq
 from ..errors import ConfigError
 from . import curve
 from .allowed import AllowList
-from .families import choose_family
 
 
 def _how(endpoint: str, mode: str) -> str:
@@ -75,13 +74,8 @@ class Security:
         curve.secure_server(socket, keys)
         return True
 
-    def client(self, socket: "zmq.Socket[bytes]", endpoint: str, *, resolves: bool = True) -> bool:
-        """Prepare a socket for `connect(endpoint)` to a peer; returns whether it is secured.
-
-        Without `resolves` it makes no DNS query, and the caller chooses the address family. Raises ConfigError.
-        """
-        if resolves:
-            choose_family(socket, endpoint)
+    def client(self, socket: "zmq.Socket[bytes]", endpoint: str) -> bool:
+        """Prepare a socket for `connect(endpoint)` to a peer; returns whether it is secured. Raises ConfigError."""
         if not self.needs_curve(endpoint):
             return False
         curve.secure_client(socket, self._own_keys(endpoint), self._peer(endpoint))

@@ -16,7 +16,7 @@ from .. import _engine
 from ..errors import NotAuthorized
 from ..limits import CLIENT_POLL_MS, HANDSHAKE_MS_MAX, MESSAGE_BYTES_MAX
 from .descriptors import keep_from_children
-from .families import needs_ipv6
+from .host_addresses import addresses_of
 from .plain_sockets import PlainSocket, await_events
 
 SCHEMES: Final = ("tcp://", "ipc://")
@@ -40,7 +40,7 @@ class Dialing:
     """A connection that is being made, waited for in pieces."""
 
     def __init__(self, endpoint: str) -> None:
-        """Raises OSError: there is no such place."""
+        """Raises OSError: there is no such place, or its address is not known yet."""
         self._endpoint = endpoint
         self._until = time.monotonic() + HANDSHAKE_MS_MAX / 1000
         scheme, _, place = endpoint.partition("://")
@@ -49,8 +49,8 @@ class Dialing:
             family, address = socket.AF_UNIX, place
         else:
             host, _, port = place.rpartition(":")
-            family = socket.AF_INET6 if needs_ipv6(host) else socket.AF_INET
-            address = socket.getaddrinfo(host.strip("[]"), int(port), family, socket.SOCK_STREAM)[0][4]
+            ip = addresses_of(host.strip("[]"))[0]
+            family, _, _, _, address = socket.getaddrinfo(ip, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
         self._socket = PlainSocket(family)
         self._socket.setblocking(False)
         self._steps = self._shake_hands(address)

@@ -251,7 +251,6 @@ def test_a_new_connection_resolves_the_name_again(monkeypatch):
                 router.bind(f"tcp://{ip}:{port}")
                 port = router.last_endpoint.decode().rpartition(":")[2]
                 wire = sockets.connect(Primary(f"tcp://primary.invalid:{port}", b"term"), print)
-                wait_until(lambda: not sockets._resolver.is_running, 30, "the address")
                 wait_until(lambda wire=wire: wire.send([b"hello"]), 30, "a connection")
                 assert router.poll(30_000)
             wait_until(lambda wire=wire: (selector.run(10), wire.is_broken)[1], 30, "the disconnect")

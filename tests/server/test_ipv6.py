@@ -9,8 +9,9 @@ import redis
 import zmq
 
 import shmcache
-from shmcache.protocol.families import choose_family
+from shmcache.protocol.families import connect
 from tests.support.instance import running_instance, wait_until
+from tests.support.ports import free_port
 from tests.support.words import shmcache as command
 
 
@@ -40,9 +41,10 @@ def test_all_ports() -> None:
 
 def test_names_go_by_the_family_that_they_have(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that has both is IPv4, as at the other end."""
-    known = {"both": [names.AF_INET6, names.AF_INET], "new": [names.AF_INET6]}
-    monkeypatch.setattr(names, "getaddrinfo", lambda host, *_, **__: [(family, 1, 6, "", ()) for family in known[host]])
+    known = {"both": ["::1", "127.0.0.1"], "new": ["::1"]}
+    monkeypatch.setattr(names, "getaddrinfo", lambda host, *_, **__: [(0, 1, 6, "", (ip, 0)) for ip in known[host]])
+    port = free_port()
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         for endpoint, wanted in (("tcp://[::1]:7400", 1), ("tcp://127.0.0.1:7400", 0), ("tcp://localhost:7400", 0), ("tcp://both:7400", 0), ("tcp://new:7400", 1)):
-            choose_family(socket, endpoint)
+            connect(socket, endpoint.replace("7400", str(port)), 30)
             assert socket.get(zmq.IPV6) == wanted, endpoint

@@ -10,10 +10,10 @@ import zmq
 from ...errors import ConfigError
 from ...limits import AGENT_CALL_BYTES_MAX, AGENT_RECONNECT_S
 from ...protocol.control import read_reply, seal, unseal
-from ...protocol.families import choose_family
+from ...protocol.families import connect
+from ...protocol.host_addresses import Unresolved
 from ...protocol.security import Security
 from ..common.poller import Selector
-from ..common.resolver import Resolver
 from ..common.sockets import send_now
 
 
@@ -23,7 +23,8 @@ class _Connection:
         self.socket: zmq.Socket[bytes] | None = None
         self.alive_at = 0.0
         """When it last answered, or was opened."""
-        self.resolver = Resolver(address)
+        self.is_unresolved = True
+        """Whether it waits for an address."""
 
 
 class Peers:
@@ -45,16 +46,14 @@ class Peers:
             self._close(self._connections.pop(address))
         for address in wanted - self._connections.keys():
             self._connections[address] = _Connection(address)
-            self._connections[address].resolver.start()
         for connection in self._connections.values():
-            if connection.socket is None and connection.resolver.resolved:
+            if connection.is_unresolved:
                 self._open(connection)
 
     def send(self, message: list[bytes]) -> None:
         """To all of them. A peer that cannot take it at once misses it."""
         for connection in self._connections.values():
             if time.monotonic() - connection.alive_at > AGENT_RECONNECT_S:
-                connection.resolver.start()
                 self._open(connection)
             if connection.socket is not None:
                 with contextlib.suppress(zmq.Again):
@@ -63,16 +62,16 @@ class Peers:
 
     def _open(self, connection: _Connection) -> None:
         self._close(connection)
-        connection.alive_at = time.monotonic()
-        if (resolved := connection.resolver.resolved) is None:
-            return
+        connection.alive_at, connection.is_unresolved = time.monotonic(), False
         dealer = self._context.socket(zmq.DEALER)
         dealer.linger, dealer.sndhwm, dealer.maxmsgsize = 0, 1, AGENT_CALL_BYTES_MAX
         try:
-            # Keys are known by the advertised name.
-            self._security.client(dealer, connection.address, resolves=False)
-            choose_family(dealer, resolved)
-            dealer.connect(resolved)
+            self._security.client(dealer, connection.address)
+            connect(dealer, connection.address, 0)
+        except Unresolved:
+            dealer.close()
+            connection.is_unresolved = True
+            return
         except (ConfigError, zmq.ZMQError) as error:
             dealer.close()
             if str(error) != self._last_error:

@@ -18,6 +18,7 @@ from ...cluster.settings import EtcdSettings
 from ...cluster.view import Handover
 from ...errors import ConfigError, ResponseError, ShmcacheError
 from ...limits import (
+    AGENT_ADDRESSES_S,
     AGENT_CALL_BYTES_MAX,
     AGENT_HEALTHY_TICK_MS,
     AGENT_READY_S_MAX,
@@ -38,6 +39,7 @@ from ...protocol.slot_owners import text_of
 from ..common import exit_codes
 from ..common.callers import KeyedRouter
 from ..common.logs import configure_logs, logger
+from ..common.node_addresses import refresh_addresses
 from ..common.operators import Operators
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
@@ -64,6 +66,7 @@ class Agent:
         etcd = EtcdThread(Etcd(EtcdSettings.from_json(settings.etcd), prefix))
         self._node = Node(self._region, etcd, settings.failover_ms, log)
         self._view = self._node.view
+        self._addresses_at = 0.0
         self._context = zmq.Context(io_threads=1)
         self._security = Security(**settings.security, log=log)
         keys = settings.operator_keys
@@ -149,6 +152,9 @@ class Agent:
         view.relay = self._relay.report(boot_us())
         node.mover.report = self._relay.move if view.relay else None
         view.memory.write_error = write_error(view, self._settings.ack)
+        if time.monotonic() >= self._addresses_at:
+            self._addresses_at = time.monotonic() + AGENT_ADDRESSES_S
+            refresh_addresses(view.memory, self._settings.etcd["urls"])
         decision = node.step(is_report_latest=self._relay.is_report_latest)
         now_us, memory = view.ran_us, view.memory
         replies, self._replies = self._replies, []

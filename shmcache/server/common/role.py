@@ -10,12 +10,15 @@ import os
 import resource
 import signal
 import socket
+from functools import partial
 from typing import Any, Final
 
 import setproctitle
 
 from ...limits import MALLOC_KEPT_BYTES
+from ...protocol.host_addresses import set_fallback
 from .malloc import keep_memory
+from .node_addresses import stored_addresses
 from .settings import Settings
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -85,6 +88,7 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
     keep_memory(MALLOC_KEPT_BYTES, MALLOC_KEPT_BYTES)
     raise_descriptor_limit()
     setproctitle.setproctitle(title)
+    set_fallback(partial(stored_addresses, settings.instance))
     code: int = importlib.import_module(module).main(found, stop)
     return code
 

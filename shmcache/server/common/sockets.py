@@ -1,6 +1,7 @@
 """Settings of the server's ZeroMQ sockets, and how many peers each has."""
 
 import contextlib
+import errno
 import os
 import socket
 import struct
@@ -18,7 +19,8 @@ from ...limits import (
     HIGH_WATER_MESSAGES,
     LISTEN_BACKLOG_CONNECTIONS,
 )
-from ...protocol.families import choose_family
+from ...protocol.families import bind
+from ...protocol.host_addresses import Unresolved
 from .logs import say_unaccepted
 from .paths import remove_socket
 
@@ -55,11 +57,10 @@ def listen(socket: "zmq.Socket[bytes]", endpoint: str, gid: int) -> str:
     is_local = endpoint.startswith("ipc://")
     if is_local:
         remove_socket(endpoint)
-    choose_family(socket, endpoint)
     try:
-        socket.bind(endpoint)
-    except zmq.ZMQError as error:
-        raise zmq.ZMQError(error.errno, f"cannot listen at {endpoint}: {error.strerror}") from None
+        bind(socket, endpoint)
+    except (zmq.ZMQError, Unresolved) as error:
+        raise zmq.ZMQError(error.errno or errno.ENODEV, f"cannot listen at {endpoint}: {error.strerror}") from None
     if is_local and gid >= 0:
         path = endpoint.removeprefix("ipc://")
         os.chown(path, -1, gid)

@@ -13,10 +13,13 @@ from ...errors import ConfigError, ProtocolError
 from ...limits import CHANNEL_LINK_LOST_S, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
 from ...protocol import codec, frames
 from ...protocol.channels import seen_from
+from ...protocol.families import connect
+from ...protocol.host_addresses import Unresolved
 from ...protocol.security import Security
 from ..common.poller import Selector
 
 Socket = zmq.Socket[bytes]
+_UNUSABLE = (zmq.ZMQError, ConfigError, Unresolved)
 
 
 class HubConnection:
@@ -73,7 +76,7 @@ class HubConnection:
         endpoint = self.endpoints[self._turn]
         try:
             self._router = self._open(zmq.DEALER, endpoint)
-        except (zmq.ZMQError, ConfigError) as error:
+        except _UNUSABLE as error:
             self._router = None
             self._log.warning(f"cannot connect to {self._PEER}", endpoint=endpoint, reason=str(error))
             return
@@ -101,7 +104,7 @@ class HubConnection:
         try:
             self._control = self._open(zmq.DEALER, seen_from(control, router))
             self._opened(seen_from(messages, router))
-        except (zmq.ZMQError, ConfigError) as error:
+        except _UNUSABLE as error:
             self._log.warning(
                 f"the endpoint of {self._PEER} is unusable", endpoint=control, reason=str(error)
             )
@@ -134,8 +137,8 @@ class HubConnection:
         socket.reconnect_ivl, socket.reconnect_ivl_max = 50, 1000
         try:
             self._secure(socket, endpoint)
-            socket.connect(endpoint)
-        except (zmq.ZMQError, ConfigError):
+            connect(socket, endpoint)
+        except _UNUSABLE:
             socket.close(linger=0)
             raise
         self._selector.add(socket, partial(self._received, socket))
@@ -146,7 +149,7 @@ class HubConnection:
         try:
             self._security.client(socket, endpoint)
         except ConfigError:
-            if not self._security.client(socket, self.endpoints[self._turn], resolves=False):
+            if not self._security.client(socket, self.endpoints[self._turn]):
                 raise
 
     def _close(self, socket: Socket) -> None:

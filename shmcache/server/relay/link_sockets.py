@@ -10,6 +10,8 @@ from ...errors import ProtocolError
 from ...limits import MESSAGE_BYTES_MAX, PUBLISH_QUEUE_FRAMES
 from ...protocol import codec, frames
 from ...protocol.control import read_reply, seal, unseal
+from ...protocol.families import connect
+from ...protocol.host_addresses import Unresolved
 from ...replication.frames import topic
 from ...replication.link import Listener
 from ..common.sockets import send_now
@@ -33,14 +35,23 @@ class SocketWires:
         self._log: Any = None
         self._relay_endpoint = self._log_endpoint = ""
         self._next_id = 1
+        self._is_unresolved = False
+
+    def _connect(self, socket: Any, endpoint: str) -> None:
+        """Without an address the socket stays silent, and its user replaces it. Raises ConfigError."""
+        self._host.security.client(socket, endpoint)
+        try:
+            connect(socket, endpoint)
+            self._is_unresolved = False
+        except Unresolved:
+            self._is_unresolved = True
 
     def _dealer(self, endpoint: str, take: Callable[[list[bytes]], None]) -> Any:
         socket = self._host.context.socket(zmq.DEALER)
         socket.linger = 0
         socket.maxmsgsize = 2 * MESSAGE_BYTES_MAX
         socket.reconnect_ivl, socket.reconnect_ivl_max = 50, 500
-        self._host.security.client(socket, endpoint)
-        socket.connect(endpoint)
+        self._connect(socket, endpoint)
         self._host.selector.add(socket, take)
         return socket
 
@@ -64,8 +75,7 @@ class SocketWires:
         self._log.rcvhwm = PUBLISH_QUEUE_FRAMES
         self._log.maxmsgsize = 2 * MESSAGE_BYTES_MAX
         self._log.reconnect_ivl, self._log.reconnect_ivl_max = 50, 500
-        self._host.security.client(self._log, self._log_endpoint)
-        self._log.connect(self._log_endpoint)
+        self._connect(self._log, self._log_endpoint)
         self._host.selector.add(self._log, self._on_log)
         for shard in range(shards):
             self._log.subscribe(topic(shard))
@@ -77,6 +87,9 @@ class SocketWires:
         self._router = self._relay = self._log = None
 
     def ask_router(self, call: str, arguments: dict[str, Any]) -> int:
+        if self._router is not None and self._is_unresolved:
+            self._host.unwatch(self._router)
+            self._router = None
         if self._router is None:
             self._router = self._dealer(self._address, self._on_reply)
         return self._send(self._router, self._call(call, arguments))
@@ -131,9 +144,9 @@ class SocketWires:
         """Answer over a connection of its own: the change of roles has just closed the link's."""
         socket = self._host.context.socket(zmq.DEALER)
         socket.linger = 2000
-        self._host.security.client(socket, endpoint)
-        socket.connect(endpoint)
-        socket.send_multipart(seal([frames.pack_header(flags=frames.CONTROL, request_id=1), codec.encode_control(call, fields)]))
+        self._connect(socket, endpoint)
+        with contextlib.suppress(zmq.Again):
+            send_now(socket, seal([frames.pack_header(flags=frames.CONTROL, request_id=1), codec.encode_control(call, fields)]))
         socket.close()
 
     def _on_log(self, message: list[bytes]) -> None:

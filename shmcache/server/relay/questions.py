@@ -8,9 +8,11 @@ from typing import Any
 import zmq
 
 from ...errors import ConfigError, ResponseError
-from ...limits import LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
+from ...limits import DNS_REPEAT_S, LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
 from ...protocol import codec, frames
 from ...protocol.control import read_reply, seal, unseal
+from ...protocol.families import connect
+from ...protocol.host_addresses import Unresolved
 from ...replication.greeting import reachable
 
 Take = Callable[[Any], None]
@@ -42,10 +44,14 @@ class Question:
         socket.maxmsgsize = 2 * MESSAGE_BYTES_MAX
         try:
             self._host.security.client(socket, endpoint)
+            connect(socket, endpoint)
         except ConfigError as error:
             socket.close()
             return self.end(error)
-        socket.connect(endpoint)
+        except Unresolved:
+            socket.close()
+            self.ask_again_at = time.monotonic() + DNS_REPEAT_S
+            return
         self._socket = socket
         self._host.selector.add(socket, on_message)
         message = [frames.pack_header(flags=frames.CONTROL, request_id=next(_numbers)), codec.encode_control(call, arguments)]

@@ -8,9 +8,9 @@ from typing import Any
 import zmq
 
 from ...errors import ConfigError
+from ...protocol.families import FollowingSocket
 from ...protocol.security import Security
 from ..common.poller import Selector, receive
-from ..common.resolver import Resolver
 from ..common.sockets import keep_alive, limit_router, send_now
 from .forwarder import Message, Primary
 
@@ -20,41 +20,28 @@ _numbers = count()
 class UpstreamSockets:
     def __init__(self, context: Any, selector: Selector, security: Security, log: Any) -> None:
         self.context, self.selector, self.security, self.log = context, selector, security, log
-        self._resolver = Resolver("")
 
     def connect(self, primary: Primary, take: Callable[[Message], None]) -> "UpstreamSocket | None":
         """A `forwarder.Wire`; None if this instance has no keys for that address."""
-        resolver = None
-        if primary.term:
-            if self._resolver.endpoint != primary.address:
-                self._resolver = Resolver(primary.address)
-            resolver = self._resolver
-            resolver.start()
         try:
-            return UpstreamSocket(self, primary.address, resolver, take)
+            return UpstreamSocket(self, primary.address, take)
         except ConfigError as error:
             self.log.error("cannot forward writes to the primary", primary=primary.address, reason=str(error))
             return None
 
 
 class UpstreamSocket:
-    def __init__(
-        self,
-        sockets: UpstreamSockets,
-        address: str,
-        resolver: Resolver | None,
-        take: Callable[[Message], None],
-    ) -> None:
-        """Without `resolver`, ZeroMQ resolves the address. Raises ConfigError."""
-        self._selector, self._resolver, self._take = sockets.selector, resolver, take
-        self._socket: zmq.Socket[bytes] = sockets.context.socket(zmq.DEALER)
-        self._dialed, self.is_broken = "", False
+    def __init__(self, sockets: UpstreamSockets, address: str, take: Callable[[Message], None]) -> None:
+        """Raises ConfigError."""
+        self._selector, self._take = sockets.selector, take
+        self._socket: FollowingSocket = sockets.context.socket(zmq.DEALER, FollowingSocket)
+        self.is_broken = False
         limit_router(self._socket, -1)
         keep_alive(self._socket)
         # Without a connection a message is refused at once, and is not sent to whichever server comes later.
         self._socket.immediate = 1
         try:
-            sockets.security.client(self._socket, address, resolves=resolver is None)
+            sockets.security.client(self._socket, address)
         except ConfigError:
             self._socket.close()
             raise
@@ -64,28 +51,18 @@ class UpstreamSocket:
         )
         self._selector.add(self._monitor, self._note_disconnect)
         self._selector.add(self._socket, take)
-        if resolver is None:
-            self._dial(address)
-
-    def _dial(self, endpoint: str) -> None:
-        self._dialed = endpoint
-        self._socket.connect(endpoint)
+        self._socket.dial(address)
 
     def _note_disconnect(self, _event: Message) -> None:
         # ZeroMQ repeats failed handshakes by itself, with pauses.
         self.is_broken = self._is_used
 
     def send(self, message: Message) -> bool:
-        resolver = self._resolver
-        if not self._dialed and resolver is not None and resolver.resolved is not None:
-            # The last known address serves at once. If it is outdated, the next connection has the new one.
-            self._socket.set(zmq.IPV6, int("[" in resolver.resolved))
-            self._dial(resolver.resolved)
-        elif self._dialed and resolver is not None and resolver.resolved != self._dialed:
-            self.is_broken = self.is_broken or not self._is_used
         try:
             send_now(self._socket, message)
         except zmq.Again:
+            if not self._is_used:
+                self._socket.follow(0)
             return False
         self._is_used = True
         self._selector.used(self._socket)
