@@ -201,15 +201,35 @@ def _url(target: Target, given: str, about: dict[str, Any] | None) -> str:
     return f"{about['router'] if about else given}?direct=true{query}"
 
 
-def _sharded_memory(instance: str) -> "Memory | None":
+def node_memory(instance: str) -> "Memory | None":
+    """None unless the instance is a node of a cluster."""
     from shmcache.protocol.cluster import ClusterRegion
 
     try:
         with contextlib.closing(ClusterRegion.open(instance)) as region:
-            memory = region.memory()
+            return region.memory()
     except InstanceNotFound:
         return None
-    return memory if memory.is_sharded else None
+
+
+def _sharded_memory(instance: str) -> "Memory | None":
+    memory = node_memory(instance)
+    return memory if memory is not None and memory.is_sharded else None
+
+
+def _ask_cluster(target: Target, timeout: float) -> tuple[str, dict[str, Any] | None]:
+    """The target's router, and the field `cluster` of its topology."""
+    if target.instance is not None:
+        check_running(target.instance)
+    endpoint = target.endpoint or process_endpoint(str(target.instance), "router")
+    with ControlChannel(timeout, target.url) as channel:
+        return endpoint, channel.call(endpoint, "topology").get("cluster")
+
+
+def find_cluster(target: Target, timeout: float) -> Sets | None:
+    """As `find_sets`, but also for a cluster of one set."""
+    endpoint, cluster = _ask_cluster(target, timeout)
+    return None if cluster is None else Sets(target, endpoint, cluster, timeout)
 
 
 def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Sets | None:
@@ -224,10 +244,7 @@ def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Set
             note_one_node(target.instance)
         if this_node or _sharded_memory(target.instance) is None:
             return None
-        check_running(target.instance)
-    endpoint = target.endpoint or process_endpoint(str(target.instance), "router")
-    with ControlChannel(timeout, target.url) as channel:
-        cluster = channel.call(endpoint, "topology").get("cluster")
+    endpoint, cluster = _ask_cluster(target, timeout)
     if cluster is None or (len(cluster["sets"]) < 2 and cluster["slots"]["version"] < 2):
         return None
     if this_node or (target.url and parse(target.url).is_direct):

@@ -1,4 +1,4 @@
-"""`shmcache verify`: an instance against another, or the nodes within each set of a sharded cluster."""
+"""`shmcache verify`: an instance against another, or the nodes within each set of a cluster."""
 
 import json
 from functools import partial
@@ -8,12 +8,23 @@ import typer
 
 from shmcache.errors import ConfigError
 
-from .connection import ControlChannel, open_client, parse_target, raw_replies
+from .connection import ControlChannel, Target, open_client, parse_target, raw_replies
 from .instance import UrlOrName, local_name
 from .options import Json, Timeout
 from .outcome import REFUSED, exit_code_of, fail
 from .reply import quoted
-from .sets import Node, SetFailed, Sets, SetUnreachable, ThisNode, find_sets, naming_set, note_one_node
+from .sets import (
+    Node,
+    SetFailed,
+    Sets,
+    SetUnreachable,
+    ThisNode,
+    find_cluster,
+    find_sets,
+    naming_set,
+    node_memory,
+    note_one_node,
+)
 
 if TYPE_CHECKING:
     from shmcache.replication.verifying import Comparison, Side
@@ -37,12 +48,21 @@ def verify(
     timeout: Timeout = 60.0,
 ) -> None:
     """Compare two instances, or the nodes within each set of a cluster. Exits with 1 if any keys differ."""
-    if not against and not this_node and (sets := find_sets(parse_target(url), timeout)):
+    if not against and not this_node and (sets := _sets_of(parse_target(url), timeout)):
         with sets:
             is_equal = _verify_sets(sets, most, as_json)
     else:
         is_equal = _verify_pair(local_name("verify", url), against, most, as_json, timeout)
     raise typer.Exit(0 if is_equal else REFUSED)
+
+
+def _sets_of(target: Target, timeout: float) -> Sets | None:
+    """None for a pair: an instance outside a cluster, or a local replica in a cluster of one set."""
+    if target.instance is None:
+        return find_cluster(target, timeout)
+    memory = node_memory(target.instance)
+    is_primary = memory is not None and memory.role == "primary"
+    return find_cluster(target, timeout) if is_primary else find_sets(target, timeout)
 
 
 def _remote_side(channel: ControlChannel, router: str) -> "Side":
@@ -66,6 +86,11 @@ def _verify_pair(name: str, against: str | None, most: int, as_json: bool, timeo
     status = relay_call(name, "replicas", timeout=timeout)
     followed = status["upstream"] or next((link["upstream"] for link in status["links"]), "")
     address = (target.endpoint if target else None) or followed
+    if not address and (memory := node_memory(name)) is not None:
+        raise ConfigError(
+            f"node {memory.node.name} follows no other node: name one with --against. Without --this-node, "
+            "the primary is compared with all its replicas"
+        )
     if not address:
         raise ConfigError(f"instance {name!r} is not a replica: specify the other instance with --against")
     note_one_node(name)

@@ -24,7 +24,7 @@ def refuse_foreign_keys(instance: str, shard: int, forbidden: bytes, source: str
         has = "may have" if isinstance(error, _engine.Busy | _engine.Retired) else "have"
         raise ConfigError(
             f"replica_set: the data in {source} {has} keys of other replica sets, which this node cannot "
-            "serve; they are kept. To move them, start the instance with its former options, run `shmcache "
-            "export`, and `shmcache import` the file into the cluster. To join without them, start with "
-            "--cold, and with an empty --data-dir if there is one"
+            "serve; they are kept. To move them, start the instance without --cluster, run "
+            "`shmcache snapshot export`, and load the file into the cluster with `shmcache snapshot import`. "
+            "To join without them, start with --cold, and with an empty --data-dir if there is one"
         ) from None

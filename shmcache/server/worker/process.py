@@ -50,6 +50,10 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
         peers = PeerLines(directory)
         owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped)
+    recovery = owner.recovery
+    if loaded is not None:
+        # Before `set_cluster`: a sharded node counts only served keys, and serves none yet.
+        recovery |= {"keys": owner.stats()["keys"]}
     if settings.in_cluster:
         with opened(cluster_name(settings.instance)) as fd:
             owner.set_cluster(fd)
@@ -60,9 +64,6 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
     if settings.core is not None:
         # After the sockets: the I/O thread of ZeroMQ shall be free to run beside this one.
         os.sched_setaffinity(0, {settings.core})
-    recovery = owner.recovery
-    if loaded is not None:
-        recovery |= {"keys": owner.stats()["keys"]}
     report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, moves_memory=settings.moves_memory)
     log.debug("worker ready", **recovery)
     service.run(stop)
