@@ -220,7 +220,9 @@ class Mover:
         foreign = ALL_SLOTS & ~memory.owners.mask(memory.set)
         if registry.owners.version == 1 and not registry.moves.version:
             self._note_empty(foreign)
-        if not (leftovers := foreign & ~self._empty & ~incoming):
+        # After etcd was emptied, a set that has not come back yet may know that its slots have moved here.
+        absent = sum(memory.owners.mask(name) for name in memory.owners.holders if name not in registry.sets)
+        if not (leftovers := foreign & ~self._empty & ~incoming & ~absent):
             self._order()
         elif memory.move_orders.step or (may_begin and now_us >= self._retry_at_us):
             self._order(step="drop", slots=text_of(leftovers))

@@ -5,6 +5,7 @@ Names in an archive are those in the data folder:
     snapshots/0000000007/shard-0000.snap
     snapshots/0000000007/manifest.json      uploaded last: without it there is no snapshot
     log/0000000012.aof                      ended segments only
+    slots/1700000000000                     of a cluster node: the file `slots` since that time (`archived_slots.py`)
 
     *.claim                                 somebody is sending it (`archiving.py`)
 
@@ -27,7 +28,7 @@ from obstore.store import LocalStore, from_url
 
 from ..errors import ArchiveError, ConfigError
 from ..limits import ARCHIVE_PART_BYTES, ARCHIVE_PARTS_AT_ONCE, ARCHIVE_PARTS_MAX, ARCHIVE_TIMEOUT_S
-from .credentials import check_credentials
+from .credentials import check_credentials, uses_http
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig
@@ -61,7 +62,7 @@ class Archive:
                     _sync(self._folder, *self._folder.parents)
             else:
                 options: ClientConfig = {"timeout": datetime.timedelta(seconds=ARCHIVE_TIMEOUT_S)}
-                if os.environ.get("AWS_ENDPOINT_URL", "").startswith("http://"):
+                if uses_http(self.url):
                     options["allow_http"] = True
                 self._store = from_url(
                     self.url,

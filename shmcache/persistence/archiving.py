@@ -18,6 +18,7 @@ from typing import Any, Final
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
 from .archive import Archive, NoSuchObject, file_crc32
+from .archived_slots import outdated_slots, send_slots
 from .segments import FOLDER as LOG_FOLDER
 from .segments import segment_path
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
@@ -155,13 +156,26 @@ class Archiver:
             archive = Archive(self._url, retries=1, create=True)
             self._there = archive.list()
             self._archive = archive
+        # First, so that no segment with the drop of moved keys is there without the new owners.
+        has_slots = self._send_slots(self._archive)
         for number in wanted.segments:
             if number not in self._segments:
                 self._send_segment(self._archive, number)
         for number in wanted.snapshots[-self._keep :]:
             if number not in self._snapshots:
                 self._send_snapshot(self._archive, number)
+        if not has_slots:
+            self._send_slots(self._archive)
         self._retire(self._archive)
+
+    def _send_slots(self, archive: Archive) -> bool:
+        """False if the archive is not known to hold this instance's data, which the file describes."""
+        finished, _, segments = numbers_in(self._there)
+        is_own = max(finished, default=0) in self._snapshots or max(segments, default=0) in self._segments
+        if not is_own and (finished or segments):
+            return False
+        send_slots(archive, self._there, self._folder)
+        return True
 
     def _send_segment(self, archive: Archive, number: int) -> None:
         try:
@@ -259,6 +273,7 @@ class Archiver:
             self._delete(archive, names)
         manifests = [self._snapshots.get(number) or Manifest.parse(archive.read(snapshot_name(number)), snapshot_name(number)) for number in kept]
         self._snapshots = dict(zip(kept, manifests, strict=True)) | {n: m for n, m in self._snapshots.items() if n > kept[-1]}
+        self._delete(archive, outdated_slots(self._there, manifests[0].last_ms))
         firsts = [manifest.first_segment for manifest in manifests if manifest.first_segment]
         self._delete(archive, [segment_name(number) for number in segments if firsts and number < min(firsts)])
 

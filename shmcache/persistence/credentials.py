@@ -1,4 +1,4 @@
-"""Whether there are credentials for an object store.
+"""Whether there are credentials for an object store, and how its endpoint is reached.
 
 `obstore` asks the cloud's metadata address when it finds none. That is right on a machine with a role, and elsewhere a wait for nobody, or a question to
 somebody who should not hear it. So it has to be chosen, by the variable that names the address.
@@ -71,6 +71,11 @@ _WAYS: Final = {
         "set AZURE_STORAGE_ACCOUNT_KEY; or, to use the identity of an Azure machine, AZURE_MSI_ENDPOINT to the address of its tokens",
     ),
 }
+_ENDPOINTS: Final = {
+    "s3": ("AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"),
+    "gs": ("GOOGLE_BASE_URL",),
+    "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
+}
 _TRUE: Final = frozenset({"1", "true", "on", "yes", "y"})
 _GOOGLE_FILE: Final = ".config/gcloud/application_default_credentials.json"
 
@@ -85,3 +90,13 @@ def check_credentials(url: str, environment: Mapping[str, str] = os.environ) -> 
     if url.startswith("gs://") and Path(environment.get("HOME", "/"), _GOOGLE_FILE).exists():
         return
     raise ConfigError(f"{url}: no credentials found: {ways.remedy}")
+
+
+def uses_http(url: str, environment: Mapping[str, str] = os.environ) -> bool:
+    """Whether a variable names an endpoint without TLS, which `obstore` refuses by default. Raises ConfigError."""
+    names = _ENDPOINTS.get(url.partition("://")[0], ())
+    endpoints = {name: environment[name].lower() for name in names if environment.get(name)}
+    for name, endpoint in endpoints.items():
+        if not endpoint.startswith(("http://", "https://")):
+            raise ConfigError(f"{url}: {name} must begin with https:// or http://")
+    return any(endpoint.startswith("http://") for endpoint in endpoints.values())

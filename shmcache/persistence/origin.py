@@ -12,6 +12,8 @@ from ..protocol.persistence import PersistenceRegion, Word
 from .files import Files
 
 FILE: Final = "memory"
+SLOTS_FILE: Final = "slots"
+"""Of a cluster node: the replica set that wrote the data, and the latest slot owners."""
 _RESTORED: Final = "restored"
 
 

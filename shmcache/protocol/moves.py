@@ -120,6 +120,8 @@ class MoveReport(Record):
     """`close`: the target has almost caught up. `complete`: the target and its standby have every write, or
     the keys are dropped. `interrupted`: another attempt may succeed. `failed`: none will."""
     error: str = ""
+    obstacle: str = ""
+    """Why the copy cannot become durable at present. The move fails if that lasts."""
     target_state: str = ""
     """When a copy is complete: the text of the target's `SetState`, whose standby has it."""
     lap_ms: int = 0
@@ -128,3 +130,11 @@ class MoveReport(Record):
     """Of the source's index that has been copied."""
     copied_keys: int = 0
     copied_bytes: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class SaveReport(Record):
+    """Whether a node of the target has a move's copy on its disk and in its archive."""
+
+    is_saved: bool = False
+    trouble: str = ""

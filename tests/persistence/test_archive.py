@@ -13,7 +13,9 @@ import pytest
 import structlog
 
 import shmcache
+from shmcache.errors import ConfigError
 from shmcache.persistence.archive import Archive
+from shmcache.persistence.archived_slots import outdated_slots
 from shmcache.persistence.archiving import Archiver, Wanted
 from shmcache.persistence.segments import segment_numbers
 from tests.persistence.calls import begin_cold, keeper_call, refusal
@@ -369,3 +371,31 @@ def test_interrupted_restore(copied: Path, tmp_path: Path) -> None:
         instance.stop()
         shutil.rmtree(copied)
         instance.start()
+
+
+@pytest.mark.parametrize("name", ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"])
+def test_each_endpoint_variable_allows_http(s3: S3, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    for variable, value in s3.environment.items():
+        monkeypatch.setenv(name if variable == "AWS_ENDPOINT_URL" else variable, value)
+    Archive(s3.url, retries=0).put("object", b"data")
+    assert s3.get("object") == b"data"
+    monkeypatch.setenv(name, f"127.0.0.1:{s3.port}")
+    with pytest.raises(ConfigError, match=f"{name} must begin with https:// or http://"):
+        Archive(s3.url, retries=0)
+
+
+def test_slot_owners_go_only_to_the_archive_of_their_data(copied: Path, tmp_path: Path) -> None:
+    """A new node that is pointed at an old archive must not change whose data those are."""
+    folder = tmp_path / "new"
+    folder.mkdir()
+    (folder / "slots").write_text("of another cluster")
+    for archive, is_sent in (copied, False), (tmp_path / "empty", True):
+        archiver = Archiver(folder, f"file://{archive}", keep=2, verify=False, log=structlog.get_logger())
+        archiver.offer(Wanted())
+        archiver.stop(60)
+        assert (archiver.last_error, (archive / "slots").exists()) == ("", is_sent)
+
+
+def test_the_slot_owners_of_the_oldest_snapshot_are_kept() -> None:
+    names = [f"slots/{time_ms:013d}" for time_ms in (10, 20, 30)]
+    assert [outdated_slots(names, oldest_ms) for oldest_ms in (15, 25, 35)] == [[], names[:1], names[:2]]

@@ -4,8 +4,9 @@ import threading
 from typing import Any
 
 from ...limits import AGENT_FILE_RETRY_S
+from ...persistence.origin import SLOTS_FILE
 from ...protocol.cluster import Memory
-from ..common.slots_file import SLOTS_FILE, Provenance
+from ..common.slots_file import Provenance
 
 
 class SlotsWriter:

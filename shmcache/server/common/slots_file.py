@@ -3,16 +3,14 @@
 import json
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import Self
 
 from ...errors import ConfigError
 from ...persistence.files import OS_FILES
-from ...persistence.origin import replace_text
+from ...persistence.origin import SLOTS_FILE, replace_text
 from ...protocol.cluster import Memory
 from ...protocol.membership import canonical
 from ...protocol.slot_owners import SlotOwners
-
-SLOTS_FILE: Final = "slots"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +33,18 @@ class Provenance:
         if not data_dir or not path.is_file():
             return None
         try:
-            found = json.loads(path.read_bytes())
+            return cls.parse(path.read_bytes())
+        except ValueError as error:
+            raise ConfigError(f"data_dir: {path} is damaged ({error}): delete that file") from None
+
+    @classmethod
+    def parse(cls, data: bytes) -> Self:
+        """Raises ValueError."""
+        try:
+            found = json.loads(data)
             return cls(found["cluster"], found["cluster_id"], found["set"], SlotOwners.from_json(found))
         except (ValueError, TypeError, KeyError) as error:
-            raise ConfigError(f"data_dir: {path} is damaged ({error!r}): delete that file") from None
+            raise ValueError(repr(error)) from None
 
     def store(self, data_dir: str) -> None:
         """Raises OSError."""

@@ -1,14 +1,17 @@
 """The keeper's side of the archive: when a segment is ended for it, what it is told, what stays on disk for its sake."""
 
+import contextlib
 import os
 from pathlib import Path
 from typing import Any, Final
 
-from ...limits import ARCHIVE_HELD_SEGMENTS_MAX, ARCHIVE_STOP_S
+from ...limits import ARCHIVE_HELD_SEGMENTS_MAX, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
 from ...persistence.appending import Appender
 from ...persistence.archiving import Archiver, Wanted
+from ...persistence.origin import SLOTS_FILE
 from ...persistence.segments import segment_numbers
 from ...persistence.snapshots import snapshot_numbers
+from ...protocol.moves import SaveReport
 from ..common.settings import KeeperSettings
 
 _NICE: Final = 10
@@ -30,7 +33,8 @@ class KeeperArchive:
             prepare=lambda: os.setpriority(os.PRIO_PROCESS, 0, _NICE),
         )
         self._seen: tuple[int, int] | None = None
-        self._segment_since = 0.0
+        self._segment_since = self._slots_look_at = 0.0
+        self._slots_changed_ns = 0
 
     def step(self, now: float, aof: Appender | None, snapshot: int) -> None:
         """End a segment that has been open for long enough, and say what is new. `snapshot`: the newest one."""
@@ -44,6 +48,17 @@ class KeeperArchive:
             self._offer(segment)
         elif aof is not None and aof.takes and aof.has_records and now - self._segment_since >= self._every_s:
             aof.rotate()
+        elif self._have_slots_changed(now):
+            self._offer(segment)
+
+    def _have_slots_changed(self, now: float) -> bool:
+        """The agent replaces the file when slots move."""
+        before = self._slots_changed_ns
+        if now >= self._slots_look_at:
+            self._slots_look_at = now + ARCHIVE_SLOTS_LOOK_S
+            with contextlib.suppress(OSError):
+                self._slots_changed_ns = (self._folder / SLOTS_FILE).stat().st_mtime_ns
+        return self._slots_changed_ns != before
 
     def _offer(self, open_segment: int) -> None:
         ended = tuple(number for number in segment_numbers(self._folder) if number != open_segment)
@@ -52,6 +67,13 @@ class KeeperArchive:
     def may_retire(self, number: int, numbers: list[int]) -> bool:
         """Whether a segment of `numbers` may go from the disk: it is archived, or too many are not."""
         return self._archiver.has_segment(number) or number <= numbers[-1] - ARCHIVE_HELD_SEGMENTS_MAX
+
+    def report(self, segment: int, snapshot: int) -> SaveReport:
+        """Whether the archive has come as far as this segment and this snapshot. 0: none."""
+        status = self._archiver.status()
+        if status["segment"] >= segment and status["snapshot"] >= snapshot:
+            return SaveReport(is_saved=True)
+        return SaveReport(trouble=status["last_error"] and f"uploads fail: {status['last_error']}")
 
     def end(self) -> None:
         """At an ordered stop, when the last segment has ended."""

@@ -30,6 +30,7 @@ from ..common.slots_file import Provenance
 from ..common.versions import OWN_VERSION
 from .node_names import node_name
 from .plan import Plan
+from .restored_slots import restored_provenance
 
 _WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
 
@@ -44,6 +45,8 @@ class Joined:
     cluster_id: str
     """Empty for a new cluster."""
     is_sharded: bool
+    restored: Provenance | None = None
+    """Of the data that `--restore` is about to fetch."""
 
 
 def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
@@ -245,20 +248,26 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
     # The agent writes the newest slots to etcd, and takes no role if another node has written others.
     memory.cluster_id = registry.cluster_id or memory.cluster_id
     known = [registry.owners, memory.owners]
-    stored = Provenance.load(config.persistence.data_dir)
-    if stored and stored.owners.version > 1:
-        # After moves, --initial-sets no longer tells which slots these data are of.
+    restored = restored_provenance(config, log)
+    if restored and config.persistence.until and registry.owners.version > restored.owners.version:
+        # Keys of slots that have moved since then would be dropped. As data from elsewhere they are refused.
+        restored = None
+    stored = restored or Provenance.load(config.persistence.data_dir)
+    initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
+    if stored and stored.owners.is_sharded and (stored.owners.version > 1 or stored.owners == initial):
+        # After moves, --initial-sets no longer tells which slots these data are of. A node that has missed
+        # the moves keeps the cluster's id too, or the other nodes' data would count as another cluster's.
         cluster_id = memory.cluster_id or stored.cluster_id
         if stored.is_in(memory.cluster, cluster_id, memory.set):
             memory.cluster_id, known = cluster_id, [*known, stored.owners]
     memory.owners = max(known, key=lambda owners: owners.version)
     if not memory.owners.ranges:
-        memory.owners = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
+        memory.owners = initial
         if memory.set not in memory.owners.ranges:
             raise ConfigError(f"initial_sets: the list lacks this node's set, {memory.set}")
     if memory.set not in memory.owners.ranges:
         log.warning("this node's set has no slots until `shmcache cluster add-set`", set=memory.set)
-    return _joined(config, memory, registry.state_of(memory.set).epoch)
+    return replace(_joined(config, memory, registry.state_of(memory.set).epoch), restored=restored)
 
 
 def _joined(config: Config, memory: Memory, epoch: int) -> Joined:

@@ -132,6 +132,9 @@ def _run(config: Config, launch: Launch | None) -> int:
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
         _check_space(config, plan, allowed.memory_bytes, log)
+        if joined is not None and joined.restored is not None:
+            # Before the data, so that no interrupted start leaves them without it.
+            joined.restored.store(config.persistence.data_dir)
         found = find_data(config, plan, log, forbidden_in_memory(config, joined))
         settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         if joined is not None:
