@@ -1,7 +1,7 @@
 """The target's side of a slot move: it pulls from the source's relay (docs/internals/slot-moves.md).
 
-A *lap* ends when this node and its standby have all that the source had at the lap's start. The block will
-take about as long as a lap, so a short one makes the copy `close`.
+A *lap* ends when this set safely has all that the source had at the lap's start. The block will take about as
+long as a lap, so a short one makes the copy `close`, once the set's nodes have saved the first lap.
 """
 
 import time
@@ -19,6 +19,7 @@ from shmcache.limits import (
     COPY_SILENCE_MS_MAX,
     MESSAGE_BYTES_MAX,
     MOVE_CLOSE_MS,
+    MOVE_OBSTACLE_S,
     MOVE_REPORT_MS,
     MOVE_TAIL_MS,
     SLICES_IN_FLIGHT,
@@ -28,6 +29,7 @@ from shmcache.protocol.moves import MoveOrders
 
 from .greeting import reachable
 from .link import Listener, Wires
+from .move_durability import Durability
 from .move_job import Job
 from .move_throttle import Ends, Throttle
 from .patience import Questions
@@ -75,10 +77,16 @@ class Import(Job):
     """One attempt. After an interruption it keeps telling the source why."""
 
     def __init__(
-        self, relay: Relay, orders: MoveOrders, memory: Callable[[], Memory], connect: Connect
+        self,
+        relay: Relay,
+        orders: MoveOrders,
+        memory: Callable[[], Memory],
+        connect: Connect,
+        durability: Durability,
     ) -> None:
         super().__init__(relay, orders)
         self._memory, self._throttle = memory, Throttle(relay)
+        self._durability, self._unhindered_at = durability, time.monotonic()
         self._wires, self._questions = connect(orders.peer, self), Questions()
         self._call = "replication"
         """The call that is repeated at present: then `move_begin`, then `move_report`."""
@@ -103,6 +111,8 @@ class Import(Job):
             for shard in self._shards.values():
                 shard.window.all_again()
         if self._lap is not None:
+            self._watch_obstacles(now)
+        if self._lap is not None:
             self._import(now)
             self._request_slices(now)
         if self._lap is not None:
@@ -116,7 +126,6 @@ class Import(Job):
     def close(self) -> None:
         self._stop()
         self._wires.close()
-        self._throttle.close()
 
     # --- calls to the source ------------------------------------------------------------------------
     def _repeat_call(self, now: float) -> None:
@@ -202,8 +211,20 @@ class Import(Job):
     def _begin_lap(self, now: float) -> None:
         self._lap = _Lap(now, {number: shard.requested for number, shard in self._shards.items()})
 
+    def _watch_obstacles(self, now: float) -> None:
+        obstacle = self._durability.obstacle(self._memory(), now)
+        if obstacle != self.report.obstacle:
+            self.report = replace(self.report, obstacle=obstacle)
+        if not obstacle:
+            self._unhindered_at = now
+        elif now - self._unhindered_at > MOVE_OBSTACLE_S:
+            self.interrupt(f"the keys would be less durable: {obstacle}", is_final=True)
+
     def _import(self, now: float) -> None:
         """Gives slices to the workers. The shards take turns, so that no log is starved."""
+        if self._durability.missing_copies(self._memory(), now):
+            # The move may fail, so nothing is evicted for it yet.
+            return
         while waiting := [shard for shard in self._shards.values() if shard.ready]:
             shard = min(waiting, key=lambda shard: (bool(shard.ready[0]["records"]), shard.taken))
             if records := shard.ready[0]["records"]:
@@ -236,19 +257,22 @@ class Import(Job):
             shards[number].is_done or shards[number].current >= first for number, first in lap.firsts.items()
         ):
             self._submit(lap)
-        is_over = lap.ends is not None and self._throttle.is_safe(memory, lap.ends)
+        durability = self._durability
+        is_over = lap.ends is not None and durability.is_safe(memory, lap.ends, now)
+        durability.poll_saves(memory, now)
+        is_saved = durability.is_saved(memory, now)
         if lap.is_final:
-            is_complete = is_over and memory.state.primary == memory.node.id
+            is_complete = is_over and is_saved and memory.state.primary == memory.node.id
             state = memory.state.text if is_complete else ""
             self.report = replace(
                 self.report, phase="complete" if is_complete else "close", target_state=state
             )
         elif is_over:
             before_s, self._lap_s = self._lap_s, now - lap.began_at
-            if self._lap_s > max(self._close_s, before_s / 2):
+            if is_saved and self._lap_s > max(self._close_s, before_s / 2):
                 # The laps have stopped shrinking: a move between slow hosts must end too.
                 self._close_s *= 2
-            is_close, lap_ms = self._lap_s <= self._close_s, round(self._close_s * 1000)
+            is_close, lap_ms = is_saved and self._lap_s <= self._close_s, round(self._close_s * 1000)
             self.report = replace(self.report, phase="close" if is_close else "copying", lap_ms=lap_ms)
             self._begin_lap(now)
 
@@ -256,7 +280,8 @@ class Import(Job):
         """Learns where the logs end when the workers have imported what they were given."""
         applier, ends = self._relay.applier, {}
         lap.is_submitted = True
-        if lap.is_final:
+        if lap.is_final or self._lap_s == inf:
+            # The workers log a new stamp, so that a node with the whole copy is newer than one with a part.
             arguments = {"records": b"", "slots": self._slots, "stamp": self._stamp}
             applier.everywhere("import", arguments, lambda: None, None, self._refused)
 
@@ -267,5 +292,6 @@ class Import(Job):
 
         def applied() -> None:
             lap.ends = ends
+            self._durability.note_copied(ends)
 
         applier.everywhere("nothing", {}, applied, note_end)

@@ -1,24 +1,39 @@
 """The relay's part in slot moves: it runs the job that the agent's `MoveOrders` ask for."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_REPORT_MS
 from shmcache.protocol.cluster import Memory
 from shmcache.protocol.moves import MoveOrders, MoveReport
+from shmcache.protocol.needs import Ack
 from shmcache.protocol.slot_owners import mask_of
 
+from .fencing import Ask
+from .move_disk import Disk
+from .move_durability import Durability
 from .move_job import Drop, Job
 from .move_source import Export
 from .move_target import Connect, Import
 from .relay import Relay
 
 
+@dataclass(frozen=True, slots=True)
+class MoveHost:
+    """What slot moves need of the relay's process."""
+
+    connect: Connect
+    ask: Ask
+    disk: Disk
+    ack: Ack
+    """The node's `--ack`."""
+
+
 class Mover:
-    def __init__(self, relay: Relay, memory: Callable[[], Memory], connect: Connect) -> None:
-        self._relay, self._memory, self._connect = relay, memory, connect
+    def __init__(self, relay: Relay, memory: Callable[[], Memory], host: MoveHost) -> None:
+        self._relay, self._memory, self._host = relay, memory, host
         self._orders = MoveOrders(serial=-1)
         self._job: Job | None = None
         self._began_with: object = None
@@ -30,6 +45,10 @@ class Mover:
         committed, so it is never begun again."""
         self._exported = ""
         """The latest attempt of this source that was committed."""
+
+    @property
+    def ack(self) -> Ack:
+        return self._host.ack
 
     @property
     def is_importing(self) -> bool:
@@ -87,10 +106,16 @@ class Mover:
             return Export(self._relay, orders)
         if orders.step == "receive" and orders.attempt != self._received:
             self._received = orders.attempt
-            return Import(self._relay, orders, self._memory, self._connect)
+            host = self._host
+            durability = Durability(self._relay, orders.attempt, host.ack, host.disk, host.ask)
+            return Import(self._relay, orders, self._memory, host.connect, durability)
         job = Job(self._relay, orders)
         job.interrupt("the relay has restarted, or its orders have changed")
         return job
+
+    def save(self, attempt: str) -> dict[str, Any]:
+        """Answers the primary's `move_save`, which it sends once this replica has acknowledged the copy."""
+        return self._host.disk.save(attempt).to_json()
 
     def answer(self, call: str, arguments: dict[str, Any], start: int | None) -> dict[str, Any]:
         """To the target's relay. Raises ResponseError, KeyError, TypeError, ValueError."""

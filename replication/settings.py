@@ -18,6 +18,7 @@ class RelayOptions:
     """Whether the agent decides the role."""
     forward_writes: bool
     replicas: int
+    ack: str = "0"
     lag_bytes_max: int
     min_replicas: int = 0
     min_replicas_silence_ms: int = LINK_SILENCE_MS_MAX

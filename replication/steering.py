@@ -16,8 +16,7 @@ from shmcache.protocol.slot_owners import text_of
 from .disk_watch import DiskWatch
 from .greeting import Welcome
 from .library_acks import LibraryAcks, Request
-from .move_target import Connect
-from .moving import Mover
+from .moving import MoveHost, Mover
 from .relay import Relay
 from .whole_slots import WholeSlots
 
@@ -25,10 +24,10 @@ from .whole_slots import WholeSlots
 class Steering:
     """Orders are in the cluster region, so a restarted relay finds them, and repeating them is harmless."""
 
-    def __init__(self, relay: Relay, region: ClusterRegion, request: Request, connect: Connect) -> None:
+    def __init__(self, relay: Relay, region: ClusterRegion, request: Request, moves: MoveHost) -> None:
         self._relay, self._region = relay, region
         self._body, self._latest = -1, Memory()
-        self.mover = Mover(relay, self._memory, connect)
+        self.mover = Mover(relay, self._memory, moves)
         self.whole_slots = WholeSlots(relay, region)
         self.library_acks = LibraryAcks(relay.libraries, relay.acks, relay.region, request)
         self._disk = DiskWatch(relay.snapshot.instance)

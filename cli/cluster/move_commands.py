@@ -22,7 +22,8 @@ _Plan = Annotated[bool, typer.Option("--plan", help="Only check and print the mo
 _IgnoreMemory = Annotated[
     bool,
     typer.Option(
-        "--ignore-memory", help="Skip the estimate of the targets' memory. A move that does not fit fails."
+        "--ignore-memory",
+        help="Try even if a target that does not evict seems too small. A move that does not fit fails.",
     ),
 ]
 
@@ -123,15 +124,23 @@ def _perform(
     then: Callable[[], None] = lambda: None,
 ) -> None:
     def end(reason: str, code: int) -> None:
+        run.count_evictions()
+        found = run.to_json(is_plan=False)
         if as_json:
-            print(json.dumps(run.to_json(is_plan=False)))
-        fail(f"{reason}. {run.moved_count()} of {run.slot_count()} slots have moved", code)
+            print(json.dumps(found))
+        counts = [f"{run.moved_count()} of {run.slot_count()} slots have moved", *_evicted(found)]
+        fail(f"{reason}. {'; '.join(counts)}", code)
 
     try:
         run.queue(is_plan=is_plan, checks_memory=not ignores_memory)
+        for warning in run.warnings:
+            print(f"shmcache: warning: {shown(warning)}", file=sys.stderr)
         try:
             if not is_plan:
+                for name, size in run.evicted_bytes.items():
+                    print(f"shmcache: {shown(_to_evict(name, size, 'will'))}", file=sys.stderr)
                 run.wait()
+                run.count_evictions()
                 then()
         except ShmcacheError as error:
             end(str(error), exit_code_of(error))
@@ -150,6 +159,18 @@ def _perform(
     print(json.dumps(found) if as_json else _as_text(found, is_plan))
 
 
+def _to_evict(name: str, size: int, verb: str) -> str:
+    from shmcache.option_values import format_size
+
+    return f"set {name} {verb} evict about {format_size(size)} to make room"
+
+
+def _evicted(found: dict[str, Any]) -> list[str]:
+    return [
+        f"set {name} evicted {one['keys']} keys" for name, one in found["evictions"].items() if one["keys"]
+    ]
+
+
 def _as_text(found: dict[str, Any], is_plan: bool) -> str:
     from shmcache.option_values import format_size
 
@@ -158,6 +179,11 @@ def _as_text(found: dict[str, Any], is_plan: bool) -> str:
         size = "" if move["estimated_bytes"] is None else f" (about {format_size(move['estimated_bytes'])})"
         verb = "would move" if is_plan else "moved"
         lines.append(f"{verb} {move['slots']} slots{size} from {move['source']} to {move['target']}")
+    if is_plan:
+        lines += [
+            _to_evict(name, one["estimated_bytes"], "would") for name, one in found["evictions"].items()
+        ]
+    lines += _evicted(found)
     counts = ", ".join(f"{name} {count}" for name, count in found["slots"].items())
     lines = [*(lines or ["no slots need to move"]), f"slots{' afterwards' if is_plan else ''}: {counts}"]
     return "\n".join(map(shown, lines))

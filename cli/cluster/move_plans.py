@@ -109,15 +109,22 @@ def spread(mask: int, count: int, phase: float = 0.5, *, is_exact: bool = True) 
     return chosen | rest & (1 << end) - 1
 
 
-def split(transfers: Sequence[Transfer], slot_bytes: Mapping[str, float], most: int) -> list[Transfer]:
+def split(
+    transfers: Sequence[Transfer],
+    slot_bytes: Mapping[str, float],
+    most: int,
+    bytes_max: Mapping[str, int] | None = None,
+) -> list[Transfer]:
     """Into parts of about MOVE_BYTES_SOFT_MAX, or larger ones if there would be more than `most`.
 
+    `bytes_max` has smaller sizes for some targets.
     Each move reads the source's whole index, but an interrupted one starts again.
     """
     sizes = [one.mask.bit_count() * slot_bytes[one.source] for one in transfers]
-    part_bytes = max(MOVE_BYTES_SOFT_MAX, sum(sizes) / max(1, most - len(transfers)))
+    least_bytes = sum(sizes) / max(1, most - len(transfers))
     parts = []
     for (source, target, mask), size in zip(transfers, sizes, strict=True):
+        part_bytes = max(least_bytes, min(MOVE_BYTES_SOFT_MAX, (bytes_max or {}).get(target, math.inf)))
         count = min(mask.bit_count(), math.ceil(size / part_bytes), most - len(transfers) + 1)
         for left in range(max(1, count), 0, -1):
             parts.append(Transfer(source, target, spread(mask, mask.bit_count() // left)))

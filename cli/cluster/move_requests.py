@@ -11,7 +11,7 @@ from fractions import Fraction
 from typing import Final, NamedTuple
 
 from shmcache.errors import ConfigError
-from shmcache.limits import CLUSTER_SETS_MAX, MOVES_MAX, SLOT_RANGES_MAX
+from shmcache.limits import CLUSTER_SETS_MAX, MOVE_EVICTING_PARTS, MOVES_MAX, SLOT_RANGES_MAX
 from shmcache.option_values import format_size
 from shmcache.protocol.moves import Move
 from shmcache.protocol.slot_owners import SlotOwners, mask_of, text_of
@@ -45,6 +45,11 @@ class Usage(NamedTuple):
 
     used_bytes: int
     memory_bytes: int
+    evicts: bool = False
+
+    @property
+    def free_bytes(self) -> int:
+        return max(0, self.memory_bytes - self.used_bytes)
 
 
 def transfer_of(move: Move) -> Transfer:
@@ -172,23 +177,46 @@ def slot_bytes(owners: SlotOwners, usage: Mapping[str, Usage]) -> dict[str, floa
     return {name: one.used_bytes / max(1, owners.count(name)) for name, one in usage.items()}
 
 
-def check_memory(owners: SlotOwners, transfers: Iterable[Transfer], usage: Mapping[str, Usage]) -> None:
-    sizes, gains = slot_bytes(owners, usage), dict.fromkeys(usage, 0)
+def _excess(owners: SlotOwners, transfers: Iterable[Transfer], usage: Mapping[str, Usage]) -> dict[str, int]:
+    """By target: about how many bytes of the slots do not fit into its free memory."""
+    sizes, excess = slot_bytes(owners, usage), {name: -one.free_bytes for name, one in usage.items()}
     for source, target, mask in transfers:
-        gains[target] += round(mask.bit_count() * sizes[source])
-    for name, needed in gains.items():
-        free = max(0, usage[name].memory_bytes - usage[name].used_bytes)
-        if needed > free:
+        excess[target] += round(mask.bit_count() * sizes[source])
+    return {name: size for name, size in excess.items() if size > 0}
+
+
+def evictions(
+    owners: SlotOwners, transfers: Iterable[Transfer], usage: Mapping[str, Usage]
+) -> dict[str, int]:
+    """By target: about how many bytes it will evict."""
+    return {name: size for name, size in _excess(owners, transfers, usage).items() if usage[name].evicts}
+
+
+def check_memory(owners: SlotOwners, transfers: Iterable[Transfer], usage: Mapping[str, Usage]) -> None:
+    for name, excess in _excess(owners, transfers, usage).items():
+        if not usage[name].evicts:
+            free = usage[name].free_bytes
             raise ConfigError(
-                f"set {name} has {format_size(free)} of memory free, and the slots need about "
-                f"{format_size(needed)}: raise its --memory, or give --ignore-memory if they are smaller "
-                "than the average"
+                f"set {name} has {format_size(free)} of memory free and does not evict, and the slots need "
+                f"about {format_size(free + excess)}: raise its --memory, or give --ignore-memory if they "
+                "are smaller than the average"
             )
 
 
-def new_moves(request: Request, queue: Sequence[Move], sizes: Mapping[str, float], token: str) -> list[Move]:
-    """`token` makes the ids unique."""
-    parts = move_plans.split(request.transfers, sizes, MOVES_MAX - len(queue))
+def move_bytes_max(evicting: Iterable[str], usage: Mapping[str, Usage]) -> dict[str, int]:
+    """By target that has to evict: the size of one move. It cannot evict the keys that it is receiving."""
+    return {name: usage[name].memory_bytes // MOVE_EVICTING_PARTS for name in evicting}
+
+
+def new_moves(
+    request: Request,
+    queue: Sequence[Move],
+    sizes: Mapping[str, float],
+    token: str,
+    bytes_max: Mapping[str, int] | None = None,
+) -> list[Move]:
+    """`token` makes the ids unique. `bytes_max`: as `move_bytes_max` returns it."""
+    parts = move_plans.split(request.transfers, sizes, MOVES_MAX - len(queue), bytes_max)
     moves = [
         Move(id=f"{token}-{number}", source=source, target=target, slots=text_of(mask))
         for number, (source, target, mask) in enumerate(parts)

@@ -23,6 +23,7 @@ from ..sets import naming_set
 from . import move_plans, move_requests
 from .access import Access, Change
 from .move_requests import NO_LIBRARIES, Request, Usage, libraries_of, primary_of, transfer_of
+from .move_warnings import Protection, shortfalls
 from .survey import Survey, ask, take_survey
 
 
@@ -37,7 +38,14 @@ class MoveRun:
         self.moves: list[Move] = []
         self.slot_bytes: dict[str, float] = {}
         """An estimate, for the sources of the moves that this run has planned."""
+        self.warnings: list[str] = []
+        self.evicted_bytes: dict[str, int] = {}
+        """An estimate, by target that lacks free memory."""
+        self.evicted_keys: dict[str, int] = {}
+        """By target: how many it has evicted while the moves ran, for any reason."""
+        self._evicted_before: dict[str, int] = {}
         self._errors: dict[str, str] = {}
+        self._obstacles: set[str] = set()
 
     def queue(self, *, is_plan: bool, checks_memory: bool) -> None:
         """With `is_plan` it only checks and plans."""
@@ -55,11 +63,22 @@ class MoveRun:
         digests = {name: libraries_of(survey, name) for name in request.sets}
         donors = move_requests.library_donors(request, digests)
         incoming = [*request.transfers, *(transfer_of(move) for move in queue if move.target in targets)]
-        usage = {name: self._usage(name) for name in sorted(targets.union(one.source for one in incoming))}
+        involved = sorted(targets.union(one.source for one in incoming))
+        overviews = {name: self._overview(name) for name in involved}
+        protection = {name: Protection.of(overviews[name], self._replica_count(name)) for name in involved}
+        usage = {name: _usage(overviews[name], protection[name]) for name in involved}
         if checks_memory:
             move_requests.check_memory(request.owners, incoming, usage)
         self.slot_bytes |= move_requests.slot_bytes(request.owners, usage)
-        moves = move_requests.new_moves(request, queue, self.slot_bytes, secrets.token_hex(4))
+        self.evicted_bytes = move_requests.evictions(request.owners, incoming, usage)
+        self._evicted_before = {name: _evicted_keys(overviews[name]) for name in sorted(targets)}
+        self.warnings = [
+            f"the keys of set {source} will be less durable in set {target}, which has {', '.join(found)}"
+            for source, target in sorted({(one.source, one.target) for one in request.transfers})
+            if (found := shortfalls(protection[source], protection[target]))
+        ]
+        bytes_max = move_requests.move_bytes_max(self.evicted_bytes, usage)
+        moves = move_requests.new_moves(request, queue, self.slot_bytes, secrets.token_hex(4), bytes_max)
         # Before the write, so that Ctrl-C during it cancels them.
         self.moves = [*request.queued, *moves]
         if is_plan:
@@ -81,12 +100,19 @@ class MoveRun:
         old = {key: registry.values.get(key, "") for key in ("cluster", "slots", "moves")}
         return self._access.try_apply(Change(old, new))
 
-    def _usage(self, name: str) -> Usage:
+    def _overview(self, name: str) -> dict[str, Any]:
         node = primary_of(self.survey, name).node
         with naming_set(name, node.name):
-            overview = self._access.call_router(node, "overview")
-        shards = [shard for _, shard in (*overview["shards"], *overview["silent"])]
-        return Usage(sum(shard["used_bytes"] for shard in shards), total_memory_bytes(shards))
+            return self._access.call_router(node, "overview")
+
+    def _replica_count(self, name: str) -> int:
+        return sum(node.set == name and not node.is_read_replica for node in self.survey.nodes().values()) - 1
+
+    def count_evictions(self) -> None:
+        """After the moves. A target whose former primary does not answer is left out."""
+        for name, before in self._evicted_before.items():
+            with contextlib.suppress(ShmcacheError):
+                self.evicted_keys[name] = max(0, _evicted_keys(self._overview(name)) - before)
 
     def _copy_libraries(self, donor: str, new_set: str) -> None:
         source, target = (primary_of(self.survey, name).node for name in (donor, new_set))
@@ -144,7 +170,7 @@ class MoveRun:
                         self._errors[move.id] = move.error
                         text = f"the move from {move.source} to {move.target} starts again: {move.error}"
                         print(f"shmcache: {shown(text)}", file=sys.stderr)
-                update(self.moved_count() + sum(self._copied_slots(registry, move) for move in own))
+                update(self.moved_count() + sum(self._follow_copy(registry, move) for move in own))
                 if not own:
                     break
                 time.sleep(MOVE_COMMAND_POLL_S)
@@ -165,11 +191,16 @@ class MoveRun:
         self._errors |= {move.id: move.error for move in registry.moves.failed}
         return registry
 
-    def _copied_slots(self, registry: Registry, move: Move) -> float:
+    def _follow_copy(self, registry: Registry, move: Move) -> float:
+        """Prints what hinders the copy, once. Returns how many slots are copied."""
         node = registry.nodes.get(name_of(registry.state_of(move.target).primary))
         if node is not None and move.attempt:
             with contextlib.suppress(ShmcacheError):
                 if (report := ask(self._access, node).progress_of(move)) is not None:
+                    if report.obstacle and report.obstacle not in self._obstacles:
+                        self._obstacles.add(report.obstacle)
+                        text = f"the move from {move.source} to {move.target} waits: {report.obstacle}"
+                        print(f"shmcache: {shown(text)}", file=sys.stderr)
                     return mask_of(move.slots).bit_count() * report.permille / 1000
         return 0
 
@@ -209,7 +240,22 @@ class MoveRun:
                 | {"estimated_bytes": None if size is None else round(count * size), "state": state}
                 | {"error": self._errors.get(move.id) if state == "not_done" else None}
             )
-        return {"moves": rows, "moved_slots": self.moved_count(), "slots": move_plans.counts_of(owners)}
+        evictions = {
+            name: {"estimated_bytes": self.evicted_bytes.get(name, 0), "keys": self.evicted_keys.get(name)}
+            for name in self._evicted_before
+            if name in self.evicted_bytes or self.evicted_keys.get(name)
+        }
+        found = {"moves": rows, "moved_slots": self.moved_count(), "slots": move_plans.counts_of(owners)}
+        return found | {"evictions": evictions, "warnings": self.warnings}
+
+
+def _usage(overview: dict[str, Any], protection: Protection) -> Usage:
+    shards = [shard for _, shard in (*overview["shards"], *overview["silent"])]
+    return Usage(sum(shard["used_bytes"] for shard in shards), total_memory_bytes(shards), protection.evicts)
+
+
+def _evicted_keys(overview: dict[str, Any]) -> int:
+    return sum(shard["evicted"] for _, shard in overview["shards"])
 
 
 def _slot_count(moves: Sequence[Move]) -> int:

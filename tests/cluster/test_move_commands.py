@@ -139,7 +139,8 @@ def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
-    with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", memory="16MB") as cluster:
+    options = {"failover_after": "20s", "memory": "16MB", "policy": "noeviction"}
+    with sharded_cluster(etcd, ((1,), (1,)), **options) as cluster:
         node, values = cluster.sets["s0"].primary(), {f"key{number}": bytes(10_000) for number in range(2000)}
         words = "cluster", "drain", "s1", "--name", node.name, "--timeout", 30
         with shmcache.connect(node.url, timeout=30) as client:
@@ -154,6 +155,30 @@ def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
             assert client.exists(*values) == len(values)
         assert b"from s1 to s0: failed" in in_process(capsys, "cluster", "status", *words[3:]).stdout
         wait_until(lambda: read_status(node.name)["last_move_failure"], SETTLE_S, "the event")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_full_sets_evict_for_moves_and_the_command_says_how_much(etcd, capsys):
+    options = {"failover_after": "20s", "memory": "8MB", "policy": "allkeys-lru"}
+    with sharded_cluster(etcd, ((1,), (2,)), **options) as cluster:
+        node = cluster.sets["s0"].primary()
+
+        def run(*words):
+            return in_process(capsys, "cluster", *words, "--name", node.name, "--timeout", 30)
+
+        with shmcache.connect(node.url, timeout=30) as client:
+            assert all(client.set(f"key{number}", bytes(5000)) for number in range(4000))
+            before = client.dbsize()
+            assert b"set s1 would evict about" in run("move-slots", "0-4095", "--to", "s1", "--plan").stdout
+            evictions = printed(run("move-slots", "0-4095", "--to", "s1", "--json"))["evictions"]
+            assert evictions["s1"]["estimated_bytes"] > 1 << 20
+            assert 200 < evictions["s1"]["keys"] == before - client.dbsize()
+            # One move of all these keys would leave s0 nothing to evict.
+            done = run("drain", "s1")
+            assert done.returncode == 0, done
+            assert b"set s0 will evict about" in done.stderr and b"set s0 evicted" in done.stdout
+            assert client.dbsize() > before // 3
 
 
 @pytest.mark.slow

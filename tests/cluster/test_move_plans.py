@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from shmcache.cli.cluster import move_plans, move_requests, repairs, status
 from shmcache.cli.cluster.move_plans import Transfer, after, counts_of, transfers_to
 from shmcache.cli.cluster.move_requests import NO_LIBRARIES, Usage
+from shmcache.cli.cluster.move_warnings import Protection, shortfalls
 from shmcache.cli.cluster.survey import Answer, Survey
 from shmcache.cluster.registry import Registry
 from shmcache.errors import ConfigError, Unavailable
@@ -195,3 +196,38 @@ def test_recover_stores_the_newest_owners_and_drops_older_moves():
     change = repairs.combined(repairs.recoveries(found, "t")[0])
     recovered = Registry.parse(found.registry.values | change.new)
     assert (recovered.owners, recovered.moves.queue, recovered.sets) == (TWO, (), found.registry.sets)
+
+
+def test_an_evicting_target_is_not_refused_and_gets_small_moves():
+    half, usage = (
+        [Transfer("s0", "s1", mask_of("0-4095"))],
+        {"s0": Usage(800, 800), "s1": Usage(350, 400, True)},
+    )
+    move_requests.check_memory(TWO, half, usage)
+    assert move_requests.evictions(TWO, half, usage) == {"s1": 350}
+    sizes, bytes_max = move_requests.slot_bytes(TWO, usage), move_requests.move_bytes_max(["s1"], usage)
+    assert len(move_plans.split(half, sizes, 256, bytes_max)) == 4
+
+
+@pytest.mark.parametrize(
+    ("better", "worse", "words"),
+    [
+        ({"disk": "--aof always"}, {"disk": "--aof everysec"}, "--aof everysec instead of --aof always"),
+        ({"disk": "--aof no"}, {"disk": "scheduled snapshots"}, "scheduled snapshots instead of --aof no"),
+        (
+            {"disk": "scheduled snapshots", "snapshot_every_ms": 1},
+            {"disk": "scheduled snapshots", "snapshot_every_ms": 2},
+            "a longer --snapshot-every",
+        ),
+        ({"ack": "all"}, {"ack": "quorum"}, "--ack quorum instead of --ack all"),
+        (
+            {"policy": "volatile-lru"},
+            {"policy": "allkeys-lru"},
+            "--policy allkeys-lru instead of --policy volatile-lru",
+        ),
+    ],
+)
+def test_only_a_less_durable_target_gets_a_warning(better, worse, words):
+    better, worse, unknown = (Protection(replicas=2, **one) for one in (better, worse, {}))
+    assert shortfalls(better, worse) == [words]
+    assert shortfalls(worse, better) == shortfalls(better, unknown) == shortfalls(unknown, worse) == []

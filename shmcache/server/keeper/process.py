@@ -28,6 +28,7 @@ from ...limits import (
     KEEPER_STOP_FAILED_SNAPSHOTS_MAX,
     KEEPER_STOP_IDLE_S,
     LIBRARIES_LOOK_MS,
+    MOVE_SNAPSHOT_FAILURES_MAX,
     PERSISTENCE_RETRY_MS,
     ROUND_BYTES_MAX,
 )
@@ -50,7 +51,8 @@ from ...protocol.attach import open_reader, open_tailer
 from ...protocol.directory import Directory
 from ...protocol.doorbell import Doorbell, Ringer
 from ...protocol.full_syncs import INCOMPLETE, FullSyncs
-from ...protocol.persistence import PersistenceRegion, State, Text, Word
+from ...protocol.moves import SaveReport
+from ...protocol.persistence import PersistenceRegion, Row, State, Text, Word
 from ...protocol.replication import ReplicationRegion
 from ...protocol.rounds import Rounds, WholeRounds
 from ..common import exit_codes
@@ -62,6 +64,7 @@ from ..common.settings import KeeperSettings
 from ..common.sockets import limit_router, listen, send_now
 from ..common.stats import process_stats
 from .libraries import KeptLibraries
+from .move_save import MoveSave
 from .schedule import SnapshotTimes
 
 if TYPE_CHECKING:
@@ -108,6 +111,7 @@ class Keeper:
         self._epoch = 1
         self._last: Manifest | None = None
         self._archive: KeeperArchive | None = None
+        self._move: MoveSave | None = None
         self.last_error = ""
         self.overtaken = 0
         self.made = 0
@@ -511,6 +515,43 @@ class Keeper:
         except (OSError, DamagedFile) as error:
             self._log.warning("old snapshots and logs could not be removed", reason=str(error))
 
+    # --- slot moves ---------------------------------------------------------------------------------
+    def _sync(self) -> None:
+        """Sync the append-only file now, whatever its policy."""
+        self._drain()
+        if self._aof is not None:
+            self._aof.sync()
+
+    def _save_move(self, attempt: str) -> SaveReport:
+        """One step towards a disk and an archive that have the data of the first call. The relay repeats it."""
+        if self._move is None or self._move.attempt != attempt:
+            ends = [tailer.position + tailer.lag_bytes for tailer in self._tailers]
+            begun = self._walk.number if self._walk else self._last.number if self._last else 0
+            self._move = MoveSave(attempt, ends, begun, self._region.word(Word.SNAPSHOTS_FAILED))
+        move = self._move
+        if move.to_archive is None:
+            if not self._has_on_disk(move):
+                failures = self._region.word(Word.SNAPSHOTS_FAILED) - move.failures_before
+                failure = f"snapshots fail: {self.last_error}" if failures > MOVE_SNAPSHOT_FAILURES_MAX else ""
+                return SaveReport(trouble=self._region.trouble or failure)
+            segment = self._aof.segment if self._aof is not None else 0
+            # Only ended segments are archived.
+            if self._archive is not None and self._aof is not None and not self._aof.rotate():
+                return SaveReport(trouble=self._aof.last_error)
+            move.to_archive = segment, self._last.number if self._last else 0
+        return SaveReport(is_saved=True) if self._archive is None else self._archive.report(*move.to_archive)
+
+    def _has_on_disk(self, move: MoveSave) -> bool:
+        """If not, it starts what is needed."""
+        if self._aof is not None:
+            self._sync()
+            return self._aof.is_based and all(self._region.row(shard, Row.DURABLE) >= end for shard, end in enumerate(move.ends))
+        if self._last is not None and self._last.number > move.snapshot_before:
+            return True
+        if self._walk is None and time.monotonic() >= self._retry_at:
+            self._begin_snapshot("slots are moving to this node")
+        return False
+
     # --- operators ----------------------------------------------------------------------------------
     def _answer_waiting(self, result: Any) -> None:
         waiting, self._waiting = self._waiting, []
@@ -542,6 +583,11 @@ class Keeper:
                 if arguments.get("wait", True):
                     return self._waiting.append(reply)
                 reply({"number": self._walk.number})
+            case "sync":
+                self._sync()
+                reply({})
+            case "save_move":
+                reply(self._save_move(str(arguments["attempt"])).to_json())
             case "aof":
                 self._switch_aof(str(arguments["policy"]))
                 reply({})
@@ -583,6 +629,8 @@ class Keeper:
             "made": self.made,
             "snapshot_overdue": self._times.is_overdue(time.monotonic()),
             "save_points": self._times.save_points,
+            "snapshot_every_ms": self._settings.snapshot_every_ms,
+            "snapshot_after_writes": self._settings.snapshot_after_writes,
             "archive": self._archive.status() if self._archive is not None else None,
             "records_since_snapshot": self._times.records,
             "overtaken": self.overtaken,

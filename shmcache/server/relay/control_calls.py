@@ -47,6 +47,8 @@ class RelayCalls:
                 return self._steering.mover.report.to_json()
             case "move_begin" | "move_slice" | "move_report" if self._steering is not None:
                 return self._steering.mover.answer(call, arguments, _start(arguments))
+            case "move_save" if self._steering is not None:
+                return self._steering.mover.save(str(arguments["attempt"]))
             case "served" if self._steering is not None:
                 return self._steering.whole_slots.answer()
             case "hello":
@@ -160,7 +162,7 @@ class RelayCalls:
             ],
             "replicas": relay.followers(now),
             "process": process_stats(),
-        } | ({} if self._steering is None else {"move": self._steering.mover.report.to_json()})
+        } | ({} if self._steering is None else {"move": self._steering.mover.report.to_json(), "ack": self._steering.mover.ack})
 
 
 def _start(arguments: dict[str, Any]) -> int | None:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from pathlib import Path
 from typing import Any, Final
 
 import zmq
@@ -43,10 +44,13 @@ from ...protocol.cluster import ClusterRegion
 from ...protocol.control import read_reply, seal, unseal
 from ...protocol.directory import Directory
 from ...protocol.doorbell import Doorbell, Ringer
+from ...protocol.needs import parse_ack
 from ...protocol.replication import ReplicationRegion
 from ...protocol.security import Security
 from ...replication.applying import Applier, ApplyFailed
 from ...replication.link import Listener
+from ...replication.move_disk import Disk
+from ...replication.moving import MoveHost
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
 from ...replication.steering import Steering
@@ -56,7 +60,7 @@ from ..common.function_libraries import LibrariesFile, Watched
 from ..common.logs import configure_logs, logger
 from ..common.malloc import keep_memory
 from ..common.operators import Operators
-from ..common.paths import bell_path, remove_socket
+from ..common.paths import bell_path, ipc_endpoint, remove_socket
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import RelaySettings
@@ -156,7 +160,9 @@ class RelayProcess:
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
         self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, self._log)
         if settings.in_cluster:
-            self.steering = Steering(self.relay, ClusterRegion.open(name), self.request, self._connect)
+            disk = Disk(name, ipc_endpoint(Path(folder), name, "keeper"))
+            moves = MoveHost(self._connect, self.ask, disk, parse_ack(settings.ack))
+            self.steering = Steering(self.relay, ClusterRegion.open(name), self.request, moves)
         self._calls = RelayCalls(self.relay, self._directory, self.steering)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)

@@ -22,7 +22,7 @@ Reply = Callable[[dict[str, Any] | BaseException], None]
 
 _TCP_INFO: Final = struct.Struct("@52xI64xQQ")
 """Of the kernel's tcp_info: last_data_recv (ms), bytes_acked, bytes_received."""
-_OF_KEEPER: Final = ("aof", "last_snapshot", "snapshot_overdue", "records_since_snapshot", "last_error")
+_OF_KEEPER: Final = ("aof", "last_snapshot", "snapshot_overdue", "records_since_snapshot", "last_error", "save_points", "snapshot_every_ms", "snapshot_after_writes")
 
 
 class Observers:
@@ -73,7 +73,7 @@ class Observers:
             ],
             "host": _host() if figures.cluster else None,
             "gateways": list(figures.gateways.items()),
-            "keeper": figures.keeper and {name: figures.keeper.get(name) for name in _OF_KEEPER},
+            "keeper": figures.keeper and {name: figures.keeper.get(name) for name in _OF_KEEPER} | {"has_archive": bool(figures.keeper.get("archive"))},
         } | {name: getattr(figures, name) for name in ("router", "relay", "words", "aof", "cluster")}
 
     def close(self) -> None:

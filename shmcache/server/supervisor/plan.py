@@ -222,6 +222,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         in_cluster=bool(config.cluster.cluster),
         forward_writes=options.forward_writes or bool(config.cluster.cluster),
         replicas=options.replicas,
+        ack=options.ack,
         lag_bytes_max=options.min_replicas_lag,
         min_replicas=options.min_replicas_to_write,
         min_replicas_silence_ms=LINK_SILENCE_MS_MAX,
