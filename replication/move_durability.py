@@ -6,7 +6,7 @@ from typing import Any
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_SAVE_POLL_MS
 from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import ALONE, NO_STANDBY, name_of, replica_id_of
+from shmcache.protocol.membership import NO_STANDBY, name_of, replica_id_of
 from shmcache.protocol.moves import SaveReport
 from shmcache.protocol.needs import Ack, needed
 from shmcache.protocol.replication import Word
@@ -51,7 +51,7 @@ class Durability:
         """Why the set cannot hold enough copies at present; empty if it can."""
         wanted, connected = self._needed(memory), len(self._members(memory, now))
         # Any client may have written with `ack=1`, whatever the servers' option says.
-        if memory.state.standby == NO_STANDBY and (wanted or _source_has_replicas(memory)):
+        if memory.state.standby == NO_STANDBY and (wanted or _source_has_standby(memory)):
             return f"set {memory.set} has no standby: start its replicas, or run `shmcache cluster forget`"
         if connected < wanted:
             return f"set {memory.set} has {connected} of the {wanted} replica(s) that --ack {self._ack} needs"
@@ -108,7 +108,7 @@ class Durability:
         return self.missing_copies(memory, now) or min(found, default="")
 
 
-def _source_has_replicas(memory: Memory) -> bool:
+def _source_has_standby(memory: Memory) -> bool:
     move = memory.moves.running_at(memory.set)
     state = memory.states().get(move.source) if move is not None else None
-    return state is None or state.standby != ALONE
+    return state is None or state.has_standby
