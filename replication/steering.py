@@ -156,6 +156,9 @@ class Steering:
         if wants_stamp:
             # An interrupted full sync is worth less than no data: a promotion empties it.
             self._stamp = 0 if self._relay.identity.syncing else 1 + max(one["stamp"] for one in answers)
+            if self._relay.region.word(ReplicationWord.STALE_MARKS):
+                # A part of the data ranks above an empty node, and below every complete copy.
+                self._stamp = min(self._stamp, 2)
 
     def _is_caught_up(self, close: list[str], now: float) -> bool:
         """Other close replicas get a moment, too: with every write they need no full sync afterwards."""

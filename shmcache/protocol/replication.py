@@ -70,7 +70,8 @@ class Word(IntEnum):
     REPLICAS_SILENCE_MS = 9
     """After which a replica is not good any more; 0: none are needed."""
     STALE_MARKS = 10
-    """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync."""
+    """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync.
+    A node of a cluster that has lost some of its shards sets it, too."""
     STANDBY_ROWS = 11
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
     UPSTREAM_COORDINATES = 12

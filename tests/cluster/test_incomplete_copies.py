@@ -13,7 +13,7 @@ from cli.replication import relay_call
 from shmcache.protocol.persistence import PersistenceRegion, State
 from shmcache.protocol.replication import ReplicationRegion
 from tests.cluster.simulation import settled
-from tests.replication.pairs import primary, wait_caught_up
+from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S, replica_set
 
@@ -133,6 +133,25 @@ def test_a_replica_keeps_its_previous_state_on_disk_until_it_has_the_new_one(tmp
         assert target.stop() == 0
         found = keys_on_disk(folder)
         assert (len(found), b"old" in found) == (KEYS + 1, False)
+
+
+@pytest.mark.slow
+def test_a_node_that_has_lost_one_shard_does_not_win(etcd):
+    with replica_set(etcd, (2, 2, 2), ephemeral=False, failover_after="3s") as nodes:
+        first, second, third = nodes.settle()
+        with shmcache.connect(first.url, timeout=SETTLE_S) as client:
+            # The newest write is in shard 0.
+            for key in ("a", "b"):
+                client.set(key, 1)
+        wait_equal(first, second, third, seconds=SETTLE_S)
+        lost = [f"/dev/shm{node.snapshot().shards[1].data_name}" for node in (first, second)]
+        for node in (second, first):
+            os.kill(node.child_pid("agent"), signal.SIGSTOP)
+        for node, path in zip((first, second), lost, strict=True):
+            nodes.kill_processes(node)
+            os.unlink(path)
+        nodes.start()
+        assert size(nodes.primary()) == 2
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -22,6 +22,7 @@ from ...protocol.moves import MoveOrders
 from ...protocol.names import cluster_name
 from ...protocol.regions import unlink_region
 from ...protocol.replication import ReplicationRegion, new_identity
+from ...protocol.replication import Word as ReplicationWord
 from ...protocol.security import Security, security_settings
 from ...protocol.slot_owners import SlotOwners, bitmap_of
 from ..common.paths import ipc_endpoint
@@ -297,7 +298,9 @@ def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) ->
         )
 
 
-def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined: Joined | None) -> None:
+def take_cluster_region(
+    config: Config, plan: Plan, *, is_warm: bool, is_complete: bool, joined: Joined | None
+) -> None:
     """Before any process starts, so that the workers are fenced from their first request.
 
     `is_complete`: every shard has kept its memory. Otherwise the node gets a new id, and so does not count as
@@ -322,6 +325,8 @@ def take_cluster_region(config: Config, plan: Plan, *, is_complete: bool, joined
         if not is_complete or former.is_superseded or was_other or is_new_read_replica:
             identity = replace(new_identity(), epoch=identity.epoch, syncing=identity.syncing)
             replication.store_identity(identity)
+        if is_warm and not is_complete:
+            replication.store(ReplicationWord.STALE_MARKS, 1)
         memory = _memory(config, former, identity.replica_id)
         if memory.state.version:
             memory.epoch_min = max(memory.epoch_min, joined.epoch)

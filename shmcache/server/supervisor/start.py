@@ -154,7 +154,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         if launch and is_local_only(config) and not begins[RELAY]:
             begins[ROUTER] = begins[HUB] = False
         begin_as_replica(config, plan, found)
-        take_cluster_region(config, plan, is_complete=found.is_complete, joined=joined)
+        take_cluster_region(config, plan, is_warm=bool(found.warm), is_complete=found.is_complete, joined=joined)
         if joined is not None and joined.is_sharded:
             directory.mark_sharded()
         with uninterrupted():
