@@ -28,7 +28,7 @@ STEP = 25
 SLOTS = range(4)
 OWNERS = SlotOwners({"s0": "0-1", "s1": "2-3", "s2": "4-16383"}, 1)
 NAMES = ("s0a", "s0b", "s1a", "s1b", "s2a")
-FAULTS = tuple("agent agent host pause planned relay cut etcd cancel slots held held held".split())
+FAULTS = tuple("agent agent host pause planned relay cut etcd refusal cancel slots held held held".split())
 
 
 class Killed(Exception):
@@ -50,7 +50,7 @@ class Host:
         self.stored = Memory(cluster_id="id", set=self.set, node=record, owners=world.registry.owners)
         self.words, self.mask = defaultdict(int, {Word.SERVED_SERIAL: 2}), 0
         self.words[Word.PROMISE_UNTIL_US] = world.now_us() + FAILOVER_MS * 1000 * (life > 1)
-        self.life, self.node, self.dies_in = life, None, 0
+        self.life, self.node, self.dies_in, self.is_refused = life, None, 0, False
         self.paused_until = self.cut_until = self.busy_since_us = 0
         self.data = dict.fromkeys(slots_in(OWNERS.mask(self.set)), 0) if life == 1 else {}
         self.whole, self.linked, self.move, self.copy_at = 0, (), MoveReport(), 0
@@ -84,21 +84,24 @@ class Host:
         self.may_die()
 
     # --- the etcd thread -------------------------------------------------------------------------------
-    def start(self, old, new, _own):
+    def start(self, old, new, _own, *, probes=False):
         self.busy_since_us = self.world.now_us()
         self.world.ask_etcd(self, self.node, old, new)
 
     def take(self):
-        result, self.busy_since_us = Result(self.busy_since_us, self.outcome), 0
+        result, self.busy_since_us = Result(self.busy_since_us, *self.reply), 0
         return result
 
-    def answer(self, node, outcome):
+    def answer(self, node, outcome, void=None):
         if node is not self.node:
             return
         if not self.runs:
-            self.world.later(STEP, self.answer, node, outcome)
+            self.world.later(STEP, self.answer, node, outcome, void)
         else:
-            self.outcome = outcome
+            # After a refusal, the thread probes etcd with each request that is answered.
+            is_known = self.is_refused or void
+            self.is_refused = bool(is_known and self.world.t < self.world.refuses_until)
+            self.reply = outcome, void or {}, "refused" * self.is_refused
             node.hear_etcd()
 
     # --- the agent -------------------------------------------------------------------------------------
@@ -191,7 +194,7 @@ class World:
         self.events, self.numbers, self.backups = [], itertools.count(), []
         self.writes = dict.fromkeys(SLOTS, 0)
         """None while the slot's set has lost data."""
-        self.down_until = self.quiet_until = self.cutovers = 0
+        self.down_until = self.refuses_until = self.quiet_until = self.cutovers = 0
         self.holds, self.held = None, None
 
     def now_us(self):
@@ -214,8 +217,11 @@ class World:
         self.later(300, host.answer, node, Unavailable("no answer"))
 
     def run_etcd(self, host, node, old, new):
-        self.swap(old, new)
-        host.answer(node, self.registry)
+        if new and self.t < self.refuses_until:
+            host.answer(node, Unavailable("refused"), new)
+        else:
+            self.swap(old, new)
+            host.answer(node, self.registry)
 
     def swap(self, old, new):
         before = self.registry
@@ -342,6 +348,10 @@ class World:
 
     def fault_etcd(self):
         self.down_until = self.t + 1_000
+
+    def fault_refusal(self):
+        """etcd answers reads, and refuses the agents' writes."""
+        self.refuses_until = self.t + self.random.choice((200, 3_000))
 
     def fault_cancel(self):
         if (moves := self.registry.moves).queue:

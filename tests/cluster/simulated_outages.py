@@ -19,6 +19,10 @@ def stops(world, node):
     world.restart(node, LASTING_MS, loses="memory", is_graceful=True)
 
 
+def fills_disk(world, node):
+    world.full_until[node.name] = world.t + LASTING_MS
+
+
 def is_isolated(world, node):
     world.cut([node.name], _others(world, node), LASTING_MS)
 
@@ -52,6 +56,7 @@ def etcd_refuses_puts(world, node):
 OUTAGES = (
     dies,
     stops,
+    fills_disk,
     is_isolated,
     drops_incoming,
     drops_outgoing,

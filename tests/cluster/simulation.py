@@ -22,7 +22,7 @@ READ_REPLICAS = ("r", "s")
 SHORT_FAULTS = tuple(
     "host agent pause stall slow forget busy lag planned isolate cut etcd unheard restart restart sync".split()
 )
-FAULTS = (*SHORT_FAULTS * 8, *["refusal", "late_refusal"] * 4, "doubt", "alone")
+FAULTS = (*SHORT_FAULTS * 8, *["refusal", "late_refusal", "disk"] * 4, "doubt", "alone")
 SAVE_MS = {"none": 0, "snapshots": 8_000, "everysec": 1_000, "always": STEP}
 """How often each persistence mode brings the disk up to date."""
 
@@ -64,6 +64,10 @@ class Node:
     @property
     def has_lease(self):
         return self.runs and self.clock() < self.lease[1]
+
+    @property
+    def has_full_disk(self):
+        return self.world.t < self.world.full_until.get(self.name, 0)
 
     @property
     def stamp(self):
@@ -126,6 +130,7 @@ class Node:
             epoch=orders.epoch or 1,
             is_syncing=self.is_syncing,
             needs_sync=self.needs_sync,
+            disk_error="full" * self.has_full_disk,
             stamp=self.stamp,
             close=tuple(node for node, have in acks.items() if length - have <= 1_000 // STEP),
             reached=reached,
@@ -180,7 +185,7 @@ class World:
         self.acked, self.wrote_at, self.wrote_epoch = (0, 0), 0, 0
         modes = random.Random(seed).choices(list(SAVE_MS), k=len(names))
         self.save_ms = {name: SAVE_MS[mode] for name, mode in zip(names, modes, strict=True)}
-        self.story = []
+        self.story, self.full_until = [], {}
         self.is_punctual = False
         """No message is late, so that pauses can be compared with the documented times."""
         self.unheard_until = self.refuses_until = self.changed_at = 0
@@ -270,7 +275,12 @@ class World:
                     node.run_relay()
         self.write()
         for node in self.nodes.values():
-            if node.runs and (every_ms := self.save_ms[node.name]) and self.t % every_ms == 0:
+            if (
+                node.runs
+                and not node.has_full_disk
+                and (every_ms := self.save_ms[node.name])
+                and self.t % every_ms == 0
+            ):
                 node.save()
 
     def run(self, ms):
@@ -278,7 +288,7 @@ class World:
             self.step()
 
     def writers(self):
-        nodes = (node for node in self.nodes.values() if node.has_lease)
+        nodes = (node for node in self.nodes.values() if node.has_lease and not node.has_full_disk)
         return [node for node in nodes if node.obeyed.role == "primary" and not node.obeyed.is_paused]
 
     def write(self):
@@ -375,6 +385,9 @@ class World:
             self.kill(node, 0)
             self.nodes[node.name].is_syncing, self.nodes[node.name].synced_at = True, self.t + 3_000
             self.later(self.random.choice((500, 2_000)), self.fault_restart)
+
+    def fault_disk(self):
+        self.full_until[self.any_node().name] = self.t + self.random.choice((500, 5_000))
 
     def fault_unheard(self):
         """etcd executes requests, and its replies are lost."""

@@ -42,12 +42,13 @@ def test_no_slot_goes_back_when_etcd_is_restored():
 @pytest.mark.slow
 @pytest.mark.timeout(36_000)
 def test_invariants_hold_in_many_histories():
-    first = int(os.environ.get("HISTORY_SEED", 100))
+    first, findings = int(os.environ.get("HISTORY_SEED", 100)), []
     for seed in range(first, first + int(os.environ.get("HISTORIES", scaled(10, 500)))):
         try:
             history(seed, faults=("restore", "slots")) if seed % 5 == 0 else history(seed)
         except Violation as error:
-            pytest.fail(f"seed {seed}: {error}")
+            findings.append(f"seed {seed}: {error}")
+    assert not findings, "\n".join(findings)
 
 
 @pytest.mark.parametrize(
