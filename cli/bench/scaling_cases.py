@@ -1,7 +1,7 @@
 """The commands of `shmcache bench scaling`. With two workers, `a` and `b` lie in different shards."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 Command = tuple[Any, ...]
@@ -16,6 +16,8 @@ _PER_KEY: Final = 10
 class Case:
     fills: tuple[Commands, ...]
     commands: Commands
+    is_full: bool = False
+    """The cache has to evict for the commands."""
 
 
 def _flat(rows: Iterable[Iterable[Any]]) -> list[Any]:
@@ -164,3 +166,7 @@ CASES: Final[dict[str, Case]] = {
     "XGROUP-DELCONSUMER": Case(_PENDING, _one("XGROUP", "DELCONSUMER", "a", "group", "reader")),
     "XGROUP-DESTROY": Case(_PENDING, _one("XGROUP", "DESTROY", "a", "group")),
 }
+CASES.update(
+    (f"{name}-full", replace(CASES[name], is_full=True))
+    for name in ("MSET", "SET-each", "EVAL", "HSET", "RPUSH", "SADD-each", "ZADD", "XADD-each")
+)

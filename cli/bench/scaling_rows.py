@@ -20,6 +20,9 @@ _REPEATS_MAX: Final = 3
 """A ratio above the target is measured again, because a busy host can only add CPU time."""
 _TIMEOUT_S: Final = 600.0
 _BYTES_PER_ELEMENT: Final = 2_000
+_FILLER: Final = bytes(1_000)
+_FILLERS_MIN: Final = 5_000
+"""A full cache has a filler for each element, and at least so many: each worker needs a megabyte."""
 
 
 def run(
@@ -35,8 +38,10 @@ def run(
         ):
             clock = _cpu_clock(instance)
             for policy, name, is_transaction in itertools.product(policies, names, (False, True)):
+                if CASES[name].is_full and policy == "noeviction":
+                    continue
                 client.execute_command("CONFIG", "SET", "maxmemory-policy", policy)
-                measure = partial(_cpu_ns, client, clock, CASES[name], is_transaction)
+                measure = partial(_cpu_ns, client, clock, memory, CASES[name], is_transaction)
                 small_ns, large_ns = _best(measure, elements)
                 note = f"{small_ns / 1e6:.1f} and {large_ns / 1e6:.1f} ms with {policy}, {workers} worker(s)"
                 found = large_ns / small_ns, note + ", in a transaction" * is_transaction
@@ -61,16 +66,26 @@ def _cpu_clock(instance: str) -> Callable[[], int]:
 
 
 def _cpu_ns(
-    client: shmcache.Client, clock: Callable[[], int], case: Case, is_transaction: bool, elements: int
+    client: shmcache.Client,
+    clock: Callable[[], int],
+    memory: int,
+    case: Case,
+    is_transaction: bool,
+    elements: int,
 ) -> int:
-    def send(commands: list[Command], *, transaction: bool) -> None:
+    def send(commands: list[Command], *, transaction: bool = False) -> None:
         pipeline = client.pipeline(transaction=transaction)
         for command in commands:
             pipeline.execute_command(*command)
         pipeline.execute()
 
     client.flushall()
-    send([command for fill in case.fills for command in fill(elements)], transaction=False)
+    client.execute_command("CONFIG", "SET", "maxmemory", memory)
+    send([command for fill in case.fills for command in fill(elements)])
+    if case.is_full:
+        keys = max(_FILLERS_MIN, elements)
+        send([("SET", f"filler:{number}", _FILLER, "EX", 3600) for number in range(keys)])
+        client.execute_command("CONFIG", "SET", "maxmemory", client.info("memory")["used_memory"])
     commands = case.commands(elements)
     before_ns = clock()
     send(commands, transaction=is_transaction)

@@ -8,6 +8,7 @@ from shmcache.cli.bench.scaling_rows import run
 
 @pytest.mark.slow
 def test_every_row_is_measured():
-    rows = run(200, [2], ["allkeys-density"], list(CASES))
-    assert [row.work for row in rows] == list(CASES)
+    names = [name for name, case in CASES.items() if not case.is_full] + ["MSET-full"]
+    rows = run(200, [2], ["allkeys-density"], names)
+    assert [row.work for row in rows] == names
     assert all(row.value > 0 for row in rows)

@@ -10,6 +10,7 @@ use super::table::Command;
 use super::write::invalid_expire;
 use super::{Args, Fail};
 use crate::layout::Kind;
+use crate::name_sets::NameSet;
 use crate::owner::large::{decode, Large, Opened};
 use crate::owner::Owner;
 
@@ -180,8 +181,9 @@ fn change_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]], decide: impl F
                 Change::Refuse(code) => Ok(all(code)),
                 Change::Delete => {
                     let mut codes: Vec<i64> = all(DELETED);
+                    let mut seen = NameSet::default();
                     for (index, field) in fields.iter().enumerate() {
-                        if fields[..index].contains(field) {
+                        if !seen.insert(*field) {
                             codes[index] = NO_FIELD;
                         }
                     }

@@ -148,9 +148,11 @@ fn union<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
         .collect()
 }
 
-/// The first's members that no other has.
+/// The first's members that no other has. Smaller sets are read and larger ones searched, so each costs at most its own size.
 fn difference<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
+    let (read, searched): (Vec<&Opened>, Vec<&Opened>) = sets[1..].iter().partition(|set| size(owner, set) < size(owner, &sets[0]));
+    let gone: NameSet = read.into_iter().flat_map(|set| members(owner, set)).collect();
     members(owner, &sets[0])
-        .filter(|member| !sets[1..].iter().any(|set| has(owner, set, member)))
+        .filter(|member| !gone.contains(member) && !searched.iter().any(|set| has(owner, set, member)))
         .collect()
 }

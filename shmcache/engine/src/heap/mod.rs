@@ -172,9 +172,8 @@ impl Heap {
         self.allocate_place(map, bucket_class(bytes), u64::MAX)
     }
 
-    /// Keep an overflow bucket free for each of `count` new keys, and some more for splits of the index.
+    /// Have a free overflow bucket for each of `count` new keys, and some more for splits of the index.
     pub fn reserve_buckets(&mut self, map: &mut OwnerMap, count: u64) -> Result<(), Full> {
-        self.reserved_buckets = count;
         self.reserve_places(map, bucket_class(map.overflow_bytes()), count + 2 * SPLIT_BUCKETS_MAX, u64::MAX)
     }
 

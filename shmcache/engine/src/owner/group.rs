@@ -608,6 +608,7 @@ impl Owner {
 
     /// Room for the overflow buckets that new keys may need, and for the records, which take `bytes`: nothing may fail once the log has a group.
     fn reserve(&mut self, count: usize, bytes: impl Fn(&Owner) -> u64) -> Result<(), Refused> {
+        self.heap.reserved_buckets = count as u64;
         while let Err(full) = self.heap.reserve_buckets(&mut self.map, count as u64) {
             self.make_way(full)?;
         }

@@ -33,6 +33,8 @@ pub struct CompactLimits {
 }
 
 const STREAM_NODE_ENTRIES: usize = 100;
+/// The list of pinned collections is searched linearly. A command's further collections become operands.
+const PINNED_MAX: usize = 16;
 /// What a part takes beside name and value: head and name of its entry, its share of the index, rounding.
 pub(super) const PART_BYTES: u64 = 64;
 
@@ -202,7 +204,9 @@ impl Owner {
 
     /// Keep a collection from being evicted until the command ends.
     fn pin(&mut self, id: CollectionId) {
-        if !self.pinned.contains(&id) {
+        if self.pinned.len() >= PINNED_MAX {
+            self.note_collection_operand(id);
+        } else if !self.pinned.contains(&id) {
             self.pinned.push(id);
         }
     }

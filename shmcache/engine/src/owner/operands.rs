@@ -95,6 +95,12 @@ impl Owner {
         }
     }
 
+    /// The same for a large collection, with or without a root.
+    pub(super) fn note_collection_operand(&mut self, collection: CollectionId) {
+        self.operands.add_collection(collection);
+        self.operands.is_of_command |= !self.in_group();
+    }
+
     /// A command has ended.
     #[inline]
     pub(crate) fn release_operands(&mut self) {

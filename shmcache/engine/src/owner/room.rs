@@ -85,8 +85,11 @@ impl Owner {
         }
         let needed = Heap::footprint(bytes) + BUCKET_BYTES;
         let old = self.old_value(replaced);
-        let old_bytes = old.map_or(0, |old| self.bytes_of(&old));
-        let limit = self.memory_limit().saturating_add(old_bytes);
+        let limit = match old {
+            // A peer writes a collection's root anew with each change. That adds nothing, and must not count the subkeys each time.
+            Some(old) if !is_large && bytes <= old.meta.entry_bytes() && self.is_large_root(&old) => u64::MAX,
+            _ => self.memory_limit().saturating_add(old.map_or(0, |old| self.bytes_of(&old))),
+        };
         // A lowered limit sinks with each write, too: the next one evicts twice the bytes that it takes.
         self.ceiling_bytes = self.ceiling_bytes.saturating_sub(needed);
         let needed_before = self.kept.len();
@@ -409,7 +412,7 @@ impl Owner {
         if meta.is_part() {
             let id = self.part_id(offset);
             let roots = self.collections.roots(id);
-            return self.serves_slot(id.slot) && !self.pinned.contains(&id) && roots.iter().all(|&root| self.may_evict(Offset(root)));
+            return self.serves_slot(id.slot) && !self.is_collection_needed(id) && roots.iter().all(|&root| self.may_evict(Offset(root)));
         }
         word.is_tombstone() || self.may_evict(offset)
     }

@@ -29,10 +29,14 @@ pub fn sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) ->
     let members: Vec<&[u8]> = if operation == Operation::Union {
         let mut seen = NameSet::default();
         all.flatten().filter(|name| seen.insert(*name)).collect()
+    } else if operation == Operation::Difference {
+        let first = all.next();
+        let gone: NameSet = all.flatten().collect();
+        first.into_iter().flatten().filter(|name| !gone.contains(name)).collect()
     } else {
         let mut members: Vec<&[u8]> = all.next().into_iter().flatten().collect();
         for other in all.map(NameSet::from_iter) {
-            members.retain(|name| other.contains(name) == (operation == Operation::Intersection));
+            members.retain(|name| other.contains(name));
         }
         members
     };
