@@ -752,8 +752,10 @@ class Owner:
         Those go to this shard's own log too, with the stamp and node they came with. A group takes effect as a group (record by record if the own log's
         ring is too small for it). Raises `EngineError` on a corrupt record, a `set_ref`, a call that ends inside a group, and when there is no memory
         (the message names OutOfMemory or NoSpace; the latter is a `NoSpace`): whole groups before it are applied, nothing after it is."""
-    def begin_load(self) -> None:
-        """Until `end_load`, `apply` gets the shard's data from disk. It evicts whole collections, and logs no eviction."""
+    def begin_load(self, limit_bytes_max: int = 0) -> None:
+        """Until `end_load`, `apply` gets the shard's data from disk. It evicts whole collections, and logs no eviction.
+
+        Below `limit_bytes_max`, it refuses a record rather than drop the only collection that has no root yet."""
     def end_load(self) -> bool:
         """False if all records have to be applied once more, which happens at most once. The shard is empty then."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:

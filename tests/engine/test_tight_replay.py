@@ -100,6 +100,21 @@ def test_a_collection_above_the_limit_costs_no_other_key(writers, source):
     assert (target.command("DBSIZE"), target.command("EXISTS", "huge")) == (5_000, 0)
 
 
+def test_a_load_that_can_borrow_keeps_a_collection_that_is_written_whole(writers, source):
+    execute(source.owner, additions("set", "first", range(15_000), ELEMENT_BYTES))
+    source.news()
+    source.command("SUNIONSTORE", "union", "first")
+    records, target = source.news(), writers(32 * MB, policy="allkeys-lru")
+    target.owner.set_limit(LIMIT_BYTES)
+    target.owner.begin_load(32 * MB)
+    with pytest.raises(_engine.EngineError, match="OutOfMemory"):
+        target.owner.apply(records)
+    target.owner.set_limit(32 * MB)
+    target.owner.apply(records)
+    assert target.owner.end_load()
+    assert target.command("SCARD", "union") == 15_000
+
+
 @pytest.mark.parametrize("form", ["snapshot", "log"])
 def test_peers_agree_on_whole_collections_when_one_evicts(writers, form):
     source = writers(64 * MB, 64 * MB, node=1)

@@ -105,7 +105,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
             ) from None
 
     cipher = open_cipher(settings.data_key_file)
-    owner.begin_load()
+    owner.begin_load(owner.memory[2] * settings.shards if settings.moves_memory else 0)
     while True:
         loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
         if owner.end_load():

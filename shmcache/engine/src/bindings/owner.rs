@@ -512,8 +512,9 @@ impl PyOwner {
         py.detach(|| owner.apply(records)).map_err(errors::apply)
     }
 
-    fn begin_load(&mut self) -> PyResult<()> {
-        self.get().map(Owner::begin_load)
+    #[pyo3(signature = (limit_bytes_max=0))]
+    fn begin_load(&mut self, limit_bytes_max: u64) -> PyResult<()> {
+        self.get().map(|owner| owner.begin_load(limit_bytes_max.min(owner.capacity_bytes())))
     }
 
     fn end_load(&mut self) -> PyResult<bool> {

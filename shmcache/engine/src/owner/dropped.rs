@@ -41,6 +41,8 @@ struct Load {
     is_second_pass: bool,
     /// The count of evictions before this pass.
     evicted_before: u64,
+    /// The limit that the worker borrows if a record is refused.
+    limit_bytes_max: u64,
 }
 
 /// The large collection whose root a record writes.
@@ -55,9 +57,10 @@ fn root_in(record: &Record) -> Option<CollectionId> {
 
 impl Owner {
     /// Until `end_load`, the applied records are the shard's data from disk, and nobody reads the shard or its log.
-    pub fn begin_load(&mut self) {
+    pub fn begin_load(&mut self, limit_bytes_max: u64) {
         self.dropped.load = Some(Load {
             evicted_before: self.counters.evicted,
+            limit_bytes_max,
             ..Load::default()
         });
     }
@@ -157,6 +160,15 @@ impl Owner {
         for searches in [false, true] {
             if searches {
                 self.dropped.rootless = self.collections.ids().into_iter().filter(|&id| may_go(self, id)).collect();
+            }
+            // A log has one such collection at a time. It fitted when it was written, so the worker borrows for it.
+            let can_borrow = self
+                .dropped
+                .load
+                .as_ref()
+                .is_some_and(|load| self.memory_bytes < load.limit_bytes_max);
+            if searches && can_borrow && self.dropped.rootless.len() == 1 {
+                self.dropped.rootless.clear();
             }
             while let Some(id) = self.dropped.rootless.pop() {
                 if may_go(self, id) {

@@ -49,7 +49,7 @@ impl Owner {
         self.map.load(header::MEMORY_BYTES)
     }
 
-    fn capacity_bytes(&self) -> u64 {
+    pub fn capacity_bytes(&self) -> u64 {
         capacity_in(|at| self.map.load(at))
     }
 
