@@ -19,7 +19,7 @@ _COMMAND = re.compile(r"(?:`|\(|(?m:^  ))(shmcache [^`)\n]*)")
 _OPTION = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*(?![\w\0-])")
 OTHER_PROGRAMS = {
     "docker": "--shm-size --ulimit",
-    "etcd": "--max-txn-ops",
+    "etcd": "--max-txn-ops --client-cert-auth",
     "etcdctl": "--prefix",
     "manage.py": "--parallel",
     "prlimit": "--pid --nofile",

@@ -11,7 +11,7 @@ from ...errors import ConfigError
 from ...limits import AGENT_CALL_BYTES_MAX, AGENT_RECONNECT_S
 from ...protocol.control import read_reply, seal, unseal
 from ...protocol.families import connect
-from ...protocol.host_addresses import Unresolved
+from ...protocol.host_addresses import Unresolved, hosts_of, prefetch
 from ...protocol.security import Security
 from ..common.poller import Selector
 from ..common.sockets import send_now
@@ -23,7 +23,7 @@ class _Connection:
         self.socket: zmq.Socket[bytes] | None = None
         self.alive_at = 0.0
         """When it last answered, or was opened."""
-        self.is_unresolved = True
+        self.is_unresolved = False
         """Whether it waits for an address."""
 
 
@@ -46,8 +46,9 @@ class Peers:
             self._close(self._connections.pop(address))
         for address in wanted - self._connections.keys():
             self._connections[address] = _Connection(address)
+            self._open(self._connections[address])
         for connection in self._connections.values():
-            if connection.is_unresolved:
+            if connection.is_unresolved and prefetch(hosts_of([connection.address])):
                 self._open(connection)
 
     def send(self, message: list[bytes]) -> None:
