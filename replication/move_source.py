@@ -9,8 +9,8 @@ from typing import Any, Final
 from shmcache._engine import RecordSplitter, count_keys
 from shmcache.errors import ResponseError
 from shmcache.limits import (
-    COPY_SILENCE_MS_MAX,
     MOVE_QUEUE_BYTES_MAX,
+    MOVE_SILENCE_S,
     SLICE_BYTES_MAX,
     SLICE_PART_BYTES_MAX,
 )
@@ -123,7 +123,7 @@ class Export(Job):
         )
 
     def tick(self, now: float) -> None:
-        if self._copies and now - self._heard_at > COPY_SILENCE_MS_MAX / 1000:
+        if self._copies and now - self._heard_at > MOVE_SILENCE_S:
             return self.interrupt("the target does not answer")
         try:
             if sum(copy.queued_bytes for copy in self._copies.values()) < MOVE_QUEUE_BYTES_MAX:

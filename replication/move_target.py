@@ -21,6 +21,7 @@ from shmcache.limits import (
     MOVE_CLOSE_MS,
     MOVE_OBSTACLE_S,
     MOVE_REPORT_MS,
+    MOVE_SILENCE_S,
     MOVE_TAIL_MS,
     SLICES_IN_FLIGHT,
 )
@@ -103,7 +104,7 @@ class Import(Job):
         self._stamp = self._keys = self._received_bytes = 0
 
     def tick(self, now: float) -> None:
-        if now - self._heard_at > COPY_SILENCE_MS_MAX / 1000:
+        if now - self._heard_at > (MOVE_SILENCE_S if self._shards else COPY_SILENCE_MS_MAX / 1000):
             return self.interrupt(f"the source {self.orders.peer} does not answer")
         if self._call != "replication" and self._questions.are_overdue(now):
             self._questions.give_up()

@@ -1006,6 +1006,8 @@ MOVE_QUEUE_BYTES_MAX: Final = 64 << 20
 """Log records that a move's source keeps for a target that pauses. Then the ring may overtake the copy."""
 MOVE_CLOSE_MS: Final = 50
 """A target is close if it has caught up with its source within this time, or gets no faster."""
+MOVE_SILENCE_S: Final = 60.0
+"""Of the other relay, once a copy has begun. On a busy host, one large value can occupy it for that long."""
 MOVE_OBSTACLE_S: Final = 30.0
 """A move fails if its target lacks replicas, or cannot write its disk or archive, for so long."""
 MOVE_SAVE_POLL_MS: Final = 25

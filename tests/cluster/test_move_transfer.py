@@ -12,6 +12,7 @@ import pytest
 import shmcache
 from shmcache._engine import key_slot
 from shmcache.errors import WrongSet
+from shmcache.limits import MOVE_QUEUE_BYTES_MAX
 from shmcache.protocol import control
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.slot_owners import mask_of, text_of
@@ -19,6 +20,7 @@ from shmcache.server.common.paths import ipc_endpoint
 from tests.support.instance import remove_objects, wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import served_mask, sharded_cluster
+from tests.support.tiers import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -208,9 +210,9 @@ def test_a_value_above_the_targets_message_size_fails_the_move(etcd):
             assert "--message-size" in failed.error and client.getrange(key, -3, -1) == b"end"
 
 
-def test_a_string_of_500_mb_moves(etcd):
+def test_a_string_larger_than_every_buffer_moves(etcd):
     with sharded_cluster(etcd, ((1,), (1, 1)), memory="1200mb", log_size="1mb") as cluster:
-        key, size = cluster.key_in("s0"), 500 << 20
+        key, size = cluster.key_in("s0"), scaled(MOVE_QUEUE_BYTES_MAX + 1, 500 << 20)
         with shmcache.connect(cluster.sets["s0"].primary().url, timeout=SETTLE_S) as client:
             client.setrange(key, size - 3, "end")
             cluster.move(str(key_slot(key)), "s1")
