@@ -10,7 +10,6 @@ from tests.support import netns
 from tests.support.etcd import etcd_cluster
 from tests.support.hosts import hosts
 from tests.support.replica_set import has_lease, replica_set
-from tests.support.shifted_clock import ShiftedClock
 
 ETCD_HOST = 3
 
@@ -50,18 +49,17 @@ def one_lease_at_a_time(nodes):
 
 @contextlib.contextmanager
 def network(failover_s, keys):
-    """Yields the settled replica set with that many keys, the hosts, etcd, and each node's wall clock."""
+    """Yields the settled replica set with that many keys, and the hosts."""
     with contextlib.ExitStack() as stack:
         wires = stack.enter_context(hosts(4))
         member = wires[ETCD_HOST].address, netns.command_prefix(wires[ETCD_HOST].namespace)
         etcd = stack.enter_context(etcd_cluster(hosts=[member] * 3))
-        clocks = {name: stack.enter_context(ShiftedClock()) for name in "abc"}
         options = {"curve": "off", "etcd_plaintext": True, "ephemeral": False, "memory": "128MB"}
         nodes = stack.enter_context(
             replica_set(etcd, starts=False, failover_after=f"{failover_s}s", **options)
         )
-        for (name, node), host in zip(nodes.nodes.items(), wires, strict=False):
-            node.prefix, node.environment = netns.command_prefix(host.namespace), clocks[name].environment
+        for node, host in zip(nodes.nodes.values(), wires, strict=False):
+            node.prefix = netns.command_prefix(host.namespace)
             node.options |= {
                 "listen": f"tcp://{host.address}:7400",
                 "relay_listen": f"tcp://{host.address}:7410",
@@ -73,4 +71,4 @@ def network(failover_s, keys):
             for first in range(0, keys, 1000):
                 client.mset({f"bulk:{number}": number for number in range(first, first + 1000)})
         with one_lease_at_a_time(list(nodes.nodes.values())):
-            yield nodes, wires, etcd, clocks
+            yield nodes, wires

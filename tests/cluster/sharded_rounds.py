@@ -50,7 +50,7 @@ class SetApplication(Application):
     """Uses the keys of one set, or with `target=None` only MSET and MGET over all sets."""
 
     def __init__(self, way, client, target, cluster, folder, number):
-        super().__init__(f"{way}-{target or 'all'}", None, folder, number)
+        super().__init__(f"{way}-{target or 'all'}", folder, number)
         self.way, self.target, self._acked = way, target, client
         names = [target] if target else cluster.owners.sets
         self.written = [cluster.key_in(name, f"{self.key}.") for name in names]

@@ -19,8 +19,9 @@ from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetSta
 STEP = 20
 FAILOVER_MS = 1_500
 READ_REPLICAS = ("r", "s")
-SHORT_FAULTS = tuple(
-    "host agent pause stall slow forget busy lag planned isolate cut etcd unheard restart restart sync".split()
+SHORT_FAULTS = (
+    *"host agent pause stall slow forget busy lag planned isolate cut etcd".split(),
+    *"unheard restart restart sync".split(),
 )
 FAULTS = (*SHORT_FAULTS * 8, *["refusal", "late_refusal", "disk"] * 4, "doubt", "alone")
 SAVE_MS = {"none": 0, "snapshots": 8_000, "everysec": 1_000, "always": STEP}

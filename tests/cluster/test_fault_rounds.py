@@ -1,198 +1,102 @@
-"""Seeded rounds of kills, partitions, pauses and clock jumps."""
+"""Seeded rounds of faults with real processes (docs/internals/fault-rounds.md)."""
 
-import contextlib
 import os
 import random
-import signal
-import time
-from collections import Counter
 
 import pytest
 
-from shmcache.errors import ShmcacheError
-from tests.cluster.clients import Workload, start_remote
-from tests.cluster.network import ETCD_HOST, host_of, network
-from tests.replication.pairs import wait_equal
-from tests.support.replica_set import SETTLE_S, agent_call, memory_of
+from tests.cluster.rounds import plans, runs
+from tests.cluster.rounds.plans import Fault, Layout, NodePlan, Restart, Round
+from tests.cluster.rounds.promises import Damage
 from tests.support.tiers import scaled
 
-FAILOVER_S = 1.0
-FAULTS = []
-
-
-def fault(method):
-    FAULTS.append(method.__name__)
-    return method
-
-
-class Rounds:
-    """A round starts from a healthy set, and loses the memory of one node at most."""
-
-    def __init__(self, seed, nodes, wires, etcd, clocks, folder):
-        self.pick, self.nodes, self.wires, self.etcd = random.Random(seed), nodes, wires, etcd
-        self.clocks, self.folder = clocks, folder
-        self.story, self.counts, self.paused, self.has_lost_memory = [], Counter(), [], False
-        url = ",".join(node.options["listen"] for node in nodes.nodes.values()) + "?curve=off"
-        self.roles, self.remote = nodes.settle(), start_remote(wires[ETCD_HOST], url, folder)
-
-    def run(self, number, faults):
-        self.story, self.has_lost_memory = [f"round {number} at {time.time():.3f}:"], False
-        epoch = memory_of(self.roles[0]).state.epoch
-        with Workload(self.nodes.nodes, self.remote, self.folder, number) as workload:
-            time.sleep(0.1)
-            try:
-                for name in faults:
-                    self.story.append(name)
-                    getattr(self, name)()
-                    self.counts[name] += 1
-                    time.sleep(FAILOVER_S * self.pick.choice([0, 0.5, 1, 1.05, 1.1, 1.5, 2]))
-            finally:
-                self.heal()
-            self.nodes.primary()
-        self.nodes.settle()
-        wait_equal(*self.nodes.running(), seconds=SETTLE_S)
-        self.roles = self.nodes.settle()
-        self.counts.update(workload.check(self.roles[0], has_lost_memory=self.has_lost_memory))
-        self.counts.update(rounds=1, failovers=memory_of(self.roles[0]).state.epoch - epoch)
-
-    def heal(self):
-        self.wires.heal()
-        for pid in self.paused:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
-        self.paused = []
-        if dead := [number for number, process in enumerate(self.etcd.processes) if process is None]:
-            self.etcd.start(*dead)
-            with self.wires[ETCD_HOST].inside():
-                self.etcd.wait_ready()
-        if len(self.nodes.running()) < len(self.roles):
-            self.nodes.start()
-
-    def victim(self):
-        """Mostly the primary of the round's start. A node that runs."""
-        running = [node for node in self.roles if node.process is not None]
-        node = self.pick.choices(running, [3, 2, 1][: len(running)])[0]
-        self.story.append(
-            f"({('primary', 'standby', 'replica')[self.roles.index(node)]} {self.name_of(node)})"
-        )
-        return node
-
-    def name_of(self, node):
-        return node.options["node_name"]
-
-    def stop_processes(self, pids):
-        for pid in pids:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGSTOP)
-                self.paused.append(pid)
-
-    @fault
-    def host_dies(self):
-        """The network goes first, so no connection is closed."""
-        if not self.has_lost_memory and len(self.nodes.running()) > 1:
-            self.has_lost_memory, node = True, self.victim()
-            self.wires.isolate(host_of(node))
-            self.nodes.kill_host(node)
-
-    @fault
-    def restarts_empty(self):
-        """Faster than any timeout. It may then die again during the failover."""
-        if not self.has_lost_memory:
-            self.has_lost_memory, node = True, self.victim()
-            for _ in range(self.pick.choice([1, 1, 2])):
-                if node.process is not None:
-                    self.nodes.kill_host(node)
-                self.try_start(node)
-
-    def try_start(self, node):
-        """A new node refuses to start without etcd."""
-        with contextlib.suppress(AssertionError):
-            node.start()
-
-    @fault
-    def restarts_warm(self):
-        node = self.victim()
-        if self.pick.random() < 0.5 and not self.paused:
-            assert node.stop() == 0
-        else:
-            self.nodes.kill_processes(node)
-        self.try_start(node)
-
-    @fault
-    def process_dies(self):
-        node, role = self.victim(), self.pick.choice(["worker", "relay", "agent", "router"])
-        self.story.append(role)
-        for pid in node.pids_of(role)[:1]:
-            os.kill(pid, signal.SIGKILL)
-
-    @fault
-    def host_pauses(self):
-        node = self.victim()
-        self.stop_processes([node.pid, *node.child_pids()])
-
-    @fault
-    def process_pauses(self):
-        node, role = self.victim(), self.pick.choice(["worker", "relay", "agent"])
-        self.story.append(role)
-        self.stop_processes(node.pids_of(role)[:1])
-
-    @fault
-    def isolation(self):
-        self.story.append(direction := self.pick.choice(["both", "both", "ab", "ba"]))
-        self.wires.isolate(host_of(self.victim()), direction)
-
-    @fault
-    def partition(self):
-        one = host_of(self.victim())
-        other = self.pick.choice([host for host in range(4) if host != one])
-        self.story.append(f"from {other}")
-        self.wires.wire(one, other).partition(self.pick.choice(["both", "ab", "ba"]))
-
-    @fault
-    def etcd_dies(self):
-        self.etcd.kill(*self.pick.sample(range(3), self.pick.choice([1, 1, 3])))
-
-    @fault
-    def clock_jumps(self):
-        clock = self.clocks[self.name_of(self.victim())]
-        clock.jump(self.pick.choice([-3600, -2, 2, 3600]))
-
-    @fault
-    def planned_failover(self):
-        if self.roles[0].process is not None and not self.paused:
-            with contextlib.suppress(ShmcacheError):
-                agent_call(self.roles[0], "hand_over", to=self.name_of(self.pick.choice(self.roles[1:])))
-
-
-@contextlib.contextmanager
-def rounds(seed, folder, keys):
-    with network(FAILOVER_S, keys) as (nodes, wires, etcd, clocks):
-        found = Rounds(seed, nodes, wires, etcd, clocks, folder)
-        try:
-            yield found
-        except Exception as error:
-            for name, node in nodes.nodes.items():
-                (folder / f"{name}.log").write_text(node.log())
-            error.add_note(f"seed {seed}, {' '.join(found.story)}; the whole logs are in {folder}")
-            raise
-        finally:
-            found.remote.close()
-            print(f"seed {seed}: {dict(found.counts)}")
-
-
-def test_a_few_rounds(tmp_path):
-    with rounds(1, tmp_path, 5_000) as found:
-        for number, faults in enumerate([["isolation"], ["etcd_dies", "host_dies"]]):
-            found.run(number, faults)
-    assert found.counts["calls"] > 50
+FIXED = {
+    "a full disk at the standby": (63, 3),
+    "a reboot with snapshots after a move": (94, 2),
+    "a planned failover while etcd is full": (65, 3),
+    "a restore from archives after a move": (11, 0),
+    "a failover without DNS": (206, 1),
+}
+"""Seeds and rounds in which release d4b18a8b fails. A change of the generator needs new ones."""
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(36_000)
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", FIXED)
+def test_fixed_rounds(name, tmp_path):
+    seed, number = FIXED[name]
+    _, finding = runs.run_seed(seed, [number], tmp_path)
+    assert finding is None, finding
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(360_000)
 def test_random_rounds(tmp_path):
-    """CLUSTER_SEED repeats a run; CLUSTER_ROUNDS sets its length."""
-    seed = int(os.environ.get("CLUSTER_SEED", random.randrange(1 << 32)))
-    with rounds(seed, tmp_path, scaled(5_000, 110_000)) as found:
-        for number in range(int(os.environ.get("CLUSTER_ROUNDS", scaled(4, 100)))):
-            found.run(number, found.pick.choices(FAULTS, k=found.pick.choice([1, 2, 2, 3])))
-    assert found.counts["failovers"]
+    """CLUSTER_SEED is the first seed, CLUSTER_ROUNDS the number of rounds. CLUSTER_FAULT selects by words."""
+    seed = int(os.environ.get("CLUSTER_SEED", scaled(1, random.randrange(1 << 32))))
+    count = int(os.environ.get("CLUSTER_ROUNDS", scaled(1, 100)))
+    findings = runs.run(seed, count, tmp_path, os.environ.get("CLUSTER_FAULT", "").split(","))
+    assert not findings, "\n\n".join([f"{len(findings)} of {count} rounds have a finding", *findings])
+
+
+def test_a_seed_repeats_its_rounds():
+    assert [str(plans.plan(seed)[1][number]) for seed, number in FIXED.values()] == [
+        "uneven load; s1 standby: full disk; s1 primary: stopped, loses memory",
+        "s0 primary: has received slots; s0 set: killed, loses memory",
+        "uneven load; full cache; etcd is full; s0 replica: planned failover",
+        "s0 primary: has received slots; all nodes: killed, loses all but the archives",
+        "DNS times out for nodes; s0 primary: killed, loses memory, stays down",
+    ]
+
+
+def test_500_rounds_have_every_fault():
+    drawn = [plans.plan(seed) for seed in range(500 // plans.ROUNDS_PER_SEED)]
+    text = " ".join(f"{layout} {one}" for layout, rounds in drawn for one in rounds)
+    tables = (
+        plans.PERSISTENCE,
+        plans.POLICIES,
+        plans.NODE_CONDITIONS,
+        plans.ETCD_CONDITIONS,
+        plans.DNS_CONDITIONS,
+    )
+    words = [word for table in (*tables, plans.MISHAPS) for word in table]
+    words += ["in a full sync", "receives slots", "has received slots", "smaller limit", "but the archives"]
+    assert [word for word in words if word not in text] == []
+
+
+def damage_of(persistence, restart, *, ack="0", phase=None, conditions=()):
+    """Of a restart of `restart.set`, or of its first node, in two sets of two nodes."""
+    names = ("s0a", "s0b", "s1a", "s1b")
+    layout = Layout(
+        tuple(NodePlan(name, name[:2], 1, persistence) for name in names), ack, "noeviction", False
+    )
+    victims = layout.members(restart.set)[: 2 if restart.who == "set" else 1]
+    plan = Round(0, False, False, False, conditions, phase, None, restart)
+    return Damage(layout, plan, stopped=set(victims))
+
+
+@pytest.mark.parametrize(
+    ("persistence", "who", "loses", "keeps_old_keys", "keeps_new_writes"),
+    [
+        ("none", "set", "nothing", True, True),
+        ("none", "primary", "memory", True, True),
+        ("none", "set", "memory", False, False),
+        ("snapshots", "set", "memory", True, False),
+        ("always", "set", "memory and disk", False, False),
+    ],
+)
+def test_the_oracle_calls_safe_what_the_guarantees_do(
+    persistence, who, loses, keeps_old_keys, keeps_new_writes
+):
+    damage = damage_of(persistence, Restart("s0", who, False, loses))
+    assert damage.keeps_old_keys(["s0"]) == keeps_old_keys
+    assert damage.keeps_new_writes(["s0"], 1) == keeps_new_writes
+
+
+@pytest.mark.parametrize(("ack", "is_safe"), [("1", True), ("0", False)])
+def test_only_ack_protects_keys_that_move_to_a_set_without_a_standby(ack, is_safe):
+    moved, away = Fault("has received slots", "s1", "primary"), Fault("away", "s1", "standby")
+    damage = damage_of(
+        "none", Restart("s1", "primary", False, "memory"), ack=ack, phase=moved, conditions=(away,)
+    )
+    assert damage.keeps_old_keys(["s0", "s1"]) == is_safe

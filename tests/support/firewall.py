@@ -1,0 +1,34 @@
+"""nftables rules for the packets that reach one host of `hosts.py`."""
+
+import contextlib
+import re
+import subprocess
+import uuid
+from collections.abc import Callable, Iterator
+
+from tests.support import netns
+from tests.support.programs import program_or_skip
+
+_COMMAND_S_MAX = 20.0
+
+
+@contextlib.contextmanager
+def dropping(namespace: str, match: str) -> Iterator[Callable[[], int]]:
+    """Drops the incoming packets that match, such as `tcp dport 7400`. Yields a function that counts them."""
+    table = f"inet t{uuid.uuid4().hex[:8]}"
+
+    def nft(script: str) -> str:
+        command = [*netns.command_prefix(namespace), program_or_skip("nft"), script]
+        return subprocess.run(
+            command, stdout=subprocess.PIPE, text=True, check=True, timeout=_COMMAND_S_MAX
+        ).stdout
+
+    def count() -> int:
+        return int(re.findall(r"counter packets (\d+)", nft(f"list table {table}"))[0])
+
+    chain = f"add chain {table} incoming {{ type filter hook input priority 0; }}"
+    nft(f"add table {table}; {chain}; add rule {table} incoming iifname eth0 {match} counter drop")
+    try:
+        yield count
+    finally:
+        nft(f"delete table {table}")
