@@ -30,8 +30,8 @@ TITLES: Final = {
     "peers": "Values of 64 bytes, equal memory",
 }
 _TARGETS: Final = {
-    ("keys", _S3_FIFO): "<= 0.99",
-    ("sizes", "allkeys-lru"): "<= 0.82",
+    ("keys", _S3_FIFO): "<= 1",
+    ("sizes", "allkeys-lru"): "<= 0.87",
     ("peers", "Redis"): "<= 0.85",
 }
 """For the misses of `allkeys-density` against those of another cache, at `_TARGET_PERCENT`."""

@@ -13,6 +13,10 @@ _AGING: Final = [
     for tick in range(math.lcm(*_STEPS[:-1]))
 ]
 """For each tick of the cycle, what each mark becomes."""
+_TICKS_PER_TURNOVER: Final = 13
+"""The engine has 14 for the whole limit, of which the entries take most."""
+_RECENT: Final = [max(0, 4 - (mark >> 4)) * 1000.0 for mark in range(256)]
+"""What recent use adds to the rank of each mark. It exceeds any number of hits per tick."""
 _SAMPLES: Final = 10
 _POOL: Final = 16
 _GHOST_WAYS: Final = 8
@@ -81,7 +85,7 @@ def density(requests: Sequence[int], capacity: int, ghosts: int) -> int:
     # An empty place has no key and the highest mark, so it is taken first.
     ghost_keys, ghost_marks = [-1] * ghost_sets * _GHOST_WAYS, bytearray(b"\xff" * ghost_sets * _GHOST_WAYS)
     used, lost = [0.0] * 256, [0.0] * 256
-    ranks = [(mark % 16 + 1) / (mark // 16 + 1) for mark in range(256)]
+    ranks = [_RECENT[mark] + (mark % 16 + 1) / (mark // 16 + 1) for mark in range(256)]
     after_use = [min(mark % 16 + 2, 14) for mark in range(256)]
     pool: list[tuple[float, int]] = []
     newest = max(1, capacity // 64)
@@ -119,7 +123,7 @@ def density(requests: Sequence[int], capacity: int, ghosts: int) -> int:
             marks[place] = after_use[mark]
             ghost_keys[ghost], ghost_marks[ghost] = -1, 0xFF
         if misses >= next_tick_at:
-            tick, next_tick_at = tick + 1, misses + max(1, len(places) // 16)
+            tick, next_tick_at = tick + 1, misses + max(1, len(places) // _TICKS_PER_TURNOVER)
             older = _AGING[tick % len(_AGING)]
             marks, ghost_marks = marks.translate(older), ghost_marks.translate(older)
             if tick % 4 == 0:
@@ -149,5 +153,5 @@ def _ranks(used: list[float], lost: list[float]) -> list[float]:
                 later_hits, later_ticks, later_rest = blocks.pop()
                 hits, ticks, rest = hits + rest * later_hits, ticks + rest * later_ticks, rest * later_rest
             blocks.append((hits, ticks, rest))
-            ranks[mark] = hits / ticks
+            ranks[mark] = _RECENT[mark] + hits / ticks
     return ranks

@@ -14,7 +14,7 @@ from shmcache._engine import MIN_MEMORY_BYTES, Owner
 from shmcache.protocol.codec import encode_commands
 from shmcache.server.supervisor.regions import list_objects
 
-from . import eviction_stalls, memory_peers
+from . import eviction_stalls, memory_peers, memory_types
 from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
 from .region import BATCH, DENSITY, VALUE, allocated_bytes, engine, fill, key_of, memory_for
 from .suite import MEMORY_ROWS, Row, missing
@@ -45,6 +45,7 @@ def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
     parts = {
         "keys": (_overhead, keys),
         "sizes": (_changing_sizes, 1 << 21),
+        "types": (_types, 1 << 23),
         "expiry": (_expiry, 2_000_000),
         "set": (_full_sets, 700_000),  # large enough for the shard to evict ahead
         "get": (_gets, 100_000),
@@ -142,6 +143,10 @@ def _own_changing_sizes(limit: int) -> Iterator[Row]:
             yield Row(f"keys and values / memory taken, {phase}", share, "ratio", target)
     note = f"limit {limit / 2**20:.0f} MB"
     yield Row("most memory taken / limit", peak / limit, "ratio", "<= 1.05 from 256 MB on", note=note)
+
+
+def _types(keys: int) -> Iterator[Row]:
+    return memory_types.rows(max(4 * MIN_MEMORY_BYTES, keys * 128))
 
 
 def _expiry(keys: int) -> Iterator[Row]:

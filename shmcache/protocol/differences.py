@@ -99,7 +99,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "OBJECT IDLETIME",
         "Writes, including TTL changes, are timed exactly. A read counts as of the start of its tick of the "
         "eviction clock, which advances whenever 1/64 of the keys have been written. The ticks of "
-        "`allkeys-density` are 1/16 of the keys, count mostly new keys, and date a read less exactly. "
+        "`allkeys-density` are 1/14 of the limit, count mostly added bytes, and date a read less exactly. "
         "Reads are unknown under policies other than density and LRU, and from before the worker started.",
     ),
     # Hashes and sets

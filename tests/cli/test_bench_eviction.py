@@ -72,7 +72,7 @@ def test_ratios_are_those_of_the_means_and_have_targets_at_ten_percent() -> None
     ]
     rows = [row for row in eviction.rows(points, "allkeys-density") if row.peer]
     assert [row.value for row in rows] == pytest.approx([0.75, 0.01, 0.03] * 2)
-    assert [row.target for row in rows] == ["<= 0.99", "<= 0.005", "<= 0.01", "", "", ""]
+    assert [row.target for row in rows] == ["<= 1", "<= 0.005", "<= 0.01", "", "", ""]
 
 
 @pytest.mark.slow

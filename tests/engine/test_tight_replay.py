@@ -122,9 +122,9 @@ def test_peers_agree_on_whole_collections_when_one_evicts(writers, form):
     target = writers(LIMIT_BYTES, 64 * MB, policy="allkeys-lru", node=2)
     for records in records_of(source, form):
         target.owner.apply(records)
+    settle(target.owner)
     source.owner.apply(target.news())
     settle(source.owner)
-    settle(target.owner)
     assert present(target) == present(source)
 
 

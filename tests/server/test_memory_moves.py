@@ -152,6 +152,11 @@ def test_limits_above_the_memory_are_divided_by_use():
     assert limits(moved(shards, moves.next_move(shards))) == [1.625, 0.375]
 
 
+def test_loaded_data_above_the_memory_cost_no_other_shard_its_keys():
+    shards = [shard(1.25, 1.25, tolerated_bytes=SHARE // 2), shard(1.125, 1.125)]
+    assert moves.next_move(shards).goals == {0: moves.Goal(SHARE * 7 // 8, is_forced=True)}
+
+
 def test_a_replica_s_limits_follow_its_use():
     replica = [shard(3, held_bytes=0), shard(1, held_bytes=0)]
     move = moves.next_move(replica, is_replica=True)

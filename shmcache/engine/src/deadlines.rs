@@ -5,6 +5,7 @@
 //!
 //! They are the leaves of a tree in which no node is later than its children, so a search skips what is not due.
 
+use crate::memory::PrivateVec;
 use std::ops::Range;
 
 /// Bounds count ticks since the epoch. 32 bits last for 17 years; later deadlines have the last tick.
@@ -18,7 +19,7 @@ const FANOUT_BITS: usize = 6;
 pub struct Deadlines {
     epoch_ms: u64,
     /// Level 0 has the bounds of the buckets.
-    levels: [Vec<u32>; LEVELS],
+    levels: [PrivateVec<u32>; LEVELS],
     /// The bucket at which the search continues, so that every bucket gets its turn when expiry falls behind.
     hand: usize,
 }
@@ -31,13 +32,26 @@ impl Deadlines {
             levels: Default::default(),
             hand: 0,
         };
-        deadlines.grow(buckets as usize, if known { NEVER } else { 0 });
+        deadlines.resize(buckets as usize, if known { NEVER } else { 0 });
         deadlines
     }
 
-    fn grow(&mut self, buckets: usize, bound: u32) {
+    fn resize(&mut self, buckets: usize, bound: u32) {
         for (level, nodes) in self.levels.iter_mut().enumerate() {
             nodes.resize(buckets.div_ceil(1 << (level * FANOUT_BITS)), bound);
+        }
+    }
+
+    /// The owner's private memory for the bounds.
+    pub fn bytes(&self) -> u64 {
+        self.levels.iter().map(|nodes| size_of_val(&nodes[..]) as u64).sum()
+    }
+
+    /// Drop the bounds of buckets that merges have removed.
+    pub fn trim(&mut self, buckets: u64) {
+        if self.levels[0].len() > buckets as usize {
+            self.resize(buckets as usize, NEVER);
+            self.hand = self.hand.min(buckets as usize);
         }
     }
 
@@ -55,7 +69,7 @@ impl Deadlines {
     #[inline]
     fn note_tick(&mut self, bucket: usize, tick: u32) {
         if bucket >= self.levels[0].len() {
-            self.grow(bucket + 1, NEVER);
+            self.resize(bucket + 1, NEVER);
         }
         for level in 0..LEVELS {
             let bound = &mut self.levels[level][bucket >> (level * FANOUT_BITS)];

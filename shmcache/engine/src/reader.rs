@@ -198,23 +198,25 @@ impl ShardReader {
         self.route().read(key, copy)
     }
 
-    /// A lookup that counts as an access. With its ticket the caller can check that several keys belong together (`moment.rs`).
+    /// A command's lookup; `IS_USE`: it leaves a mark for eviction. With its ticket the caller can check that several keys belong together (`moment.rs`).
     #[inline]
-    fn read_ticketed<T>(
+    fn read_ticketed<T, const IS_USE: bool>(
         &self,
         slot: Option<u16>,
         hash: u64,
         key: &[u8],
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<(Option<T>, Ticket), Unread> {
-        if self.map.load(header::MARK_MODE) != crate::hints::MARK_NONE {
+        if IS_USE && self.map.load(header::MARK_MODE) != crate::hints::MARK_NONE {
             // The marks are a cache miss of their own, which can overlap with the bucket's.
             self.hints.prefetch(crate::hints::mark_at(0, self.state().bucket_of(hash) * BUCKET_BYTES));
         }
         let lookup = self.enter_command();
         let (found, ticket) = self.find_served(&lookup, slot, hash, key, copy)?;
         let value = found.map(|(value, place)| {
-            self.touch(&lookup, place);
+            if IS_USE {
+                self.touch(&lookup, place);
+            }
             value
         });
         drop(lookup);

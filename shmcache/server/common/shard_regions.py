@@ -81,14 +81,15 @@ def hold_data(owner: _engine.Owner) -> None:
     owner.set_limit(used + share // HOLD_HEADROOM_DIVISOR)
 
 
-def used_by_others(settings: WorkerSettings) -> int:
-    """The bytes that the instance's other shards use."""
+def used_by_others(settings: WorkerSettings, *, with_tolerated: bool = False) -> int:
+    """The bytes that the instance's other shards use. `with_tolerated`: also those that may exceed their limits."""
     used = 0
     for shard in set(range(settings.shards)) - {settings.shard}:
         name = region_name(settings.instance, shard, "data")
         # At a start, its worker may not have made it yet.
         with contextlib.suppress(OSError, ShmcacheError, _engine.EngineError), opened(name) as fd:
-            used += _engine.region_info(fd)["used_bytes"]
+            header = _engine.region_info(fd)
+            used += header["used_bytes"] - (0 if with_tolerated else header["tolerated_bytes"])
     return used
 
 

@@ -165,6 +165,7 @@ class Balancer:
             held_bytes=max(held, worker.ordered_bytes or 0),
             viewed_bytes=header["viewed_bytes"],
             evictable_bytes=0 if is_resting else evictable_bytes(header),
+            tolerated_bytes=header["tolerated_bytes"],
             promised_bytes=worker.promised_bytes,
             keeps_pages=is_resting or bool(header["release_blocked"]),
             is_reachable=worker.takes_orders and worker.ordered_bytes is None,

@@ -40,6 +40,8 @@ class Shard:
     """The smallest limit that covers the pages it has taken."""
     viewed_bytes: int = 0
     evictable_bytes: int = 0
+    tolerated_bytes: int = 0
+    """How far its loaded data may exceed its limit without an eviction."""
     promised_bytes: int = 0
     """The limit that a write has borrowed and not used yet."""
     keeps_pages: bool = False
@@ -203,6 +205,10 @@ def _divide_by_use(shards: Sequence[Shard]) -> list[int]:
     """Each shard gets what it uses and an equal part of the rest, or all lose the same fraction."""
     spare = sum(shard.share_bytes - shard.minimum_bytes for shard in shards)
     needs = [max(0, shard.used_bytes - shard.minimum_bytes) for shard in shards]
+    tolerated = [min(need, shard.tolerated_bytes) for need, shard in zip(needs, shards, strict=True)]
+    if (excess := min(sum(needs) - spare, sum(tolerated))) > 0:
+        # The shards that need not evict for it bear the excess. Their parts are rounded up.
+        needs = [need + -excess * part // sum(tolerated) for need, part in zip(needs, tolerated, strict=True)]
     rest = spare - sum(needs)
     parts = [need + rest // len(shards) if rest >= 0 else need * spare // (spare - rest) for need in needs]
     return [

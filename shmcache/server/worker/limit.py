@@ -29,8 +29,9 @@ _ROUNDING_DIVISOR: Final = 16
 
 
 class Limit:
-    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, stop: StopFlag) -> None:
-        self._owner, self._settings, self._stop = owner, settings, stop
+    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, stop: StopFlag, log: Any) -> None:
+        self._owner, self._settings, self._stop, self._log = owner, settings, stop, log
+        self._has_warned = False
         self.can_borrow = settings.moves_memory
         self._done: Done | None = None
         self._needed_bytes = 0
@@ -40,12 +41,11 @@ class Limit:
 
     def listen(self, watch: Callable[[int, Callable[[], None]], None]) -> None:
         """`watch`: has the worker's loop call something when a descriptor becomes readable."""
-        if not self.can_borrow:
-            return
         signal = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._owner.signal_shortage(signal)
         watch(signal, lambda: self._report_shortage(signal))
-        watch(self._settings.report_fd, self._hear)
+        if self.can_borrow:
+            watch(self._settings.report_fd, self._hear)
 
     @property
     def is_borrowing(self) -> bool:
@@ -98,6 +98,7 @@ class Limit:
         used, limit, share = self._owner.memory
         if not self.can_borrow or used <= limit or self._owner.is_replica:
             return
+        used -= self._owner.stats()["tolerated_bytes"]
         if used + used_by_others(self._settings) <= share * self._settings.shards:
             hold_data(self._owner)
 
@@ -108,9 +109,26 @@ class Limit:
 
     def _report_shortage(self, signal: int) -> None:
         os.eventfd_read(signal)
+        self._warn_of_excess()
         # A stopped supervisor must not fill the socket: acknowledgements and requests need the room.
-        if self._is_ready(select.POLLOUT):
+        if self.can_borrow and self._is_ready(select.POLLOUT):
             report(self._settings, memory="short")
+
+    def _warn_of_excess(self) -> None:
+        """Loaded data may exceed the limit by the size of their orders (engine: owner/private_memory.rs)."""
+        used, limit, share = self._owner.memory
+        if self._has_warned or used <= limit or not self._owner.stats()["tolerated_bytes"]:
+            return
+        others = used_by_others(self._settings, with_tolerated=True) if self.can_borrow else 0
+        if self.can_borrow and used + others <= share * self._settings.shards:
+            return
+        self._has_warned = True
+        self._log.warning(
+            "the loaded data exceed the memory limit, which also counts the order of large collections: "
+            "raise --memory, or writes will evict keys or be refused",
+            used_bytes=used,
+            limit_bytes=limit,
+        )
 
     def _hear(self) -> None:
         data = b""

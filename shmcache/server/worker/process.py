@@ -59,7 +59,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
             owner.set_cluster(fd)
     else:
         owner.set_cluster(None)
-    service = Service(owner, directory, settings, Limit(owner, settings, stop), log)
+    service = Service(owner, directory, settings, Limit(owner, settings, stop, log), log)
     service.bind()
     if settings.core is not None:
         # After the sockets: the I/O thread of ZeroMQ shall be free to run beside this one.

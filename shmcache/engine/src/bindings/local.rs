@@ -17,6 +17,11 @@ use std::ops::Range;
 /// How many keys before its turn a key of MGET has its bucket fetched into the processor's cache.
 const KEYS_AHEAD: usize = 5;
 
+/// The kinds of `look_at`: as `View::look`, `peek` and `look_again`. With AGAIN, the first look is part of the moment, and was sampled.
+const USE: u8 = 0;
+const PEEK: u8 = 1;
+const AGAIN: u8 = 2;
+
 /// Reading commands over all shards.
 pub(super) struct Local<'a> {
     reader: &'a PyReader,
@@ -36,11 +41,15 @@ impl View for Local<'_> {
     }
 
     fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        self.look_at::<T, false>(key, part, visit)
+        self.look_at::<T, USE>(key, part, visit)
+    }
+
+    fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
+        self.look_at::<T, PEEK>(key, Part::Nothing, visit)
     }
 
     fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        self.look_at::<T, true>(key, Part::All, visit)
+        self.look_at::<T, AGAIN>(key, Part::All, visit)
     }
 
     fn prefetch(&self, key: &[u8]) {
@@ -75,9 +84,8 @@ impl<'a> Local<'a> {
         }
     }
 
-    /// `AGAIN`: the first look at this key is part of the moment, and was sampled.
     #[inline]
-    fn look_at<T, const AGAIN: bool>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
+    fn look_at<T, const HOW: u8>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
         let shard = self.reader.shard_of(key);
         let scratch = &mut self.scratch;
         let copy = |map: &ReaderMap, glimpse: Glimpse| {
@@ -89,7 +97,9 @@ impl<'a> Local<'a> {
             (map.stamp(glimpse.offset), deadline, glimpse.meta.kind_code(), total)
         };
         let found = match &mut self.moment {
-            _ if AGAIN => shard.reread(shard.hash(key), key, copy),
+            _ if HOW == AGAIN => shard.reread(shard.hash(key), key, copy),
+            Some(moment) if HOW == PEEK => moment.peek(shard, key, copy),
+            None if HOW == PEEK => shard.peek(key, copy),
             Some(moment) => moment.read(shard, shard.hash(key), key, None, copy),
             None => shard.read(key, copy),
         };

@@ -601,6 +601,8 @@ impl PyOwner {
             ("held_bytes", counters.held_bytes),
             ("release_blocked", counters.release_blocked),
             ("ceiling_bytes", counters.ceiling_bytes),
+            ("private_bytes", counters.private_bytes),
+            ("tolerated_bytes", counters.tolerated_bytes),
             ("commands", counters.commands),
             ("batches", counters.batches),
             ("errors", counters.errors),

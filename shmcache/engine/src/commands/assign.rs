@@ -167,7 +167,7 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let entry = if get || matches!(condition, Condition::Compared(_)) {
         string_entry(owner, args[1])?
     } else {
-        owner.lookup(args[1])
+        owner.use_key(args[1])
     };
     let old = if get {
         entry.map(|entry| owner.value(&entry).to_vec())
@@ -246,7 +246,7 @@ impl<'a> Msetex<'a> {
 pub fn msetex(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
     let Msetex { pairs, must_exist, deadline } = Msetex::parse(owner, args)?;
     let mut pairs = pairs.chunks_exact(2);
-    if must_exist.is_some_and(|wanted| pairs.clone().any(|pair| owner.lookup(pair[0]).is_some() != wanted)) {
+    if must_exist.is_some_and(|wanted| pairs.clone().any(|pair| owner.use_key(pair[0]).is_some() != wanted)) {
         return Ok(false);
     }
     owner.grouped(|owner| {

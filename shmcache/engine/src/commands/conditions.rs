@@ -45,7 +45,7 @@ pub fn delex(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
         [_, key, condition, operand] => (key, condition, operand),
         _ => return Err(Fail::err("wrong number of arguments for 'delex' command")),
     };
-    let Some(entry) = owner.lookup(key) else { return Ok(false) };
+    let Some(entry) = owner.use_key(key) else { return Ok(false) };
     expect_string(entry.meta.kind_code()).map_err(|_| Fail::err("Key should be of string type if conditions are specified"))?;
     let comparison =
         Comparison::named(condition).ok_or_else(|| Fail::err("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;

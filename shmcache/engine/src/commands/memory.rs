@@ -4,8 +4,9 @@ use super::number::int_arg;
 use super::reply::Sink;
 use super::{Args, Fail};
 use crate::layout::{Kind, Meta, Offset, WORD};
+use crate::owner::collections::COLLECTION_BYTES;
 use crate::owner::large::Opened;
-use crate::owner::order::{Item, Order};
+use crate::owner::order::{Item, Order, ITEM_BYTES};
 use crate::owner::stream::STATE;
 use crate::owner::Owner;
 use crate::parts::CollectionId;
@@ -50,17 +51,17 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
 }
 
 /// Exact if there are as many samples as elements, else the mean of the samples' elements times their number. Samples lie at even distances.
-fn parts_bytes(owner: &Owner, order: &Order, length: usize, samples: usize) -> u64 {
-    let bytes = |item: Item| owner.footprint(Offset(item.at()));
+fn parts_bytes(owner: &Owner, order: Order, length: usize, samples: usize) -> u64 {
+    let bytes = |item: Item| owner.footprint(Offset(item.at())) + ITEM_BYTES;
     if samples >= length {
-        return order.iter().map(bytes).sum();
+        return COLLECTION_BYTES + order.iter().map(bytes).sum::<u64>();
     }
     let sampled = (0..samples).filter_map(|number| {
         let rank = number as u128 * length as u128 / samples as u128;
         order.get(order.at_rank(rank as usize))
     });
     let mean = sampled.map(|item| bytes(item) as f64 / item.elements() as f64).sum::<f64>() / samples as f64;
-    (mean * length as f64) as u64
+    COLLECTION_BYTES + (mean * length as f64) as u64
 }
 
 impl Owner {

@@ -97,7 +97,7 @@ pub fn copy_target(args: &Args) -> Result<(Vec<u8>, bool), Fail> {
 pub fn copy(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let (to, replace) = copy_target(args)?;
     owner.reach(&to)?;
-    let Some(entry) = owner.lookup(args[1]) else {
+    let Some(entry) = owner.use_key(args[1]) else {
         out.flag(false);
         return Ok(());
     };

@@ -58,7 +58,7 @@ pub fn different(count: usize, total: usize, dice: &mut Dice) -> Vec<usize> {
 }
 
 /// `count` different items of an order; all if they are no more.
-pub fn different_items(order: &Order, count: usize, dice: &mut Dice) -> Vec<Item> {
+pub fn different_items(order: Order, count: usize, dice: &mut Dice) -> Vec<Item> {
     let total = order.len();
     if count >= total {
         return order.iter().collect();
@@ -350,16 +350,16 @@ mod tests {
     #[test]
     fn items_of_an_order_are_different_and_even() {
         let name = |at: u64| -> &'static [u8] { Box::leak(at.to_be_bytes().to_vec().into_boxed_slice()) };
-        let mut order = Order::default();
+        let mut orders = crate::owner::order::Orders::new(1);
         // More blocks than are counted through.
         let total = 60_000u64;
         for sort in 0..total {
-            let (position, _) = order.find(sort, name(sort), name);
-            order.insert(position, Item::new(sort, sort, 1));
+            let (position, _) = orders.order(0).find(sort, name(sort), name);
+            orders.edit(0, |editor| editor.insert(position, Item::new(sort, sort, 1)));
         }
         let mut dice = Dice(6);
         for count in [1usize, 10, 20_000, 59_999, 70_000] {
-            let mut items = different_items(&order, count, &mut dice);
+            let mut items = different_items(orders.order(0), count, &mut dice);
             let mean = items.iter().map(|item| item.at() as f64).sum::<f64>() / items.len() as f64;
             assert!(count < 1000 || (mean - 30_000.0).abs() < 1_000.0, "{mean}");
             items.sort_unstable_by_key(|item| item.at());

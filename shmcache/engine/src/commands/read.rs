@@ -5,7 +5,7 @@ use super::reply::Sink;
 use super::table::Command;
 use super::{bitfield, bits, conditions, expect_string, hyperloglog, lcs, Args, Fail};
 use crate::layout::Kind;
-use crate::owner::Owner;
+use crate::owner::{Entry, Owner};
 
 /// The reader's retries ran out, or its region is retired: the reader knows which.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,6 +63,9 @@ pub trait View {
     /// Look at a key's live entry; it counts as an access.
     fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
 
+    /// As `look`, without the value, and no use of the key for eviction. Redis calls it LOOKUP_NOTOUCH.
+    fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
+
     /// As `look`, at a key that the command has looked at before.
     fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
         self.look(key, Part::All, visit)
@@ -93,19 +96,14 @@ impl View for Owner {
 
     #[inline]
     fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        let Some(entry) = self.access(key) else {
-            return Ok(visit(None));
-        };
-        let total = entry.meta.value_bytes();
-        let (start, length) = part.of(total);
-        let value = &self.value(&entry)[start as usize..(start + length) as usize];
-        Ok(visit(Some(Seen {
-            stamp: self.stamp(&entry),
-            deadline: self.deadline(&entry),
-            kind_code: entry.meta.kind_code(),
-            total,
-            value,
-        })))
+        let entry = self.access(key);
+        Ok(visit(entry.map(|entry| seen_of(self, &entry, part))))
+    }
+
+    fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
+        let entry = self.lookup(key);
+        self.count_read(key, entry.as_ref());
+        Ok(visit(entry.map(|entry| seen_of(self, &entry, Part::Nothing))))
     }
 
     #[inline]
@@ -119,6 +117,19 @@ impl View for Owner {
 
     fn draw(&mut self) -> u64 {
         self.random()
+    }
+}
+
+#[inline]
+fn seen_of<'a>(owner: &'a Owner, entry: &Entry, part: Part) -> Seen<'a> {
+    let total = entry.meta.value_bytes();
+    let (start, length) = part.of(total);
+    Seen {
+        stamp: owner.stamp(entry),
+        deadline: owner.deadline(entry),
+        kind_code: entry.meta.kind_code(),
+        total,
+        value: &owner.value(entry)[start as usize..(start + length) as usize],
     }
 }
 
@@ -196,7 +207,10 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
         Command::Exists | Command::Touch => {
             let mut count = 0;
             for key in &args[1..] {
-                count += view.look(key, Part::Nothing, |seen| seen.is_some() as i64)?;
+                count += match command {
+                    Command::Touch => view.look(key, Part::Nothing, |seen| seen.is_some() as i64)?,
+                    _ => view.peek(key, |seen| seen.is_some() as i64)?,
+                };
             }
             out.int(count);
             Ok(())
@@ -207,7 +221,7 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
             Ok(())
         }
         Command::Type => {
-            let name = view.look(args[1], Part::Nothing, |seen| {
+            let name = view.peek(args[1], |seen| {
                 seen.and_then(|seen| Kind::from_code(seen.kind_code))
                     .map_or("none", Kind::name)
             })?;
@@ -252,7 +266,7 @@ fn seconds(ms: i64) -> i64 {
 
 fn time_left<V: View, S: Sink>(view: &mut V, key: &[u8], out: &mut S, answer: impl FnOnce(i64, i64) -> i64) -> Result<(), Fail> {
     let now = view.time_ms() as i64;
-    let deadline = view.look(key, Part::Nothing, |seen| seen.map(|seen| seen.deadline as i64))?;
+    let deadline = view.peek(key, |seen| seen.map(|seen| seen.deadline as i64))?;
     out.int(match deadline {
         None => -2,
         Some(0) => -1,

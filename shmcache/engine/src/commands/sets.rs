@@ -219,7 +219,7 @@ fn has(owner: &mut Owner, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
 }
 
 fn move_member(owner: &mut Owner, from: &[u8], to: &[u8], member: &[u8]) -> Result<bool, Fail> {
-    if owner.lookup(from).is_none() {
+    if owner.use_key(from).is_none() {
         return Ok(false);
     }
     owner.open(to, Kind::Set)?;

@@ -13,7 +13,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     match command {
         Command::Set => assign::set(owner, args, out),
         Command::Setnx => {
-            let absent = owner.lookup(args[1]).is_none();
+            let absent = owner.use_key(args[1]).is_none();
             if absent {
                 owner.write_as_lock(true, |owner| owner.put(args[1], Kind::String, args[2], 0))?;
             }
@@ -43,7 +43,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         }
         Command::Msetnx => {
             check_pairs(args, "msetnx")?;
-            let free = args[1..].chunks(2).all(|pair| owner.lookup(pair[0]).is_none());
+            let free = args[1..].chunks(2).all(|pair| owner.use_key(pair[0]).is_none());
             if free {
                 owner.put_strings(pairs_of(args))?;
             }
@@ -90,7 +90,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Command::Expireat => expire(owner, args, "expireat", |value, _| value.checked_mul(1000), out),
         Command::Pexpireat => expire(owner, args, "pexpireat", |value, _| Some(value), out),
         Command::Persist => {
-            let entry = owner.lookup(args[1]);
+            let entry = owner.use_key(args[1]);
             let had = entry.filter(|entry| owner.deadline(entry) != 0);
             if let Some(entry) = had {
                 owner.set_deadline(args[1], &entry, 0)?;
@@ -139,7 +139,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
 // ---------------------------------------------------------------- helpers
 
 pub(super) fn string_entry(owner: &mut Owner, key: &[u8]) -> Result<Option<Entry>, Fail> {
-    let entry = owner.lookup(key);
+    let entry = owner.use_key(key);
     if let Some(entry) = &entry {
         expect_string(entry.meta.kind_code())?;
     }
@@ -298,7 +298,7 @@ fn expire(
     }
     let value = int_arg(args[2])?;
     let deadline = deadline(value, owner.now_ms as i64).ok_or_else(|| invalid_expire(name))?;
-    let Some(entry) = owner.lookup(args[1]) else {
+    let Some(entry) = owner.use_key(args[1]) else {
         out.flag(false);
         return Ok(());
     };

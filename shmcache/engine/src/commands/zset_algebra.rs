@@ -185,7 +185,7 @@ fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Source<'static>>, F
     }
     let mut sources = Vec::with_capacity(keys.len());
     for key in keys {
-        let kind = match owner.lookup(key).map(|entry| Kind::from_code(entry.meta.kind_code())) {
+        let kind = match owner.use_key(key).map(|entry| Kind::from_code(entry.meta.kind_code())) {
             None => {
                 sources.push(Source::Missing);
                 continue;

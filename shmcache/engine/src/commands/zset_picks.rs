@@ -88,7 +88,7 @@ pub fn random<V: View, S: Sink>(view: &mut V, args: &Args, out: &mut S) -> Resul
                 .collect(),
             (Wanted::Any(count), Ranked::Small(all)) => (0..count).map(|_| all[dice.below(total)]).collect(),
             (Wanted::Different(count), Ranked::Large(owner, order)) => {
-                let items = different_items(order, count, &mut dice).into_iter();
+                let items = different_items(*order, count, &mut dice).into_iter();
                 items.map(|item| scored(owner, item)).collect()
             }
             (Wanted::Any(count), Ranked::Large(owner, order)) => {

@@ -16,7 +16,7 @@ pub type Scored<'a> = (f64, &'a [u8]);
 
 pub enum Ranked<'a> {
     Small(Vec<Scored<'a>>),
-    Large(&'a Owner, &'a Order),
+    Large(&'a Owner, Order<'a>),
 }
 
 /// Look at a sorted set; a missing one is empty. A reader of a large one is told to ask the owner. Fails with WRONGTYPE.

@@ -15,12 +15,14 @@
 mod object;
 mod owner;
 mod pages;
+mod private;
 mod reader;
 mod shared;
 
 pub use object::{commit, format_object, object_bytes, release, system_page_bytes};
 pub use owner::OwnerMap;
 pub use pages::Pages;
+pub use private::PrivateVec;
 pub use reader::ReaderMap;
 pub use shared::SharedMap;
 

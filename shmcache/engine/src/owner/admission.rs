@@ -89,7 +89,7 @@ impl Owner {
     /// The reserve begins at the limit. If the limit was lowered so far that little would be left of it, it begins at
     /// the memory in use. A reserve that is merely in use does not move, else each restart would enlarge it.
     pub(super) fn place_reserve(&mut self) {
-        let (limit, used) = (self.memory_bytes, self.used_bytes());
+        let (limit, used) = (self.memory_bytes + self.tolerated_excess_bytes(), self.used_bytes());
         let threshold = growth_limit(limit).midpoint(page_limit(limit) * PAGE_BYTES);
         self.admission.base_bytes = if used > threshold { used } else { limit };
     }

@@ -43,8 +43,10 @@ impl Owner {
         self.refresh_served();
         // The records were admitted where they were written, perhaps into the reserve.
         let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
+        self.begin_loading();
         let effective = self.replay_all(data);
         self.end_admission(outer);
+        self.end_loading();
         self.event = 0;
         self.publish_gauges();
         effective
@@ -55,6 +57,7 @@ impl Owner {
         let mut group: Vec<Record> = Vec::new();
         let mut start = 0;
         self.replay_each(records(data), |owner, record, end| {
+            owner.admit_loaded();
             let single = !record.more && group.is_empty();
             check(&record, std::mem::replace(&mut start, end), single)?;
             if single {

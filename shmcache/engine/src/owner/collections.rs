@@ -8,15 +8,17 @@
 //! Parts without a root that nobody saw go may belong to one that is yet to come (a copy walks the index in no order), and are left alone for an hour.
 
 use super::chunk::Chunk;
-use super::order::{Item, Order};
+use super::collection_table::CollectionTable;
+use super::order::{BlockList, Blocks, Editor, Item, Order, ITEM_BYTES};
 use super::{stream, Owner};
 use crate::layout::*;
-use crate::memory::OwnerMap;
+use crate::memory::{OwnerMap, PrivateVec};
 use crate::parts::{id_in, is_part_key, name_in, CollectionId};
 use crate::slots::slot_of;
 use smallvec::SmallVec;
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::Hasher;
+use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// First byte of a collection's value: everything is in this entry, or in parts.
@@ -34,7 +36,7 @@ const FREE_SLICE: usize = 64;
 
 #[derive(Default)]
 pub struct Collection {
-    pub order: Order,
+    order: BlockList,
     /// Offsets of the roots: one, or two while a key gets another name.
     roots: SmallVec<[u64; 2]>,
     /// When a part came last, unix ms.
@@ -47,7 +49,14 @@ pub struct Collection {
     skipped: usize,
     /// A slot move has brought a part.
     is_imported: bool,
+    /// `learn` has added parts out of order.
+    is_unsorted: bool,
 }
+
+/// What a large collection counts against the memory limit without its items: its record, and the header and spare item of its first block.
+pub const COLLECTION_BYTES: u64 = CollectionTable::<Collection>::RECORD_BYTES + 2 * size_of::<Item>() as u64;
+/// The queue of dying collections keeps room for so many once it is empty.
+const DYING_KEPT: usize = 1024;
 
 const ALL_PARTS: u64 = u64::MAX;
 
@@ -79,7 +88,8 @@ impl Hasher for IdHasher {
 
 #[derive(Default)]
 pub struct Collections {
-    by_id: HashMap<CollectionId, Collection, BuildHasherDefault<IdHasher>>,
+    by_id: CollectionTable<Collection>,
+    blocks: Blocks,
     dying: VecDeque<CollectionId>,
     /// When rootless collections were looked for last, unix ms.
     searched_ms: u64,
@@ -191,6 +201,29 @@ impl Collections {
         self.by_id.get(&id)
     }
 
+    /// Empty if the collection is not known.
+    #[inline]
+    pub fn order(&self, id: CollectionId) -> Order<'_> {
+        static NONE: LazyLock<BlockList> = LazyLock::new(BlockList::default);
+        Order::new(self.by_id.get(&id).map_or(&NONE, |known| &known.order), &self.blocks)
+    }
+
+    /// The private memory of all collections. It depends only on the data, so it is equal on a replica and after a restart.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.blocks.item_count() * ITEM_BYTES + self.by_id.len() as u64 * COLLECTION_BYTES
+    }
+
+    /// Change the order of a collection, which becomes known by that.
+    #[inline]
+    fn edit<T>(&mut self, id: CollectionId, change: impl FnOnce(&mut Editor) -> T) -> T {
+        let (list, blocks) = (&mut self.by_id.get_or_default(id).order, &mut self.blocks);
+        let result = change(&mut Editor { id, list, blocks });
+        self.blocks
+            .close_gaps(|id, from, to| self.by_id.get_or_default(id).order.note_move(from, to));
+        result
+    }
+
     /// Offsets of a collection's roots.
     pub fn roots(&self, id: CollectionId) -> &[u64] {
         self.by_id.get(&id).map_or(&[], |collection| &collection.roots)
@@ -199,8 +232,8 @@ impl Collections {
     /// The collections that have these ids, in any slot. It looks at all collections.
     pub fn with_ids(&self, ids: &[u64]) -> HashMap<u64, CollectionId> {
         let wanted: HashSet<u64> = ids.iter().copied().collect();
-        let found = self.by_id.keys().filter(|each| wanted.contains(&each.id));
-        found.map(|&each| (each.id, each)).collect()
+        let found = self.by_id.iter().filter(|(each, _)| wanted.contains(&each.id));
+        found.map(|(each, _)| (each.id, each)).collect()
     }
 
     /// Whether a collection has subkeys and no root.
@@ -210,7 +243,7 @@ impl Collections {
 
     /// Offsets of all roots; None if there are more than `most` collections.
     pub fn all_roots(&self, most: usize) -> Option<impl Iterator<Item = Offset> + '_> {
-        let roots = || self.by_id.values().flat_map(|collection| &collection.roots).map(|&root| Offset(root));
+        let roots = || self.by_id.iter().flat_map(|(_, collection)| &collection.roots).map(|&root| Offset(root));
         (self.by_id.len() <= most).then(roots)
     }
 
@@ -230,11 +263,12 @@ impl Collections {
 
     /// The node has gained or dropped slots: look at the dying collections of unserved slots again.
     pub fn release_foreign(&mut self) {
-        self.dying.extend(self.foreign.drain().filter(|id| self.by_id.contains_key(id)));
+        let foreign = std::mem::take(&mut self.foreign).into_iter();
+        self.dying.extend(foreign.filter(|id| self.by_id.get(id).is_some()));
     }
 
     pub fn ids(&self) -> Vec<CollectionId> {
-        self.by_id.keys().copied().collect()
+        self.by_id.iter().map(|(id, _)| id).collect()
     }
 
     /// A collection that was begun and not finished.
@@ -258,9 +292,9 @@ impl Collections {
 
     /// The stamp of a collection tombstone, and the parts, if it may cover some of them.
     #[inline]
-    pub fn pending_deletion(&self, id: CollectionId) -> Option<(u64, &Order)> {
+    pub fn pending_deletion(&self, id: CollectionId) -> Option<(u64, Order<'_>)> {
         let collection = self.by_id.get(&id).filter(|known| !matches!(known.free_to, 0 | ALL_PARTS))?;
-        Some((collection.free_to, &collection.order))
+        Some((collection.free_to, Order::new(&collection.order, &self.blocks)))
     }
 
     /// All parts that the collection tombstone covers are freed.
@@ -273,7 +307,7 @@ impl Collections {
     /// Those that have no root, are not dying yet, and of which `garbage` says so.
     fn condemn_where(&mut self, garbage: impl Fn(&Collection) -> bool) {
         let dying: HashSet<CollectionId> = self.dying.iter().copied().collect();
-        for (&id, collection) in &mut self.by_id {
+        for (id, collection) in self.by_id.iter_mut() {
             if collection.roots.is_empty() && garbage(collection) && !dying.contains(&id) {
                 collection.free_up_to(ALL_PARTS);
                 self.dying.push_back(id);
@@ -291,59 +325,79 @@ impl Collections {
         let to = to.filter(|&at| is_part_entry(map, at));
         let Some(any) = to.or(from) else { return };
         let id = id_at(map, any);
-        if to.is_none() && !self.by_id.contains_key(&id) {
+        if to.is_none() && self.by_id.get(&id).is_none() {
             return;
         }
-        let collection = self.by_id.entry(id).or_default();
-        let order = &mut collection.order;
         let to = to.map(|at| item_at(map, at));
         let from = from.map(|at| (sort_at(map, at), at));
-        if let Some((sort, at)) = from.filter(|&(sort, _)| to.is_none_or(|to| to.sort != sort)) {
-            let (position, there) = order.find(sort, name_at(map, at), |at| name_at(map, at));
-            if there {
-                order.remove(position);
+        let is_empty = self.edit(id, |editor| {
+            if let Some((sort, at)) = from.filter(|&(sort, _)| to.is_none_or(|to| to.sort != sort)) {
+                let (position, there) = editor.order().find(sort, name_at(map, at), |at| name_at(map, at));
+                if there {
+                    editor.remove(position);
+                }
             }
-        }
-        if let Some(to) = to {
-            collection.fed_ms = now_ms;
-            let (position, there) = order.find(to.sort, name_at(map, to.at()), |at| name_at(map, at));
-            if there {
-                order.set(position, to);
-            } else {
-                order.insert(position, to);
+            if let Some(to) = to {
+                let (position, there) = editor.order().find(to.sort, name_at(map, to.at()), |at| name_at(map, at));
+                if there {
+                    editor.set(position, to);
+                } else {
+                    editor.insert(position, to);
+                }
             }
-        } else if order.is_empty() && collection.roots.is_empty() {
+            editor.list.is_empty()
+        });
+        if to.is_some() {
+            self.by_id.get_or_default(id).fed_ms = now_ms;
+        } else if is_empty && self.roots(id).is_empty() {
             self.by_id.remove(&id);
         }
     }
 
-    /// These are all parts that there are: their orders, made at once.
+    /// Some of all parts that there are, in any order. They replace what was known of their collections. `sort_learned` must follow.
     pub fn learn(&mut self, map: &OwnerMap, parts: &[u64], now_ms: u64) {
-        let mut items: HashMap<CollectionId, Vec<Item>, BuildHasherDefault<IdHasher>> = HashMap::default();
+        let mut forgotten = PrivateVec::default();
         for (number, &at) in parts.iter().enumerate() {
             if let Some(&next) = parts.get(number + PARTS_AHEAD) {
                 map.prefetch(next);
                 map.prefetch(next + BUCKET_BYTES / 2);
             }
-            if is_part_entry(map, at) {
-                items.entry(id_at(map, at)).or_default().push(item_at(map, at));
+            if !is_part_entry(map, at) {
+                continue;
             }
+            let (id, item) = (id_at(map, at), item_at(map, at));
+            let collection = self.by_id.get_or_default(id);
+            collection.fed_ms = now_ms;
+            if !std::mem::replace(&mut collection.is_unsorted, true) {
+                while self.edit(id, |editor| editor.pop_last(&mut forgotten)) {}
+                forgotten.resize(0, item);
+            }
+            self.edit(id, |editor| editor.append(item));
         }
-        for (id, mut items) in items {
+    }
+
+    /// The items move to one buffer and back a block at a time, so sorting needs no further memory.
+    pub fn sort_learned(&mut self, map: &OwnerMap) {
+        let mut items = PrivateVec::default();
+        for number in 0..self.by_id.len() {
+            let id = self.by_id.id_at(number);
+            if !std::mem::take(&mut self.by_id.get_or_default(id).is_unsorted) {
+                continue;
+            }
+            while self.edit(id, |editor| editor.pop_last(&mut items)) {}
             items.sort_unstable_by(|one, two| {
                 let by_name = || name_at(map, one.at()).cmp(name_at(map, two.at()));
                 one.sort.cmp(&two.sort).then_with(by_name)
             });
-            let collection = self.by_id.entry(id).or_default();
-            collection.order = Order::of(&items);
-            collection.fed_ms = now_ms;
+            while self.edit(id, |editor| editor.push_last(&mut items)) {}
+            self.by_id.get_or_default(id).order.reverse_blocks();
         }
     }
 
     /// The root at this offset is in the index.
     pub fn root_linked(&mut self, map: &OwnerMap, offset: u64) {
         if let Some(id) = rooted_at(map, offset) {
-            let roots = &mut self.by_id.entry(id).or_default().roots;
+            let roots = &mut self.by_id.get_or_default(id).roots;
             if !roots.contains(&offset) {
                 roots.push(offset);
             }
@@ -377,9 +431,9 @@ impl Collections {
 
 impl Owner {
     /// A large collection's root, key and parts; None if it has no root.
-    pub fn collection(&self, id: CollectionId) -> Option<(Offset, &[u8], &Order)> {
+    pub fn collection(&self, id: CollectionId) -> Option<(Offset, &[u8], Order<'_>)> {
         let root = Offset(*self.collections.roots(id).first()?);
-        Some((root, self.key_at(root), &self.collections.get(id)?.order))
+        Some((root, self.key_at(root), self.collections.order(id)))
     }
 
     /// Pair ids with their slots. Clients of earlier releases send no slots, which are then searched for.
@@ -417,7 +471,9 @@ impl Owner {
         }
         if meta.is_part() && self.event == crate::commands::events::IMPORTED {
             let id = self.part_id(to);
-            self.collections.by_id.entry(id).and_modify(|known| known.is_imported = true);
+            if let Some(known) = self.collections.by_id.get_mut(&id) {
+                known.is_imported = true;
+            }
         }
         if let Some((offset, _)) = from.filter(|(_, old)| old.is_collection()) {
             self.collections.root_unlinked(&self.map, offset.0, !is_peer);
@@ -519,6 +575,7 @@ impl Owner {
             // It may have been given a root again.
             let dying = self.collections.by_id.get(&id).filter(|known| known.roots.is_empty());
             let next = dying.and_then(|Collection { order, free_to, skipped, .. }| {
+                let order = Order::new(order, &self.collections.blocks);
                 let end = order.at_rank(order.len().saturating_sub(*skipped));
                 Some((order.backward(end).next()?, *free_to))
             });
@@ -532,7 +589,7 @@ impl Owner {
                     self.unlink(&found);
                     freed += 1;
                 }
-                None => self.collections.by_id.entry(id).or_default().skipped += item.elements().max(1),
+                None => self.collections.by_id.get_or_default(id).skipped += item.elements().max(1),
             }
         }
         freed > 0
@@ -565,6 +622,9 @@ impl Owner {
     pub(super) fn find_rootless(&mut self) {
         if std::mem::take(&mut self.collections.is_search_due) && !self.replica && !self.is_active_active() {
             self.condemn_rootless_soon();
+        }
+        if self.collections.dying.is_empty() {
+            self.collections.dying.shrink_to(DYING_KEPT);
         }
         let now_ms = self.now_ms;
         if self.walk.is_some() || now_ms < self.collections.searched_ms + 60_000 {
@@ -602,13 +662,14 @@ impl Owner {
     /// Check that the orders are what the index says. Part of `verify`.
     pub(super) fn verify_collections(&self) -> Result<(), String> {
         let mut parts = 0;
-        for (id, collection) in &self.collections.by_id {
+        for (id, _) in self.collections.by_id.iter() {
+            let order = self.collections.order(id);
             let mut last: Option<(u64, &[u8])> = None;
             let mut elements = 0;
-            for item in collection.order.iter() {
+            for item in order.iter() {
                 let found = self.found_at(Offset(item.at()));
                 let at = item.at();
-                if found.is_none() || !is_part_entry(&self.map, at) || id_at(&self.map, at) != *id {
+                if found.is_none() || !is_part_entry(&self.map, at) || id_at(&self.map, at) != id {
                     return Err(format!("collection {id:x?} names an entry at {at} that is no part of it"));
                 }
                 let this = (item.sort, name_at(&self.map, at));
@@ -619,14 +680,14 @@ impl Owner {
                 elements += item.elements();
                 parts += 1;
             }
-            if elements != collection.order.len() {
+            if elements != order.len() {
                 return Err(format!(
                     "collection {id:x?} has {elements} elements, {} by count",
-                    collection.order.len()
+                    order.len()
                 ));
             }
         }
-        if parts != self.parts {
+        if parts != self.parts || parts != self.collections.blocks.item_count() {
             return Err(format!("{parts} parts in order, {} by count", self.parts));
         }
         Ok(())

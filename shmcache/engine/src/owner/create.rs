@@ -230,6 +230,7 @@ impl Owner {
             admission: Default::default(),
             shortages: Default::default(),
             release: Default::default(),
+            has_loaded_data: false,
             walked_until_ms: 0,
             pins_reviewed_ms: 0,
             epoch: map.load(header::EPOCH) as u32,

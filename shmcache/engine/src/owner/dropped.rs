@@ -184,7 +184,12 @@ impl Owner {
         false
     }
 
+    pub(super) fn has_dropped(&self) -> bool {
+        !self.dropped.ids.is_empty()
+    }
+
     fn drop_collection(&mut self, id: CollectionId) {
+        self.review_loaded_at_eviction();
         self.collections.condemn(id);
         if self.dropped.ids.insert(id) && !self.is_loading() {
             let Dropped { ids, history, .. } = &mut self.dropped;

@@ -116,7 +116,7 @@ impl Owner {
                 self.deadlines.note(old.place.bucket, head.deadline);
             }
             self.evictor.touch(&self.hints, self.index.mark_at(old.place.at));
-            self.turn_clock();
+            self.turn_clock(0, 0);
             return;
         }
         self.index.end_change(&mut self.map, old.place.bucket);

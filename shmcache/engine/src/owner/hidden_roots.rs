@@ -155,6 +155,7 @@ impl Owner {
     pub(super) fn prune_hidden_roots(&mut self) {
         let mut keys = std::mem::take(&mut self.hidden.keys);
         keys.retain(|&collection, key| self.hidden_root(key, collection).is_some());
+        keys.shrink_to_fit();
         self.hidden.keys = keys;
     }
 

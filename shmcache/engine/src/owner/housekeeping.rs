@@ -43,6 +43,7 @@ impl Owner {
         repeat(self, Owner::tidy_heap);
         self.find_rootless();
         self.review_ghosts();
+        self.review_private_memory();
         self.log.tidy();
         self.publish_figures();
         self.publish_limit();
@@ -55,8 +56,9 @@ impl Owner {
         if !self.evictor.shrinks || !self.replica && !self.removes_keys() {
             return false;
         }
-        self.evictor.shrinks = (0..EXCESS_VICTIMS).all(|_| self.used_bytes() > self.memory_bytes && self.evict_one());
-        self.ceiling_bytes = if self.evictor.shrinks { self.used_bytes() } else { 0 };
+        self.evictor.shrinks = (0..EXCESS_VICTIMS).all(|_| self.has_excess() && self.evict_one());
+        let is_above = self.evictor.shrinks || self.evicts() && self.tolerated_excess_bytes() > 0;
+        self.ceiling_bytes = if is_above { self.used_bytes() } else { 0 };
         self.limit_pages();
         self.evictor.shrinks
     }

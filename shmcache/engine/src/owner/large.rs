@@ -12,7 +12,6 @@ use crate::index::{Found, EXPECTED};
 use crate::layout::*;
 use crate::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use crate::slots::slot_of;
-use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Up to here a collection is one compact entry: elements, and bytes of each field, value or member.
@@ -35,8 +34,8 @@ pub struct CompactLimits {
 const STREAM_NODE_ENTRIES: usize = 100;
 /// The list of pinned collections is searched linearly. A command's further collections become operands.
 const PINNED_MAX: usize = 16;
-/// What a part takes beside name and value: head and name of its entry, its share of the index, rounding.
-pub(super) const PART_BYTES: u64 = 64;
+/// What a part takes beside name and value: head and name of its entry, its share of the index, its item in the order, rounding.
+pub(super) const PART_BYTES: u64 = 80;
 
 impl Default for CompactLimits {
     fn default() -> CompactLimits {
@@ -175,7 +174,7 @@ impl Element {
 impl Owner {
     /// Look at a key as a collection of this kind.
     pub fn open(&mut self, key: &[u8], kind: Kind) -> Result<Opened, WrongKind> {
-        let Some(entry) = self.lookup(key) else {
+        let Some(entry) = self.use_key(key) else {
             return Ok(Opened::Missing);
         };
         if entry.meta.kind_code() != kind as u8 {
@@ -214,6 +213,7 @@ impl Owner {
     /// A command ends.
     #[inline]
     pub fn unpin(&mut self) {
+        self.evictor.end_command();
         self.pinned.clear();
         self.kept.clear();
     }
@@ -280,16 +280,15 @@ impl Owner {
     }
 
     /// The parts in order. (After a restart the first look at any order waits until all parts are found.)
-    pub fn order(&mut self, large: &Large) -> &Order {
+    pub fn order(&mut self, large: &Large) -> Order<'_> {
         // An error is found again, and told, by `tick`.
         let _ = self.find_parts();
         self.known_order(large)
     }
 
     /// As `order`, between changes of one command: `order` was called before.
-    pub fn known_order(&self, large: &Large) -> &Order {
-        static NONE: LazyLock<Order> = LazyLock::new(Order::default);
-        self.collections.get(large.collection()).map_or(&NONE, |collection| &collection.order)
+    pub fn known_order(&self, large: &Large) -> Order<'_> {
+        self.collections.order(large.collection())
     }
 
     /// As `known_order(large).iter()`, for who looks at each entry: they are on their way to the cache before their turn.

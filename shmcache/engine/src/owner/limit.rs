@@ -31,6 +31,7 @@ pub struct Lending {
     /// An eventfd.
     shortage: Option<File>,
     halvings: u32,
+    was_over: bool,
 }
 
 /// The limit that a header holds.
@@ -61,6 +62,7 @@ impl Owner {
             return Err(format!("memory_bytes is {share_bytes}, this region allows {most}"));
         }
         let scaled = (u128::from(self.memory_bytes) * u128::from(share_bytes)).checked_div(self.share_bytes().into());
+        self.has_loaded_data &= share_bytes >= self.share_bytes();
         self.map.store(header::MEMORY_BYTES, share_bytes);
         self.set_limit(scaled.map_or(share_bytes, |limit| limit.clamp(1, most.into()) as u64));
         Ok(())
@@ -128,12 +130,11 @@ impl Owner {
         let free = self.memory_bytes.saturating_sub(self.used_bytes());
         let halvings = (self.memory_bytes / free.max(1)).max(1).ilog2().min(HALVINGS_MAX);
         let before = std::mem::replace(&mut self.lending.halvings, halvings);
-        if let Some(eventfd) = self
-            .lending
-            .shortage
-            .as_mut()
-            .filter(|_| halvings > before && halvings >= HALVINGS_MIN)
-        {
+        // The worker also warns of loaded data that exceed the limit.
+        let is_over = self.tolerated_excess_bytes() > 0;
+        let was_over = std::mem::replace(&mut self.lending.was_over, is_over);
+        let is_due = halvings > before && halvings >= HALVINGS_MIN || is_over && !was_over;
+        if let Some(eventfd) = self.lending.shortage.as_mut().filter(|_| is_due) {
             // It fails only if the counter is full, and then the worker wakes anyway.
             let _ = eventfd.write(&1u64.to_ne_bytes());
         }

@@ -301,7 +301,7 @@ impl Owner {
 }
 
 /// The part that has the element of this rank and those behind it, with the ranks of their first elements.
-fn ranked(order: &Order, rank: usize) -> impl Iterator<Item = (usize, Item)> + '_ {
+fn ranked(order: Order<'_>, rank: usize) -> impl Iterator<Item = (usize, Item)> + '_ {
     let (place, within) = order.seek(rank);
     let mut next = rank - within;
     order.forward(place).map(move |item| {

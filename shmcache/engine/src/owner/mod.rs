@@ -18,6 +18,7 @@ mod census;
 mod chain_tests;
 mod chunk;
 pub mod clearance;
+mod collection_table;
 mod collection_tombstones;
 pub mod collections;
 #[cfg(test)]
@@ -55,6 +56,7 @@ mod overwrite;
 mod patch;
 mod positions;
 mod prepared;
+mod private_memory;
 mod rebuild;
 mod recover;
 mod redo;
@@ -262,6 +264,8 @@ pub struct Owner {
     pub(crate) admission: admission::Admission,
     pub shortages: shortage::Shortages,
     release: release::Release,
+    /// See `private_memory.rs`.
+    has_loaded_data: bool,
     /// Until then a walk over the buckets in several steps may be under way, unix ms.
     walked_until_ms: u64,
     pins_reviewed_ms: u64,
@@ -342,10 +346,11 @@ impl Owner {
         (self.map.load(header::SHARD), self.map.load(header::SHARDS))
     }
 
-    /// What counts against the memory limit: entries, overflow buckets, buckets, marks, ghosts.
+    /// What counts against the memory limit: entries, overflow buckets, buckets, marks, ghosts, and the orders of large collections.
     #[inline]
     pub fn used_bytes(&self) -> u64 {
-        self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD) + self.evictor.charged_bytes()
+        let private = self.evictor.charged_bytes() + self.order_bytes();
+        self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD) + private
     }
 
     pub fn memory_bytes(&self) -> u64 {
@@ -395,20 +400,33 @@ impl Owner {
         self.index.prefetch(&self.map, self.index.hash(key));
     }
 
-    /// As `lookup`, counted as an access.
+    /// As `lookup`, and a use of the key for eviction, whether or not the command changes it.
+    #[inline]
+    pub fn use_key(&mut self, key: &[u8]) -> Option<Entry> {
+        let entry = self.lookup(key);
+        if let Some(Entry { place: Some(place), meta, .. }) = entry {
+            if !meta.is_part() {
+                self.evictor.touch_once(&self.hints, self.index.mark_at(place.at));
+            }
+        }
+        entry
+    }
+
+    /// As `use_key`, counted as a hit or a miss.
     #[inline]
     pub fn access(&mut self, key: &[u8]) -> Option<Entry> {
-        let entry = self.lookup(key);
-        match &entry {
-            Some(Entry { place: Some(place), .. }) => {
-                self.counters.hits += 1;
-                self.evictor.touch(&self.hints, self.index.mark_at(place.at));
-            }
+        let entry = self.use_key(key);
+        self.count_read(key, entry.as_ref());
+        entry
+    }
+
+    #[inline]
+    pub fn count_read(&mut self, key: &[u8], entry: Option<&Entry>) {
+        match entry {
             Some(_) => self.counters.hits += 1,
             None => self.counters.misses += 1,
         }
-        self.sample_read(key, entry.as_ref());
-        entry
+        self.sample_read(key, entry);
     }
 
     #[inline]

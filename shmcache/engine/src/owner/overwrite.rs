@@ -136,7 +136,7 @@ impl Owner {
         pass(FailPoint::ValueOverwritten);
         self.store_stamp(place, old.offset, (deadline != 0).then_some(deadline), origin);
         self.evictor.touch(&self.hints, self.index.mark_at(place.at));
-        self.turn_clock();
+        self.turn_clock(old.meta.entry_bytes(), 0);
     }
 }
 

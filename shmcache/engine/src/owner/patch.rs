@@ -221,7 +221,7 @@ impl Owner {
         pass(FailPoint::ValueOverwritten);
         self.store_stamp(place, old.offset, None, origin);
         self.evictor.touch(&self.hints, self.index.mark_at(place.at));
-        self.turn_clock();
+        self.turn_clock(bytes.len() as u64, 0);
     }
 
     /// Put the bytes into an entry that has room for them, zeros before them, and give it its new length.

@@ -14,6 +14,9 @@ pub const SLICE_BUCKETS: u64 = 32;
 /// So many buckets before its turn an entry is fetched into the processor's cache.
 const BUCKETS_AHEAD: u64 = 4;
 
+/// `find_parts` reads the entries of so many parts together.
+const LEARNED_PARTS: usize = 4096;
+
 /// How far the walk is. Buckets below `next_bucket` are counted here, and what happens to them later is added and subtracted.
 #[derive(Default)]
 pub struct Walk {
@@ -73,6 +76,7 @@ impl Owner {
                 self.parts = walk.parts;
                 self.walk = None;
                 self.heap.become_sure(&mut self.map);
+                self.note_attached();
                 if self.is_active_active() {
                     self.resume_deletions();
                 } else if !self.replica {
@@ -102,15 +106,17 @@ impl Owner {
         if self.map.load(header::PARTS_MARKED) == 0 {
             return self.finish_walk();
         }
-        let mut parts = Vec::new();
-        for bucket in 0..self.index.state.buckets() {
-            self.each_word(bucket, |word| {
-                if word.is_part() {
-                    parts.push(word.offset().0);
-                }
-            })?;
-        }
-        self.collections.learn(&self.map, &parts, self.now_ms);
+        let (mut parts, buckets) = (Vec::new(), self.index.state.buckets());
+        let result = (0..buckets).try_for_each(|bucket| {
+            self.each_word(bucket, |word| parts.extend(word.is_part().then_some(word.offset().0)))?;
+            if parts.len() >= LEARNED_PARTS || bucket + 1 == buckets {
+                self.collections.learn(&self.map, &parts, self.now_ms);
+                parts.clear();
+            }
+            Ok::<(), String>(())
+        });
+        self.collections.sort_learned(&self.map);
+        result?;
         if let Some(walk) = &mut self.walk {
             walk.knows_parts = true;
         }

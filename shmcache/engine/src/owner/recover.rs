@@ -130,7 +130,7 @@ impl Owner {
             owner.heap.idle_marks_mut().note(page);
         }
         // Redoing needs no more memory than the limit had granted, but must not evict before all of it is done.
-        owner.walk = Some(Walk::default());
+        (owner.walk, owner.has_loaded_data) = (Some(Walk::default()), true);
         (owner.heap.page_limit, owner.heap.page_bound) = (u64::MAX, u64::MAX);
         let limit = std::mem::replace(&mut owner.memory_bytes, u64::MAX);
         // Of what was linked in part readers are to see nothing before all of it is.
@@ -142,6 +142,7 @@ impl Owner {
         }
         owner.memory_bytes = limit;
         owner.limit_pages();
+        owner.note_attached();
         owner.applied();
         owner.set_intents(Intents::default());
         owner.publish_gauges();

@@ -1,6 +1,6 @@
 //! The bound on the memory that a shard takes, and how free memory goes back to the system.
 //!
-//! Taken are the heap's pages, the index, the marks and the ghosts. Housekeeping retires heap pages at once when the shard is above its
+//! Taken are the heap's pages, the index, the marks and the owner's private memory. Housekeeping retires heap pages at once when the shard is above its
 //! bound, and after a wait when much is free. It prefers whole extents, which keeps huge pages whole. Retired pages, and those of
 //! merged buckets and idle marks, become holes once no reader can be on its way into them (`grace/`).
 
@@ -71,7 +71,7 @@ impl Owner {
     }
 
     fn needed_beside_heap(&self) -> u64 {
-        self.index.needed_bytes() + self.heap.idle_marks().needed_bytes() + self.evictor.charged_bytes()
+        self.index.needed_bytes() + self.heap.idle_marks().needed_bytes() + self.private_bytes()
     }
 
     fn idle_beside_heap(&self) -> u64 {

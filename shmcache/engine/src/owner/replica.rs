@@ -22,6 +22,7 @@ impl Owner {
         }
         if is_promoted {
             self.fence.note_promotion();
+            self.has_loaded_data = true;
             self.evict_excess_gradually();
             if self.node == 0 {
                 // A promotion ends the full sync, so its walks no longer keep the index from shrinking.

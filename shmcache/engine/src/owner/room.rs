@@ -5,9 +5,10 @@
 //! its deletion is logged, and its bucket stays closed to readers until the new value is there. After a kill in between the key is missing.
 
 use super::admission::Reserve;
-use super::collections::rooted_at;
+use super::collections::{rooted_at, COLLECTION_BYTES};
 use super::group::MANY;
 use super::large::{Large, PART_BYTES};
+use super::order::ITEM_BYTES;
 use super::shortage::{Shape, AT_ONCE_BYTES_MAX};
 use super::{Owner, Policy, Refused};
 use crate::commands::events::is_move;
@@ -336,9 +337,9 @@ impl Owner {
             return 0;
         }
         let entry = Heap::footprint(found.meta.entry_bytes());
-        let parts = rooted_at(&self.map, found.offset.0).and_then(|id| self.collections.get(id));
-        let bytes_at = |at: u64| Heap::footprint(self.meta_of(Offset(at)).entry_bytes());
-        entry + parts.map_or(0, |parts| parts.order.iter().map(|item| bytes_at(item.at())).sum())
+        let parts = rooted_at(&self.map, found.offset.0).map(|id| self.collections.order(id));
+        let bytes_at = |at: u64| Heap::footprint(self.meta_of(Offset(at)).entry_bytes()) + ITEM_BYTES;
+        entry + parts.map_or(0, |parts| COLLECTION_BYTES + parts.iter().map(|item| bytes_at(item.at())).sum::<u64>())
     }
 
     /// There are no pages for a slab: learn what is free, or empty a sparse slab. False if neither helps.
@@ -383,7 +384,7 @@ impl Owner {
         // The index shrinks with its entries.
         let index_bytes = match self.may_shrink() {
             true => (BUCKET_BYTES + WORD) << FIRST_LEVEL,
-            false => self.used_bytes() - self.heap.used_bytes(),
+            false => self.used_bytes() - self.heap.used_bytes() - self.order_bytes(),
         };
         Survey { evictable_bytes: 0, staying_bytes: index_bytes + self.heap.aside_bytes() }
     }
@@ -391,7 +392,7 @@ impl Owner {
     pub(super) fn survey_bucket(&self, bucket: u64, survey: &mut Survey) {
         self.index.expect_bucket(&self.map, (bucket + 1).min(self.index.state.buckets() - 1));
         self.index.for_each(&self.map, bucket, |_, word| {
-            let bytes = Heap::footprint(self.meta_of(word.offset()).entry_bytes());
+            let bytes = Heap::footprint(self.meta_of(word.offset()).entry_bytes()) + self.order_bytes_of(word.offset());
             if self.may_go(word) {
                 survey.evictable_bytes += bytes;
             } else {

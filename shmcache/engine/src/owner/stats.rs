@@ -58,6 +58,9 @@ pub struct Counters {
     pub ceiling_bytes: u64,
     /// Gauge: the keys of waiting writes, which are not evicted (`operands.rs`).
     pub spared_bytes: u64,
+    /// Gauges: see `private_memory.rs`.
+    pub private_bytes: u64,
+    pub tolerated_bytes: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -87,7 +90,7 @@ impl Counters {
     }
 
     /// In the order of the header's words, which is for ever: new ones come last.
-    fn words(&mut self) -> [(&'static str, &mut u64); 27] {
+    fn words(&mut self) -> [(&'static str, &mut u64); 29] {
         [
             ("hits", &mut self.hits),
             ("misses", &mut self.misses),
@@ -116,6 +119,8 @@ impl Counters {
             ("release_blocked", &mut self.release_blocked),
             ("ceiling_bytes", &mut self.ceiling_bytes),
             ("spared_bytes", &mut self.spared_bytes),
+            ("private_bytes", &mut self.private_bytes),
+            ("tolerated_bytes", &mut self.tolerated_bytes),
         ]
     }
 }
@@ -203,6 +208,7 @@ impl Owner {
         (self.counters.held_bytes, self.counters.release_blocked) = (self.held_bytes(), self.is_release_blocked().into());
         self.counters.ceiling_bytes = self.memory_bytes.max(self.ceiling_bytes);
         self.counters.spared_bytes = self.operands.spared_bytes();
+        (self.counters.private_bytes, self.counters.tolerated_bytes) = (self.private_bytes(), self.tolerated_bytes());
         self.counters.flush_marks_dropped = self.flush_marks.dropped;
         self.counters.publish(&mut self.map);
     }

@@ -275,7 +275,8 @@ impl Owner {
             }
         }
         self.note_lock(offset);
-        self.turn_clock();
+        let old_bytes = old.map_or(0, |old| old.meta.entry_bytes());
+        self.turn_clock(meta.entry_bytes(), meta.entry_bytes().saturating_sub(old_bytes));
     }
 
     /// Split as many buckets as the new key asks for. Without memory the chains get longer until there is some.

@@ -41,11 +41,25 @@ impl<'a> Moment<'a> {
         again: Option<usize>,
         copy: impl FnMut(&ReaderMap, Glimpse) -> T,
     ) -> Result<Option<T>, Unread> {
-        let (value, ticket) = shard.read_ticketed(slot, hash, key, copy)?;
+        let (value, ticket) = shard.read_ticketed::<T, true>(slot, hash, key, copy)?;
         match again {
             Some(number) => self.looks[number].ticket = ticket,
             None => self.looks.push(Look { shard, hash, ticket }),
         }
+        Ok(value)
+    }
+
+    /// As `Route::peek`.
+    #[inline]
+    pub fn peek<T>(
+        &mut self,
+        Route { shard, slot }: Route<'a>,
+        key: &[u8],
+        copy: impl FnMut(&ReaderMap, Glimpse) -> T,
+    ) -> Result<Option<T>, Unread> {
+        let hash = shard.hash(key);
+        let (value, ticket) = shard.read_ticketed::<T, false>(slot, hash, key, copy)?;
+        self.looks.push(Look { shard, hash, ticket });
         Ok(value)
     }
 

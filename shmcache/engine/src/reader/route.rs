@@ -33,7 +33,13 @@ impl Route<'_> {
 
     #[inline]
     pub fn read_hashed<T>(self, hash: u64, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
-        Ok(self.shard.read_ticketed(self.slot, hash, key, copy)?.0)
+        Ok(self.shard.read_ticketed::<T, true>(self.slot, hash, key, copy)?.0)
+    }
+
+    /// As `read`, but no use of the key.
+    #[inline]
+    pub fn peek<T>(self, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
+        Ok(self.shard.read_ticketed::<T, false>(self.slot, self.hash(key), key, copy)?.0)
     }
 
     /// As `read_hashed`, of a key that the command has read before: it is no further access.

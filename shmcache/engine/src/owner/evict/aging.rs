@@ -10,11 +10,11 @@ const TICKS: u64 = 64;
 const OLDEST: u8 = 176;
 
 impl Owner {
-    /// One key was written: turn the clock when it is time, and sweep on.
+    /// One key was written: turn the clock when it is time, and sweep on. `added`: the part of its bytes that took more memory.
     #[inline]
-    pub(in crate::owner) fn turn_clock(&mut self) {
+    pub(in crate::owner) fn turn_clock(&mut self, written: u64, added: u64) {
         if self.evictor.mode == MARK_DENSITY {
-            return self.advance_density();
+            return self.advance_density(written, added);
         }
         if self.evictor.mode != MARK_CLOCK {
             return;

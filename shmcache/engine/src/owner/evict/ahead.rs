@@ -33,7 +33,7 @@ impl Owner {
             return false;
         }
         // During the walk after an attach, the memory in use is an estimate.
-        if free >= wanted || !self.removes_keys() || self.walk.is_some() {
+        if free >= wanted || !self.removes_keys() || self.walk.is_some() || self.tolerated_excess_bytes() > 0 {
             self.evictor.pressure = Pressure::Full;
             return false;
         }

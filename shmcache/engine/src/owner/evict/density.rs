@@ -1,6 +1,6 @@
 //! `allkeys-density`: its clock, the sweep that ages marks and ghosts, and the score of an entry.
 //!
-//! A tick passes when new keys worth 1/16 of all keys have been written. Each tick has one sweep, which advances with
+//! A tick passes when writes have added 1/14 of the memory limit. Each tick has one sweep, which advances with
 //! the writes. It reads only marks, in the order of their addresses, and never the index.
 
 use super::ghosts::Ghosts;
@@ -14,15 +14,22 @@ use crate::owner::collections::rooted_at;
 use crate::owner::Owner;
 use std::ops::Range;
 
-const TICKS_PER_TURNOVER: u64 = 16;
+const TICKS_PER_TURNOVER: u64 = 14;
 const TICKS_PER_UPDATE: u64 = 4;
-/// Progress that a new key makes. Until the first eviction every write makes 1, so that idle times stay known.
-const NEW_KEY_PROGRESS: u64 = 16;
-/// Buckets, slabs and sets of ghosts that the sweep passes for one new key at most. It bounds shards of few keys.
-const SWEPT_PER_KEY_MAX: u64 = 64;
-/// The sweep advances after at most so many new keys.
-const STRIDE_KEYS_MAX: u64 = 16;
-/// The newest keys are those of the last two or three eighths of a tick: at least 1/64 of all.
+/// Until the first eviction all written bytes count by this fraction as well, so that idle times stay known.
+const WRITTEN_DIVISOR: u64 = 16;
+/// Buckets, slabs and sets of ghosts that the sweep passes for one added byte at most. It bounds shards that were larger.
+const SWEPT_PER_BYTE_MAX: u64 = 4;
+/// The sweep advances after at most so many bytes.
+const STRIDE_BYTES_MAX: u64 = 4096;
+/// Entries of a lower age were used recently. They are those of the last three ticks, and some of a fourth: at least a fifth of the limit.
+const IDLE_AGE: usize = 4;
+const _: () = assert!(STEP_TICKS[IDLE_AGE - 1] == 1 && (IDLE_AGE as u64 - 1) * 5 > TICKS_PER_TURNOVER);
+/// Scores from here on belong to entries that were not used recently.
+pub const IDLE_SCORE: u64 = (IDLE_AGE as u64) << u32::BITS;
+/// Up to this age, which lasts until six ticks or more have passed, a large entry can count as being in use.
+const IN_USE_AGE_MAX: usize = 5;
+/// The newest keys are those of the last two or three eighths of a tick: at least 1/64 of all bytes.
 const NEWEST_PARTS: u64 = 8;
 
 pub struct Density {
@@ -34,6 +41,7 @@ pub struct Density {
     uncounted: u64,
     tick: u64,
     tick_began_ms: u64,
+    /// Bytes that were added in this tick.
     progress: u64,
     /// The progress at which the sweep goes on.
     next_stride: u64,
@@ -108,11 +116,10 @@ impl Density {
 }
 
 impl Owner {
-    /// Count a new key, and return its first mark.
+    /// The first mark of a new key.
     #[inline]
     pub(super) fn admit_key(&mut self, hash: u64) -> u8 {
         let density = &mut self.evictor.density;
-        density.progress += NEW_KEY_PROGRESS;
         let Some(mark) = density.ghosts.take(hash) else { return 0 };
         density.ranks.used[mark as usize] += 1.0;
         self.counters.refaults += 1;
@@ -140,11 +147,14 @@ impl Owner {
         }
     }
 
-    /// One entry was written.
+    /// So many bytes were written, of which `added` took more memory.
     #[inline]
-    pub(super) fn advance_density(&mut self) {
+    pub(super) fn advance_density(&mut self, written: u64, added: u64) {
         let density = &mut self.evictor.density;
-        density.progress += u64::from(density.ghosts.sets() == 0);
+        density.progress += match density.ghosts.sets() {
+            0 => added.max(written / WRITTEN_DIVISOR),
+            _ => added,
+        };
         if density.progress >= density.next_stride {
             self.sweep_marks();
         }
@@ -153,10 +163,11 @@ impl Owner {
     /// Bring the sweep as far as the tick has come.
     #[inline(never)]
     fn sweep_marks(&mut self) {
+        // A shard that is less than half full has shorter ticks, so that its marks tell idle times.
+        let turnover_bytes = self.memory_bytes.clamp(self.used_bytes(), 2 * self.used_bytes());
         let density = &mut self.evictor.density;
         let sizes = [self.index.state.buckets(), self.heap.slab_numbers(), density.ghosts.sets()];
-        let tick_keys = (self.keys / TICKS_PER_TURNOVER).max(sizes.iter().sum::<u64>().div_ceil(SWEPT_PER_KEY_MAX));
-        let whole = tick_keys * NEW_KEY_PROGRESS;
+        let whole = (turnover_bytes / TICKS_PER_TURNOVER).max(sizes.iter().sum::<u64>().div_ceil(SWEPT_PER_BYTE_MAX));
         let done = density.progress.min(whole);
         let [buckets, slabs, ghosts] = std::array::from_fn(|area| {
             let (from, to) = (
@@ -181,7 +192,7 @@ impl Owner {
                 self.evictor.pool.clear();
             }
         }
-        density.next_stride = density.progress + (tick_keys / NEWEST_PARTS).clamp(1, STRIDE_KEYS_MAX) * NEW_KEY_PROGRESS;
+        density.next_stride = density.progress + (whole / NEWEST_PARTS / 2).clamp(1, STRIDE_BYTES_MAX);
         self.evictor.density.uncounted += self.translate_marks(buckets, slabs, &older);
     }
 
@@ -206,7 +217,8 @@ impl Owner {
         uncounted
     }
 
-    /// Bytes times ticks that keeping this entry costs for each hit, as a number that sorts alike.
+    /// Bytes times ticks that keeping this entry costs for each hit, as a number that sorts alike. Recently used entries
+    /// come after all others, the older ones first.
     #[inline]
     pub(super) fn density_score(&self, word: IndexWord, mark: u8) -> u64 {
         let offset = word.offset();
@@ -219,20 +231,18 @@ impl Owner {
         } else {
             None
         };
-        let subkeys = root
-            .and_then(|id| self.collections.get(id))
-            .map_or(0, |collection| collection.order.len() as u64);
+        let subkeys = root.map_or(0, |id| self.collections.order(id).len() as u64);
         let mean_bytes = || self.heap.used_bytes() / (self.keys + self.parts).max(1);
         // A mark counts one hit a tick, however many there are. That would never pay for a large entry, so one that
         // is in use counts at most as an average one.
-        let is_in_use = density_mark::age(mark) <= 1 && (subkeys > 0 || density_mark::uses(mark) > 1);
+        let (age, uses) = (density_mark::age(mark), density_mark::uses(mark));
+        let is_in_use = age <= IN_USE_AGE_MAX && (subkeys > 0 || uses > 1);
         let bytes = match subkeys {
             _ if is_in_use => own_bytes.min(mean_bytes()),
             0 => own_bytes,
             _ => own_bytes + subkeys * mean_bytes(),
         };
-        (bytes as f32 * self.evictor.density.ranks.ticks_per_hit(density_mark::index(mark)))
-            .to_bits()
-            .into()
+        let cost = bytes as f32 * self.evictor.density.ranks.ticks_per_hit(density_mark::index(mark));
+        (age.min(IDLE_AGE) as u64) << u32::BITS | u64::from(cost.to_bits())
     }
 }

@@ -4,6 +4,7 @@
 //! another's ghost.
 
 use crate::hints::density_mark::{self, MARKS};
+use crate::memory::PrivateVec;
 use std::ops::Range;
 
 const WAYS: usize = 8;
@@ -15,7 +16,7 @@ const MARK_MASK: u16 = MARKS as u16 - 1;
 
 #[derive(Default)]
 pub struct Ghosts {
-    sets: Vec<[u16; WAYS]>,
+    sets: PrivateVec<[u16; WAYS]>,
     charged_bytes: u64,
 }
 
@@ -32,6 +33,10 @@ impl Ghosts {
         self.sets.len() as u64
     }
 
+    pub fn bytes(&self) -> u64 {
+        self.sets() * SET_BYTES
+    }
+
     #[inline]
     pub fn charged_bytes(&self) -> u64 {
         self.charged_bytes
@@ -39,7 +44,7 @@ impl Ghosts {
 
     /// Count more of the table against the limit. All of it at once would make one write evict 3 % of the keys.
     pub fn charge(&mut self, bytes: u64) {
-        self.charged_bytes = (self.charged_bytes + bytes).min(self.sets() * SET_BYTES);
+        self.charged_bytes = (self.charged_bytes + bytes).min(self.bytes());
     }
 
     /// Give up the table. True if that frees memory under the limit.
@@ -61,7 +66,8 @@ impl Ghosts {
     pub fn fit(&mut self, keys: u64, limit_bytes: u64) {
         let wanted = Self::sets_for(keys, limit_bytes);
         if 2 * self.sets() < wanted || self.is_too_large(keys, limit_bytes) {
-            self.sets = vec![[0; WAYS]; wanted as usize];
+            self.sets = PrivateVec::default();
+            self.sets.resize(wanted as usize, [0; WAYS]);
             self.charge(0);
         }
     }

@@ -44,6 +44,8 @@ pub struct Evictor {
     density: Box<Density>,
     locks: Locks,
     seed: u64,
+    /// The mark of the key that the running command has used last; 0 = none.
+    used_at: u64,
 }
 
 impl Evictor {
@@ -66,6 +68,7 @@ impl Evictor {
             density: Box::new(Density::new(hints)),
             locks: Locks::default(),
             seed: crate::entropy::random_u64() | 1,
+            used_at: 0,
         }
     }
 
@@ -88,10 +91,26 @@ impl Evictor {
         self.seed
     }
 
+    /// A lookup of the running command. The write that may follow is no further use.
+    #[inline]
+    pub fn touch_once(&mut self, hints: &Hints, at: u64) {
+        self.touch(hints, at);
+        self.used_at = at;
+    }
+
+    #[inline]
+    pub fn end_command(&mut self) {
+        self.used_at = 0;
+    }
+
     #[inline]
     pub fn touch(&mut self, hints: &Hints, at: u64) {
         if self.mode == MARK_DENSITY {
             return hints.touch_density(at, hints::COMMON_PLACE);
+        }
+        // Only counters would notice a second use.
+        if self.mode == MARK_COUNTER && at == self.used_at {
+            return;
         }
         let (mode, clock, factor) = (self.mode, self.clock, self.lfu_log_factor);
         hints.touch(at, hints::COMMON_PLACE, mode, clock, factor, || self.random());
@@ -108,6 +127,11 @@ impl Evictor {
     #[inline]
     pub fn charged_bytes(&self) -> u64 {
         self.density.ghosts.charged_bytes()
+    }
+
+    /// What the ghosts take, charged or not.
+    pub fn taken_bytes(&self) -> u64 {
+        self.density.ghosts.bytes()
     }
 }
 
@@ -157,7 +181,12 @@ impl Owner {
     }
 
     fn evict(&mut self, found: &Found) {
+        if self.is_large_root(found) && !self.in_group() {
+            // Subkeys that the walk after an attach has not found could not be freed. An error is told by `tick`.
+            let _ = self.find_parts();
+        }
         self.note_age(&Entry::from(*found));
+        self.review_loaded_at_eviction();
         if self.evictor.mode == MARK_DENSITY {
             self.leave_ghost(found);
         }

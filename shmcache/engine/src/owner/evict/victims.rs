@@ -4,6 +4,7 @@
 //! Keys are spread by their hash, so consecutive buckets are as good a sample as random ones, and cheaper to read.
 //! Victims are chosen in groups and prefetched, but each is checked again and evicted only when its memory is needed.
 
+use super::density::IDLE_SCORE;
 use super::Policy;
 use crate::index::{Found, Place};
 use crate::layout::*;
@@ -20,6 +21,9 @@ const PROBES_MAX: u64 = 4096;
 const BUCKETS_AHEAD: u64 = 6;
 /// After so many of the newest keys in a row, the first of them is evicted. A group's sample has about three.
 const NEWEST_PASSED_MAX: u32 = 8;
+
+/// After so many recently used keys in a row, such ones are evicted. If 1 % of the keys are idle, that misses them once in 170 searches.
+const RECENT_SEEN_MAX: u64 = 512;
 
 /// The higher the score, the sooner the entry goes. It may be gone or changed by then.
 #[derive(Clone, Copy)]
@@ -175,8 +179,30 @@ impl Owner {
         newest.filter(|_| fallback != Fallback::Nothing)
     }
 
-    /// Choose the next group of victims, from `samples` entries for each. `accepts` gets a way to read the entry.
+    /// As `sample_once`. Under density it goes on while all candidates were used recently, and keeps such ones only if
+    /// it finds no others.
     fn sample(&mut self, search: Search, accepts: impl Fn(&Owner, &dyn Fn() -> Found) -> bool) {
+        self.sample_once(search, &accepts);
+        if self.evictor.policy != Policy::AllKeysDensity {
+            return;
+        }
+        let is_idle = |candidate: &Candidate| candidate.score >= IDLE_SCORE;
+        let per_round = (self.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX) * self.evictor.samples;
+        for _ in 1..RECENT_SEEN_MAX.min(self.keys).div_ceil(per_round) {
+            if self.evictor.pool.candidates.last().is_none_or(is_idle) {
+                break;
+            }
+            self.sample_once(search, &accepts);
+        }
+        let pool = &mut self.evictor.pool;
+        if pool.candidates.last().is_some_and(is_idle) {
+            pool.candidates.retain(is_idle);
+            pool.due = pool.due.min(pool.candidates.len() as u64);
+        }
+    }
+
+    /// Choose the next group of victims, from `samples` entries for each. `accepts` gets a way to read the entry.
+    fn sample_once(&mut self, search: Search, accepts: impl Fn(&Owner, &dyn Fn() -> Found) -> bool) {
         let buckets = self.index.state.buckets();
         let group = (self.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX);
         let mut pool = std::mem::take(&mut self.evictor.pool);

@@ -1,0 +1,97 @@
+"""Data that fitted when the order of large collections did not count still load completely."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shmcache import Client
+from shmcache.cli.replication import relay_call
+from shmcache.errors import OutOfMemory
+from tests.replication.pairs import replica
+from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
+from tests.support.releases import BUILD_S_MAX, release_python, served_by
+
+pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.slow]
+
+MEMORY_BYTES = 8 << 20
+MEMBERS = range(1000)
+WARNING = "the loaded data exceed the memory limit"
+SETS = [f"{{b}}:set:{number}" for number in range(88)]
+STRINGS = [f"{{a}}:string:{number}" for number in range(300)]
+"""The two hash tags belong to different shards, so only one shard has orders."""
+
+
+@pytest.fixture(params=[("allkeys-density", 2), ("noeviction", 2), ("allkeys-lru", 1)], ids=str)
+def full(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInstance]:
+    """A running instance of the last release that did not count orders."""
+    policy, workers = request.param
+    with instance_folder(
+        prefix=served_by(release_python("d4b18a8b")),
+        memory=MEMORY_BYTES,
+        workers=workers,
+        policy=policy,
+        ephemeral=False,
+        data_dir=tmp_path,
+        aof="everysec",
+        relay_listen="tcp://127.0.0.1:0",
+    ) as instance:
+        with Client(instance.start().url, timeout=60) as client:
+            # A shard waits for the other one's memory only if it cannot evict.
+            client.config_set("maxmemory-policy", "noeviction")
+            for key in STRINGS:
+                client.set(key, bytes(8000))
+            for key in SETS:
+                client.sadd(key, *MEMBERS)
+            client.config_set("maxmemory-policy", policy)
+            assert 0.8 * MEMORY_BYTES < client.info()["used_memory"] < MEMORY_BYTES
+            assert client.dbsize() == len(SETS) + len(STRINGS)
+        yield instance
+
+
+def assert_complete(instance: RunningInstance) -> None:
+    wait_until(lambda: WARNING in instance.log(), 60, "the warning")
+    with Client(instance.url, timeout=60) as client:
+        wait_until(lambda: client.info()["used_memory"] > MEMORY_BYTES, 60, "the orders to count")
+        assert [client.scard(key) for key in SETS] == [len(MEMBERS)] * len(SETS)
+        assert client.exists(*STRINGS) == len(STRINGS)
+        assert client.info()["evicted_keys"] == 0
+
+
+def assert_returns_to_its_limit(instance: RunningInstance) -> None:
+    with Client(instance.url, timeout=60) as client:
+        if instance.options["policy"] == "noeviction":
+            with pytest.raises(OutOfMemory):
+                client.sadd("{b}:new", *MEMBERS)
+            assert client.srem(SETS[0], *MEMBERS[:500]) == 500
+            client.delete(*SETS[:40])
+            wait_until(lambda: client.info()["used_memory"] < 0.9 * MEMORY_BYTES, 60, "the sets to go")
+            assert client.sadd("{b}:new", *MEMBERS) == len(MEMBERS)
+            return
+        client.sadd("{b}:new", *MEMBERS)
+        assert client.info()["evicted_keys"] < 20, "one write pays only a part of the excess"
+        for number in range(40):
+            client.sadd(f"{{b}}:new:{number}", *MEMBERS)
+        wait_until(lambda: client.info()["used_memory"] <= MEMORY_BYTES, 60, "the limit")
+
+
+@pytest.mark.parametrize("start", ["warm", "disk"])
+def test_a_restart_keeps_all(full: RunningInstance, start: str) -> None:
+    full.stop()
+    if start == "disk":
+        remove_objects(full.name)
+    full.prefix = []
+    assert_complete(full.start())
+    # The next workers find the orders in the used memory.
+    full.stop()
+    assert_complete(full.start())
+    assert_returns_to_its_limit(full)
+
+
+def test_a_replica_gets_all_and_keeps_it_when_it_is_promoted(full: RunningInstance) -> None:
+    options = {name: full.options[name] for name in ("memory", "workers", "policy")}
+    with replica(full, **options) as second:
+        assert_complete(second)
+        relay_call(second.name, "promote")
+        assert_complete(second)
+        assert_returns_to_its_limit(second)
