@@ -251,7 +251,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("LATENCY", "The only events are `command` and `fast-command`, as the workers execute them."),
     (
         "MEMORY USAGE",
-        "It counts the entry, its index word and all its parts, rounded up to the allocator's size classes. "
+        "It counts the entry, its index word, and all its parts with their order, "
+        "rounded up to the allocator's size classes. "
         "For a large collection it samples 5 parts, unless SAMPLES is given.",
     ),
     (

@@ -179,7 +179,7 @@ def test_a_survey_is_no_access(instance, client):
 def test_a_read_ends_the_idle_time(instance, client):
     client.mset({"read": "v", "unread": "v"})
     time.sleep(61)
-    fill(client, ((f"turns the clock:{n}", "v") for n in range(200)))
+    fill(client, ((f"turns the clock:{n}", "v" * 1000) for n in range(200)))
     client.get("read")
     idle = rows(look(instance), "idle_bytes")
     assert idle[b"read"]["under_1m"] == idle[b"unread"]["under_1h"] > 0

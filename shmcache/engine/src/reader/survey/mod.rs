@@ -10,7 +10,8 @@ use super::{ShardReader, Unread};
 use crate::commands::glob;
 use crate::heap::Heap;
 use crate::layout::{Meta, WORD};
-use crate::owner::collections::{root_id, FORM_COMPACT, ROOT_BYTES};
+use crate::owner::collections::{root_id, COLLECTION_BYTES, FORM_COMPACT, ROOT_BYTES};
+use crate::owner::order::ITEM_BYTES;
 use crate::parts::CollectionId;
 use crate::{clock, databases, parts};
 use shapes::Shapes;
@@ -137,7 +138,7 @@ impl Visitor for Bucket {
 
 /// As MEMORY USAGE counts an entry.
 fn footprint(meta: Meta) -> u64 {
-    Heap::footprint(meta.entry_bytes()) + WORD
+    Heap::footprint(meta.entry_bytes()) + WORD + if meta.is_part() { ITEM_BYTES } else { 0 }
 }
 
 #[derive(Default)]
@@ -249,7 +250,7 @@ impl Survey {
 
     fn count(&mut self, key: &[u8], seen: &Seen) {
         self.entries += 1;
-        let bytes = footprint(seen.meta);
+        let bytes = footprint(seen.meta) + root_id(&seen.head).map_or(0, |_| COLLECTION_BYTES);
         if seen.meta.is_tombstone() {
             self.groups.dead_bytes += bytes;
         } else if parts::is_part_key(key) {
@@ -308,7 +309,7 @@ impl Survey {
                 Known {
                     key: key.to_vec(),
                     kind: meta.kind_code(),
-                    bytes: bytes + footprint(meta),
+                    bytes: bytes + footprint(meta) + COLLECTION_BYTES,
                     times,
                 },
             );
