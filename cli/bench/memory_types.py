@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Final, Literal
 
 import psutil
 
@@ -17,6 +17,7 @@ from .temporary import instance
 _Command = tuple[bytes | str | int | float, ...]
 _Type = Callable[[bytes], Iterable[_Command]]
 _WORKERS: Final = 2
+_COUNTED_REGIONS: Final[tuple[Literal["data", "hints"], ...]] = ("data", "hints")
 _ELEMENTS: Final = range(1000)
 _SMALL: Final = range(20)
 _NAMES: Final = [b"element:%06d" % number for number in _ELEMENTS]
@@ -71,7 +72,7 @@ class _Server:
     def _taken_bytes(self) -> int:
         """The regions without the write logs, and the anonymous memory of all processes."""
         taken = sum(info.rss - info.shared for info in map(psutil.Process.memory_info, self._processes))
-        for shard, kind in itertools.product(range(_WORKERS), ("data", "hints")):
+        for shard, kind in itertools.product(range(_WORKERS), _COUNTED_REGIONS):
             with opened(region_name(self._name, shard, kind)) as fd:
                 taken += allocated_bytes((fd,))
         return int(taken)
