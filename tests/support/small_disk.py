@@ -29,6 +29,7 @@ class SmallDisk:
 
     def fill(self, leave_bytes: int = 0) -> None:
         """Take all space but `leave_bytes` and less than a page."""
+        assert os.path.ismount(self.folder), "the small disk is gone: this would fill the machine's own"
         page_bytes = os.statvfs(self.folder).f_frsize
         with self._filler.open("ab", buffering=0) as file:
             while (size := min(_CHUNK_BYTES, self.free_bytes - leave_bytes) // page_bytes * page_bytes) > 0:
