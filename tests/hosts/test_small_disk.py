@@ -63,3 +63,11 @@ def test_sweep_removes_what_a_killed_process_left():
         module.sweep()
         wait_until(lambda: not os.path.exists(left), 5, "it is swept")
         assert os.path.ismount(living.folder)
+
+
+def test_a_sweep_in_another_pid_namespace_leaves_the_disks_of_living_tests():
+    """It cannot see their processes. Removing a mount point there would detach the mount here."""
+    sweep_there = [sys.executable, "-c", "from tests.support.small_disk import sweep; sweep()"]
+    with small_disk() as disk:
+        subprocess.run(["unshare", "--pid", "--fork", "--mount-proc", *sweep_there], cwd=ROOT, check=True)
+        assert disk.folder.is_mount()

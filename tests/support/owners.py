@@ -3,22 +3,25 @@ a killed test left from what a living one uses.
 """
 
 import os
+import re
 from pathlib import Path
 
 import pytest
 
 
 def own_mark() -> str:
-    """PID.START of this process; a pid alone comes back one day."""
-    return f"{os.getpid()}.{start_ticks(os.getpid())}"
+    """PID.START.NAMESPACE of this process; a pid alone comes back one day."""
+    return f"{os.getpid()}.{start_ticks(os.getpid())}.{_pid_namespace()}"
+
+
+def _pid_namespace() -> int:
+    return os.stat("/proc/self/ns/pid").st_ino
 
 
 def is_alive(mark: str) -> bool:
-    """Whether the process of a mark lives. What is no mark is not ours, and counts as alive."""
-    pid, _, started = mark.partition(".")
-    if not (pid.isdigit() and started.isdigit()):
-        return True
-    return start_ticks(int(pid)) == int(started)
+    """Whether the process of a mark lives. What is no mark, or is of another PID namespace, counts as alive."""
+    found = re.fullmatch(rf"(\d+)\.(\d+)\.{_pid_namespace()}", mark)
+    return found is None or start_ticks(int(found[1])) == int(found[2])
 
 
 def start_ticks(pid: int) -> int:
