@@ -142,10 +142,11 @@ impl Slab {
         }
     }
 
-    /// The word of the map that has this place's bit.
+    /// The word of the map that has this place's bit, for a prefetch. The position may be stale: that of an entry of a former slab.
     #[inline]
     pub fn word_of(&self, heap_at: u64) -> u64 {
-        self.map[(self.place_of(heap_at) / 64) as usize]
+        let place = (heap_at - self.first_page * PAGE_BYTES) / class_bytes(self.class);
+        self.map.get((place / 64) as usize).copied().unwrap_or(0)
     }
 
     /// The index points at this place.
