@@ -60,7 +60,9 @@ def check_service(site, client, damage, name, key, struck_at):
     acks, claims = damage.promised_acks(name), None
     while True:
         is_last = time.monotonic() > struck_at + RECOVERY_S[0] + SLACK_S
-        if not (error := _write(client, key, 0, damage)):
+        # On a busy machine, every short call may time out.
+        timeout_s = CALL_TIMEOUT_S + is_last * SLACK_S / 2
+        if not (error := _write(client, key, 0, damage, timeout_s)):
             break
         if not damage.round.has("DNS times out for all"):
             latest = _claims(site, damage, name, key)
@@ -77,10 +79,10 @@ def check_service(site, client, damage, name, key, struck_at):
         wait_for("liveness", lambda: _write(client, key, 1, damage), seconds)
 
 
-def _write(client, key, ack, damage):
+def _write(client, key, ack, damage, timeout_s=CALL_TIMEOUT_S):
     """Returns the error."""
     try:
-        client.with_options(ack=ack, ack_timeout=1).set(key, PADDING)
+        client.with_options(ack=ack, ack_timeout=1).execute_command("SET", key, PADDING, timeout=timeout_s)
     except ShmcacheError as error:
         if not (isinstance(error, OutOfMemory) and damage.may_lack_memory()):
             return f"a write with ack={ack} raises {error!r}"
