@@ -1,4 +1,4 @@
-"""CI runs nearly every test function."""
+"""Nearly every test function runs without `--long`."""
 
 LONG_ONLY_MAX = 20
 

@@ -1,4 +1,4 @@
-"""Sizes that depend on the run: small in CI, large with `--long`."""
+"""Sizes that depend on the run: small by default, large with `--long`."""
 
 import os
 from typing import TypeVar
