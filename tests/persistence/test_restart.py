@@ -262,14 +262,12 @@ def test_less_memory_than_there_is_on_disk(tmp_path: Path) -> None:
             for n in range(3000):
                 client.set(f"key{n}", b"x" * 10_000)
         instance.stop()
-        begin_cold(instance, memory="16MB", policy="allkeys-lru")
+        # First, because a start that evicts also removes those keys from the disk.
+        with pytest.raises(AssertionError, match="memory"):
+            begin_cold(instance, memory="16MB", policy="noeviction")
+        begin_cold(instance, policy="allkeys-lru")
         with shmcache.connect(instance.url) as client:
             assert 500 < client.dbsize() < 2500
-        instance.stop()
-        remove_objects(instance.name)
-        instance.options["policy"] = "noeviction"
-        with pytest.raises(AssertionError, match="memory"):
-            instance.start()
 
 
 @pytest.mark.slow
