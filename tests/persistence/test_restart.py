@@ -13,7 +13,7 @@ import shmcache
 from shmcache.errors import ShmcacheError, WrongType
 from shmcache.server.supervisor.regions import list_objects
 from tests.persistence.calls import begin_cold, keeper_call
-from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
+from tests.support.instance import RunningInstance, running_instance, wait_until
 
 POLICIES = ["always", "everysec", "no"]
 
