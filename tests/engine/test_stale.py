@@ -216,3 +216,18 @@ def test_a_collection_that_has_another_key_after_a_full_sync_keeps_its_elements(
     sweep(replica)
     settle(replica.owner)
     assert replica.command("SCARD", "{t}new") == 600
+
+
+def test_the_deletions_of_a_sync_do_not_make_a_replica_newer_than_its_primary(writers: Writers):
+    """The node with the newest stamp wins after a restart. A late sweep is like one on a clock that is ahead."""
+    primary, replica = writers(), writers()
+    replica.command("SET", "stale", "v")
+    replica.owner.configure(replica=True)
+    mark(replica)
+    primary.command("SET", "copied", "v")
+    replica.owner.apply(primary.news())
+    time.sleep(0.002)
+    primary.command("SET", "missed", "v")
+    time.sleep(0.002)
+    assert sweep(replica) == 1
+    assert replica.owner.last_stamp < primary.owner.last_stamp

@@ -15,9 +15,15 @@ use crate::parts::is_part_key;
 use smallvec::SmallVec;
 
 impl Owner {
+    /// A replica ignores its clock. Otherwise its own deletions in a full sync could make old data look newer than the primary's.
+    #[inline]
+    fn coming_stamp(&self) -> u64 {
+        next_stamp(self.last_stamp, if self.replica { 0 } else { self.now_us })
+    }
+
     #[inline]
     pub(super) fn next_stamp(&mut self) -> u64 {
-        self.last_stamp = next_stamp(self.last_stamp, self.now_us);
+        self.last_stamp = self.coming_stamp();
         self.map.store(header::LAST_STAMP, self.last_stamp);
         self.last_stamp
     }
@@ -35,7 +41,7 @@ impl Owner {
     #[inline]
     pub(super) fn coming_origin(&self) -> Origin {
         Origin {
-            stamp: next_stamp(self.last_stamp, self.now_us),
+            stamp: self.coming_stamp(),
             node: self.node,
         }
     }
