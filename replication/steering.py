@@ -16,6 +16,7 @@ from shmcache.protocol.slot_owners import text_of
 from .disk_watch import DiskWatch
 from .greeting import Welcome
 from .library_acks import LibraryAcks, Request
+from .memory_watch import MemoryWatch
 from .moving import MoveHost, Mover
 from .relay import Relay
 from .whole_slots import WholeSlots
@@ -31,6 +32,7 @@ class Steering:
         self.whole_slots = WholeSlots(relay, region)
         self.library_acks = LibraryAcks(relay.libraries, relay.acks, relay.region, request)
         self._disk = DiskWatch(relay.snapshot.instance)
+        self._memory_watch = MemoryWatch(relay.snapshot.instance)
         self._orders = Orders(serial=-1)
         self._obeyed = -1
         """The serial of the orders that all workers have."""
@@ -120,6 +122,7 @@ class Steering:
         if not self._is_asking and (wants_stamp or (is_caught_up and self._holds_replies)):
             self._is_asking = True
             self._ask_workers(partial(self._note_answers, orders.serial, is_caught_up, wants_stamp))
+        heads = relay.heads()
         return RelayReport(
             serial=self._obeyed,
             is_replica=relay.identity.role == "replica",
@@ -127,7 +130,8 @@ class Steering:
             is_syncing=relay.identity.syncing,
             needs_sync=relay.needs_sync,
             link_error=shown(next((one.last_error for one in relay.links.values()), ""))[:500],
-            disk_error=self._disk.error(relay.heads(), now),
+            disk_error=self._disk.error(heads, now),
+            lacks_memory=self._memory_watch.lacks_memory(heads, now),
             lacks_replicas=orders.role == "primary" and self._lacks_replicas(),
             stamp=self._stamp,
             libraries=relay.libraries.digest() or "",

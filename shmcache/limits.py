@@ -1096,6 +1096,9 @@ ETCD_SWAP_KEYS_MAX: Final = 128
 """etcd's default `--max-txn-ops`."""
 DISK_STALL_S: Final = 5.0
 """A node under `--aof always` counts as unable to write if its disk has not synced a write for so long."""
+OOM_POLL_S: Final = 1.0
+OOM_REPORTED_S: Final = 10.0
+"""`cluster status` warns for so long after a node has refused a write with OOM."""
 AGENT_TICK_MS: Final = 50
 AGENT_HEALTHY_TICK_MS: Final = 125
 AGENT_STALL_S: Final = 2.0

@@ -213,6 +213,11 @@ def _warnings(survey: Survey, inspection: Inspection) -> Iterator[str]:
             yield f"{where} is in another cluster of this name"
         elif answer.memory.is_superseded:
             yield f"{where} was replaced by another of its name: stop it"
+        elif answer.relay is not None and answer.relay.lacks_memory:
+            yield (
+                f"node {answer.node.name} refuses writes with OOM: check its --memory and --policy, "
+                "and the free space of its /dev/shm"
+            )
 
 
 def outside_note(name: str) -> str:

@@ -174,6 +174,8 @@ class RelayReport(Record):
     """Of a replica: why it does not follow the primary."""
     disk_error: str = ""
     """Why writes fail on this node's disk, or would if it were the primary."""
+    lacks_memory: bool = False
+    """It has lately refused a write with OOM."""
     lacks_replicas: bool = False
     """Of a primary: it refuses writes because of `--min-replicas-to-write`."""
     stamp: int = -1

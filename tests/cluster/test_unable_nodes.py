@@ -11,7 +11,7 @@ import pytest
 import shmcache
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.cli.doctor.cluster_facts import node_checks
-from shmcache.errors import ConfigError, ShmcacheError
+from shmcache.errors import ConfigError, OutOfMemory, ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.protocol import curve
 from tests.cluster.redis_port import RESP, Raw
@@ -151,6 +151,21 @@ def test_a_primary_whose_disk_hangs_hands_over(etcd):
             assert nodes.primary(other_than=primary) is standby
             wait_until(lambda: writes(standby), SETTLE_S)
             assert "has not been synced" in memory_of(primary).write_error
+
+
+def test_status_warns_of_a_primary_that_refuses_writes_with_oom(etcd, status):
+    with replica_set(etcd, (1,), memory="4MB", policy="noeviction") as nodes:
+        node = nodes.primary()
+        assert status("--name", node.name)["warnings"] == []
+
+        def warnings():
+            with shmcache.connect(node.url) as client, pytest.raises(OutOfMemory):
+                for number in range(100):
+                    client.set(f"key{number}", bytes(100_000), nx=True)
+            return status("--name", node.name)["warnings"]
+
+        wait_until(warnings, SETTLE_S)
+        assert "refuses writes with OOM" in warnings()[0]
 
 
 @pytest.mark.slow
