@@ -1,7 +1,7 @@
 """When a slot move's target keeps the moving keys as safely as its own (docs/internals/slot-moves.md)."""
 
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_SAVE_POLL_MS
@@ -16,6 +16,9 @@ from .fencing import Ask
 from .move_disk import Disk
 from .move_throttle import Ends, standbys_of
 from .relay import Relay
+
+_UNKNOWN_CALL: Final = "is allowed only from the instance's own host"
+"""How the relay of an earlier release refuses `move_save`. Such a node saves nothing for a move."""
 
 
 class Durability:
@@ -91,8 +94,7 @@ class Durability:
 
     def _take(self, node_id: str, result: Any) -> None:
         self._asked.remove(node_id)
-        if isinstance(result, ResponseError) and result.code == "DENIED":
-            # An earlier release does not know the call.
+        if isinstance(result, ResponseError) and _UNKNOWN_CALL in result.message:
             self._saves[node_id] = SaveReport(is_saved=True)
         elif isinstance(result, Exception):
             self._saves[node_id] = SaveReport(trouble=f"its relay fails: {result}")
