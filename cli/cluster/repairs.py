@@ -169,7 +169,7 @@ def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
         raise ConfigError(f"node {leaders[0].node.name} acts as the primary of an older state: stop it")
     if leaders and leaders[0].lease_left_ms and not survey.is_foreign:
         own = leaders[0].memory.state
-        if all(one.text == own.text or _is_before(one, own) for one in survey.states(set_name)):
+        if all(_agrees(one, own) for one in survey.states(set_name)):
             return None
     if not leaders:
         _check_unheard(survey, set_name, state)
@@ -193,8 +193,11 @@ def recovery(survey: Survey, set_name: str, token: str) -> Takeover | None:
     return Takeover(_change(registry, new), target.node, appointed, silent, _recovery_loss(target, running))
 
 
-def _is_before(state: SetState, other: SetState) -> bool:
-    return state.version < other.version and state.epoch <= other.epoch
+def _agrees(state: SetState, own: SetState) -> bool:
+    """With a primary's own state. A node that answered after it may know the primary's next put."""
+    if state.version > own.version:
+        return (state.epoch, state.primary) == (own.epoch, own.primary)
+    return state.text == own.text or (state.version < own.version and state.epoch <= own.epoch)
 
 
 def _recovered_state(survey: Survey, set_name: str, node: NodeRecord, token: str) -> SetState:
