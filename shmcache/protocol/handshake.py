@@ -48,6 +48,8 @@ class HandshakeWatch:
         """Whether a handshake ever succeeded: until then nothing can have been sent."""
         self.is_connected = False
         """As of the latest call of `refusal`."""
+        self.was_aborted = False
+        """The server has closed a connection during the handshake. A CURVE server can do so before it names its mechanism."""
         self._broken_since: float | None = None
         self._refusal: NotAuthorized | None = None
         # The descriptor tells only of what comes after a look that found nothing.
@@ -77,6 +79,8 @@ class HandshakeWatch:
                 )
             elif self._secured:
                 self._broken()
+            else:
+                self.was_aborted = True
 
     def _broken(self) -> None:
         now = time.monotonic()
