@@ -19,6 +19,8 @@ RATIO_MAX: Final = 15
 _REPEATS_MAX: Final = 3
 """A ratio above the target is measured again, because a busy host can only add CPU time."""
 _TIMEOUT_S: Final = 600.0
+_SETTLE_S: Final = 0.005
+"""The CPU clock of another process lags while that process runs, so the workers must be asleep."""
 _BYTES_PER_ELEMENT: Final = 2_000
 _FILLER: Final = bytes(1_000)
 _FILLERS_MIN: Final = 5_000
@@ -54,7 +56,7 @@ def _best(measure: Callable[[int], int], elements: int) -> tuple[int, int]:
     for _ in range(_REPEATS_MAX - 1):
         if large_ns > RATIO_MAX * small_ns:
             large_ns = min(large_ns, measure(elements))
-    return max(1, small_ns), large_ns
+    return small_ns, large_ns
 
 
 def _cpu_clock(instance: str) -> Callable[[], int]:
@@ -62,7 +64,12 @@ def _cpu_clock(instance: str) -> Callable[[], int]:
     with contextlib.closing(Directory.open(instance)) as directory:
         # The ids of clock_getcpuclockid(3).
         clocks = [~shard.owner_pid << 3 | 2 for shard in directory.snapshot().shards]
-    return lambda: sum(map(time.clock_gettime_ns, clocks))
+
+    def read() -> int:
+        time.sleep(_SETTLE_S)
+        return sum(map(time.clock_gettime_ns, clocks))
+
+    return read
 
 
 def _cpu_ns(
