@@ -70,6 +70,6 @@ def add_spellings(app: typer.Typer) -> None:
             add_spellings(group.typer_instance)
     for command in app.registered_commands:
         own = command.cls or TyperCommand
-        # Groups of commands are made once, and their app anew for each call.
+        # Groups of commands are made once, but their app is rebuilt for each call.
         if not issubclass(own, _Rewriting):
             command.cls = type(own.__name__, (_Rewriting, own), {})

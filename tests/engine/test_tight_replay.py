@@ -18,7 +18,7 @@ def kind_of(number):
 
 
 def fill(source, has_ttl=lambda number: False):
-    """Each collection is written twice, the second time by a transaction that writes its root anew."""
+    """Each collection is written twice, the second time by a transaction that rewrites its root."""
     for number in range(KEYS):
         execute(source.owner, additions(kind_of(number), f"c{number}", range(ELEMENTS - 1), ELEMENT_BYTES))
         source.command("EXPIRE", f"c{number}", HOUR_S)

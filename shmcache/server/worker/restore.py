@@ -42,7 +42,7 @@ def restore_shard(
         evicted = owner.stats()["evicted"]
         if evicted:
             log.warning("the data on disk exceed the memory limit: keys were evicted", evicted=evicted)
-        # The files still have the evicted keys. A later DEL of one logs nothing, so the files must begin anew.
+        # The files still have the evicted keys. A later DEL of one logs nothing, so the AOF must restart.
         region.store_row(shard, Row.BASE, NOWHERE if evicted else owner.log_position)
         region.store_row(shard, Row.RESTORING, 0)
         return loaded

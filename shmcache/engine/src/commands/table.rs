@@ -523,7 +523,7 @@ others! {
     "SCRIPT LOAD" 3 () "noscript stale" "" "" "<script>" "Cache a script and return its SHA-1.";
     "SELECT" 2 () "fast loading stale" "connection" "" "<db>" "Switch this connection to a database, from 0 to 15.";
     "SENTINEL" -2 () "admin loading noscript stale" "server" "" "<subcommand> [<arg> ...]" "In a cluster, find the primary and the replicas as with Redis Sentinel.";
-    "SENTINEL CKQUORUM" 3 () "admin loading noscript stale" "" "" "<set>" "Check that the set has a standby and that this node reaches etcd.";
+    "SENTINEL CKQUORUM" 3 () "admin loading noscript stale" "" "" "<set>" "Check that the set takes writes and could fail over.";
     "SENTINEL FAILOVER" 3 () "admin loading noscript stale" "" "" "<set>" "Start a planned failover to the standby.";
     "SENTINEL GET-MASTER-ADDR-BY-NAME" 3 () "admin loading noscript stale" "" "" "<set>" "Return the host and Redis port of the primary.";
     "SENTINEL MASTER" 3 () "admin loading noscript stale" "" "" "<set>" "Describe the primary.";

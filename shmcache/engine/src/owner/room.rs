@@ -87,7 +87,7 @@ impl Owner {
         let needed = Heap::footprint(bytes) + BUCKET_BYTES;
         let old = self.old_value(replaced);
         let limit = match old {
-            // A peer writes a collection's root anew with each change. That adds nothing, and must not count the subkeys each time.
+            // A peer rewrites a collection's root with each change. That adds nothing, and must not count the subkeys each time.
             Some(old) if !is_large && bytes <= old.meta.entry_bytes() && self.is_large_root(&old) => u64::MAX,
             _ => self.memory_limit().saturating_add(old.map_or(0, |old| self.bytes_of(&old))),
         };

@@ -111,7 +111,7 @@ class SharedUsers:
         try:
             self._handle = os.open(turn_path or turn_file(folder, instance), os.O_RDWR | os.O_CLOEXEC)
             self.turn = Pages(self._handle, writable=True)
-            """Its only word is another number after each change, whoever made it."""
+            """Its only word gets a new value at each change, by any gateway."""
         except (OSError, EngineError) as error:
             raise ConfigError(f"resp: {self._path}: {error}") from None
         self.seen = -1

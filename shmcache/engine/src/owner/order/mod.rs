@@ -1,8 +1,8 @@
 //! The order of a large collection's parts: sorted blocks, as in Grant Jenks' `sortedcontainers` (2014): a list of short sorted lists. Finding is two
 //! binary searches, a rank is a sum over the blocks' lengths, changing moves one block's few kilobytes.
 //!
-//! This is the owner's private knowledge, like free lists: what lies in shared memory are the parts alone, and the walk after an attach makes the
-//! order anew.
+//! This is the owner's private knowledge, like free lists: what lies in shared memory are the parts alone, and the walk after an attach rebuilds
+//! the order.
 
 mod blocks;
 mod edit;
