@@ -1,7 +1,9 @@
 """What all suites share: the `--slow` and `--long` flags, an end for tests that hang, and the programs that tests compare with."""
 
 import faulthandler
+import gc
 import os
+import posix
 import signal
 from collections.abc import Iterator
 
@@ -23,7 +25,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="run all tests, with many rounds and large sizes")
 
 
+def _kill_one(pid: int, number: int) -> None:
+    """The directory has pid 0 for a process that is restarting. A signal to 0 would end the whole test run."""
+    assert pid > 0, "the process to signal is not running"
+    posix.kill(pid, number)
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    os.kill = _kill_one
     if config.getoption("--long"):
         os.environ[LONG_VARIABLE] = "1"
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -68,6 +77,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = chosen
+
+
+def pytest_collection_finish() -> None:
+    # Otherwise each full garbage collection would traverse all modules and thousands of test items.
+    gc.freeze()
 
 
 @pytest.fixture

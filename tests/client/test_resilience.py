@@ -330,7 +330,7 @@ def test_large_pipelines_are_split(url: str) -> None:
 
 
 @pytest.mark.slow
-def test_largest_value(url: str) -> None:
+def test_largest_value() -> None:
     """512 MB go in and come back; a byte more is refused."""
     with (
         running_instance(workers=1, memory="2GB") as running,

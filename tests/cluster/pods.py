@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from tests.support import netns
@@ -116,6 +117,12 @@ class Pod:
         return subprocess.run(command, env=self._variables, capture_output=True, text=True, check=False)
 
     def probe(self, kind):
+        """Each probe starts an interpreter, so a failed one pauses before its caller asks again."""
+        if not (is_passed := self._passes(kind)):
+            time.sleep(1)
+        return is_passed
+
+    def _passes(self, kind):
         probe = self.container[kind]
         if get := probe.get("httpGet"):
             url = f"http://{self._host.address}:{get['port']}{get['path']}"

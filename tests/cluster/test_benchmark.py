@@ -13,7 +13,7 @@ import pytest
 def test_every_row_is_measured(redis_server_program):
     command = [sys.executable, "-m", "shmcache.cli", "bench", "failover", "--rounds", "1", "--json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
-        rows = {row["work"]: row for row in json.load(process.stdout)["rows"] if row["value"]}
+        rows = {row["work"]: row for row in json.load(process.stdout)["rows"] if row["value"] is not None}
     assert process.returncode == 0
     assert rows["first write after the primary's death, median"]["peer_value"] > 0
     for work in ("planned failover", "restart of each node in turn"):

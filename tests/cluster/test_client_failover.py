@@ -26,6 +26,7 @@ from tests.cluster.applications import (
 )
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
+from tests.support.tiers import scaled
 
 KEYS = {f"scan:{number}".encode(): b"1" for number in range(600)}
 WITH_CALLS = pytest.mark.parametrize(
@@ -187,7 +188,7 @@ def test_graceful_restarts_fail_no_command(etcd):
             async def count():
                 return await idle_async.incr("idle")
 
-            for number, role in enumerate((0, 1, 2, 0)):
+            for number, role in enumerate(scaled((1, 0), (0, 1, 2, 0))):
                 assert (idle.incr("idle"), runner.run(count())) == (4 * number + 1, 4 * number + 2)
                 node = nodes.settle()[role]
                 node.stop()

@@ -146,7 +146,7 @@ def api_server(directory):
             yield kubectl
 
 
-@pytest.mark.slow
+@pytest.mark.long("it needs Kubernetes' API server, which Debian does not package")
 @pytest.mark.timeout(600)
 def test_an_api_server_accepts_the_objects_and_their_pods(generate, tmp_path):
     with api_server(tmp_path) as kubectl:

@@ -20,7 +20,7 @@ from tests.support.stories import Client
 from tests.support.tiers import scaled
 
 SEED = int(os.environ.get("LIFECYCLE_SEED", scaled(0, random.randrange(1 << 32))))
-LONG_EVENTS = 15
+RANDOM_EVENTS = scaled(5, 15)
 CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "2s", "resp_cluster": True, "policy": "noeviction"}
 
 
@@ -55,18 +55,19 @@ def test_each_event_once(redis_server_program):
 def test_random_events(number, redis_server_program):
     """LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
     seed = SEED + number
-    print(seed, dict(live(seed, random.Random(seed).choices(EVENTS, k=LONG_EVENTS), redis_server_program)))
+    print(seed, dict(live(seed, random.Random(seed).choices(EVENTS, k=RANDOM_EVENTS), redis_server_program)))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 12)))))
 def test_under_memory_pressure(number, redis_server_program):
-    """Each event occurs once. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
+    """With --long, each event occurs once. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
     seed = SEED + number
     policy = POLICIES[seed % len(POLICIES)]
     events = events_under(policy)
     random.Random(seed).shuffle(events)
+    events = events[: scaled(6, None)]
     counts = live(seed, events, redis_server_program, PressureLifecycle, policy=policy, memory=MEMORY_BYTES)
     print(seed, policy, dict(counts))
     assert all(counts[name] for name in ("seen evicting", "ballast compared", "keys compared"))

@@ -69,7 +69,7 @@ def test_curve_of_a_generated_trace():
     assert errors(zipf(40_000, 120_000), 4000, 2048, 2).max() < 0.02
 
 
-@pytest.mark.slow
+@pytest.mark.long("it replays public traces that the repository does not hold")
 @pytest.mark.parametrize("percent", [5, 10, 25])
 @pytest.mark.parametrize(("name", "keys_max"), [("oltp", 4096), ("web12", 1024)])
 def test_curve_of_recorded_traces(name: str, keys_max: int, percent: int):
@@ -90,7 +90,7 @@ def density_hits(trace: list[int], sizes: list[int], memory_bytes: int) -> np.nd
     return hits
 
 
-@pytest.mark.slow
+@pytest.mark.long("it replays public traces that the repository does not hold")
 @pytest.mark.parametrize("percent", [5, 10, 25])
 @pytest.mark.parametrize("is_mixed", [False, True])
 @pytest.mark.parametrize("name", ["oltp", "web12"])

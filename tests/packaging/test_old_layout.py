@@ -128,7 +128,9 @@ def run_tools(python: str, tools: dict[str, list[object]]) -> dict[str, str | No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("layout", "value_bytes"), [(1, 10), (2, 10), (2, 600)])
+@pytest.mark.parametrize(
+    ("layout", "value_bytes"), [(1, 10), pytest.param(2, 10, marks=pytest.mark.long), (2, 600)]
+)
 @early
 def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout: int, value_bytes: int):
     """With large values, only small overflow buckets stop them."""

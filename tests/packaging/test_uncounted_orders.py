@@ -70,9 +70,12 @@ def assert_returns_to_its_limit(instance: RunningInstance) -> None:
             return
         client.sadd("{b}:new", *MEMBERS)
         assert client.info()["evicted_keys"] < 20, "one write pays only a part of the excess"
-        for number in range(40):
+        # About 20 suffice, but those during the walk after an attach may pay nothing.
+        for number in range(200):
             client.sadd(f"{{b}}:new:{number}", *MEMBERS)
-        wait_until(lambda: client.info()["used_memory"] <= MEMORY_BYTES, 60, "the limit")
+            if client.info()["used_memory"] <= MEMORY_BYTES:
+                return
+        pytest.fail("the writes do not bring the memory down to its limit")
 
 
 @pytest.mark.parametrize("start", ["warm", "disk"])

@@ -83,8 +83,8 @@ def lives(base: Path, policy: str, seed: int, steps: int, each: int) -> int:
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", _POLICIES)
 def test_cuts(base: Path, policy: str) -> None:
-    checked = sum(lives(base, policy, seed, 16, 3) for seed in range(4))
-    assert checked > 1000
+    checked = sum(lives(base, policy, seed, 16, 3) for seed in range(scaled(2, 4)))
+    assert checked > scaled(400, 1000)
 
 
 @pytest.mark.slow_after_first

@@ -109,7 +109,7 @@ def test_lost_upstream_does_not_stop_the_replica() -> None:
                 subscriber.subscribe("home")
                 assert below.publish("home", "alone") == 1
                 assert messages(subscriber, 1)[0]["data"] == b"alone"
-                assert hub_stats(replica)["upstream"]["unforwarded"] >= 1
+                wait_until(lambda: hub_stats(replica)["upstream"]["unforwarded"], what="the count")
                 primary.start()
                 joined(replica)
                 with shmcache.connect(primary.url) as above:

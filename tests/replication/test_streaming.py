@@ -3,6 +3,7 @@
 import os
 import signal
 import time
+from functools import partial
 
 import pytest
 
@@ -94,13 +95,13 @@ def test_a_killed_process_costs_a_pause_and_nothing_else(who: str):
     """kill -9 in the middle of a stream of writes."""
     with pair({"workers": 2}, {"workers": 2}) as (one, two), shmcache.connect(one.url) as client:
         victim = one if who.endswith("primary") else two
+        current_pid = partial(victim.child_pid, "relay") if who.startswith("relay") else victim.worker_pid
         for number in range(3):
             for n in range(2000):
                 client.set(f"k{n}", f"{number}:{n}")
                 if n == 1000:
-                    pid = relay_pid(victim) if who.startswith("relay") else victim.worker_pid(0)
-                    os.kill(pid, signal.SIGKILL)
-            wait_until(lambda: victim.worker_pid(0) > 0, what="the worker is back")
+                    os.kill(pid := current_pid(), signal.SIGKILL)
+            wait_until(lambda: current_pid() not in (0, pid), what="the process is back")
         wait_equal(one, two)
         assert victim.log().count("child died") >= 3
 

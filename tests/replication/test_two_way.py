@@ -131,7 +131,7 @@ def test_a_flush_that_the_log_no_longer_has_is_part_of_the_copy():
             a.set(f"a{n % 100}", "x" * 100)
         group.wire().heal()
         wait_equal(*instances, seconds=60)
-        assert "full sync of a shard finished" in instances[1].log().partition("link down")[2], "the ring was to be overrun"
+        wait_until(lambda: "full sync of a shard finished" in instances[1].log().partition("link down")[2], what="the overrun")
         assert b.get("old0") is None
         assert a.get("b0") is None
         assert a.get("old1") == b"written after the flush"

@@ -24,6 +24,7 @@ from tests.chaos.accounts import check_contents
 from tests.chaos.crowd import Crowd
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -53,7 +54,7 @@ def test_under_load(whole: RunningInstance) -> None:
     """
     with Crowd(whole) as crowd:
         crowd.wait_busy()
-        for _ in range(2):
+        for _ in range(scaled(1, 2)):
             before = set(whole.child_pids())
             done = restart(whole, "--rolling", "--json")
             assert done.returncode == 0, done.stderr
