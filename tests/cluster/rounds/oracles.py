@@ -9,9 +9,10 @@ import numpy as np
 import redis
 
 import shmcache
-from shmcache._engine import Busy
+from shmcache._engine import SLOT_COUNT, Busy
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.errors import OutOfMemory, ShmcacheError
+from shmcache.protocol.attach import open_reader
 from tests.cluster.rounds import data
 from tests.cluster.rounds.machine import SMALLER_MEMORY_BYTES
 from tests.cluster.rounds.site import SLACK_S
@@ -25,6 +26,9 @@ _OVERRUN_S = 6.0
 """By how much a call may outlast its timeout. A DNS lookup times out after 10 s."""
 _WRITING = ("ok", "no_standby", "no_failover")
 _POLL_S = 0.2
+_SUBKEY, _SUBKEY_NAME_AT = b"\xffP\x00\xff", 14
+"""The prefix of a subkey, and the end of its collection's id."""
+_ENTRIES_MAX = 1_000_000
 _KEPT_SHARE_MIN = 0.05
 """Of the smallest limit. The keys may all be in one of three shards."""
 _CAUSES = {"full disk": "disk|space", "etcd is full": "space"}
@@ -191,19 +195,45 @@ def check_calls(traffic):
 # --- safety ----------------------------------------------------------------------------------------------
 
 
+def _digests(machine):
+    with machine.inside():
+        return digests(machine.node)
+
+
+def _entries(machine):
+    """Key, stamp, node and digest of each key and subkey."""
+    with machine.inside():
+        snapshot = machine.node.snapshot()
+        reader = open_reader(snapshot)
+    shards, slots = range(len(snapshot.shards)), b"\xff" * (SLOT_COUNT // 8)
+    return {entry for shard in shards for entry in reader.slot_entries(shard, slots, 0, _ENTRIES_MAX)}
+
+
+def _difference(members):
+    """A full sync may copy subkeys of a deleted collection. They stay for an hour, and no command sees them."""
+    primary = next((one for one in members if one.has_lease()), members[0])
+    wanted = _entries(primary)
+    collections = {key[:_SUBKEY_NAME_AT] for key, *_ in wanted}
+    for machine in set(members) - {primary}:
+        held = _entries(machine)
+        keys = (key for key, *_ in held - wanted)
+        extra = [key for key in keys if not key.startswith(_SUBKEY) or key[:_SUBKEY_NAME_AT] in collections]
+        if extra or wanted - held:
+            return f"{machine} lacks {len(wanted - held)} entries of {primary}, and has {len(extra)} others"
+    return ""
+
+
 def await_equal_nodes(site):
     """Each set's nodes hold the same data, and only keys of its slots."""
 
     def complaint():
         owners = site.survey().owners
         for name in site.layout.sets:
-            found = set()
-            for machine in site.members(name):
-                with machine.inside():
-                    found.add(digests(machine.node))
-            if len(found) > 1:
-                return f"the nodes of set {name} differ"
-            slots = np.flatnonzero(np.frombuffer(found.pop(), np.uint64))
+            members = site.members(name)
+            found = [_digests(machine) for machine in members]
+            if len(set(found)) > 1 and (text := _difference(members)):
+                return f"the nodes of set {name} differ: {text}"
+            slots = np.flatnonzero(np.frombuffer(b"".join(found), np.uint64)) % SLOT_COUNT
             if owners.is_sharded and {owners.by_slot[slot] for slot in slots} - {name}:
                 return f"set {name} has keys of other sets"
         return ""
