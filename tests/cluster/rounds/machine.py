@@ -123,8 +123,13 @@ class Machine:
             if self.plan.has_aof:
                 shards = call_process(self.node.name, "router", "overview", {}, SETTLE_S)["shards"]
                 with contextlib.closing(PersistenceRegion.open(self.node.name)) as region:
+
+                    def saved(shard):
+                        """LOGGED begins with the first record after a start or a full sync."""
+                        return max(region.row(shard, Row.LOGGED), region.row(shard, Row.DURABLE))
+
                     wait_until(
-                        lambda: all(region.row(at, Row.LOGGED) >= one["log_head"] for at, one in shards),
+                        lambda: all(saved(at) >= one["log_head"] for at, one in shards),
                         SETTLE_S,
                         f"the AOF of {self}",
                     )

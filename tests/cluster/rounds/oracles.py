@@ -259,7 +259,9 @@ def check_keys(client, damage, keys, deleted, sets_of):
         raise Finding("safety", f"{len(lost)} of {len(safe)} safe keys are lost, of {', '.join(places)}")
     for name in damage.layout.sets:
         own = [key for key in keys if sets_of(key.slot) == (name,)]
-        left, written = sum(key.bytes for key in own if key not in missing), sum(key.bytes for key in own)
+        # The target of a move may evict all its own keys for those that it receives.
+        left = sum(key.bytes for key in keys if name in sets_of(key.slot) and key not in missing)
+        written = sum(key.bytes for key in own)
         is_kept = damage.keeps_old_keys([name]) and not damage.round.has("full /dev/shm")
         if is_kept and left < min(written, SMALLER_MEMORY_BYTES) * _KEPT_SHARE_MIN:
             raise Finding("safety", f"eviction has left only {left} of {written} bytes in set {name}")
