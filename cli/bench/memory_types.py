@@ -25,6 +25,10 @@ _BATCH_WORDS: Final = 5000
 _WRITTEN_LIMITS: Final = 1.5
 """So many times the limit is written of each type."""
 _TTL_S: Final = 86_400
+# Scripts, because sending tens of millions of commands would take most of the time.
+_TINY_SETS: Final = "for n = 1, 255 do redis.call('SET', KEYS[1] .. string.char(n), '', 'EX', ARGV[1]) end"
+_XADDS: Final = "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'field', 'value') end"
+_BATCH_BYTES_MAX: Final = 1 << 20
 
 
 def _flat(rows: Iterable[_Command]) -> _Command:
@@ -37,14 +41,14 @@ _PLACES: Final = _flat((number / 10, number / 20, name) for number, name in enum
 
 
 def _stream(key: bytes, entries: int) -> Iterator[_Command]:
-    yield from [("XADD", key, "*", "field", "value")] * entries
+    yield "EVAL", _XADDS, 1, key, entries
     yield "XGROUP", "CREATE", key, "group", 0
     yield "XREADGROUP", "GROUP", "group", "consumer", "STREAMS", key, ">"
 
 
 TYPES: Final[dict[str, _Type]] = {
     "strings": lambda key: [("MSET", *_flat((b"{%b}%d" % (key, n), VALUE) for n in _SMALL))],
-    "tiny strings with a TTL": lambda key: [("SET", key[-8:], "", "EX", _TTL_S)],
+    "tiny strings with a TTL": lambda key: [("EVAL", _TINY_SETS, 1, b"{%b}" % key[-6:], _TTL_S)],
     "hashes": lambda key: [("HSET", key, *_FIELDS)],
     "hashes with expiring fields": lambda key: [
         ("HSETEX", key, "EX", _TTL_S, "FIELDS", len(_SMALL), *_FIELDS[: 2 * len(_SMALL)])
@@ -85,7 +89,9 @@ class _Server:
 
     def fill(self, make: _Type, bytes_wanted: float, key_bytes: float) -> int:
         """Returns the most memory that was taken meanwhile, above that of the idle server."""
-        per_batch = max(1, _BATCH_WORDS // sum(map(len, make(b"key"))))
+        per_batch = max(
+            1, min(_BATCH_WORDS // sum(map(len, make(b"key"))), int(_BATCH_BYTES_MAX / key_bytes))
+        )
         peak = 0
         for _ in range(int(bytes_wanted / key_bytes / per_batch) + 1):
             keys = map(key_of, itertools.islice(self._numbers, per_batch))

@@ -35,7 +35,7 @@ impl Owner {
 
     /// What counts against the bound on the memory taken (`release.rs`).
     pub(super) fn private_bytes(&self) -> u64 {
-        self.order_bytes() + self.evictor.taken_bytes() + self.deadlines.bytes()
+        self.order_bytes() + self.evictor.charged_bytes() + self.deadlines.bytes()
     }
 
     /// How far the data may exceed the limit.

@@ -130,8 +130,7 @@ impl Owner {
     pub(super) fn leave_ghost(&mut self, found: &Found) {
         let hash = self.index.hash_of(&self.map, found.offset);
         let density = &mut self.evictor.density;
-        density.ghosts.fit(self.keys, self.memory_bytes);
-        density.ghosts.charge(found.meta.entry_bytes() / 2);
+        density.ghosts.fit(self.keys, self.memory_bytes, found.meta.entry_bytes() / 2);
         if let Some(lost) = density
             .ghosts
             .insert(hash, self.hints.mark(self.index.mark_at(found.place.at)))
@@ -151,7 +150,7 @@ impl Owner {
     #[inline]
     pub(super) fn advance_density(&mut self, written: u64, added: u64) {
         let density = &mut self.evictor.density;
-        density.progress += match density.ghosts.sets() {
+        density.progress += match density.ghosts.charged_bytes() {
             0 => added.max(written / WRITTEN_DIVISOR),
             _ => added,
         };

@@ -33,18 +33,10 @@ impl Ghosts {
         self.sets.len() as u64
     }
 
-    pub fn bytes(&self) -> u64 {
-        self.sets() * SET_BYTES
-    }
-
+    /// At least the table's size.
     #[inline]
     pub fn charged_bytes(&self) -> u64 {
         self.charged_bytes
-    }
-
-    /// Count more of the table against the limit. All of it at once would make one write evict 3 % of the keys.
-    pub fn charge(&mut self, bytes: u64) {
-        self.charged_bytes = (self.charged_bytes + bytes).min(self.bytes());
     }
 
     /// Give up the table. True if that frees memory under the limit.
@@ -59,16 +51,23 @@ impl Ghosts {
     }
 
     pub fn is_too_large(&self, keys: u64, limit_bytes: u64) -> bool {
-        self.sets() > Self::sets_for(2 * keys, limit_bytes.saturating_mul(2))
+        self.charged_bytes / SET_BYTES > Self::sets_for(2 * keys, limit_bytes.saturating_mul(2))
     }
 
-    /// Begin with an empty table if there is none, or if its size is off by more than a factor of two.
-    pub fn fit(&mut self, keys: u64, limit_bytes: u64) {
+    /// Charge up to `bytes` more for a new table, if there is none or its size is off by more than a factor of two.
+    ///
+    /// The table is made when all of it is charged. Charging it at once would make one write evict 3 % of the keys, and making it
+    /// sooner would take that much above the limit.
+    pub fn fit(&mut self, keys: u64, limit_bytes: u64, bytes: u64) {
         let wanted = Self::sets_for(keys, limit_bytes);
-        if 2 * self.sets() < wanted || self.is_too_large(keys, limit_bytes) {
+        if 2 * self.sets() >= wanted && !self.is_too_large(keys, limit_bytes) {
+            self.charged_bytes = self.sets() * SET_BYTES;
+            return;
+        }
+        self.charged_bytes = (self.charged_bytes + bytes).min(wanted * SET_BYTES);
+        if self.charged_bytes == wanted * SET_BYTES {
             self.sets = PrivateVec::default();
             self.sets.resize(wanted as usize, [0; WAYS]);
-            self.charge(0);
         }
     }
 

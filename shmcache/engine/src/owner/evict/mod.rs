@@ -128,11 +128,6 @@ impl Evictor {
     pub fn charged_bytes(&self) -> u64 {
         self.density.ghosts.charged_bytes()
     }
-
-    /// What the ghosts take, charged or not.
-    pub fn taken_bytes(&self) -> u64 {
-        self.density.ghosts.bytes()
-    }
 }
 
 impl Owner {
