@@ -25,9 +25,8 @@ _BATCH_WORDS: Final = 5000
 _WRITTEN_LIMITS: Final = 1.5
 """So many times the limit is written of each type."""
 _TTL_S: Final = 86_400
-# Scripts, because sending tens of millions of commands would take most of the time.
 _TINY_SETS: Final = "for n = 1, 255 do redis.call('SET', KEYS[1] .. string.char(n), '', 'EX', ARGV[1]) end"
-_XADDS: Final = "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'field', 'value') end"
+"""A script, because sending 60 million commands would take most of the benchmark's time."""
 _BATCH_BYTES_MAX: Final = 1 << 20
 
 
@@ -41,7 +40,7 @@ _PLACES: Final = _flat((number / 10, number / 20, name) for number, name in enum
 
 
 def _stream(key: bytes, entries: int) -> Iterator[_Command]:
-    yield "EVAL", _XADDS, 1, key, entries
+    yield from [("XADD", key, "*", "field", "value")] * entries
     yield "XGROUP", "CREATE", key, "group", 0
     yield "XREADGROUP", "GROUP", "group", "consumer", "STREAMS", key, ">"
 
