@@ -130,7 +130,8 @@ def test_marks_tell_uses_and_idle_time(made, owner):
     reader = made.reader()
     began = time.time()
     for round_ in range(3):
-        write(owner, names(f"new{round_}", 40), b"v" * 100)
+        # Two ticks or more, so that the sweep passes the key's bucket between the reads.
+        write(owner, names(f"new{round_}", 100 << round_), b"v" * 100)
         reader.get(b"read")
     assert [owner.command("OBJECT", "FREQ", key) for key in ("read", "unread")] == [3, 0]
     assert owner.command("OBJECT", "IDLETIME", "read") <= time.time() - began + 0.01

@@ -210,7 +210,7 @@ def _entries(machine):
 
 
 def _difference(members):
-    """A full sync may copy subkeys of a deleted collection. They stay for an hour, and no command sees them."""
+    """A full sync may copy subkeys of a deleted collection. They stay for an hour, unseen by commands."""
     primary = next((one for one in members if one.has_lease()), members[0])
     wanted = _entries(primary)
     collections = {key[:_SUBKEY_NAME_AT] for key, *_ in wanted}
