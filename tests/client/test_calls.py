@@ -141,8 +141,14 @@ def keys_of(instance: RunningInstance) -> tuple[str, str]:
 
 def forbid_planning(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only frames that the dispatcher has sent may be continued in Python."""
-    monkeypatch.delattr(core.ClientCore, "_steps")
-    monkeypatch.delattr(pipeline.PipelineCore, "_unguarded_steps")
+    for owner, name in ((core.ClientCore, "_steps"), (pipeline.PipelineCore, "_unguarded_steps")):
+
+        def forbidden(*args: Any, plan: Any = getattr(owner, name), **options: Any) -> Any:
+            # A backend of an earlier test may still be retrying its writes to a missing instance.
+            assert threading.current_thread().name == "shmcache repair", "a command was planned in Python"
+            return plan(*args, **options)
+
+        monkeypatch.setattr(owner, name, forbidden)
 
 
 @pytest.mark.parametrize(("db", "decode"), [(0, False), (0, True), (3, False), (3, True)])
