@@ -100,6 +100,11 @@ def test_a_recovery_prefers_the_primary_then_the_standby_then_the_newest_data():
     assert repairs.recovery(survey(running("a", lease_left_ms=1), stored=None), "s0", "x") is None
 
 
+def test_a_primary_needs_no_recovery_if_a_replica_already_knows_its_next_put():
+    answers = running("a", lease_left_ms=1), running("b", state=STATE.successor("a.1/2"))
+    assert repairs.recovery(survey(*answers, stored=None), "s0", "x") is None
+
+
 def test_primary_and_standby_are_not_forgotten_even_with_a_new_id():
     for stored in (STATE, STATE.successor("a.0/1", primary="a.0", standby="b.0")):
         for name, role in (("a", "primary"), ("b", "standby")):
