@@ -141,14 +141,19 @@ def keys_of(instance: RunningInstance) -> tuple[str, str]:
 
 def forbid_planning(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only frames that the dispatcher has sent may be continued in Python."""
-    for owner, name in ((core.ClientCore, "_steps"), (pipeline.PipelineCore, "_unguarded_steps")):
 
-        def forbidden(*args: Any, plan: Any = getattr(owner, name), **options: Any) -> Any:
+    def forbid(owner: type, name: str) -> None:
+        plan = getattr(owner, name)
+
+        def forbidden(*args: Any, **options: Any) -> Any:
             # A backend of an earlier test may still be retrying its writes to a missing instance.
             assert threading.current_thread().name == "shmcache repair", "a command was planned in Python"
             return plan(*args, **options)
 
         monkeypatch.setattr(owner, name, forbidden)
+
+    forbid(core.ClientCore, "_steps")
+    forbid(pipeline.PipelineCore, "_unguarded_steps")
 
 
 @pytest.mark.parametrize(("db", "decode"), [(0, False), (0, True), (3, False), (3, True)])

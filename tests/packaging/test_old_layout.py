@@ -73,6 +73,7 @@ def test_an_old_client_reads_short_headers_through_the_worker(old: str):
         pytest.param((1, 2, 100), 40, marks=pytest.mark.slow),
     ],
 )
+@early
 def test_an_old_reader_is_right_or_gives_up_while_the_owner_rewrites(
     old: str, repeats: tuple[int, ...], rounds: int
 ):
