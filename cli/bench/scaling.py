@@ -23,7 +23,7 @@ def scaling(
     rows: Annotated[str, typer.Option("--rows", help="Rows to measure, comma-separated; default: all.")] = "",
     as_json: Json = False,
 ) -> None:
-    """Measure how the workers' CPU time grows when a command gets ten times the elements."""
+    """Measure how the CPU time grows when a command gets ten times the elements."""
     from .scaling_cases import CASES
     from .scaling_rows import run
 

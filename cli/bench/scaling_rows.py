@@ -60,14 +60,14 @@ def _best(measure: Callable[[int], int], elements: int) -> tuple[int, int]:
 
 
 def _cpu_clock(instance: str) -> Callable[[], int]:
-    """The CPU time of all workers, in nanoseconds."""
+    """The CPU time of all workers and of this client, which executes some reads itself, in nanoseconds."""
     with contextlib.closing(Directory.open(instance)) as directory:
         # The ids of clock_getcpuclockid(3).
         clocks = [~shard.owner_pid << 3 | 2 for shard in directory.snapshot().shards]
 
     def read() -> int:
         time.sleep(_SETTLE_S)
-        return sum(map(time.clock_gettime_ns, clocks))
+        return time.thread_time_ns() + sum(map(time.clock_gettime_ns, clocks))
 
     return read
 
