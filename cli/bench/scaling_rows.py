@@ -1,6 +1,7 @@
 """The measurements of `shmcache bench scaling`."""
 
 import contextlib
+import gc
 import itertools
 import time
 from collections.abc import Callable, Sequence
@@ -94,6 +95,11 @@ def _cpu_ns(
         send([("SET", f"filler:{number}", _FILLER, "EX", 3600) for number in range(keys)])
         client.execute_command("CONFIG", "SET", "maxmemory", client.info("memory")["used_memory"])
     commands = case.commands(elements)
-    before_ns = clock()
-    send(commands, transaction=is_transaction)
-    return clock() - before_ns
+    # Python's garbage collections would make large replies look superlinear.
+    gc.disable()
+    try:
+        before_ns = clock()
+        send(commands, transaction=is_transaction)
+        return clock() - before_ns
+    finally:
+        gc.enable()
