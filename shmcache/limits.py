@@ -199,7 +199,7 @@ RESTART_STEP_S_MAX: Final = 120.0
 PREFORK_S_MAX: Final = 30.0
 """A rolling restart waits this long for the process that forks the next workers."""
 PREDECESSOR_WAIT_S: Final = 5.0
-"""How long a new worker waits for a dying one to give up its region."""
+"""How long a new worker or supervisor waits for dying processes to give up its region."""
 ROUTER_STOP_S_MAX: Final = 3.0
 WORKER_STOP_S_MAX: Final = 30.0
 """Afterwards the process is killed."""

@@ -76,6 +76,7 @@ from typing import Any, Final, Literal, Self, get_args
 
 from .._engine import Pages
 from ..errors import InstanceExists, InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
+from ..limits import PREDECESSOR_WAIT_S
 from .clocks import Offsets, own_offsets
 from .names import directory_name, instance_of, region_name
 from .regions import create_region, is_current, is_locked, mapped, not_permitted, opened, unlink_region
@@ -105,7 +106,7 @@ _TRAITS_AT: Final = 32
 _END_REQUEST_AT: Final = 33
 _OFFSETS_AT: Final = 40
 _OFFSET_BIAS: Final = 1 << 63
-_LOCK_ATTEMPTS_MAX: Final = 2_000
+_LOCK_PAUSE_S: Final = 0.005
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
 _SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sII24x")
 _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
@@ -407,15 +408,33 @@ def ask_to_end(instance: str) -> bool:
     return False
 
 
-def _lock(fd: int) -> None:
-    """Raises BlockingIOError if a supervisor has the lock. Processes that check for one share it for a moment."""
-    for left in reversed(range(_LOCK_ATTEMPTS_MAX)):
+def _lock(instance: str, fd: int) -> None:
+    """Raises BlockingIOError if a supervisor has the lock.
+
+    Processes that check for a supervisor share the lock for a moment. The children of a killed supervisor
+    hold it through the mapping that they inherited, until the kernel has ended them too.
+    """
+    until = time.monotonic() + PREDECESSOR_WAIT_S
+    while True:
         try:
             return fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if not left or is_locked(fd):
+            if time.monotonic() > until or (is_locked(fd) and not _has_ended(_supervisor_pid(instance, fd))):
                 raise
-        time.sleep(_READ_PAUSE_S)
+        time.sleep(_LOCK_PAUSE_S)
+
+
+def _has_ended(pid: int | None) -> bool:
+    """Also true of a zombie, and of a process in another pid namespace."""
+    if pid is None:
+        return False
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as stat:
+            return stat.read().rpartition(b") ")[2].startswith(b"Z")
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    except PermissionError:
+        return False
 
 
 def _retire(fd: int) -> None:
@@ -430,14 +449,11 @@ def _retire(fd: int) -> None:
         region.store(_VERSION_AT, region.load(_VERSION_AT) + 2)
 
 
-def _holder(instance: str, fd: int) -> str:
+def _supervisor_pid(instance: str, fd: int) -> int | None:
     try:
-        directory = Directory(instance, fd)
-        found = directory.snapshot()
-        directory.close()
+        return Directory(instance, fd).snapshot().supervisor_pid
     except (InstanceNotFound, LayoutMismatch, Unavailable):
-        return "a process that is still starting or runs another release"
-    return f"pid {found.supervisor_pid}"
+        return None
 
 
 class DirectoryWriter:
@@ -481,7 +497,7 @@ class DirectoryWriter:
             except PermissionError:
                 raise InstanceExists(f"{not_permitted(name)}; choose another name for yours") from None
             try:
-                _lock(fd)
+                _lock(snapshot.instance, fd)
                 # Between open and lock a stopping supervisor may have unlinked it: then the
                 # name is free or new.
                 if is_current(name, fd):
@@ -492,7 +508,8 @@ class DirectoryWriter:
                     _retire(fd)
                     unlink_region(name)
             except BlockingIOError:
-                holder = _holder(snapshot.instance, fd)
+                pid = _supervisor_pid(snapshot.instance, fd)
+                holder = "a process that is still starting or runs another release" if pid is None else f"pid {pid}"
                 os.close(fd)
                 raise InstanceExists(
                     f"instance {snapshot.instance!r} is already running on this host ({holder})"

@@ -83,6 +83,21 @@ def test_directory_of_a_dead_supervisor_is_retired_and_replaced(name: str) -> No
     writer.close()
 
 
+@pytest.mark.parametrize("is_reaped", [True, False])
+def test_a_start_waits_for_the_children_of_a_killed_supervisor(name: str, is_reaped: bool) -> None:
+    """They hold the lock until the kernel has ended them, which a slow disk or a busy host delays."""
+    code = (
+        "import os, sys, time; from shmcache.protocol.directory import *;"
+        "writer = DirectoryWriter.create(new_snapshot(sys.argv[1], 2, 5));"
+        "os.fork() or time.sleep(0.7); os._exit(9)"
+    )
+    with subprocess.Popen([sys.executable, "-c", code, name]) as killed:
+        os.waitid(os.P_PID, killed.pid, os.WEXITED | (0 if is_reaped else os.WNOWAIT))
+        writer = DirectoryWriter.create(new_snapshot(name, 4, 6))
+    assert Directory.open(name).snapshot().epoch == 6
+    writer.close()
+
+
 def test_retiring_frees_the_name(name: str) -> None:
     """After a stop the name is gone and the old mapping says retired."""
     writer = DirectoryWriter.create(new_snapshot(name, 1, 1))
