@@ -2,7 +2,6 @@
 
 import contextlib
 import statistics
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
@@ -12,6 +11,7 @@ import psutil
 from . import temporary
 from .peers import PeerMissing, free_port, redis_server
 from .suite import Row
+from .timing import cpu_time_ns
 from .turns import ratio, void
 
 HOST: Final = "127.0.0.1"
@@ -40,12 +40,10 @@ class Server:
     def cpu_meter(self) -> Callable[[], float]:
         """Returns a function that gives the CPU microseconds of all the server's processes since now."""
         processes = (self.process, *self.process.children(recursive=True))
-        # The ids of clock_getcpuclockid(3). They count nanoseconds, where /proc counts 10 ms ticks.
-        clocks = [~process.pid << 3 | 2 for process in processes]
 
         def total_ns() -> int:
             try:
-                return sum(map(time.clock_gettime_ns, clocks))
+                return sum(cpu_time_ns(process.pid) for process in processes)
             except OSError:
                 raise RunFailed(f"a process of {self.name} ended") from None
 

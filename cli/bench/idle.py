@@ -13,6 +13,7 @@ from shmcache.protocol.directory import Directory
 
 from .suite import Row
 from .temporary import instance, replica_of
+from .timing import cpu_time_ns
 
 SETTLE_S = 7.0
 """Workers are dormant after 5 s."""
@@ -56,8 +57,7 @@ def _usage(name: str) -> _Usage:
     for process in (supervisor, *supervisor.children()):
         title = " ".join(process.cmdline())
         role = "supervisor" if process is supervisor else title.partition(": ")[2].partition(" ")[0]
-        # The id of clock_getcpuclockid(3).
-        ns[role] += time.clock_gettime_ns(~process.pid << 3 | 2)
+        ns[role] += cpu_time_ns(process.pid)
         for thread in process.threads():
             wakeups[role] += psutil.Process(thread.id).num_ctx_switches().voluntary
     return time.monotonic(), ns, wakeups

@@ -5,7 +5,6 @@ system calls. Every reply to a packet must therefore have the same number of lin
 """
 
 import contextlib
-import gc
 import itertools
 import select
 import socket
@@ -17,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from .contest import HOST, REPLY_S_MAX, RunFailed
-from .timing import percentiles
+from .timing import percentiles, without_garbage_collection
 
 RECEIVE_BYTES_MAX: Final = 1 << 16
 """More than a TLS record holds, so that no decrypted bytes stay hidden from epoll."""
@@ -101,11 +100,9 @@ def drive(
     latencies: list[int] = []
     lags: list[int] = []
     issued = 0
-    with select.epoll() as poller, contextlib.ExitStack() as restore:
+    with select.epoll() as poller, without_garbage_collection():
         for fd in by_fd:
             poller.register(fd, select.EPOLLIN)
-        gc.disable()
-        restore.callback(gc.enable)
         cpu_before = time.thread_time_ns()
         began = due = clock()
         while len(latencies) < count:

@@ -18,6 +18,7 @@ import psutil
 from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
 from .region import VALUE, key_of, memory_for
 from .suite import Row, missing
+from .timing import cpu_time_ns
 
 _PIPELINE: Final = 100
 _KEY_BYTES: Final = len(key_of(0))
@@ -45,8 +46,7 @@ class Peer(abc.ABC):
         return max(1, self._process.memory_info().rss - self._empty_bytes)
 
     def cpu_s(self) -> float:
-        # The id of clock_getcpuclockid(3).
-        return time.clock_gettime(~self._process.pid << 3 | 2)
+        return cpu_time_ns(self._process.pid) / 1e9
 
     @abc.abstractmethod
     def _start(self, stack: contextlib.ExitStack, limit_bytes: int) -> None: ...

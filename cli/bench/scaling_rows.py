@@ -1,7 +1,6 @@
 """The measurements of `shmcache bench scaling`."""
 
 import contextlib
-import gc
 import itertools
 import time
 from collections.abc import Callable, Sequence
@@ -14,6 +13,7 @@ from shmcache.protocol.directory import Directory
 from . import temporary
 from .scaling_cases import CASES, Case, Command
 from .suite import Row
+from .timing import cpu_time_ns, without_garbage_collection
 
 GROWTH: Final = 10
 RATIO_MAX: Final = 15
@@ -63,12 +63,11 @@ def _best(measure: Callable[[int], int], elements: int) -> tuple[int, int]:
 def _cpu_clock(instance: str) -> Callable[[], int]:
     """The CPU time of all workers and of this client, which executes some reads itself, in nanoseconds."""
     with contextlib.closing(Directory.open(instance)) as directory:
-        # The ids of clock_getcpuclockid(3).
-        clocks = [~shard.owner_pid << 3 | 2 for shard in directory.snapshot().shards]
+        pids = [shard.owner_pid for shard in directory.snapshot().shards]
 
     def read() -> int:
         time.sleep(_SETTLE_S)
-        return time.thread_time_ns() + sum(map(time.clock_gettime_ns, clocks))
+        return time.thread_time_ns() + sum(map(cpu_time_ns, pids))
 
     return read
 
@@ -96,10 +95,7 @@ def _cpu_ns(
         client.execute_command("CONFIG", "SET", "maxmemory", client.info("memory")["used_memory"])
     commands = case.commands(elements)
     # Python's garbage collections would make large replies look superlinear.
-    gc.disable()
-    try:
+    with without_garbage_collection():
         before_ns = clock()
         send(commands, transaction=is_transaction)
         return clock() - before_ns
-    finally:
-        gc.enable()

@@ -1,10 +1,8 @@
 """The calls that `shmcache bench slowest` times, written once for the sync and the asyncio client."""
 
 import asyncio
-import contextlib
-import gc
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from inspect import isawaitable
 from itertools import count
@@ -17,7 +15,7 @@ from shmcache.limits import CLIENT_RETRY_DELAY_MS
 from . import temporary
 from .peers import free_port
 from .suite import Row
-from .timing import clock_overhead_ns, percentiles
+from .timing import clock_overhead_ns, percentiles, without_garbage_collection
 
 TIMER_MS: Final = CLIENT_RETRY_DELAY_MS
 """The shortest timer that a client falls back on when a wake-up is lost."""
@@ -120,16 +118,6 @@ async def _result(returned: Any) -> Any:
     return await returned if isawaitable(returned) else returned
 
 
-@contextlib.contextmanager
-def _without_garbage_collection() -> Iterator[None]:
-    """A full collection takes as long as a timer."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.enable()
-
-
 async def _timed(steps: tuple[Step, ...], seconds: float) -> list[int]:
     """Nanoseconds of each call. Whether a result is awaitable is decided once, outside of the timing."""
     is_awaited = False
@@ -140,7 +128,7 @@ async def _timed(steps: tuple[Step, ...], seconds: float) -> list[int]:
     clock, samples = time.perf_counter_ns, list[int]()
     ended = clock()
     until = ended + seconds * 1e9
-    with _without_garbage_collection():
+    with without_garbage_collection():
         while ended < until:
             number, begun = len(samples), clock()
             for step in steps:

@@ -1,7 +1,9 @@
 """Timing that is honest about its own cost, and percentiles."""
 
+import contextlib
+import gc
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -66,3 +68,19 @@ def per_call_us(call: Callable[[Any], object], keys: Sequence[object], rounds: i
         start = round_ * _UNROLLED % max(1, len(keys) - _UNROLLED)
         times.append(batch(call, time.perf_counter_ns, *keys[start : start + _UNROLLED]))
     return max(0.0, float(np.median(times)) - overhead) / _UNROLLED / 1000
+
+
+def cpu_time_ns(pid: int) -> int:
+    """The CPU time of a process, finer than the 10 ms ticks of /proc. Raises OSError if it has ended."""
+    # The clock id of clock_getcpuclockid(3).
+    return time.clock_gettime_ns(~pid << 3 | 2)
+
+
+@contextlib.contextmanager
+def without_garbage_collection() -> Iterator[None]:
+    """A full collection takes milliseconds, which a benchmark would count against the server."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
