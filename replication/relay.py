@@ -472,6 +472,12 @@ class Relay:
         self._is_promoting = True
         self._tell_workers(applied)
 
+    def lower_epoch(self, epoch: int) -> None:
+        """In a cluster, etcd decides. A higher epoch, from before etcd lost data, would fence the set's primary."""
+        if self.identity.epoch > epoch:
+            self._log.warning("following a primary with a lower epoch than this node's data", epoch=epoch, own=self.identity.epoch)
+            self._change(epoch=epoch)
+
     def stand_aside(self, done: Callable[[], None]) -> None:
         """In a cluster: follow no instance. The workers keep their role, and have no lease."""
         self._leading, self._is_promoting = None, False

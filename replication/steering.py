@@ -76,6 +76,7 @@ class Steering:
         else:
             is_other = (before.primary, before.epoch) != (orders.primary, orders.epoch)
             relay.paused = False
+            relay.lower_epoch(orders.epoch)
             relay.replicate(orders.upstream, done, reconnect=is_other or relay.needs_sync)
 
     def _ask_workers(self, take: Callable[[list[dict[str, Any]]], None]) -> None:

@@ -7,10 +7,14 @@ import time
 import pytest
 
 import shmcache
+from shmcache.persistence.epoch import save_epoch
+from shmcache.persistence.files import OS_FILES
 from tests.cluster.load import Load, assert_same
 from tests.cluster.named_hosts import named_hosts
 from tests.cluster.simulation import settled
+from tests.cluster.test_repairs import replace_data
 from tests.replication.pairs import status, wait_equal
+from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
 
@@ -93,6 +97,29 @@ def test_after_a_restart_of_all_nodes_the_newest_data_win(etcd, saving, first_ha
         newest.start()
         assert nodes.settle()[0] is newest
         assert assert_same(*nodes.running()) == {b"a": b"1"}
+
+
+@pytest.mark.slow
+def test_a_former_primary_follows_a_set_that_starts_again_with_a_lower_epoch():
+    """Its disk has the epoch of the lost etcd, and would fence the new primary."""
+    with etcd_cluster() as etcd:
+        etcd.wait_ready()
+        with replica_set(etcd, (1, 2), starts=False, failover_after="3s", aof="always") as nodes:
+            for node in nodes.nodes.values():
+                node.options["data_dir"] = node.folder / "data"
+            nodes.start()
+            first, second = nodes.settle()
+            with shmcache.connect(first.url, timeout=SETTLE_S, ack=1, ack_timeout=SETTLE_S) as client:
+                client.set("key", "value")
+            for node in (first, second):
+                nodes.kill_host(node)
+            save_epoch(OS_FILES, second.folder / "data", 9)
+            replace_data(etcd)
+            first.start()
+            second.start()
+            assert nodes.settle() == [first, second]
+            assert memory_of(second).state.epoch < 9
+            assert assert_same(first, second) == {b"key": b"value"}
 
 
 @pytest.mark.slow
