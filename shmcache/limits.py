@@ -248,6 +248,8 @@ BORROW_PROMISE_BYTES_MIN: Final = 256 << 10
 """Borrowed memory is not taken back for so long, if so much of it is still unused."""
 BORROW_BLOCKING_S_MAX: Final = 0.5
 """How long a worker waits for memory for the records of a peer or a slot move; BORROW_S_MAX if they exceed its limit."""
+IMPORT_BORROWS_MAX: Final = 4
+"""How often other shards evict for one batch of a slot move before the move fails."""
 RECORDS_GROWTH_MAX: Final = 2
 """Entries are expected to take at most so many times the bytes of their records."""
 HOLD_HEADROOM_DIVISOR: Final = 8

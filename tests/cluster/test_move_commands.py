@@ -1,6 +1,7 @@
 """The commands that move slots, on real nodes. They include the examples of the operations page."""
 
 import json
+import os
 import shlex
 import signal
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import shmcache
+from shmcache._engine import key_slot
 from shmcache.cli import reply
 from shmcache.cli.cluster.move_runs import MoveRun
 from shmcache.cli.moving import cluster_reading
@@ -179,6 +181,28 @@ def test_full_sets_evict_for_moves_and_the_command_says_how_much(etcd, capsys):
             assert done.returncode == 0, done
             assert b"set s0 will evict about" in done.stderr and b"set s0 evicted" in done.stdout
             assert client.dbsize() > before // 3
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_shard_that_has_lent_its_memory_borrows_for_a_move(etcd, capsys):
+    """One slot fills the target, so its other shard has the smallest limit, and nothing to evict."""
+    options = {"failover_after": "20s", "memory": "16MB", "policy": "allkeys-lru"}
+    with sharded_cluster(etcd, ((1,), (2,)), **options) as cluster:
+        node, target = (one.primary() for one in cluster.sets.values())
+        tags = [f"{{{number}}}" for number in range(100)]
+        table, sets = target.snapshot().table, cluster.owners.by_slot
+        places = {(sets[key_slot(tag)], table.shard_of(key_slot(tag))): tag for tag in tags}
+        hot, moving = places["s1", 0], places["s0", 1]
+        values = {f"{moving}{number}": os.urandom(10_000) for number in range(900)}
+        with shmcache.connect(node.url, timeout=30) as client:
+            assert all(client.set(key, value) for key, value in values.items())
+            assert client.set(hot, bytes(13 << 20))
+            assert all(client.set(f"{hot}{number}", bytes(50_000)) for number in range(400))
+            words = "move-slots", key_slot(moving), "--to", "s1", "--name", node.name, "--timeout", 60
+            done = in_process(capsys, "cluster", *words)
+            assert done.returncode == 0, done
+            assert client.mget(list(values)) == list(values.values())
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ from ...limits import (
     BORROW_BLOCKING_S_MAX,
     BORROW_GRACE_S,
     BORROW_S_MAX,
+    IMPORT_BORROWS_MAX,
     RECORDS_GROWTH_MAX,
     TICK_MS_MAX,
 )
@@ -26,6 +27,8 @@ Done = Callable[[str], None]
 _READ_BYTES: Final = 4_096
 _ROUNDING_DIVISOR: Final = 16
 """A large value needs this part more than its size, for its pages and the index."""
+_IMPORT_STEP_DIVISOR: Final = 4
+"""An import borrows this part more than it needs, because each OOM costs a search of the whole index."""
 
 
 class Limit:
@@ -85,13 +88,41 @@ class Limit:
             return
         wait_s = BORROW_S_MAX if is_large else BORROW_BLOCKING_S_MAX
         self.borrow(least if is_large and may_evict else 0, wanted, wait_s, lambda _refusal: None)
+        self._await_answer(wait_s)
+        if self._owner.memory[1] < wanted:
+            self._refused_until = time.monotonic() + BALANCE_LOOK_S
+
+    def import_with_room(self, records_bytes: int, run: Callable[[], Any]) -> Any:
+        """Run an import of a slot move, which is idempotent. Raises its CommandError.
+
+        The shard cannot evict the keys that it receives. When it has no others left, other shards evict.
+        """
+        self.expect_records(records_bytes, may_evict=False)
+        for _ in range(IMPORT_BORROWS_MAX):
+            try:
+                return run()
+            except _engine.CommandError as error:
+                if error.code != "OOM" or not self._borrow_for_import(records_bytes):
+                    raise
+        return run()
+
+    def _borrow_for_import(self, records_bytes: int) -> bool:
+        """Returns whether the limit has risen."""
+        used, limit, _ = self._owner.memory
+        least = max(used, limit) + records_bytes + records_bytes // _ROUNDING_DIVISOR
+        self._await_answer(BORROW_S_MAX)
+        for needed in (least + least // _IMPORT_STEP_DIVISOR, least):
+            if self.can_borrow and not self.is_borrowing and self._owner.memory[1] < least:
+                self.borrow(needed, needed, BORROW_S_MAX, lambda _refusal: None)
+                self._await_answer(BORROW_S_MAX)
+        return self._owner.memory[1] > limit
+
+    def _await_answer(self, wait_s: float) -> None:
         until = time.monotonic() + wait_s
         while self.is_borrowing and not self._stop.set and (left_s := until - time.monotonic()) > 0:
             # The watchdog replaces a worker that does not wake up.
             if self._is_ready(select.POLLIN, min(left_s, TICK_MS_MAX / 1000)):
                 self._hear()
-        if self._owner.memory[1] < wanted:
-            self._refused_until = time.monotonic() + BALANCE_LOOK_S
 
     def hold_fitting_data(self) -> None:
         """After a new share or a promotion: evict nothing if the data of all shards fit into the memory."""

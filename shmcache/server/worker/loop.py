@@ -444,8 +444,10 @@ class Service:
         if call in ("role", "nothing") and self._holds:
             # No reply is held from one epoch into the next.
             self._review()
-        if call in ("apply", "import"):
-            self._limit.expect_records(len(arguments["records"]), may_evict=call == "apply")
+        if call == "import":
+            return self._limit.import_with_room(len(arguments["records"]), partial(self._replicating.call, call, arguments))
+        if call == "apply":
+            self._limit.expect_records(len(arguments["records"]), may_evict=True)
         result = self._replicating.call(call, arguments)
         if call == "role":
             self._limit.hold_fitting_data()

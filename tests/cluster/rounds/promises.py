@@ -32,6 +32,8 @@ class Damage:
     """Nodes that began a sync before the victims had stopped. They may lack any key."""
     lacked_standby: set = field(default_factory=set)
     """Sets that had no standby when a fault struck."""
+    moves_huge_slot: bool = False
+    """Whether one of the moving slots may be too large for the target."""
 
     def _wiped(self, name):
         restart = self.round.restart
@@ -106,7 +108,10 @@ class Damage:
     def completes_move(self):
         """Whether the command must succeed."""
         plan = self.round
-        if plan.has(*EARLY_CONDITIONS) or (plan.fills_cache and not self.layout.policy.startswith("allkeys")):
+        may_not_fit = self.moves_huge_slot or (
+            plan.fills_cache and not self.layout.policy.startswith("allkeys")
+        )
+        if plan.has(*EARLY_CONDITIONS) or may_not_fit:
             return False
         return plan.phase.kind == "has received slots" or not (plan.conditions or plan.mishap or plan.restart)
 

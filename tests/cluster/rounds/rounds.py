@@ -46,6 +46,10 @@ class Rounds:
         for machine in site.machines.values():
             machine.persist(saves=plan.saves)
         faults = Faults(site, plan, oracles.await_health(site))
+        faults.damage.moves_huge_slot = any(
+            sum(key.bytes for key in keys if key.slot == slot) > MEMORY_BYTES // 2
+            for slot in moving & {key.slot for key in keys if key.size == "ballast"}
+        )
         with site.connect(CALL_TIMEOUT_S) as client:
             traffic = Traffic(site, writers := list(self._writers(number, sets_of, pick)))
             copied = (key for key in keys if plan.phase and sets_of(key.slot)[-1] == plan.phase.set)
