@@ -21,6 +21,8 @@ from tests.support.small_disk import small_disk
 CLIENT_PORT, RELAY_PORT, AGENT_PORT, REDIS_PORT = 7400, 7401, 7403, 6379
 MEMORY_BYTES, SMALLER_MEMORY_BYTES = 16 << 20, 6 << 20
 _NO_SIGNAL = 0
+_SAVE_S = 120
+"""A snapshot has a low priority, so a busy machine delays it most."""
 _SHM_BYTES, _DISK_BYTES = 128 << 20, 256 << 20
 
 
@@ -135,8 +137,8 @@ class Machine:
                     )
 
     def _save(self):
-        wait_until(lambda: not keeper_call(self.node, "status")["making"], SETTLE_S, f"a snapshot of {self}")
-        return keeper_call(self.node, "save")["number"]
+        wait_until(lambda: not keeper_call(self.node, "status")["making"], _SAVE_S, f"a snapshot of {self}")
+        return call_process(self.node.name, "keeper", "save", {}, _SAVE_S)["number"]
 
     def has_lease(self):
         with contextlib.suppress(ShmcacheError), self.inside():
