@@ -73,7 +73,7 @@ if TYPE_CHECKING:
 NAME: Final = "keeper"
 """Of its tailers, by which workers know whom to wake (protocol/doorbell)."""
 _NICE: Final = 10
-"""Of the thread that compresses: the work of others goes before."""
+"""Of the thread that compresses, unless its snapshot restarts the append-only file: writes may wait for that."""
 
 Reply = Callable[[Any], None]
 
@@ -450,7 +450,7 @@ class Keeper:
                 cipher=self._cipher,
                 first_segment=segment,
                 fields=fields,
-                prepare=lambda: os.setpriority(os.PRIO_PROCESS, 0, _NICE),
+                prepare=lambda: None if is_base else os.setpriority(os.PRIO_PROCESS, 0, _NICE),
             )
         except OSError as error:
             return self._snapshot_failed(error)
