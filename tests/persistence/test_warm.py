@@ -311,3 +311,14 @@ def _alive(instance: RunningInstance) -> list[str]:
             if instance.name.encode() in path.read_bytes() and int(path.parent.name) != os.getpid():
                 found.append(path.parent.name)
     return found
+
+
+def test_a_first_start_that_made_only_some_shards_does_not_block_the_next(tmp_path):
+    """A full /dev/shm or a kill ends a start between two shards."""
+    with running_instance(workers=2, ephemeral=False, data_dir=str(tmp_path / "data")) as instance:
+        kill_everything(instance)
+        for kind in ("data", "hints", "log"):
+            region(instance, f"1.{kind}").unlink()
+        instance.start()
+        fill(instance)
+        check(instance)

@@ -253,6 +253,9 @@ def _usable(plan: Plan) -> tuple[frozenset[int], list[Leftover], ShmcacheError |
             return warm, found, None
         shards = next(item.info["shards"] for item in found if item.info is not None)
         if len(warm) < shards and max(warm) < SHARDS_MAX:
+            if not any(item.info["keys"] for item in found if item.info is not None):
+                # A start that ended between two shards leaves this, and there is nothing to protect.
+                return frozenset(), found, None
             kept = ", ".join(map(str, sorted(warm)))
             raise ConfigError(f"only shard(s) {kept} of {shards} are left in /dev/shm: start with --cold to begin empty")
         if _is_half_restored(plan.instance):
