@@ -692,7 +692,7 @@ RESP_ROLE_POLL_MS: Final = 50
 RESP_HELD_POLL_MS: Final = 5
 """The same while commands are held."""
 RESP_QUORUM_ASK_S: Final = 2.0
-"""How long SENTINEL CKQUORUM waits for the primary's agent."""
+"""How long SENTINEL CKQUORUM waits for the primary's agent, and for each of its ports."""
 RESP_REPLICAS_ASK_S: Final = 0.1
 """SENTINEL REPLICAS waits this long for the primary's list of healthy replicas. Clients give Sentinels short timeouts."""
 RESP_REPLICAS_KNOWN_S: Final = 1.0

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import socket
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -17,8 +16,8 @@ from shmcache.errors import CacheTimeout, ConfigError, InstanceNotFound, Unavail
 from shmcache.limits import CLIENT_TIMEOUT_S
 from shmcache.protocol import control, curve
 from shmcache.protocol.cluster import ClusterRegion, Memory
-from shmcache.protocol.host_addresses import addresses_of
 from shmcache.protocol.membership import NodeRecord
+from shmcache.protocol.reachability import check_port
 from shmcache.protocol.security import Security
 
 from ..connection import open_client, process_endpoint
@@ -157,15 +156,3 @@ def _etcd_settings(cluster: str, options: Mapping[str, Any]) -> EtcdSettings:
     from shmcache.server.supervisor.joining import etcd_settings
 
     return etcd_settings(load({"cluster": cluster, **options}, environ={}).cluster)
-
-
-def check_port(endpoint: str, timeout_s: float) -> None:
-    """ZeroMQ would retry in silence. This names the cause, and a dead process is noticed at once."""
-    port = endpoint.rpartition(":")[2]
-    if not endpoint.startswith("tcp://") or not port.isdecimal() or int(port) > 65535:
-        raise ConfigError(f"its address {endpoint!r} is not tcp://HOST:PORT")
-    try:
-        ip = addresses_of(curve.host_of(endpoint), timeout_s)[0]
-        socket.create_connection((ip, int(port)), timeout_s).close()
-    except (OSError, ValueError) as error:
-        raise Unavailable(f"{endpoint}: {getattr(error, 'strerror', None) or error}") from None

@@ -6,8 +6,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shmcache.errors import CacheTimeout, ShmcacheError, Unavailable
+from shmcache.protocol.reachability import client_ports_error
 
-from .access import Access, check_port
+from .access import Access
 from .survey import Answer, Survey
 
 _ATTEMPTS: Final = 2
@@ -34,13 +35,8 @@ def inspect(access: Access, survey: Survey) -> Inspection:
 
 def _client_error(access: Access, primary: Answer) -> str:
     node = primary.node
-    ports = {"client": node.router} | ({"Redis": f"tcp://{node.resp}"} if primary.is_resp_public else {})
-    for kind, endpoint in ports.items():
-        try:
-            check_port(endpoint, access.timeout_s)
-        except ShmcacheError as error:
-            return f"this host does not reach the {kind} port of node {node.name} ({error})"
-    reason = ""
+    if reason := client_ports_error(node, access.timeout_s, is_resp_public=primary.is_resp_public):
+        return reason
     for _ in range(_ATTEMPTS):
         try:
             silent = [str(shard) for shard, _ in access.call_router(node, "overview")["silent"]]

@@ -1,11 +1,13 @@
 """Each node answers as a Redis Sentinel of its own set. The master's name is the set's."""
 
+import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ResponseError, ShmcacheError
 from ....limits import RESP_QUORUM_ASK_S, RESP_REPLICAS_ASK_S, RESP_TIMEOUT_S, SWITCHOVER_S_MAX
 from ....protocol.channels import PATTERN
 from ....protocol.membership import NodeRecord, name_of, replica_id_of
+from ....protocol.reachability import client_ports_error
 from ....protocol.shown import shown
 from ..arguments import word
 from ..replies import NIL_ARRAY, Push
@@ -155,7 +157,13 @@ class Sentinel:
             return f"Writes fail: {write_error}"
         if state.get("standby_lacks_etcd"):
             return "A failover needs etcd, and the standby cannot use it"
-        return ""
+        primary = memory.record_of(memory.state.primary)
+        if primary is None or standing.is_primary:
+            return ""
+        cause = await asyncio.to_thread(
+            client_ports_error, primary, RESP_QUORUM_ASK_S, is_resp_public=bool(state.get("is_resp_public"))
+        )
+        return cause and f"Writes fail: {cause}"
 
     async def _replicas(self, standing: Standing) -> list[Entry]:
         """One that lags or is in a full sync counts as down, so that readers avoid it."""
