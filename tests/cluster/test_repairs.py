@@ -200,6 +200,13 @@ def replace_data(etcd, backup=None):
     etcd.wait_ready()
 
 
+def needs_no_recovery(node):
+    """Until a node has stored the slots again, `recover` offers to do that. It offers no takeover."""
+    done = cluster("recover", "--name", node.name)
+    assert b"will be the primary" not in done.stderr
+    return b"needs no recovery" in done.stdout
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path):
@@ -216,7 +223,7 @@ def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path
             here, epoch = ("--name", third.name), memory_of(primary).state.epoch
 
             replace_data(etcd, backup)
-            assert b"needs no recovery" in cluster("recover", *here).stdout
+            wait_until(lambda: needs_no_recovery(third), SETTLE_S, "the nodes store the slots")
             wait_until(lambda: b"warning" not in cluster("status", *here).stdout, SETTLE_S, "etcd is healed")
             assert (nodes.settle()[0], memory_of(primary).state.epoch) == (primary, epoch)
 
