@@ -75,6 +75,10 @@ class _Channel:
     def send(self, request_id: int, header: bytes, payload: bytes, inbox: Any) -> bool:
         if self.watch is not None and not self.watch.is_connected:
             self._look()
+            # The refusal may have come before this request, and the dead socket may still accept it.
+            if self._report_refusal(request_id, inbox):
+                self.waiting[request_id] = inbox
+                return True
             if not self.watch.is_connected:
                 self.socket.follow()
         try:
@@ -100,17 +104,24 @@ class _Channel:
                 inbox.put(Reply(frames[0], frames[1]))
 
     def _look(self) -> None:
-        """Tell who waits that the server refuses the connection, if nothing can have got through."""
         assert self.watch is not None
-        refusal = self.watch.refusal()
-        if refusal is not None and not self.refused:
+        if self.watch.refusal() is not None and not self.refused:
             self.refused = True
-            if self.use == PROBE:
-                for number, inbox in self.waiting.items():
-                    inbox.put(refusal_of(number, REFUSED, str(refusal)))
-            elif not self.watch.connected_once:
-                for inbox in self.waiting.values():
-                    inbox.refuse(refusal)
+            for request_id, inbox in self.waiting.items():
+                self._report_refusal(request_id, inbox)
+
+    def _report_refusal(self, request_id: int, inbox: _Inbox) -> bool:
+        """End a request if the server refuses the connection, unless a write may have got through."""
+        assert self.watch is not None
+        if not self.refused or (refusal := self.watch.refusal()) is None:
+            return False
+        if self.use == PROBE:
+            inbox.put(refusal_of(request_id, REFUSED, str(refusal)))
+        elif self.watch.connected_once:
+            return False
+        else:
+            inbox.refuse(refusal)
+        return True
 
     def close(self) -> None:
         if not self._loop.is_closed():

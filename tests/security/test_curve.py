@@ -14,6 +14,7 @@ import pytest
 import zmq
 
 import shmcache
+from shmcache.client.sockets import open_dealer
 from shmcache.errors import CacheTimeout, ConfigError, NotAuthorized, Unavailable
 from shmcache.protocol import curve
 from tests.security.conftest import Keys, make_keys, router_figures
@@ -115,6 +116,17 @@ def test_plain_client_is_told_and_hurts_nobody(secured: RunningInstance, keys: K
         with shmcache.connect(secured.tcp, **keys.of_client()) as cache:
             assert cache.set("k", 1)
         assert not any(socket.poll(0) for socket in crowd)
+
+
+def test_a_refusal_that_precedes_the_first_request_reaches_the_asyncio_client(secured, keys, monkeypatch):
+    def open_until_refused(*arguments):
+        socket, watch = open_dealer(*arguments)
+        wait_until(watch.refusal, what="the refusal")
+        return socket, watch
+
+    monkeypatch.setattr("shmcache.client.loop.open_dealer", open_until_refused)
+    with pytest.raises(NotAuthorized, match="does not accept this client's key"):
+        ask_async(secured.tcp, **keys.of_client("stranger"))
 
 
 def test_keys_at_a_plain_port_are_told_too(keys: Keys) -> None:
