@@ -122,13 +122,8 @@ class Caller:
                 if watch is not None and (refusal := watch.refusal()) is not None:
                     results[waiting.pop(request_id)] = refusal
         for key in waiting.values():
-            watch = self._watches.get(endpoint := calls[key].endpoint)
-            if watch is not None and watch.was_aborted and not watch.connected_once:
-                results[key] = CacheTimeout(
-                    f"{endpoint} aborts every handshake. If it requires CURVE, pass server_key and client_key"
-                )
             # The successor of a process that has died must not get the old call.
-            self.disconnect(endpoint)
+            self.disconnect(calls[key].endpoint)
         return results
 
     def _socket(self, endpoint: str, until: float) -> "zmq.Socket[bytes]":

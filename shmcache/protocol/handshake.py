@@ -4,8 +4,12 @@ A handshake that is refused by key (AUTH), or because one side uses CURVE and th
 connection for good: libzmq does not try again, the socket is dead. A wrong server key only breaks the
 connection off, again and again, as a server does that is being restarted behind a proxy: that is
 called a refusal when it has lasted for HANDSHAKE_BROKEN_S.
+
+A server that sees the wrong mechanism often closes the connection before it has sent its own, and libzmq then
+reports no cause. So a probe reads the server's mechanism after an aborted handshake.
 """
 
+import contextlib
 import time
 from itertools import count
 from typing import Final
@@ -15,6 +19,7 @@ from zmq.utils.monitor import parse_monitor_message
 
 from ..errors import NotAuthorized
 from ..limits import HANDSHAKE_BROKEN_S
+from .zmtp import REQUIRES_CURVE, MechanismProbe
 
 _EVENTS: Final = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -48,8 +53,7 @@ class HandshakeWatch:
         """Whether a handshake ever succeeded: until then nothing can have been sent."""
         self.is_connected = False
         """As of the latest call of `refusal`."""
-        self.was_aborted = False
-        """The server has closed a connection during the handshake. A CURVE server can do so before it names its mechanism."""
+        self._probe: MechanismProbe | None = None
         self._broken_since: float | None = None
         self._refusal: NotAuthorized | None = None
         # The descriptor tells only of what comes after a look that found nothing.
@@ -61,6 +65,7 @@ class HandshakeWatch:
             try:
                 event = parse_monitor_message(self._monitor.recv_multipart(zmq.NOBLOCK))
             except zmq.Again:
+                self._read_probe()
                 return self._refusal
             kind, value = event["event"], event["value"]
             self.is_connected = kind == zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -68,31 +73,53 @@ class HandshakeWatch:
                 continue
             if self.is_connected:
                 self.connected_once, self._broken_since = True, None
+                self._close_probe()
             elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
                 self._refuse("does not accept this client's key: add it to the server's --authorized keys")
             elif value == zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH:
-                self._refuse(
-                    "does not use CURVE, but this client has a server_key: remove it, or start the server "
-                    "with --curve on"
-                    if self._secured
-                    else "requires CURVE: pass server_key and client_key (docs/operations/security.md)"
-                )
-            elif self._secured:
-                self._broken()
+                self._refuse_mechanism()
             else:
-                self.was_aborted = True
+                self._note_abort(event["endpoint"].decode())
 
-    def _broken(self) -> None:
+    def _note_abort(self, address: str) -> None:
+        if self._probe is None and self._refusal is None:
+            with contextlib.suppress(OSError):
+                self._probe = MechanismProbe(address)
         now = time.monotonic()
         if self._broken_since is None:
             self._broken_since = now
-        elif now - self._broken_since >= HANDSHAKE_BROKEN_S:
+        elif self._secured and self._refusal is None and now - self._broken_since >= HANDSHAKE_BROKEN_S:
             self._refuse("aborts every handshake: check that server_key is the public key of that server")
+
+    def _read_probe(self) -> None:
+        if self._probe is None:
+            return
+        # After an error, the next aborted handshake starts another probe.
+        with contextlib.suppress(OSError):
+            if (requires_curve := self._probe.requires_curve()) is None:
+                return
+            if requires_curve != self._secured:
+                self._refuse_mechanism()
+        self._close_probe()
+
+    def _close_probe(self) -> None:
+        if self._probe is not None:
+            self._probe.close()
+            self._probe = None
+
+    def _refuse_mechanism(self) -> None:
+        self._refuse(
+            "does not use CURVE, but this client has a server_key: remove it, or start the server "
+            "with --curve on"
+            if self._secured
+            else REQUIRES_CURVE
+        )
 
     def _refuse(self, why: str) -> None:
         self._refusal = NotAuthorized(f"{self._endpoint} {why}")
 
     def close(self) -> None:
         """Stop watching; before the socket is closed."""
+        self._close_probe()
         self._socket.disable_monitor()
         self._monitor.close(linger=0)

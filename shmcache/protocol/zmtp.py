@@ -20,6 +20,7 @@ from .host_addresses import addresses_of
 from .plain_sockets import PlainSocket, await_events
 
 SCHEMES: Final = ("tcp://", "ipc://")
+REQUIRES_CURVE: Final = "requires CURVE: pass server_key and client_key (docs/operations/security.md)"
 _SIGNATURE: Final = b"\xff" + bytes(8) + b"\x7f"
 _GREETING: Final = _SIGNATURE + b"\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
 """Signature, version, mechanism, no server, filler."""
@@ -36,8 +37,8 @@ _KEEPALIVE_TCP: Final = {
 }  # fmt: skip
 
 
-class Dialing:
-    """A connection that is being made, waited for in pieces."""
+class _Handshake:
+    """The start of a connection, up to the server's greeting. It runs in steps that do not block."""
 
     def __init__(self, endpoint: str) -> None:
         """Raises OSError: there is no such place, or its address is not known yet."""
@@ -57,12 +58,9 @@ class Dialing:
         self._event: int | None = None
         """What the next step waits for."""
 
-    def line(self) -> _engine.Line | None:
-        """The connection, None if it has not come about within CLIENT_POLL_MS.
-
-        Raises OSError: nobody is there, or no router; NotAuthorized: it demands CURVE.
-        """
-        until = time.monotonic() + CLIENT_POLL_MS / 1000
+    def _advance(self, wait_s: float) -> bytes | None:
+        """The result of `_shake_hands`, or None if it is not done within `wait_s`."""
+        until = time.monotonic() + wait_s
         try:
             while True:
                 if self._event is None:
@@ -74,16 +72,10 @@ class Dialing:
                 self._event = None
         except StopIteration as end:
             came: bytes = end.value
-        # For the kernel: Python's own timeouts cost a system call more, and the line knows nothing of them.
-        self._socket.setblocking(True)
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _POLL)
-        line = _engine.Line.of_connection(self._socket.fileno(), 2 * MESSAGE_BYTES_MAX, came)
-        keep_from_children(line.fileno())
-        self._socket.close()
-        return line
+            return came
 
     def _shake_hands(self, address: Any) -> Generator[int, None, bytes]:
-        """Yields the event to wait for next; returns what came behind the handshake."""
+        """Yields the event to wait for next; returns the server's greeting and what came behind it."""
         connection = self._socket
         if connection.family != socket.AF_UNIX:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -101,15 +93,7 @@ class Dialing:
         came = yield from self._read(b"", len(_GREETING))
         if came[:1] != _SIGNATURE[:1] or came[_VERSION_AT] < 3:
             raise ConnectionRefusedError("no router answers")
-        if came[_MECHANISM].rstrip(b"\0") != b"NULL":
-            raise NotAuthorized(f"{self._endpoint} requires CURVE: pass server_key and client_key (docs/operations/security.md)")
-        connection.send(_GREETING[_VERSION_AT + 1 :] + bytes((_COMMAND, len(_TYPE))) + _TYPE)
-        came = yield from self._read(came[len(_GREETING) :], 2)
-        end = 2 + came[1]
-        came = yield from self._read(came, end)
-        if came[0] != _COMMAND or not came.startswith(_READY, 2):
-            raise ConnectionRefusedError("the router refuses the connection")
-        return came[end:]
+        return came
 
     def _read(self, came: bytes, least: int) -> Generator[int, None, bytes]:
         while len(came) < least:
@@ -122,3 +106,48 @@ class Dialing:
 
     def close(self) -> None:
         self._socket.close()
+
+
+class MechanismProbe(_Handshake):
+    """Reads from a server's greeting whether it requires CURVE."""
+
+    def requires_curve(self) -> bool | None:
+        """None until the greeting has arrived. Never waits. Raises OSError if no router answers."""
+        came = self._advance(0)
+        return None if came is None else not _is_plain(came)
+
+
+class Dialing(_Handshake):
+    """A connection that is being made, waited for in pieces."""
+
+    def line(self) -> _engine.Line | None:
+        """The connection, None if it has not come about within CLIENT_POLL_MS.
+
+        Raises OSError: nobody is there, or no router; NotAuthorized: it demands CURVE.
+        """
+        if (came := self._advance(CLIENT_POLL_MS / 1000)) is None:
+            return None
+        # For the kernel: Python's own timeouts cost a system call more, and the line knows nothing of them.
+        self._socket.setblocking(True)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _POLL)
+        line = _engine.Line.of_connection(self._socket.fileno(), 2 * MESSAGE_BYTES_MAX, came)
+        keep_from_children(line.fileno())
+        self._socket.close()
+        return line
+
+    def _shake_hands(self, address: Any) -> Generator[int, None, bytes]:
+        """Returns what came behind the handshake."""
+        came = yield from super()._shake_hands(address)
+        if not _is_plain(came):
+            raise NotAuthorized(f"{self._endpoint} {REQUIRES_CURVE}")
+        self._socket.send(_GREETING[_VERSION_AT + 1 :] + bytes((_COMMAND, len(_TYPE))) + _TYPE)
+        came = yield from self._read(came[len(_GREETING) :], 2)
+        end = 2 + came[1]
+        came = yield from self._read(came, end)
+        if came[0] != _COMMAND or not came.startswith(_READY, 2):
+            raise ConnectionRefusedError("the router refuses the connection")
+        return came[end:]
+
+
+def _is_plain(greeting: bytes) -> bool:
+    return greeting[_MECHANISM].rstrip(b"\0") == b"NULL"
