@@ -11,6 +11,7 @@ import pytest
 
 import shmcache
 from tests.support.etcd import etcd_cluster
+from tests.support.instance import wait_until
 from tests.support.replica_set import memory_of, replica_set
 from tests.support.tiers import scaled
 
@@ -57,7 +58,7 @@ def test_no_write_fails_while_etcd_is_down(cluster):
     etcd, nodes = cluster
     etcd.kill()
     write_at_every_node(nodes, 1, 0.01)
-    assert all(memory_of(node).etcd_error for node in nodes.running())
+    wait_until(lambda: all(memory_of(node).etcd_error for node in nodes.running()), what="etcd to count as lost")
 
 
 @pytest.mark.long("endurance: it saturates the host, which would disturb the tests beside it")

@@ -8,6 +8,7 @@ import pytest
 from shmcache import Client
 from shmcache.cli.replication import relay_call
 from shmcache.errors import OutOfMemory
+from shmcache.observation.vitals import read_vitals
 from tests.replication.pairs import replica
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
 from tests.support.releases import BUILD_S_MAX, release_python, served_by
@@ -59,6 +60,12 @@ def assert_complete(instance: RunningInstance) -> None:
 
 
 def assert_returns_to_its_limit(instance: RunningInstance) -> None:
+    def limits_bytes():
+        shards = read_vitals(instance.name, instance.options["workers"]).shards
+        return sum(shard["limit_bytes"] for shard in shards)
+
+    # After a warm start or a promotion, the limits exceed --memory until the supervisor's next look.
+    wait_until(lambda: limits_bytes() <= MEMORY_BYTES, 60, "the limits to be divided")
     with Client(instance.url, timeout=60) as client:
         if instance.options["policy"] == "noeviction":
             with pytest.raises(OutOfMemory):
