@@ -12,6 +12,8 @@ import shmcache
 from shmcache._engine import SLOT_COUNT, Busy
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.errors import OutOfMemory, ShmcacheError
+from shmcache.limits import BALANCE_REST_S
+from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.attach import open_reader
 from tests.cluster.rounds import data
 from tests.cluster.rounds.machine import SMALLER_MEMORY_BYTES
@@ -57,6 +59,21 @@ def wait_for(oracle, complaint, seconds):
 
 
 # --- liveness and honest status --------------------------------------------------------------------------
+
+
+def await_returned_loans(site):
+    """After a full cache was emptied. A shard that has lent its memory may evict during a burst of writes."""
+
+    def complaint():
+        for machine in site.machines.values():
+            if machine.has_lease():
+                with machine.inside():
+                    shards = read_vitals(machine.node.name, machine.node.options["workers"]).shards
+                if any(shard["limit_bytes"] < shard["memory_bytes"] // 2 for shard in shards):
+                    return f"{machine} has the limits {[shard['limit_bytes'] for shard in shards]}"
+        return ""
+
+    wait_for("liveness", complaint, SETTLE_S + BALANCE_REST_S)
 
 
 def check_service(site, client, damage, name, key, struck_at):

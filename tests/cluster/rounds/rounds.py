@@ -89,6 +89,8 @@ class Rounds:
         with self._site.connect(SETTLE_S) as client:
             if deleted:
                 client.with_options(ack=0).delete(*deleted)
+            if any(key.size == "ballast" for batch in old for key in batch):
+                oracles.await_returned_loans(self._site)
             for name in self._site.layout.sets:
                 keys = data.batch(
                     pick,

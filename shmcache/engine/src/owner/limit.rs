@@ -14,6 +14,8 @@ const STEP_VICTIMS: usize = 32;
 /// The shortage is signalled each time the free memory halves, from 1/4 of the limit to 1/32.
 const HALVINGS_MIN: u32 = 2;
 const HALVINGS_MAX: u32 = 5;
+/// The supervisor takes a loan back when less than this part of the limit is in use (`moves.py`).
+const IDLE_LOAN_DIVISOR: u64 = 4;
 
 /// A lower limit that housekeeping works towards.
 #[derive(Clone, Copy)]
@@ -32,6 +34,7 @@ pub struct Lending {
     shortage: Option<File>,
     halvings: u32,
     was_over: bool,
+    had_idle_loan: bool,
 }
 
 /// The limit that a header holds.
@@ -125,7 +128,8 @@ impl Owner {
         self.lending.shortage = Some(eventfd);
     }
 
-    /// Tell the worker that the shard is filling up, so that it gets free memory before it has to evict.
+    /// Tell the worker that the shard is filling up or no longer needs its loan, so that free memory moves before a
+    /// shard has to evict.
     pub(super) fn review_shortage(&mut self) {
         let free = self.memory_bytes.saturating_sub(self.used_bytes());
         let halvings = (self.memory_bytes / free.max(1)).max(1).ilog2().min(HALVINGS_MAX);
@@ -133,7 +137,10 @@ impl Owner {
         // The worker also warns of loaded data that exceed the limit.
         let is_over = self.tolerated_excess_bytes() > 0;
         let was_over = std::mem::replace(&mut self.lending.was_over, is_over);
-        let is_due = halvings > before && halvings >= HALVINGS_MIN || is_over && !was_over;
+        let has_idle_loan = self.memory_bytes > self.share_bytes().max(self.used_bytes() * IDLE_LOAN_DIVISOR);
+        let had_idle_loan = std::mem::replace(&mut self.lending.had_idle_loan, has_idle_loan);
+        let is_due =
+            halvings > before && halvings >= HALVINGS_MIN || is_over && !was_over || has_idle_loan && !had_idle_loan;
         if let Some(eventfd) = self.lending.shortage.as_mut().filter(|_| is_due) {
             // It fails only if the counter is full, and then the worker wakes anyway.
             let _ = eventfd.write(&1u64.to_ne_bytes());
