@@ -58,7 +58,9 @@ def test_no_write_fails_while_etcd_is_down(cluster):
     etcd, nodes = cluster
     etcd.kill()
     write_at_every_node(nodes, 1, 0.01)
-    wait_until(lambda: all(memory_of(node).etcd_error for node in nodes.running()), what="etcd to count as lost")
+    wait_until(
+        lambda: all(memory_of(node).etcd_error for node in nodes.running()), what="etcd to count as lost"
+    )
 
 
 @pytest.mark.long("endurance: it saturates the host, which would disturb the tests beside it")

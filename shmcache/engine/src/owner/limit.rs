@@ -139,8 +139,7 @@ impl Owner {
         let was_over = std::mem::replace(&mut self.lending.was_over, is_over);
         let has_idle_loan = self.memory_bytes > self.share_bytes().max(self.used_bytes() * IDLE_LOAN_DIVISOR);
         let had_idle_loan = std::mem::replace(&mut self.lending.had_idle_loan, has_idle_loan);
-        let is_due =
-            halvings > before && halvings >= HALVINGS_MIN || is_over && !was_over || has_idle_loan && !had_idle_loan;
+        let is_due = halvings > before && halvings >= HALVINGS_MIN || is_over && !was_over || has_idle_loan && !had_idle_loan;
         if let Some(eventfd) = self.lending.shortage.as_mut().filter(|_| is_due) {
             // It fails only if the counter is full, and then the worker wakes anyway.
             let _ = eventfd.write(&1u64.to_ne_bytes());
