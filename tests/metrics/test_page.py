@@ -250,6 +250,8 @@ def test_more_memory_is_measured_while_the_page_is_open(tab: Chrome):
         def forecast() -> re.Match[str] | None:
             for key in map(str, random.choices(range(4000), k=1000)):
                 client.get(key) or client.set(key, bytes(8000))
+            # At a higher rate the curve samples a quarter of these few keys, and its error may then exceed its own limit.
+            time.sleep(0.25)
             return re.search(r"([\d.]+) % → ([\d.]+) %", tab.find_element("id", "curve").text)
 
         tab.get(address_of(instance).url)
