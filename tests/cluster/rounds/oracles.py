@@ -301,7 +301,7 @@ def check_traffic(client, damage, traffic):
         if damage.may_evict(has_ttl=False):
             continue
         parts = [one for one in results if len(set(one)) > 1]
-        if parts and damage.keeps_transactions_atomic(writer.sets):
+        if parts and damage.keeps_transactions_atomic(writer.sets, writer.ack):
             raise Finding("safety", f"{writer} has seen a part of a transaction: {parts[0]}")
         if damage.keeps_new_writes(writer.sets, writer.ack):
             for before, after in itertools.pairwise(results):

@@ -87,10 +87,13 @@ class Damage:
         has_two_copies = ack == 1 and (not is_moved or self.layout.ack == "1")
         return has_two_copies and len(self._wiped(name)) == 1 and not self._has_resynced(name)
 
-    def keeps_transactions_atomic(self, sets):
+    def keeps_transactions_atomic(self, sets, ack):
         """Not at a replica that is promoted after a sync, or whose relay dies together with the primary."""
         restart, mishap = self.round.restart, self.round.mishap
         if mishap is not None and mishap.kind == "relay is killed":
+            return False
+        if len(sets) > 1 and not self.keeps_new_writes(sets, ack):
+            # Slots may move in several parts, so the set that loses data may own only some of the keys.
             return False
         is_wide = restart is not None and restart.who in ("set", "all")
         return not any(
