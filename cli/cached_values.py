@@ -10,7 +10,7 @@ def readable(key: bytes, data: bytes) -> bytes:
     """Bytes and text without their envelope, other values as their `repr`. Other data is unchanged."""
     if _engine.read_envelope(data) is None:
         return data
-    from shmcache.cache.values import Codec, envelope_of
+    from shmcache.cache.encoding.values import Codec, envelope_of
 
     envelope, start = envelope_of(data)
     size = f"{len(data) - start:,} bytes"

@@ -45,7 +45,7 @@ class Target:
 def parse_target(url: str | None) -> Target:
     """Raises ConfigError for anything but shm://NAME, tcp://HOST:PORT and a bare instance name."""
     if not url:
-        from shmcache.protocol.search import find_running
+        from shmcache.protocol.shm.search import find_running
 
         return Target(find_running(), None)
     scheme, separator, rest = url.partition("://")
@@ -127,7 +127,7 @@ def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
 def check_running(name: str) -> None:
     """A killed instance leaves its directory and sockets, at which nobody answers. Raises InstanceNotFound."""
     from shmcache.errors import InstanceNotFound
-    from shmcache.protocol.presence import is_running
+    from shmcache.protocol.shm.presence import is_running
 
     if not is_running(name):
         raise InstanceNotFound(f"instance {name!r} is not running: `shmcache history {name}` shows why it stopped")
@@ -135,7 +135,7 @@ def check_running(name: str) -> None:
 
 def how_to_set(name: str, option: str, value: str) -> str:
     """Advice for restarting an instance with an option: an auto-started one has no command line."""
-    from shmcache.protocol.directory import Trait, traits_of
+    from shmcache.protocol.shm.directory import Trait, traits_of
 
     if Trait.BACKGROUND not in traits_of(name):
         return f"start it with `serve --{option} {value}`"
@@ -145,7 +145,7 @@ def how_to_set(name: str, option: str, value: str) -> str:
 
 def process_endpoint(name: str, part: str) -> str:
     """Where the relay or the keeper (`part`) of an instance on this host listens. Raises InstanceNotFound."""
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import ipc_endpoint, socket_folder
 
     directory = Directory.open(name)
@@ -194,7 +194,7 @@ class ControlChannel:
 
     def __init__(self, timeout: float, url: str | None = None) -> None:
         """`url`: of the router, for the keys that it may need. Raises ConfigError."""
-        from shmcache.protocol.control import Caller
+        from shmcache.protocol.wire.control import Caller
 
         self._caller = Caller(self._prepare, is_interactive=True)
         self._url = url
@@ -202,8 +202,8 @@ class ControlChannel:
 
     def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0, timeout: float | None = None) -> Any:
         """Result of one control call. Raises Unavailable, NotAuthorized, CacheTimeout, ResponseError, ProtocolError."""
-        from shmcache.protocol.control import Call
-        from shmcache.protocol.directory import clock_lead_of
+        from shmcache.protocol.shm.directory import clock_lead_of
+        from shmcache.protocol.wire.control import Call
 
         # A socket's file name begins with the name of its instance.
         lead_us = clock_lead_of(endpoint.rpartition("/")[2].partition(".")[0]).monotonic_us if endpoint.startswith("ipc://") else 0
@@ -247,7 +247,7 @@ def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddres
 
     if target.endpoint is not None:
         return router_shards(target.endpoint, channel.call(target.endpoint, "topology"))
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
 
     directory = Directory.open(target.instance or DEFAULT_INSTANCE)
     snapshot = directory.snapshot()
@@ -263,11 +263,11 @@ def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddres
 def hub_address(target: Target, channel: ControlChannel) -> str | None:
     """Where control calls to the hub go; None if the instance carries no channels. Raises InstanceNotFound."""
     if target.endpoint is not None:
-        from shmcache.protocol.channels import seen_from
+        from shmcache.protocol.wire.channels import seen_from
 
         endpoints = channel.call(target.endpoint, "channels")["endpoints"]
         return seen_from(endpoints[0], target.endpoint) if endpoints else None
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
 
     directory = Directory.open(target.instance or DEFAULT_INSTANCE)
     snapshot = directory.snapshot()

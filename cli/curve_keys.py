@@ -39,7 +39,7 @@ def generate(
 
         print(f"{data}  secret, key {generate_key_file(data)}: back it up; the data cannot be read without it")
         return
-    from shmcache.protocol import curve
+    from shmcache.protocol.connections import curve
 
     secret, public = curve.generate(folder, name)
     print(f"{secret}  secret: keep it on this host\n{public}  {curve.public_key(public).decode()}")
@@ -53,7 +53,7 @@ def show(
     """Print the public key in a key file."""
     from urllib.parse import quote
 
-    from shmcache.protocol.curve import public_key
+    from shmcache.protocol.connections.curve import public_key
 
     key = public_key(file).decode()
     print(quote(key, safe="") if url else key)
@@ -69,7 +69,7 @@ def authorize(
     authorized: Authorized,
 ) -> None:
     """Authorize a client's public key. A running server applies the change within a second."""
-    from shmcache.protocol import curve
+    from shmcache.protocol.connections import curve
 
     print(f"{curve.authorize(authorized, curve.public_key(key), name)}: {name} may connect")
 
@@ -77,7 +77,7 @@ def authorize(
 @keys.command("list")
 def list_(authorized: Authorized) -> None:
     """List the authorized keys, one KEY NAME pair per line."""
-    from shmcache.protocol.curve import load_allowed
+    from shmcache.protocol.connections.curve import load_allowed
     from shmcache.protocol.shown import shown
 
     for key, name in load_allowed(authorized).items():

@@ -31,7 +31,7 @@ def data_cipher(folder: Path, key_file: str) -> Any:
 def keeper_call(name: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, start: bool = False) -> Any:
     """A control call to an instance's keeper; with `start` it is started if there is none. Raises InstanceNotFound if there is none, Unavailable, CacheTimeout, ResponseError."""
     from shmcache.errors import InstanceNotFound, Unavailable
-    from shmcache.protocol.persistence import PersistenceRegion
+    from shmcache.protocol.shm.persistence import PersistenceRegion
     from shmcache.server.supervisor.regions import supervisor_alive
 
     from .connection import call_process, process_endpoint, start_process

@@ -92,7 +92,7 @@ def _start(row: dict[str, Any]) -> float:
 def history(name: Instance = "default", since: Since = None, as_json: Json = False) -> None:
     """Show starts, crashes, flushes, evictions and the last day's metrics, also for a stopped instance."""
     from shmcache.observation.history import read_history
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.supervisor.regions import list_objects
 
     from .outcome import NO_CONNECTION, fail

@@ -19,7 +19,7 @@ def register(app: typer.Typer) -> None:
 
 def page(name: Instance = "default", as_json: Json = False) -> None:
     """Print the URL of the monitoring web page (`serve --page PORT`). It contains a token: treat it as a password."""
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.metrics.page.address import HOST, AddressFile
 

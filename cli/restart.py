@@ -25,7 +25,7 @@ def restart(
 ) -> None:
     """Restart all processes of a local instance except the supervisor, one at a time, for example after an upgrade."""
     from shmcache.errors import ConfigError
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.common.supervisor_requests import ask_supervisor
 

@@ -78,8 +78,8 @@ def stop(
 ) -> None:
     """Shut down a local instance gracefully. Its data stays in /dev/shm for a warm restart, unless it is ephemeral or auto-started."""
     from shmcache.errors import InstanceNotFound
-    from shmcache.protocol.directory import Trait, traits_of
-    from shmcache.protocol.presence import count_clients
+    from shmcache.protocol.shm.directory import Trait, traits_of
+    from shmcache.protocol.shm.presence import count_clients
     from shmcache.server import stop as stop_server
     from shmcache.server.supervisor import regions
 

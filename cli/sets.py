@@ -15,14 +15,14 @@ from urllib.parse import quote
 import typer
 
 from shmcache.errors import CacheTimeout, InstanceNotFound, ProtocolError, ShmcacheError, Unavailable
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.slot_owners import Served
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.wire.slot_owners import Served
 
 from .connection import ControlChannel, Target, check_running, process_endpoint
 from .outcome import NO_CONNECTION, exit_code_of
 
 if TYPE_CHECKING:
-    from shmcache.protocol.cluster import Memory
+    from shmcache.protocol.shm.cluster import Memory
 
 ThisNode = Annotated[
     bool, typer.Option("--this-node", help="In a cluster of several replica sets, cover only the given node.")
@@ -203,7 +203,7 @@ def _url(target: Target, given: str, about: dict[str, Any] | None) -> str:
 
 def node_memory(instance: str) -> "Memory | None":
     """None unless the instance is a node of a cluster."""
-    from shmcache.protocol.cluster import ClusterRegion
+    from shmcache.protocol.shm.cluster import ClusterRegion
 
     try:
         with contextlib.closing(ClusterRegion.open(instance)) as region:

@@ -19,7 +19,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
 
     from shmcache.errors import InstanceNotFound, LayoutMismatch
     from shmcache.observation.cluster_status import read_status
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.supervisor import regions
 
     objects = regions.list_objects(name)
@@ -70,7 +70,7 @@ def _stalled_s(region: str, now_s: float) -> int:
     from shmcache import _engine
     from shmcache.errors import ShmcacheError
     from shmcache.limits import HISTORY_STALL_S
-    from shmcache.protocol.regions import opened
+    from shmcache.protocol.shm.regions import opened
 
     try:
         with opened(region) as fd:
@@ -83,7 +83,7 @@ def _stalled_s(region: str, now_s: float) -> int:
 def _use(snapshot: Any) -> dict[str, Any]:
     """Its clients, who has started it, and when it ends."""
     from shmcache.errors import ShmcacheError
-    from shmcache.protocol.presence import count_clients
+    from shmcache.protocol.shm.presence import count_clients
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.common.supervisor_requests import ask_supervisor
 
@@ -97,7 +97,7 @@ def _use(snapshot: Any) -> dict[str, Any]:
 def _disk(name: str) -> dict[str, Any]:
     """How the append-only file does; nothing if there is none."""
     from shmcache.errors import InstanceNotFound, LayoutMismatch
-    from shmcache.protocol.persistence import PersistenceRegion, State, Word
+    from shmcache.protocol.shm.persistence import PersistenceRegion, State, Word
 
     try:
         region = PersistenceRegion.open(name)
@@ -113,7 +113,7 @@ def _disk(name: str) -> dict[str, Any]:
 def _replication(name: str) -> dict[str, Any] | None:
     """Of a replica: whom it follows, how that goes, and what is wrong; None of others."""
     from shmcache.errors import ShmcacheError
-    from shmcache.protocol.replication import ReplicationRegion, Word
+    from shmcache.protocol.shm.replication import ReplicationRegion, Word
 
     from .replication import relay_call
 

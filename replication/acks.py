@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shmcache.limits import LINK_SILENCE_MS_MAX, REPLICAS_MAX
-from shmcache.protocol.replication import IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
+from shmcache.protocol.shm.replication import IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
 
 
 @dataclass(slots=True)

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from shmcache._engine import RecordSplitter, dropped_slots
 from shmcache.limits import APPLY_BYTES_IN_FLIGHT_MAX, APPLY_PARTS_IN_FLIGHT, FRAME_BYTES_MAX
-from shmcache.protocol import codec, frames
-from shmcache.protocol.directory import DirectorySnapshot
+from shmcache.protocol.shm.directory import DirectorySnapshot
+from shmcache.protocol.wire import codec, frames
 
 _APPLY: Final = codec.encode_control("apply", {"records": b""})[:-2]
 _BYTES: Final = struct.Struct(">BI")

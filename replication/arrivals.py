@@ -10,8 +10,8 @@ from typing import Any, NamedTuple, Self
 
 from shmcache.errors import ResponseError
 from shmcache.limits import ARRIVALS_ASK_MS, ARRIVALS_ASK_MS_MAX, ARRIVALS_PATIENCE_MS
-from shmcache.protocol.directory import SHARDS_MAX
-from shmcache.protocol.replication import IN_CLUSTER, Followed, ReplicationRegion, Word
+from shmcache.protocol.shm.directory import SHARDS_MAX
+from shmcache.protocol.shm.replication import IN_CLUSTER, Followed, ReplicationRegion, Word
 
 from .greeting import on_wire
 from .link import Link

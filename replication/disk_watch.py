@@ -4,7 +4,7 @@ import contextlib
 
 from shmcache.errors import InstanceNotFound
 from shmcache.limits import DISK_STALL_S
-from shmcache.protocol.persistence import PersistenceRegion, Row, State, Word
+from shmcache.protocol.shm.persistence import PersistenceRegion, Row, State, Word
 
 
 class DiskWatch:

@@ -4,8 +4,8 @@ from dataclasses import asdict, dataclass
 from typing import Any, Self
 
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.replication import INDIRECT, Followed, Fork, Identity
-from shmcache.protocol.slot_table import SlotTable
+from shmcache.protocol.shm.replication import INDIRECT, Followed, Fork, Identity
+from shmcache.protocol.shm.slot_table import SlotTable
 
 
 class Refusal(ShmcacheError):

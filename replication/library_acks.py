@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from shmcache.limits import LINK_LOOK_MS
-from shmcache.protocol.replication import ReplicationRegion, Word, digest_word
+from shmcache.protocol.shm.replication import ReplicationRegion, Word, digest_word
 
 from .acks import Acknowledgements
 from .libraries import Libraries

@@ -34,8 +34,8 @@ from shmcache.limits import (
     LINK_SILENCE_MS_MAX,
     LOG_SILENCE_MS_MAX,
 )
-from shmcache.protocol.replication import Followed, Identity
-from shmcache.protocol.slots import slot_bitmap
+from shmcache.protocol.shm.replication import Followed, Identity
+from shmcache.protocol.shm.slots import slot_bitmap
 
 from .applying import Applier
 from .backlog import Backlog

@@ -6,8 +6,8 @@ from math import inf
 
 from shmcache import _engine
 from shmcache.limits import OOM_POLL_S, OOM_REPORTED_S
-from shmcache.protocol.names import region_name
-from shmcache.protocol.regions import opened
+from shmcache.protocol.shm.names import region_name
+from shmcache.protocol.shm.regions import opened
 
 
 class MemoryWatch:

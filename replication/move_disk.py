@@ -6,9 +6,9 @@ from typing import Any
 
 from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from shmcache.limits import MOVE_KEEPER_CALL_S
-from shmcache.protocol import control
-from shmcache.protocol.moves import SaveReport
-from shmcache.protocol.persistence import PersistenceRegion, Row, State
+from shmcache.protocol.shm.persistence import PersistenceRegion, Row, State
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.moves import SaveReport
 
 from .move_throttle import Ends
 

@@ -5,11 +5,11 @@ from typing import Any, Final
 
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_SAVE_POLL_MS
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import NO_STANDBY, name_of, replica_id_of
-from shmcache.protocol.moves import SaveReport
-from shmcache.protocol.needs import Ack, needed
-from shmcache.protocol.replication import Word
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.shm.replication import Word
+from shmcache.protocol.wire.membership import NO_STANDBY, name_of, replica_id_of
+from shmcache.protocol.wire.moves import SaveReport
+from shmcache.protocol.wire.needs import Ack, needed
 
 from .acks import Follower
 from .fencing import Ask

@@ -5,8 +5,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from shmcache.protocol.moves import MoveOrders, MoveReport
-from shmcache.protocol.slot_owners import bitmap_of, mask_of
+from shmcache.protocol.wire.moves import MoveOrders, MoveReport
+from shmcache.protocol.wire.slot_owners import bitmap_of, mask_of
 
 from .applying import ApplyFailed
 from .relay import Relay

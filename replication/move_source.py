@@ -14,10 +14,10 @@ from shmcache.limits import (
     SLICE_BYTES_MAX,
     SLICE_PART_BYTES_MAX,
 )
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.moves import MoveOrders, MoveReport
-from shmcache.protocol.slot_owners import mask_of
-from shmcache.protocol.slots import slot_bitmap, slot_ranges
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
+from shmcache.protocol.wire.moves import MoveOrders, MoveReport
+from shmcache.protocol.wire.slot_owners import mask_of
 
 from .move_job import Job
 from .relay import Relay

@@ -25,8 +25,8 @@ from shmcache.limits import (
     MOVE_TAIL_MS,
     SLICES_IN_FLIGHT,
 )
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.moves import MoveOrders
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.moves import MoveOrders
 
 from .greeting import reachable
 from .link import Listener, Wires

@@ -3,8 +3,8 @@
 from collections import deque
 
 from shmcache.limits import MOVE_LAG_BYTES_MAX
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import replica_id_of
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.membership import replica_id_of
 
 from .relay import Relay
 

@@ -6,10 +6,10 @@ from typing import Any
 
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_REPORT_MS
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.moves import MoveOrders, MoveReport
-from shmcache.protocol.needs import Ack
-from shmcache.protocol.slot_owners import mask_of
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.moves import MoveOrders, MoveReport
+from shmcache.protocol.wire.needs import Ack
+from shmcache.protocol.wire.slot_owners import mask_of
 
 from .fencing import Ask
 from .move_disk import Disk

@@ -24,10 +24,10 @@ from shmcache.limits import (
     ROLE_CHANGES_MAX,
     SWITCHOVER_S_MAX,
 )
-from shmcache.protocol.directory import DirectorySnapshot
-from shmcache.protocol.names import check_address
-from shmcache.protocol.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
-from shmcache.protocol.slots import slot_ranges
+from shmcache.protocol.shm.directory import DirectorySnapshot
+from shmcache.protocol.shm.names import check_address
+from shmcache.protocol.shm.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
+from shmcache.protocol.shm.slots import slot_ranges
 
 from .acks import Acknowledgements
 from .applying import Applier, Batch, delete_all

@@ -29,9 +29,9 @@ from shmcache.limits import (
     YIELD_MS_MAX,
 )
 from shmcache.protocol.attach import open_reader, open_tailer
-from shmcache.protocol.directory import DirectorySnapshot
-from shmcache.protocol.rounds import EVERYTHING, Rounds
-from shmcache.protocol.slot_owners import bitmap_of
+from shmcache.protocol.shm.directory import DirectorySnapshot
+from shmcache.protocol.shm.rounds import EVERYTHING, Rounds
+from shmcache.protocol.wire.slot_owners import bitmap_of
 
 from .frames import Encoder, Fields
 from .pieces import piece

@@ -9,9 +9,9 @@ from typing import Any, Self
 
 from shmcache._engine import RecordSplitter
 from shmcache.limits import BACKLOG_BYTES_MAX
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.replication import Followed, Fork, Identity
-from shmcache.protocol.slots import slot_bitmap
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.shm.replication import Followed, Fork, Identity
+from shmcache.protocol.shm.slots import slot_bitmap
 
 from .backlog import Backlog
 from .greeting import Welcome, followed_directly

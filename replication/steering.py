@@ -7,11 +7,11 @@ from math import inf
 from typing import Any
 
 from shmcache.limits import STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
-from shmcache.protocol.cluster import ClusterRegion, Memory, Word
-from shmcache.protocol.membership import Orders, RelayReport, name_of, replica_id_of
-from shmcache.protocol.replication import Word as ReplicationWord
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Word
+from shmcache.protocol.shm.replication import Word as ReplicationWord
 from shmcache.protocol.shown import shown
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.membership import Orders, RelayReport, name_of, replica_id_of
+from shmcache.protocol.wire.slot_owners import text_of
 
 from .disk_watch import DiskWatch
 from .greeting import Welcome

@@ -11,7 +11,7 @@ from typing import Final, Literal
 from shmcache._engine import LogRecord, LogTailer, Overtaken, decode_records
 from shmcache.errors import ConfigError
 from shmcache.protocol.attach import open_tailer
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 
 POLL_BYTES_MAX: Final = 1 << 20
 IDLE_S: Final = 0.01

@@ -4,7 +4,7 @@
     release()           what can be applied now
 
 Each frame says up to which stamp it needs the other logs (`LogFrame.needs`). What is released is the largest set of frames from each log's beginning that needs nothing outside
-of it. The upstream's relay publishes in rounds (shmcache/protocol/rounds.py), so every few frames all of them are such a set.
+of it. The upstream's relay publishes in rounds (shmcache/protocol/shm/rounds.py), so every few frames all of them are such a set.
 
 When the upstream dies in the middle of a round what is held is never applied: a promoted replica has nothing in part.
 """

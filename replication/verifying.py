@@ -17,7 +17,7 @@ from shmcache._engine import Busy, key_slot
 from shmcache.errors import ResponseError
 from shmcache.limits import VERIFY_BATCH_KEYS, VERIFY_SUSPECTS_MAX
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.directory import SLOTS, Directory
+from shmcache.protocol.shm.directory import SLOTS, Directory
 
 from . import contents, verify_calls
 

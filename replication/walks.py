@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from shmcache.protocol.slot_owners import bitmap_of
+from shmcache.protocol.wire.slot_owners import bitmap_of
 
 from .applying import Applier
 from .shard_link import Phase, ShardLink

@@ -6,8 +6,8 @@ from typing import Any
 
 from shmcache.errors import ResponseError
 from shmcache.limits import FETCH_RETRY_MS, REVIEW_MS
-from shmcache.protocol.cluster import ClusterRegion, Memory
-from shmcache.protocol.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of
 
 from .greeting import Welcome
 from .relay import Relay

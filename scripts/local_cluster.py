@@ -18,12 +18,12 @@ from typing import Final
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.settings import EtcdSettings
-from shmcache.cluster_options import check_name
+from shmcache.config.cluster_options import check_name
 from shmcache.errors import ConfigError, ShmcacheError, StartFailed
 from shmcache.limits import LOCAL_CLUSTER_SETS_MAX
-from shmcache.protocol.cluster import ClusterRegion
-from shmcache.protocol.membership import name_of
-from shmcache.protocol.names import check_instance_name
+from shmcache.protocol.shm.cluster import ClusterRegion
+from shmcache.protocol.shm.names import check_instance_name
+from shmcache.protocol.wire.membership import name_of
 from shmcache.server.common.role import die_with_parent
 from shmcache.server.supervisor import regions
 

@@ -26,8 +26,8 @@ LAYERS = (
     {"cli"},
 )
 """A module imports from its own part of the package and from lower layers."""
-CONFIG = {"options", "cluster_options", "option_values", "collection_options", "observing_options", "resp_options"}
-"""Modules that belong to `config`."""
+CONFIG = {"option_values"}
+"""It belongs to `config`, but lies beside it: processes that only parse a size must not build all option models."""
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
 ENTRIES = {"__init__", "__main__", "child", "successor", "prefork", "layouts"}
 """Modules beside the folders of the server: users and other releases start it by them."""
@@ -134,6 +134,6 @@ def test_exceptions_are_needed():
 
 
 def test_one_module_knows_shared_memory_objects():
-    """How they are made, opened and removed, and what their errors are, is in `protocol/regions.py`."""
+    """How they are made, opened and removed, and what their errors are, is in `protocol/shm/regions.py`."""
     users = [name(path) for path in SOURCES if "posix_ipc" in path.read_text()]
-    assert users == ["shmcache/protocol/regions.py"]
+    assert users == ["shmcache/protocol/shm/regions.py"]

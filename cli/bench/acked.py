@@ -12,8 +12,8 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import Opening
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import Opening
 
 from .region import VALUE, key_of
 from .timing import Percentiles, percentiles

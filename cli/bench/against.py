@@ -129,7 +129,7 @@ def _probe(python: str | None) -> Iterator[_Probe]:
 
 def pin(client_pid: int, instance: str) -> None:
     """A SET takes several times as long when the scheduler puts client and worker on one core."""
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
 
     cores = sorted(os.sched_getaffinity(0))
     with contextlib.closing(Directory.open(instance)) as directory:

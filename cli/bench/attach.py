@@ -3,7 +3,7 @@
 import time
 
 from shmcache import _engine
-from shmcache.protocol.codec import encode_commands
+from shmcache.protocol.wire.codec import encode_commands
 
 from .region import VALUE, allocated_bytes, engine, fill, key_of, memory_for
 from .suite import Row

@@ -3,7 +3,7 @@
 import os
 
 from shmcache import _engine
-from shmcache.protocol import kernel
+from shmcache.protocol.connections import kernel
 
 from .replay import key_of
 

@@ -98,7 +98,7 @@ def _memory_rows(keys: int) -> list[Row]:
 
 def _bytes_here(commands: Iterator[tuple[Any, ...]]) -> float:
     """In the region, by its accounts, and what the owner itself needs for it. The write log's ring has a fixed size and is not counted."""
-    from shmcache.protocol.codec import encode_commands
+    from shmcache.protocol.wire.codec import encode_commands
 
     process = psutil.Process()
     with engine(4 << 30) as (owner, _, _fds):

@@ -5,7 +5,7 @@ import os
 from typing import Any
 
 from shmcache import _engine
-from shmcache.protocol.codec import encode_commands
+from shmcache.protocol.wire.codec import encode_commands
 
 from .region import VALUE, engine, fill, key_of, memory_for
 from .suite import Row

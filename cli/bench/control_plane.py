@@ -17,7 +17,7 @@ from .suite import Row, emit, missing
 if TYPE_CHECKING:
     import psutil
 
-    from shmcache.protocol.cluster import Memory
+    from shmcache.protocol.shm.cluster import Memory
 
     from .simulated_agents import Simulation
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import shmcache
 from shmcache.errors import ShmcacheError, Unavailable
-from shmcache.protocol.directory import Directory, DirectorySnapshot
+from shmcache.protocol.shm.directory import Directory, DirectorySnapshot
 from shmcache.server.supervisor import regions
 
 from ..connection import call_process

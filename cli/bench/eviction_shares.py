@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import shmcache
 from shmcache._engine import key_slot
-from shmcache.protocol.slot_table import SlotTable
+from shmcache.protocol.shm.slot_table import SlotTable
 
 from . import temporary
 from .replay import key_of

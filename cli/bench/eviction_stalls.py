@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import shmcache
 from shmcache._engine import MIN_MEMORY_BYTES
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 
 from ..replication import relay_call
 from . import temporary

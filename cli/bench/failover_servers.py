@@ -16,8 +16,8 @@ import urllib3
 
 from shmcache.errors import ShmcacheError, Unavailable
 from shmcache.limits import FAILOVER_AFTER_MS
-from shmcache.protocol import control
-from shmcache.protocol.cluster import ClusterRegion, Memory
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.wire import control
 from shmcache.server.common.paths import ipc_endpoint
 from shmcache.server.supervisor.regions import purge, supervisor_alive
 

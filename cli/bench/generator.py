@@ -7,8 +7,8 @@ import abc
 import socket as sockets
 import time
 
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import Opening
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import Opening
 
 from .region import VALUE, key_of
 

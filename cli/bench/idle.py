@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import psutil
 
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 
 from .suite import Row
 from .temporary import instance, replica_of

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from shmcache.protocol.codec import encode_commands
+from shmcache.protocol.wire.codec import encode_commands
 
 from .region import engine
 from .suite import Row

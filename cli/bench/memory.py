@@ -11,7 +11,7 @@ from typing import Final
 
 from shmcache import Client
 from shmcache._engine import MIN_MEMORY_BYTES, Owner
-from shmcache.protocol.codec import encode_commands
+from shmcache.protocol.wire.codec import encode_commands
 from shmcache.server.supervisor.regions import list_objects
 
 from . import eviction_stalls, memory_peers, memory_types

@@ -7,8 +7,8 @@ from typing import Final, Literal
 import psutil
 
 from shmcache import Client
-from shmcache.protocol.names import region_name
-from shmcache.protocol.regions import opened
+from shmcache.protocol.shm.names import region_name
+from shmcache.protocol.shm.regions import opened
 
 from .region import DENSITY, VALUE, allocated_bytes, key_of
 from .suite import Row

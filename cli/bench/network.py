@@ -22,14 +22,14 @@ SINGLE_CALLS = 1_000
 
 def run(keys: int) -> list[Row]:
     """One client process; `keys` round trips each."""
-    from shmcache.protocol import codec, frames
+    from shmcache.protocol.wire import codec, frames
 
     from ..connection import parse_target
     from . import temporary
 
     rows = []
     with temporary.instance(memory=256 << 20, workers=1, pin="false") as name, tempfile.TemporaryDirectory() as folder:
-        from shmcache.protocol.directory import Directory
+        from shmcache.protocol.shm.directory import Directory
 
         instance = parse_target(name).instance
         assert instance is not None

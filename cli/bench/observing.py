@@ -171,7 +171,7 @@ def _side(letter: str) -> Iterator[_Side]:
 
     import shmcache
     from shmcache.observation.samples import open_samplers
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
 
     from . import temporary
     from .generator import OurGenerator

@@ -13,7 +13,7 @@ import numpy as np
 import psutil
 
 import shmcache
-from shmcache.protocol.codec import encode_commands
+from shmcache.protocol.wire.codec import encode_commands
 
 from .durable_servers import OurServer
 from .region import BATCH, key_of

@@ -30,8 +30,8 @@ _READY = b"r"
 def run(keys: int) -> list[Row]:
     """`keys` messages in each test."""
     import shmcache
-    from shmcache.protocol.directory import Directory
-    from shmcache.protocol.streams import stream_path
+    from shmcache.protocol.shm.directory import Directory
+    from shmcache.protocol.wire.streams import stream_path
 
     from . import temporary
 
@@ -166,7 +166,7 @@ def _connect(address: str | int) -> sockets.socket:
 def _count_records(address: str | int, subscribers: int, messages: int, pipe: Any) -> None:
     import selectors
 
-    from shmcache.protocol.streams import FRAME, SUBSCRIBE, Records, record
+    from shmcache.protocol.wire.streams import FRAME, SUBSCRIBE, Records, record
 
     selector = selectors.DefaultSelector()
     topic = b"c" + CHANNEL + b"\0"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shmcache import _engine
-from shmcache.protocol import kernel
+from shmcache.protocol.connections import kernel
 
 VALUE = b"v" * 64
 BATCH = 1000
@@ -34,7 +34,7 @@ def engine(memory_bytes: int, **options: Any) -> Iterator[tuple[_engine.Owner, _
 
 def fill(owner: _engine.Owner, keys: int) -> None:
     """SET keys 0..keys-1 to 64 bytes, in batches."""
-    from shmcache.protocol.codec import encode_commands
+    from shmcache.protocol.wire.codec import encode_commands
 
     for start in range(0, keys, BATCH):
         owner.execute(encode_commands([(b"SET", key_of(n), VALUE) for n in range(start, min(keys, start + BATCH))]))

@@ -74,7 +74,7 @@ def run(keys: int) -> list[Row]:
 @contextlib.contextmanager
 def _our_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
     import shmcache
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
 
     from ..replication import relay_call
     from . import temporary

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 import shmcache
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 
 from . import temporary
 from .scaling_cases import CASES, Case, Command

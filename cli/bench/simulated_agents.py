@@ -18,9 +18,9 @@ from shmcache.cluster.registry import FORMAT, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import Unavailable
 from shmcache.limits import AGENT_TICK_MS, ETCD_POLL_MS, ETCD_TIMEOUT_S_MAX, FAILOVER_AFTER_MS
-from shmcache.protocol.cluster import ClusterRegion, Memory, Word, boot_us
-from shmcache.protocol.membership import NodeRecord, RelayReport, SetState, canonical
-from shmcache.protocol.slot_owners import Served, SlotOwners
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
+from shmcache.protocol.wire.membership import NodeRecord, RelayReport, SetState, canonical
+from shmcache.protocol.wire.slot_owners import Served, SlotOwners
 from shmcache.server.agent.etcd_thread import EtcdThread
 from shmcache.server.agent.node import Node
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shmcache.errors import ShmcacheError, Unavailable
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 
 from ..replication import relay_call
 

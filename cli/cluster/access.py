@@ -14,11 +14,12 @@ from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import CacheTimeout, ConfigError, InstanceNotFound, Unavailable
 from shmcache.limits import CLIENT_TIMEOUT_S
-from shmcache.protocol import control, curve
-from shmcache.protocol.cluster import ClusterRegion, Memory
-from shmcache.protocol.membership import NodeRecord
-from shmcache.protocol.reachability import check_port
-from shmcache.protocol.security import Security
+from shmcache.protocol.connections import curve
+from shmcache.protocol.connections.reachability import check_port
+from shmcache.protocol.connections.security import Security
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import NodeRecord
 
 from ..connection import open_client, process_endpoint
 from .local import call_agent, local_node

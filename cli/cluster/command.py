@@ -108,7 +108,7 @@ def recover(access: "Access") -> None:
 
 
 def _confirm(plans: list["Takeover"], kind: str, name: str, *more: str) -> None:
-    from shmcache.protocol.membership import name_of
+    from shmcache.protocol.wire.membership import name_of
 
     lines = []
     for plan in plans:

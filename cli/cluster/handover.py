@@ -4,7 +4,7 @@ import time
 
 from shmcache.errors import CacheTimeout, ConfigError, ShmcacheError, Unavailable
 from shmcache.limits import CLUSTER_COMMAND_POLL_S, CLUSTER_LEASE_WAIT_S, SWITCHOVER_S_MAX
-from shmcache.protocol.membership import NodeRecord, name_of
+from shmcache.protocol.wire.membership import NodeRecord, name_of
 
 from .access import Access
 from .local import call_agent

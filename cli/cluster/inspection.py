@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shmcache.errors import CacheTimeout, ShmcacheError, Unavailable
-from shmcache.protocol.reachability import client_ports_error
+from shmcache.protocol.connections.reachability import client_ports_error
 
 from .access import Access
 from .survey import Answer, Survey

@@ -4,10 +4,10 @@ import contextlib
 from typing import Any
 
 from shmcache.errors import ConfigError, InstanceNotFound, LayoutMismatch
-from shmcache.protocol import control
-from shmcache.protocol.cluster import ClusterRegion, Memory
-from shmcache.protocol.names import cluster_name
-from shmcache.protocol.presence import is_running
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.shm.names import cluster_name
+from shmcache.protocol.shm.presence import is_running
+from shmcache.protocol.wire import control
 
 from ..connection import check_running, process_endpoint
 from ..instance import named_by_variable

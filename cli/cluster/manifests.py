@@ -180,7 +180,7 @@ def _read(path: Path) -> bytes:
 
 def _own_files(directory: Path) -> dict[str, bytes]:
     """Existing ones are kept: pods with new keys could not talk to the running ones."""
-    from shmcache.protocol import curve
+    from shmcache.protocol.connections import curve
 
     for name in ("node", "client"):
         if not (directory / f"{name}.key").exists() and not (directory / f"{name}.pub").exists():

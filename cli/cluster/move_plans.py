@@ -7,8 +7,8 @@ from fractions import Fraction
 from typing import NamedTuple
 
 from shmcache.limits import MOVE_BLOCK_SLOTS_MIN, MOVE_BYTES_SOFT_MAX, SLOT_RANGES_SOFT_MAX
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.slot_owners import STRIPES_PER_SET, SlotOwners
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.wire.slot_owners import STRIPES_PER_SET, SlotOwners
 
 Counts = dict[str, int]
 """How many slots each set owns."""

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from shmcache.errors import ConfigError
 from shmcache.limits import CLUSTER_SETS_MAX, MOVE_EVICTING_PARTS, MOVES_MAX, SLOT_RANGES_MAX
 from shmcache.option_values import format_size
-from shmcache.protocol.moves import Move
-from shmcache.protocol.slot_owners import SlotOwners, mask_of, text_of
+from shmcache.protocol.wire.moves import Move
+from shmcache.protocol.wire.slot_owners import SlotOwners, mask_of, text_of
 from shmcache.server.common.function_libraries import NONE, digest_of
 
 from . import move_plans

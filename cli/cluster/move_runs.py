@@ -13,10 +13,10 @@ from shmcache.cluster.registry import Registry
 from shmcache.errors import CacheTimeout, ConfigError, ShmcacheError, Unavailable
 from shmcache.limits import CLUSTER_COMMAND_POLL_S, MOVE_COMMAND_POLL_S, MOVE_COMMAND_WAIT_S
 from shmcache.observation.shares import total_memory_bytes
-from shmcache.protocol.membership import NodeRecord, canonical, name_of
-from shmcache.protocol.moves import CANCELLED, Move, Moves
 from shmcache.protocol.shown import shown
-from shmcache.protocol.slot_owners import mask_of
+from shmcache.protocol.wire.membership import NodeRecord, canonical, name_of
+from shmcache.protocol.wire.moves import CANCELLED, Move, Moves
+from shmcache.protocol.wire.slot_owners import mask_of
 
 from ..progress import progress_lines
 from ..sets import naming_set

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, Self
 
-from shmcache.protocol.needs import Ack, needed
+from shmcache.protocol.wire.needs import Ack, needed
 
 _NO_DISK: Final = "no --data-dir"
 _MANUAL: Final = "snapshots only on request"

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from shmcache.errors import CacheTimeout, ConfigError
 from shmcache.limits import STANDBY_LAG_BYTES_MAX
-from shmcache.protocol import control
-from shmcache.protocol.directory import Directory
-from shmcache.protocol.supervisor_requests import ask_supervisor
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 
 from ..connection import process_endpoint
 from .local import call_agent

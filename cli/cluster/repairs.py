@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.errors import ConfigError
 from shmcache.limits import ETCD_SWAP_KEYS_MAX, RECOVERY_EPOCHS, RECOVERY_VERSIONS
-from shmcache.protocol.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
+from shmcache.protocol.wire.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
 
 from .access import Change
 from .survey import Answer, Survey, check_eligible

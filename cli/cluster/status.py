@@ -5,11 +5,11 @@ from typing import Any, Final
 
 from shmcache.cluster.etcd import NO_SPACE
 from shmcache.option_values import format_size
-from shmcache.protocol.cluster import FOREVER_US
-from shmcache.protocol.membership import NodeRecord, SetState, name_of
-from shmcache.protocol.moves import CANCELLED, Move
+from shmcache.protocol.shm.cluster import FOREVER_US
 from shmcache.protocol.shown import shown
-from shmcache.protocol.slot_owners import mask_of
+from shmcache.protocol.wire.membership import NodeRecord, SetState, name_of
+from shmcache.protocol.wire.moves import CANCELLED, Move
+from shmcache.protocol.wire.slot_owners import mask_of
 
 from .inspection import Inspection
 from .survey import Answer, Survey

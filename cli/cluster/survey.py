@@ -14,10 +14,10 @@ from shmcache.errors import (
     Unavailable,
 )
 from shmcache.limits import CLUSTER_NODES_MAX
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import NodeRecord, RelayReport, Report, SetState
-from shmcache.protocol.moves import Move, MoveReport, Moves
-from shmcache.protocol.slot_owners import SlotOwners
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.membership import NodeRecord, RelayReport, Report, SetState
+from shmcache.protocol.wire.moves import Move, MoveReport, Moves
+from shmcache.protocol.wire.slot_owners import SlotOwners
 
 from .access import Access
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from shmcache.protocol.names import instance_of
+from shmcache.protocol.shm.names import instance_of
 
 Level = Literal["ok", "warn", "fail"]
 MIB = 1 << 20

@@ -18,12 +18,12 @@ from shmcache.errors import ShmcacheError
 from shmcache.limits import CLUSTER_DOCTOR_S
 from shmcache.observation.cluster_status import Status
 from shmcache.observation.shares import total_memory_bytes
-from shmcache.protocol import control
-from shmcache.protocol.cluster import ClusterRegion, Memory
-from shmcache.protocol.curve import host_of
-from shmcache.protocol.host_addresses import addresses_of
-from shmcache.protocol.membership import NodeRecord
-from shmcache.protocol.security import Security
+from shmcache.protocol.connections.curve import host_of
+from shmcache.protocol.connections.host_addresses import addresses_of
+from shmcache.protocol.connections.security import Security
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import NodeRecord
 from shmcache.replication.greeting import reachable
 
 from ..connection import process_endpoint

@@ -116,8 +116,8 @@ def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]
     """Those of the host, and of each instance that has objects in /dev/shm, or `only` one. Raises InstanceNotFound."""
     from shmcache._engine import EngineError
     from shmcache.errors import InstanceNotFound, ShmcacheError
-    from shmcache.protocol.directory import Directory
-    from shmcache.protocol.regions import owner_of
+    from shmcache.protocol.shm.directory import Directory
+    from shmcache.protocol.shm.regions import owner_of
     from shmcache.server.supervisor import regions
 
     objects = regions.list_objects(only)
@@ -163,7 +163,7 @@ def _checks_of(name: str, status: dict[str, Any], objects: list[Any]) -> list[Ch
 def _layout_versions(region: str) -> tuple[int | None, int]:
     """A data region's layout, and the one that this engine expects of it."""
     from shmcache import _engine
-    from shmcache.protocol.regions import opened
+    from shmcache.protocol.shm.regions import opened
 
     own = _engine.LAYOUT_VERSION
     with opened(region) as fd:

@@ -16,8 +16,8 @@ from shmcache.errors import ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.cluster_text import with_node_names
 from shmcache.observation.vitals import read_vitals
-from shmcache.protocol.names import region_name
-from shmcache.protocol.regions import opened
+from shmcache.protocol.shm.names import region_name
+from shmcache.protocol.shm.regions import opened
 from shmcache.server.supervisor import cgroups
 from shmcache.server.supervisor.regions import ShmObject
 from shmcache.server.supervisor.stop import holds_directory

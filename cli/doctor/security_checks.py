@@ -5,8 +5,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.directory import Directory
-from shmcache.protocol.supervisor_requests import ask_supervisor, socket_folder
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.wire.supervisor_requests import ask_supervisor, socket_folder
 
 from .checks import Check, quoted
 

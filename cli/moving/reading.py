@@ -14,12 +14,12 @@ from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.recovery import Restore, find_restore, load
 from shmcache.persistence.segments import open_segment, segment_path
 from shmcache.persistence.snapshots import read_manifest
-from shmcache.protocol import kernel
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.cluster import ClusterRegion
-from shmcache.protocol.directory import Directory, even_slots
-from shmcache.protocol.full_syncs import without_full_sync
-from shmcache.protocol.slot_owners import ALL_SLOTS, Served
+from shmcache.protocol.connections import kernel
+from shmcache.protocol.shm.cluster import ClusterRegion
+from shmcache.protocol.shm.directory import Directory, even_slots
+from shmcache.protocol.shm.full_syncs import without_full_sync
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS, Served
 
 from ..sets import note_one_node
 from .records import COLLECTIONS, Record, pages

@@ -20,7 +20,7 @@ from ..sets import note_one_node
 from .columns import print_columns, with_text
 
 if TYPE_CHECKING:
-    from shmcache.protocol.directory import DirectorySnapshot
+    from shmcache.protocol.shm.directory import DirectorySnapshot
 
 _SAMPLE_S = 0.5
 _NAME_CELLS = 80
@@ -33,7 +33,7 @@ def clients(
     as_json: Json = False,
 ) -> None:
     """List local processes with their read rates, tcp:// connections and Redis clients."""
-    from shmcache.protocol.directory import Directory
+    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import socket_folder
 
     with closing(Directory.open(name)) as directory:
@@ -53,7 +53,7 @@ def clients(
 def _readers(snapshot: "DirectorySnapshot") -> dict[tuple[int, int], tuple[int, int]]:
     """By pid and pid namespace: when the process attached, and its reads of all shards."""
     from shmcache._engine import attached_clients
-    from shmcache.protocol.regions import opened
+    from shmcache.protocol.shm.regions import opened
 
     found: dict[tuple[int, int], tuple[int, int]] = {}
     for record in snapshot.shards:

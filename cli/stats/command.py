@@ -50,7 +50,7 @@ class _Stats(TyperGroup):
 
     def _names_instance(self, args: list[str], parent: Any) -> bool:
         """Whether an instance runs under the name of the subcommand, and the other words fit the plain command."""
-        from shmcache.protocol.presence import is_running
+        from shmcache.protocol.shm.presence import is_running
 
         if parent.obj or {"-h", "--help"} & set(args) or not is_running(args[0]):
             return False

@@ -8,10 +8,10 @@ from ..client.aio import Client
 from ..limits import LOCK_TTL_S
 from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
+from .encoding.keys import key_from
 from .holds import AsyncLock, AsyncSemaphore
-from .keys import key_from
 from .listing import key_scan, next_keys, remaining_ttl
-from .loads import compute, compute_many
+from .loading.loads import compute, compute_many
 from .state import MISSING, UNSURE
 from .views import complete_view
 

@@ -12,7 +12,7 @@ from uuid import UUID
 from .._engine import MAX_KEY_BYTES
 from ..errors import DataError
 from ..limits import CACHE_TAG_BYTES_MAX, CACHE_TAGS_MAX, CACHE_TTL_S_MAX, LOAD_TIMEOUT_S, LOAD_TIMEOUT_S_MAX
-from .keys import packed_key
+from .encoding.keys import packed_key
 
 
 class Default(Enum):

@@ -24,7 +24,7 @@ from .drivers import run
 from .fingerprints.functions import calling_project, fingerprint_of
 from .fingerprints.sources import file_of
 from .holds import Semaphore
-from .outage import UNREACHED
+from .outages.outage import UNREACHED
 from .state import MISSING, UNSURE
 from .store import Store
 from .sync import Cache

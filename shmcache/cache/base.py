@@ -6,11 +6,11 @@ from typing import Any, Literal, Unpack, overload
 
 from ..client.url import OPTIONS, Url, given_url
 from ..limits import CLIENT_TIMEOUT_S
-from ..protocol.needs import Ack
+from ..protocol.wire.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl
 from .drivers import LoopDriver, ThreadDriver
+from .encoding.pickles import Keys
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result, memoized
-from .pickles import Keys
 from .signatures import KeyOption
 from .state import State
 from .store import Store

@@ -25,7 +25,7 @@ from zoneinfo import ZoneInfo
 from .._engine import is_interrupt
 from ..errors import DataError
 from ..limits import FINGERPRINT_CACHE_ENTRIES
-from . import packing
+from .encoding import packing
 from .fingerprints.bytecode import digest, facts_of
 from .fingerprints.contents import Describer, is_native, namespace_of
 from .fingerprints.functions import definition_digest

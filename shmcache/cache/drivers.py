@@ -19,17 +19,17 @@ from ..client.exchange import Steps
 from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable, WrongSet
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
 from ..protocol.commands import SlotMap, slot_of_key
-from ..protocol.plain_sockets import is_monkey_patched
-from ..protocol.slot_owners import SlotOwners
-from . import exits
-from .acks import client_for, depends_on_server, in_cluster, is_replicated, node_of
+from ..protocol.connections.plain_sockets import is_monkey_patched
+from ..protocol.wire.slot_owners import SlotOwners
 from .arguments import tag_key
 from .background import Command, start_thread
-from .flights import Flight
+from .loading import exits
+from .loading.flights import Flight
 from .near import note_sent
-from .outage import UNREACHED, Down, answering, is_outage, probe, slots_of
-from .repair import repair_key, repair_overflow
-from .sets import SetClient, SetName, key_of, owners_of, set_clients, set_of
+from .outages.outage import UNREACHED, Down, answering, is_outage, probe, slots_of
+from .outages.repair import repair_key, repair_overflow
+from .replica_sets.acks import client_for, depends_on_server, in_cluster, is_replicated, node_of
+from .replica_sets.sets import SetClient, SetName, key_of, owners_of, set_clients, set_of
 from .state import State, pipeline_of
 
 _Result = TypeVar("_Result")

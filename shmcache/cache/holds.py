@@ -28,14 +28,14 @@ from ..limits import (
     PERMIT_CLUSTER_MS,
     PERMIT_TTL_S_MAX,
 )
-from .acks import is_replicated
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
-from .cluster_holds import LockRenewal, PermitRenewal, confirm_lock
 from .drivers import Driver, run
-from .leases import LOAD, new_holder
+from .loading.leases import LOAD, new_holder
 from .near import catch_up
-from .sets import writes_by_line
+from .replica_sets.acks import is_replicated
+from .replica_sets.cluster_holds import LockRenewal, PermitRenewal, confirm_lock
+from .replica_sets.sets import writes_by_line
 
 _QUEUE_FULL_PAUSE_S: Final = 0.05
 

@@ -8,10 +8,10 @@ from typing import Final
 from .._engine import MAX_ENVELOPE_BYTES
 from ..errors import WrongType
 from .arguments import Key
-from .outage import UNREACHED
+from .encoding.values import Envelope, envelope_of
+from .outages.outage import UNREACHED
 from .scans import Scan
 from .store import Entry, Store, now_ms
-from .values import Envelope, envelope_of
 
 _INTERNAL: Final = {b"tag:": re.compile(b".{8}", re.DOTALL), b"lock:": re.compile(b"[0-9a-f]{24}")}
 """The keys of tags and locks, by their start and their value."""

@@ -13,8 +13,8 @@ from .arguments import LoadOptions, Rules, Ttl, listed, tag_key, tag_keys
 from .drivers import run
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
-from .handover import Handover
-from .loads import compute, recompute
+from .loading.handover import Handover
+from .loading.loads import compute, recompute
 from .locators import Locator, locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State

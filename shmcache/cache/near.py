@@ -33,12 +33,12 @@ from ..limits import (
     NEAR_VALUE_BYTES_MAX,
     NEAR_WAIT_MS_MAX,
 )
-from ..protocol.slot_owners import SlotOwners
-from . import packing
+from ..protocol.wire.slot_owners import SlotOwners
 from .background import Command, start_thread
+from .encoding import packing
+from .encoding.values import Codec, envelope_of
 from .near_copies import Copies, Copy, now
-from .sets import SetClient, SetName, set_of
-from .values import Codec, envelope_of
+from .replica_sets.sets import SetClient, SetName, set_of
 
 _IMMUTABLE: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, UUID, date, timedelta})
 _KEEP_VALUES: Final = frozenset({"GET", "GETSTAMP", "SCAN", "LEASE", "LEAVE", "PERSIST", "GETRANGE", "PTTL", "KEYSTAMP", "CHECKSTAMP"})

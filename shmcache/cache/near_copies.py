@@ -7,7 +7,7 @@ from typing import Any
 
 from .._engine import NearTable
 from ..limits import NEAR_BYTES_MAX, NEAR_CALL_KEYS_MAX, NEAR_SECOND_READ_S
-from .sets import SetName
+from .replica_sets.sets import SetName
 
 
 def now() -> float:

@@ -15,21 +15,21 @@ from ..client.core import ClientCore
 from ..client.url import parse
 from ..errors import ConfigError, DataError, TooStale
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
-from ..protocol.needs import Ack
-from ..protocol.search import own_instance
-from . import packing, pickles
-from .acks import is_replicated, request_options, without_ack
+from ..protocol.shm.search import own_instance
+from ..protocol.wire.needs import Ack
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool
-from .dropped import DroppedWrites, dropped_at
-from .exits import wait_for_refreshes
-from .flights import Flights, Refreshes
+from .encoding import packing, pickles
+from .encoding.tables import table_in
+from .encoding.values import Codec
+from .loading.exits import wait_for_refreshes
+from .loading.flights import Flights, Refreshes
 from .near import NearCache, checked_size
-from .outage import Outage, is_outage
-from .set_renewals import SetRenewals
-from .sets import are_local, key_of, owners_of
-from .tables import table_in
-from .values import Codec
+from .outages.dropped import DroppedWrites, dropped_at
+from .outages.outage import Outage, is_outage
+from .replica_sets.acks import is_replicated, request_options, without_ack
+from .replica_sets.set_renewals import SetRenewals
+from .replica_sets.sets import are_local, key_of, owners_of
 
 
 class _Marker(Enum):

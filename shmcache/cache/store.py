@@ -14,13 +14,13 @@ from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
 from .drivers import Driver, failed_at, run
+from .encoding.values import Envelope, Generations, envelope_of
 from .near import note_sent
-from .outage import UNREACHED, is_outage
-from .repair import delete_unchanged
+from .outages.outage import UNREACHED, is_outage
+from .outages.repair import delete_unchanged
+from .replica_sets.sets import tag_names
 from .scans import Scan
-from .sets import tag_names
 from .state import MISSING, UNSURE
-from .values import Envelope, Generations, envelope_of
 
 _GENERATION_BYTES: Final = 8
 _OTHER_FINGERPRINT: Final = (

@@ -9,10 +9,10 @@ from ..limits import LOCK_TTL_S
 from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
 from .drivers import run
+from .encoding.keys import key_from
 from .holds import BlockingLock, BlockingSemaphore
-from .keys import key_from
 from .listing import key_scan, next_keys, remaining_ttl
-from .loads import compute, compute_many
+from .loading.loads import compute, compute_many
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result
 from .signatures import KeyOption
 from .state import MISSING, UNSURE

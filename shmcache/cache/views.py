@@ -5,12 +5,12 @@ from typing import Any
 from .. import _engine
 from ..errors import DataError
 from .arguments import Key
-from .outage import UNREACHED
-from .sets import are_local
+from .encoding.tables import table_in
+from .encoding.values import Envelope, array_in, envelope_of
+from .outages.outage import UNREACHED
+from .replica_sets.sets import are_local
 from .state import MISSING, UNSURE
 from .store import Entry, Store
-from .tables import table_in
-from .values import Envelope, array_in, envelope_of
 
 
 def view_of(payload: memoryview, envelope: Envelope) -> Any:

@@ -11,7 +11,7 @@ from .url import OPTIONS
 if TYPE_CHECKING:
     import zmq
 
-    from ..protocol.curve import KeyPair
+    from ..protocol.connections.curve import KeyPair
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class Access:
 
     def secure(self, socket: "zmq.Socket[bytes]", server_key: bytes | None = None) -> None:
         """To be done before `connect`. `server_key`: that of another node of the cluster."""
-        from ..protocol.curve import secure_client
+        from ..protocol.connections.curve import secure_client
 
         secure_client(socket, self.keys, server_key or self.server_key)
 
@@ -49,7 +49,7 @@ def find_access(
     A server key means CURVE. Without one an address that is not loopback is refused, unless `curve` is off.
     """
     # Here, because clients on the host need nothing of it.
-    from ..protocol.curve import is_loopback, load_keypair, public_key
+    from ..protocol.connections.curve import is_loopback, load_keypair, public_key
 
     found = settings_of(url_options, given, environ)
     curve = found["curve"] or "auto"

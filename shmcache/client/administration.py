@@ -4,9 +4,9 @@ import datetime
 from collections.abc import Generator
 from typing import Any, Final
 
-from ..protocol import frames
-from ..protocol.codec import encode_control
 from ..protocol.commands import Args
+from ..protocol.wire import frames
+from ..protocol.wire.codec import encode_control
 from .exchange import Deadline, Request, Step, exchange
 from .hub import sole
 from .routes import LocalRoute, RouterRoute

@@ -10,7 +10,7 @@ from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
-from ..protocol.needs import Ack
+from ..protocol.wire.needs import Ack
 from .arguments import Key, Value, key_list, plain
 from .calls import Rest
 from .core import NOT_READ, ClientCore

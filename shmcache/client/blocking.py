@@ -8,7 +8,7 @@ from typing import Any, Self, TypeVar
 from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
-from ..protocol.needs import Ack
+from ..protocol.wire.needs import Ack
 from .arguments import Key, Value, key_list, plain
 from .calls import Rest
 from .channels import Channels

@@ -9,11 +9,11 @@ from typing import Any, Final, NoReturn, Protocol
 
 from .._engine import Detour, Dispatcher, LinePool
 from ..errors import Moved, NotReached, ShmcacheError, StalePlan, Wider, WrongSet
-from ..protocol.codec import decode_results
 from ..protocol.commands import READ_ONLY, SINGLE_KEY, Args
 from ..protocol.database_keys import leave
-from ..protocol.frames import ERROR, FORWARDED, request_id_of
-from ..protocol.plans import with_epoch
+from ..protocol.wire.codec import decode_results
+from ..protocol.wire.frames import ERROR, FORWARDED, request_id_of
+from ..protocol.wire.plans import with_epoch
 from .access import Access
 from .arguments import plain
 from .databases import entered

@@ -13,10 +13,10 @@ import zmq
 
 from .._engine import Dispatcher, LinePool
 from ..limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS, DNS_SILENCE_S
-from ..protocol.frames import request_id_of
-from ..protocol.lines import SCHEME as LINE
-from ..protocol.lines import same_path
-from ..protocol.zmtp import SCHEMES as ZMTP
+from ..protocol.wire.frames import request_id_of
+from ..protocol.wire.lines import SCHEME as LINE
+from ..protocol.wire.lines import same_path
+from ..protocol.wire.zmtp import SCHEMES as ZMTP
 from .access import Access
 from .budget import BUDGET
 from .endpoints import DATA, PROBE, REFUSED, unmarked

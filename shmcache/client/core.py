@@ -17,7 +17,7 @@ from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL, READ_ONLY, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
-from ..protocol.needs import Ack
+from ..protocol.wire.needs import Ack
 from .access import Access, find_access, settings_of
 from .calls import Call, Pools, Rest, calling, dispatcher, no_call
 from .cursors import CURSOR_AT, scan_steps

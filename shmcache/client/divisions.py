@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from ..errors import CrossSlot, ResponseError, WrongSet
 from ..protocol.commands import READ_ONLY, SINGLE_KEY, Args, slots_of_keys
-from ..protocol.slot_owners import SlotOwners
+from ..protocol.wire.slot_owners import SlotOwners
 from .set_plans import SetPlan, concerns_all_sets, keys_of, plan_sets, word
 
 

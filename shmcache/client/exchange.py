@@ -32,12 +32,12 @@ from ..limits import (
     OPTIONS_BYTES_MAX,
     REQUEST_BYTES_SOFT_MAX,
 )
-from ..protocol import frames
-from ..protocol.clocks import RemoteClock
-from ..protocol.codec import decode_error, decode_results, encode_commands, encode_error, encode_options
 from ..protocol.commands import READ_ONLY, Args, is_repeatable
-from ..protocol.plans import with_epoch
 from ..protocol.waits import wait_ms, with_wait
+from ..protocol.wire import frames
+from ..protocol.wire.clocks import RemoteClock
+from ..protocol.wire.codec import decode_error, decode_results, encode_commands, encode_error, encode_options
+from ..protocol.wire.plans import with_epoch
 from .explanation import explanation
 from .policy import Next, Silence, after_silence, refusal_error, retry_delay, silence_error, tries_again
 
@@ -181,7 +181,7 @@ class Request:
     outcome: bytes | ShmcacheError | None = None
     """The reply's payload, or why there is none."""
     plan: int = 0
-    """The tag of the slot map that it depends on (protocol/plans.py); 0: it is right with any map."""
+    """The tag of the slot map that it depends on (protocol/wire/plans.py); 0: it is right with any map."""
 
     @property
     def repeatable(self) -> bool:

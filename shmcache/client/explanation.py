@@ -4,7 +4,7 @@ import contextlib
 import socket
 from typing import Final
 
-from ..protocol.host_addresses import addresses_of
+from ..protocol.connections.host_addresses import addresses_of
 from .endpoints import unmarked
 
 _WAIT_S: Final = 0.1

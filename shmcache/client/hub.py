@@ -17,12 +17,12 @@ from ..errors import (
     WrongSet,
 )
 from ..limits import CHANNEL_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
-from ..protocol import frames
-from ..protocol.channels import CHANNEL, SHARD, check_name, seen_from, topic_of
-from ..protocol.codec import decode_results, encode_commands, encode_control
 from ..protocol.commands import Args
-from ..protocol.directory import DirectorySnapshot, Trait
-from ..protocol.streams import stream_path
+from ..protocol.shm.directory import DirectorySnapshot, Trait
+from ..protocol.wire import frames
+from ..protocol.wire.channels import CHANNEL, SHARD, check_name, seen_from, topic_of
+from ..protocol.wire.codec import decode_results, encode_commands, encode_control
+from ..protocol.wire.streams import stream_path
 from .arguments import Key, Value, plain
 from .endpoints import DATA, marked
 from .exchange import Deadline, Request, Step, Target, exchange

@@ -13,8 +13,8 @@ import zmq
 
 from ..errors import CacheTimeout, LimitExceeded, ShmcacheError
 from ..limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX
-from ..protocol.channels import FOREIGN, name_of
-from ..protocol.families import FollowingSocket
+from ..protocol.connections.families import FollowingSocket
+from ..protocol.wire.channels import FOREIGN, name_of
 from .exchange import Deadline
 from .hub import HubRoute, calling, hub_steps
 from .sockets import leave_alone, open_sub

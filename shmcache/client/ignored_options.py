@@ -6,8 +6,8 @@ from typing import Final
 
 from ..errors import ShmcacheError
 from ..limits import OPTIONS_CHECK_TIMEOUT_S
-from ..protocol.directory import DirectorySnapshot
-from ..protocol.supervisor_requests import ask_supervisor, socket_folder
+from ..protocol.shm.directory import DirectorySnapshot
+from ..protocol.wire.supervisor_requests import ask_supervisor, socket_folder
 
 _CLIENT_VARIABLES: Final = frozenset(("SHMCACHE_URL", "SHMCACHE_CLIENT_KEY"))
 _checked: dict[str, int] = {}

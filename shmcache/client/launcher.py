@@ -19,16 +19,16 @@ from typing import Final
 
 from ..errors import LayoutMismatch, StartFailed
 from ..limits import START_ATTEMPTS_MAX, START_FAILURE_S, START_REPLACE_S, START_REPORT_BYTES_MAX
-from ..protocol.descriptors import keep_from_children
-from ..protocol.directory import ask_to_end
-from ..protocol.names import directory_name, start_name
-from ..protocol.presence import count_clients, is_running
-from ..protocol.regions import check_owner, create_region, is_current, owner_of, unlink_region
+from ..protocol.connections.descriptors import keep_from_children
+from ..protocol.shm.directory import ask_to_end
+from ..protocol.shm.names import directory_name, start_name
+from ..protocol.shm.presence import count_clients, is_running
+from ..protocol.shm.regions import check_owner, create_region, is_current, owner_of, unlink_region
 from ..protocol.shown import shown
 
 _PROGRAM: Final = (
     "import os; os.fork() and os._exit(0); os.setsid(); "
-    "from shmcache.protocol.descriptors import close_inherited; close_inherited(); "
+    "from shmcache.protocol.connections.descriptors import close_inherited; close_inherited(); "
     "from shmcache.server.supervisor.background import main; main()"
 )
 """The fork makes the server a child of init: the caller gets no zombie, and its `os.wait` does not hang."""

@@ -28,8 +28,6 @@ from ..errors import (
     Unavailable,
 )
 from ..limits import TRANSACTION_LEASE_MS
-from ..protocol import frames
-from ..protocol.codec import decode_results, encode_commands, encode_control
 from ..protocol.commands import (
     READ_ONLY,
     Args,
@@ -46,6 +44,8 @@ from ..protocol.commands import (
     slots_of_keys,
 )
 from ..protocol.databases import bare
+from ..protocol.wire import frames
+from ..protocol.wire.codec import decode_results, encode_commands, encode_control
 from .exchange import Deadline, Receive, Request, Step, exchange
 from .options import NO_OPTIONS, RequestOptions
 from .policy import retry_delay

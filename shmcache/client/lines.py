@@ -1,4 +1,4 @@
-"""Requests of one call at a time over a line to a worker (protocol/lines.py), or a connection to a router (protocol/zmtp.py), as `channels` has them over a DEALER."""
+"""Requests of one call at a time over a line to a worker (protocol/wire/lines.py), or a connection to a router (protocol/wire/zmtp.py), as `channels` has them over a DEALER."""
 
 import time
 from collections import deque
@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 from .._engine import EngineError, Line, LineGone, is_interrupt
 from ..errors import NotAuthorized
 from ..limits import CLIENT_RETRY_DELAY_MAX_MS
-from ..protocol import frames
 from ..protocol.commands import SlotMap
-from ..protocol.lines import PARKED, SCHEME, Opening
-from ..protocol.zmtp import Dialing
+from ..protocol.wire import frames
+from ..protocol.wire.lines import PARKED, SCHEME, Opening
+from ..protocol.wire.zmtp import Dialing
 from .budget import BUDGET
 from .endpoints import unmarked
 from .exchange import Reply, Target, refusal_of

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from ..protocol.cluster import ClusterRegion, Word
+from ..protocol.shm.cluster import ClusterRegion, Word
 
 if TYPE_CHECKING:
     from .set_routes import Layout

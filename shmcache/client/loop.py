@@ -14,9 +14,9 @@ import zmq
 from .._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
 from ..errors import NotAuthorized
 from ..limits import CLIENT_CALLS_PER_TURN_MAX
-from ..protocol.frames import request_id_of
-from ..protocol.lines import PARKED, Opening, same_path
-from ..protocol.lines import SCHEME as LINE
+from ..protocol.wire.frames import request_id_of
+from ..protocol.wire.lines import PARKED, Opening, same_path
+from ..protocol.wire.lines import SCHEME as LINE
 from .access import Access
 from .budget import BUDGET
 from .calls import Rest

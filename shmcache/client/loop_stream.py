@@ -1,12 +1,12 @@
-"""The plain unix socket to the hub of this host (protocol/streams.py) in an asyncio loop, shared by all tasks."""
+"""The plain unix socket to the hub of this host (protocol/wire/streams.py) in an asyncio loop, shared by all tasks."""
 
 import asyncio
 from typing import Any
 
 from ..errors import ProtocolError
 from ..limits import CHANNEL_STREAM_READ_BYTES, MESSAGE_BYTES_MAX
-from ..protocol.frames import request_id_of
-from ..protocol.streams import REPLY, REQUEST, Records, prefix, split_request
+from ..protocol.wire.frames import request_id_of
+from ..protocol.wire.streams import REPLY, REQUEST, Records, prefix, split_request
 from .exchange import Reply
 from .streams import SCHEME, HubSocket, connect
 

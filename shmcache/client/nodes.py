@@ -18,8 +18,8 @@ from ..limits import (
     CLIENT_NODES_MAX,
     CLIENT_PRIMARY_WAIT_MS,
 )
-from ..protocol.clocks import RemoteClock
-from ..protocol.curve import is_loopback
+from ..protocol.connections.curve import is_loopback
+from ..protocol.wire.clocks import RemoteClock
 from .url import router_address
 
 _PREFERENCE: Final = ("primary", "standby", "replica")

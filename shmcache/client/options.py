@@ -5,8 +5,8 @@ from functools import cached_property
 from typing import Any
 
 from ..errors import ConfigError
-from ..protocol.codec import encode_options
-from ..protocol.needs import Ack, parse_ack
+from ..protocol.wire.codec import encode_options
+from ..protocol.wire.needs import Ack, parse_ack
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from collections.abc import Generator, Sequence
 from typing import Any
 
 from ..errors import ShmcacheError
-from ..protocol.frames import request_id_of
+from ..protocol.wire.frames import request_id_of
 from .exchange import Receive, Send, Step, Steps
 
 

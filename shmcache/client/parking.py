@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ..errors import OutcomeUnknown, ResponseError, ShmcacheError, Unblocked
 from ..limits import CLIENT_PARKED_POLL_MS
-from ..protocol import codec, frames
 from ..protocol.commands import READ_ONLY, TABLE, Args, keys_in, slot_of_key
-from ..protocol.lines import PARKED, SCHEME
-from ..protocol.plain_sockets import is_monkey_patched
+from ..protocol.connections.plain_sockets import is_monkey_patched
+from ..protocol.wire import codec, frames
+from ..protocol.wire.lines import PARKED, SCHEME
 from .arguments import plain
 from .exchange import Deadline, Receive, Reply, Send, Step, Steps, next_request_id
 from .policy import tries_again

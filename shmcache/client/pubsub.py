@@ -17,7 +17,7 @@ import zmq
 
 from ..errors import ConfigError, LimitExceeded, ShmcacheError, WrongSet
 from ..limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, CHANNEL_SUBSCRIPTIONS_MAX
-from ..protocol.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
+from ..protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from .arguments import Key
 from .exchange import Deadline
 from .hub import HubRoute, as_bytes, refused_steps

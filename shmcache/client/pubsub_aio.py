@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 import zmq
 
 from ..errors import ShmcacheError
-from ..protocol.channels import CHANNEL, PATTERN, SHARD
+from ..protocol.wire.channels import CHANNEL, PATTERN, SHARD
 from .arguments import Key
 from .hub_link import HURRY_S, HubLink, PubSubSteps, Readable
 from .loop import _wake

@@ -12,7 +12,7 @@ from typing import Any, Final
 from ..errors import ReadOnly, ShmcacheError
 from ..limits import CLIENT_POLL_FIRST_S, CLIENT_POLL_LAST_S, CLIENT_TURN_MS, CLIENT_WAIT_S_MAX
 from ..protocol.commands import Args, slot_of_key
-from ..protocol.plain_sockets import is_monkey_patched
+from ..protocol.connections.plain_sockets import is_monkey_patched
 from .arguments import plain
 from .databases import entered
 from .exchange import Deadline, Receive, Request, Steps, exchange

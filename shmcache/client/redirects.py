@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from ..errors import ProtocolError, Unavailable, WrongSet
 from ..limits import CLIENT_REDIRECT_DELAY_MS_MAX, CLIENT_REFRESH_S_MAX
-from ..protocol import frames
-from ..protocol.codec import encode_control
 from ..protocol.commands import Args
-from ..protocol.slot_owners import Served
+from ..protocol.wire import frames
+from ..protocol.wire.codec import encode_control
+from ..protocol.wire.slot_owners import Served
 from .cursors import CURSOR_AT, scan_steps
 from .exchange import Deadline, Receive, Request, Step, Steps, exchange
 from .hub import sole

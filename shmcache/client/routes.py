@@ -14,21 +14,21 @@ from typing import TYPE_CHECKING, Any
 from .._engine import Pages, Reader
 from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable, WrongSet
 from ..limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
-from ..protocol import frames
 from ..protocol.attach import open_reader
-from ..protocol.clocks import RemoteClock
-from ..protocol.codec import decode_results, encode_control
 from ..protocol.commands import SlotMap
-from ..protocol.directory import Directory, DirectorySnapshot, ShardRecord, Trait
-from ..protocol.host_addresses import hosts_of, prefetch
-from ..protocol.lines import endpoint_of
-from ..protocol.names import cluster_name, directory_name
-from ..protocol.presence import is_running
-from ..protocol.private_mark import CLEARED, SET, map_mark
-from ..protocol.regions import check_owner, owner_of
-from ..protocol.replication import ReplicationRegion, Word
-from ..protocol.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
-from ..protocol.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
+from ..protocol.connections.host_addresses import hosts_of, prefetch
+from ..protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
+from ..protocol.shm.names import cluster_name, directory_name
+from ..protocol.shm.presence import is_running
+from ..protocol.shm.private_mark import CLEARED, SET, map_mark
+from ..protocol.shm.regions import check_owner, owner_of
+from ..protocol.shm.replication import ReplicationRegion, Word
+from ..protocol.shm.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
+from ..protocol.wire import frames
+from ..protocol.wire.clocks import RemoteClock
+from ..protocol.wire.codec import decode_results, encode_control
+from ..protocol.wire.lines import endpoint_of
+from ..protocol.wire.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
 from .endpoints import DATA, marked
 from .exchange import Deadline, Receive, Request, Step, Target, exchange
 from .explanation import explanation
@@ -37,7 +37,7 @@ from .launcher import Launcher
 from .policy import refusal_error, retry_delay
 
 if TYPE_CHECKING:
-    from ..protocol.slot_owners import Served
+    from ..protocol.wire.slot_owners import Served
     from .local_node import LocalNode
     from .nodes import Choice, Node, Nodes
     from .replica_reads import Replicas

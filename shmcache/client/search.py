@@ -16,9 +16,9 @@ from ..limits import (
     CLIENT_RESEND_MS,
     CLIENT_SEARCH_MS,
 )
-from ..protocol import control, frames
-from ..protocol.host_addresses import hosts_of, prefetch
-from ..protocol.topology import QUESTION
+from ..protocol.connections.host_addresses import hosts_of, prefetch
+from ..protocol.wire import control, frames
+from ..protocol.wire.topology import QUESTION
 from .endpoints import PROBE, REFUSED, marked
 from .exchange import Deadline, Receive, Reply, Send, Step, next_request_id
 from .nodes import Node, Nodes

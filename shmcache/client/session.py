@@ -30,8 +30,6 @@ from ..errors import (
     WrongType,
 )
 from ..limits import CLIENT_BATCH_COMMANDS_MAX, REPLICAS_MAX, WAIT_MARGIN_MS
-from ..protocol import frames
-from ..protocol.codec import decode_results, encode_commands, encode_control, encode_options
 from ..protocol.commands import (
     FLUSHES,
     READ_ONLY,
@@ -47,6 +45,8 @@ from ..protocol.commands import (
     request_flags,
     slots_of_keys,
 )
+from ..protocol.wire import frames
+from ..protocol.wire.codec import decode_results, encode_commands, encode_control, encode_options
 from . import administration
 from .exchange import Deadline, Request, Step, batch_bytes, exchange
 from .options import NO_OPTIONS, RequestOptions

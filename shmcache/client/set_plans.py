@@ -16,7 +16,7 @@ from ..protocol.commands import (
 from ..protocol.database_keys import stored_at
 from ..protocol.info import merge_info
 from ..protocol.scripts import merge_scripts
-from ..protocol.slot_owners import SlotOwners
+from ..protocol.wire.slot_owners import SlotOwners
 
 Merge = Callable[[list[Any]], Any]
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Self
 
 from ..errors import ConfigError, NotAuthorized, ProtocolError, ShmcacheError, Unavailable, WrongSet
 from ..limits import CLIENT_HOLD_MS, CLIENT_IDLE_S, CLIENT_INFORMANTS_MAX
-from ..protocol.cluster import ClusterRegion, Memory, Word
-from ..protocol.curve import is_loopback
-from ..protocol.host_addresses import hosts_of, prefetch
-from ..protocol.slot_owners import Served, SlotOwners
+from ..protocol.connections.curve import is_loopback
+from ..protocol.connections.host_addresses import hosts_of, prefetch
+from ..protocol.shm.cluster import ClusterRegion, Memory, Word
+from ..protocol.wire.slot_owners import Served, SlotOwners
 from .nodes import Answer, Choice, Node, Nodes, members_of
 from .routes import RouterRoute
 from .search import Search

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from .._engine import Detour, key_slot
 from ..errors import ConfigError, ResponseError, ShmcacheError, WrongSet
 from ..protocol.commands import SINGLE_KEY, Args, slot_of_key
-from ..protocol.curve import is_loopback
+from ..protocol.connections.curve import is_loopback
 from ..protocol.waits import wait_ms, with_wait
 from .access import find_access, settings_of
 from .arguments import plain

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import zmq
 
 from ..limits import CHANNEL_RECEIVE_MESSAGES, CLIENT_OUTSTANDING_MAX, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
-from ..protocol.families import FollowingSocket
+from ..protocol.connections.families import FollowingSocket
 from .endpoints import DATA, unmarked
 
 if TYPE_CHECKING:
-    from ..protocol.handshake import HandshakeWatch
+    from ..protocol.connections.handshake import HandshakeWatch
     from .access import Access
 
 MORE_NOW: Final = int(zmq.SNDMORE | zmq.DONTWAIT)
@@ -63,7 +63,7 @@ def open_dealer(
     _prepare(socket, endpoint, CLIENT_OUTSTANDING_MAX)
     watch = None
     if endpoint.startswith("tcp://"):
-        from ..protocol.handshake import HandshakeWatch
+        from ..protocol.connections.handshake import HandshakeWatch
 
         if access is not None:
             access.secure(socket, server_key)

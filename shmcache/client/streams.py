@@ -1,4 +1,4 @@
-"""The plain unix socket to the hub of this host: one for requests, one to subscribe with (protocol/streams.py).
+"""The plain unix socket to the hub of this host: one for requests, one to subscribe with (protocol/wire/streams.py).
 
 They look like the ZeroMQ sockets that they stand for. A connection that breaks is made anew when it is used next.
 """
@@ -14,9 +14,9 @@ from typing import Final
 from .._engine import SocketGuard, is_interrupt
 from ..errors import ProtocolError
 from ..limits import CHANNEL_STREAM_READ_BYTES, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
-from ..protocol.frames import request_id_of
-from ..protocol.plain_sockets import PlainSocket, await_events
-from ..protocol.streams import (
+from ..protocol.connections.plain_sockets import PlainSocket, await_events
+from ..protocol.wire.frames import request_id_of
+from ..protocol.wire.streams import (
     FRAME,
     REPLY,
     REQUEST,

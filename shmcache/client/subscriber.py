@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ..errors import ProtocolError
-from ..protocol.channels import (
+from ..protocol.wire.channels import (
     CHANNEL,
     END,
     HEADER,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ..errors import CommandFailed, ShmcacheError, WrongSet
 from ..limits import CLIENT_SCAN_PASSES_MAX
 from ..protocol.commands import Args, slots_of_keys
-from ..protocol.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of
+from ..protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of
 from .cursors import read_cursor
 from .exchange import Deadline, Step, Steps
 from .parallel import parallel

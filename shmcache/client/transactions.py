@@ -13,7 +13,6 @@ from ..errors import (
     Unavailable,
     Wider,
 )
-from ..protocol import frames
 from ..protocol.commands import (
     Args,
     SlotMap,
@@ -22,6 +21,7 @@ from ..protocol.commands import (
     lookup,
     slots_of_keys,
 )
+from ..protocol.wire import frames
 from .exchange import Deadline, Step, exchange
 from .legacy import Divided, divide_by_shards, over_shards
 from .options import NO_OPTIONS, RequestOptions

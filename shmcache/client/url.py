@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 from ..errors import ConfigError
 from ..limits import CLIENT_NODES_MAX
-from ..protocol.search import DEFAULT_INSTANCE
+from ..protocol.shm.search import DEFAULT_INSTANCE
 
 OPTIONS = ("server_key", "client_key", "curve")
 Url = str | Sequence[str]

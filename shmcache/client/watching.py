@@ -4,7 +4,7 @@ import contextlib
 from typing import Any
 
 from ..errors import OutcomeUnknown, ResponseError, ShmcacheError, WatchError
-from ..protocol import frames
+from ..protocol.wire import frames
 from .exchange import Deadline, Route, Send, Steps
 
 

@@ -13,7 +13,7 @@ import urllib3
 
 from ..errors import ConfigError, LimitExceeded, ShmcacheError, Unavailable
 from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX, ETCD_SWAP_KEYS_MAX
-from ..protocol.secret_files import check_private
+from ..protocol.connections.secret_files import check_private
 from ..text_files import read_text
 from .etcd_pool import open_pool
 from .settings import EtcdSettings

@@ -8,7 +8,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import NewConnectionError
 
 from ..limits import ETCD_TIMEOUT_S_MAX
-from ..protocol.host_addresses import Unresolved, addresses_of
+from ..protocol.connections.host_addresses import Unresolved, addresses_of
 
 
 class _Connection(HTTPConnection):

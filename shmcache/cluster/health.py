@@ -1,6 +1,6 @@
 """Why a running node cannot take writes although its role is in order. No I/O."""
 
-from ..protocol.needs import needed, parse_ack
+from ..protocol.wire.needs import needed, parse_ack
 from .view import View
 
 

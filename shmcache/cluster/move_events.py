@@ -4,9 +4,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any
 
-from ..protocol.cluster import Memory
-from ..protocol.moves import CANCELLED
-from ..protocol.slot_owners import mask_of
+from ..protocol.shm.cluster import Memory
+from ..protocol.wire.moves import CANCELLED
+from ..protocol.wire.slot_owners import mask_of
 
 
 def move_events(old: Memory, new: Memory) -> Iterator[tuple[str, dict[str, Any]]]:

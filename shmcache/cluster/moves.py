@@ -23,9 +23,9 @@ from ..limits import (
     MOVE_RETRY_MS_MAX,
     MOVE_SETTLE_S,
 )
-from ..protocol.membership import SetState, canonical
-from ..protocol.moves import Move, MoveOrders, MoveReport
-from ..protocol.slot_owners import ALL_SLOTS, SlotOwners, mask_of, text_of
+from ..protocol.wire.membership import SetState, canonical
+from ..protocol.wire.moves import Move, MoveOrders, MoveReport
+from ..protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, mask_of, text_of
 from .registry import Registry
 from .view import View
 

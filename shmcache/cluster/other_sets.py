@@ -1,8 +1,8 @@
 """What a node keeps of the other sets' states when etcd has lost data. No I/O or clock."""
 
 from ..limits import CLUSTER_OLDER_STATE_S
-from ..protocol.cluster import Memory
-from ..protocol.membership import SetState
+from ..protocol.shm.cluster import Memory
+from ..protocol.wire.membership import SetState
 from .registry import Registry
 
 

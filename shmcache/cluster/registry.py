@@ -6,10 +6,10 @@ from typing import Final, Self
 
 from ..errors import ConfigError
 from ..limits import CLUSTER_ENDED_IDS_MAX, CLUSTER_NODES_MAX, REPLICAS_MAX
-from ..protocol.cluster import Memory
-from ..protocol.membership import SCHEMA, NodeRecord, SetState, canonical
-from ..protocol.moves import Moves
-from ..protocol.slot_owners import SlotOwners
+from ..protocol.shm.cluster import Memory
+from ..protocol.wire.membership import SCHEMA, NodeRecord, SetState, canonical
+from ..protocol.wire.moves import Moves
+from ..protocol.wire.slot_owners import SlotOwners
 
 FORMAT: Final = 2
 """The write log format of a new cluster."""

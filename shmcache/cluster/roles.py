@@ -13,8 +13,8 @@ Invariants, with messages lost, late or doubled and agents killed at any point:
 from dataclasses import dataclass, replace
 
 from ..limits import ETCD_PUT_RETRY_MS, SWITCHOVER_S_MAX
-from ..protocol.cluster import FOREVER_US, Pending
-from ..protocol.membership import ALONE, NO_STANDBY, Orders, Report, name_of
+from ..protocol.shm.cluster import FOREVER_US, Pending
+from ..protocol.wire.membership import ALONE, NO_STANDBY, Orders, Report, name_of
 from .standbys import awaits_read, is_fit, wanted_standby
 from .timing import Timing
 from .view import Handover, View

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ..protocol.membership import Record
+from ..protocol.wire.membership import Record
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,6 +1,6 @@
 """Which node a primary wants as its standby. No I/O, clock or randomness."""
 
-from ..protocol.membership import ALONE, NO_STANDBY
+from ..protocol.wire.membership import ALONE, NO_STANDBY
 from .view import View
 
 

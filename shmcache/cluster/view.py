@@ -6,9 +6,9 @@ Times are microseconds of the node's own clock. `roles.decide` acts on a view.
 import json
 from dataclasses import dataclass, field, replace
 
-from ..protocol.cluster import Memory
-from ..protocol.membership import NodeRecord, RelayReport, Report, SetState, canonical, name_of
-from ..protocol.slot_owners import SlotOwners
+from ..protocol.shm.cluster import Memory
+from ..protocol.wire.membership import NodeRecord, RelayReport, Report, SetState, canonical, name_of
+from ..protocol.wire.slot_owners import SlotOwners
 from .timing import Timing
 
 

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from ..errors import InstanceNotFound
 from ..limits import AGENT_STALL_S, CLUSTER_TROUBLE_SHOWN_S, ETCD_SILENCE_S
-from ..protocol.cluster import FOREVER_US, ClusterRegion, Memory, Word
-from ..protocol.membership import name_of, replica_id_of
-from ..protocol.moves import Move
+from ..protocol.shm.cluster import FOREVER_US, ClusterRegion, Memory, Word
 from ..protocol.shown import shown
-from ..protocol.slot_owners import mask_of
+from ..protocol.wire.membership import name_of, replica_id_of
+from ..protocol.wire.moves import Move
+from ..protocol.wire.slot_owners import mask_of
 
 Status = dict[str, Any]
 

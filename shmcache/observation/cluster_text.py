@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from ..limits import CLUSTER_FAILOVER_SHOWN_S, CLUSTER_FAILOVERS_FREQUENT, CLUSTER_TROUBLE_SHOWN_S
-from ..protocol.directory import SLOTS
+from ..protocol.shm.directory import SLOTS
 from .cluster_status import Status, eligible_count
 
 _CAUSES: Final = {

@@ -7,7 +7,7 @@ from typing import Any, Final
 from .._engine import Sampler, ShardModel
 from ..errors import Unavailable
 from ..limits import CURVE_KEYS_MAX, CURVE_SAMPLES_PER_S_MAX, SAMPLES_POLL_S
-from ..protocol.directory import Directory
+from ..protocol.shm.directory import Directory
 from .curve_points import counts_at, model_error, points
 from .samples import await_sampling, open_samplers
 

@@ -26,9 +26,9 @@ from ..limits import (
     HISTORY_KIND_EVENTS_MAX,
     HISTORY_KIND_WINDOW_S,
 )
-from ..protocol.names import history_name
-from ..protocol.presence import is_running
-from ..protocol.regions import check_owner, create_region, opened, owner_of
+from ..protocol.shm.names import history_name
+from ..protocol.shm.presence import is_running
+from ..protocol.shm.regions import check_owner, create_region, opened, owner_of
 
 HISTORY_LAYOUT_VERSION: Final = 1
 _MAGIC: Final = b"SHMCHIST"

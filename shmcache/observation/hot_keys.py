@@ -9,7 +9,7 @@ from typing import Any
 from ..errors import ShmcacheError
 from ..limits import HOT_KEYS_MAX
 from ..protocol import databases
-from ..protocol.directory import Directory
+from ..protocol.shm.directory import Directory
 from .samples import open_samplers
 
 _SAMPLES_MIN = 3

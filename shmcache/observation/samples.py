@@ -6,8 +6,8 @@ from collections.abc import Callable
 from .. import _engine
 from ..errors import LayoutMismatch, Unavailable
 from ..limits import SAMPLES_POLL_S
-from ..protocol.directory import Directory
-from ..protocol.regions import opened
+from ..protocol.shm.directory import Directory
+from ..protocol.shm.regions import opened
 
 
 def open_samplers(directory: Directory) -> list[_engine.Sampler]:

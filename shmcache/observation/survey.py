@@ -14,8 +14,8 @@ from ..errors import ConfigError, ShmcacheError, Unavailable
 from ..limits import SURVEY_GLOBS_MAX, SURVEY_IDS_MAX, SURVEY_PATTERNS_MAX, SURVEY_SAMPLE_ENTRIES
 from ..protocol import databases
 from ..protocol.attach import open_reader
-from ..protocol.control import Call, Caller
-from ..protocol.directory import Directory, ShardRecord
+from ..protocol.shm.directory import Directory, ShardRecord
+from ..protocol.wire.control import Call, Caller
 
 SPANS: Final = ("under_1m", "under_1h", "under_1d", "longer")
 _STUDENT_T: Final = 2.0

@@ -6,9 +6,9 @@ from typing import Any, Final, NamedTuple
 
 from .. import _engine
 from ..errors import InstanceNotFound
-from ..protocol import persistence, replication
-from ..protocol.names import region_name
-from ..protocol.regions import opened
+from ..protocol.shm import persistence, replication
+from ..protocol.shm.names import region_name
+from ..protocol.shm.regions import opened
 from .cluster_status import Status, read_status
 from .history import Row
 

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from ..errors import ConfigError, DamagedFile
 from ..limits import PERSISTENCE_RETRY_MS, SYNC_MS, UNSYNCED_BYTES_MAX
-from ..protocol.persistence import PersistenceRegion, Row, State, Text, Word
-from ..protocol.rounds import Frames
+from ..protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
+from ..protocol.shm.rounds import Frames
 from .blocks import BlockWriter, Cipher
 from .files import Files
 from .recovery import NOWHERE, close_open_segments, find_restore

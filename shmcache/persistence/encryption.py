@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from ..errors import ConfigError, WrongKey
 from ..limits import DATA_KEYS_MAX, KEY_FILE_BYTES_MAX
-from ..protocol.secret_files import read_secret
+from ..protocol.connections.secret_files import read_secret
 from ..text_files import decoded
 from .blocks import FILE_ID_BYTES
 

@@ -8,7 +8,7 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from ..protocol.persistence import PersistenceRegion, Word
+from ..protocol.shm.persistence import PersistenceRegion, Word
 from .files import Files
 
 FILE: Final = "memory"

@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 from .. import _engine
 from ..errors import ConfigError, DamagedFile, WrongKey
 from ..limits import RESTORE_QUEUE_BLOCKS
-from ..protocol.replication import Followed
-from ..protocol.slot_table import SlotTable
+from ..protocol.shm.replication import Followed
+from ..protocol.shm.slot_table import SlotTable
 from .blocks import BlockKind, BlockReader, Cipher
 from .files import OS_FILES, Files
 from .segments import FOLDER as LOG_FOLDER

@@ -3,7 +3,7 @@
 A segment is whole when its last block says END. The last segment of a crash is not: what a power cut left of its last blocks is its torn end,
 which is cut off and kept aside. What is damaged below a place that was synced is no torn end; it is refused, with the offset.
 
-Blocks are written in rounds (shmcache/protocol/rounds.py): all but the last of one say GOES_ON. A segment that is not whole ends behind its last whole round, so that no
+Blocks are written in rounds (shmcache/protocol/shm/rounds.py): all but the last of one say GOES_ON. A segment that is not whole ends behind its last whole round, so that no
 transaction over several shards is read in part.
 """
 

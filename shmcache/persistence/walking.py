@@ -3,7 +3,7 @@
 What makes a shard's file one state, although writes go on, is told at `shmcache.replication.shipping.Copy`: a slice has all effects up to a log position
 `applied`; the log follows up to there; the next slice is read when the data have all of the log that was written to the file.
 
-The shards are walked one after the other, and all files end together: each has its shard's log up to the end of the round (shmcache/protocol/rounds.py) in which
+The shards are walked one after the other, and all files end together: each has its shard's log up to the end of the round (shmcache/protocol/shm/rounds.py) in which
 the last walk ends. So no transaction over several shards is in a snapshot in part.
 """
 

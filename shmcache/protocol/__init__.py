@@ -1,1 +1,1 @@
-"""What all processes of an instance agree on: names, the directory region, wire frames and payloads."""
+"""What all processes of an instance agree on: commands here, and `wire/`, `shm/` and `connections/`."""

@@ -10,10 +10,10 @@ from typing import Literal
 from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader
 from .._engine import LayoutMismatch as EngineLayoutMismatch
 from ..errors import InstanceNotFound, LayoutMismatch, Unavailable
-from .directory import DirectorySnapshot
-from .names import cluster_name
-from .presence import join
-from .regions import opened
+from .shm.directory import DirectorySnapshot
+from .shm.names import cluster_name
+from .shm.presence import join
+from .shm.regions import opened
 
 _shared: "dict[tuple[object, ...], weakref.ref[Reader]]" = {}
 """The readers of this process's clients, by the identity of their regions."""

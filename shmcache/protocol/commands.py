@@ -13,14 +13,14 @@ from typing import Any, Final
 from .. import _engine
 from .._engine import CommandSpec, key_slot, key_slots
 from ..errors import CommandFailed, CrossSlot, ResponseError
-from . import frames
 from .info import merge_info
 from .numbers import cursor as read_cursor
 from .numbers import integer
-from .plans import plan_tag
 from .scripts import RUN_SCRIPTS, SCRIPT_COMMANDS, merge_scripts
-from .slot_table import SlotTable
+from .shm.slot_table import SlotTable
 from .waits import wait_at
+from .wire import frames
+from .wire.plans import plan_tag
 
 TABLE: Final[dict[str, CommandSpec]] = {spec.name: spec for spec in (*_engine.COMMANDS, *SCRIPT_COMMANDS)}
 SCRIPTED: Final = frozenset(spec.name for spec in SCRIPT_COMMANDS)

@@ -5,8 +5,8 @@ from typing import Any, Final
 
 from .._engine import MAX_KEY_BYTES
 from ..errors import ProtocolError
-from . import codec, frames
 from .numbers import integer
+from .wire import codec, frames
 
 SUPERSEDED: Final = "SUPERSEDED"
 """Code of the reply to a waiting request whose holder has asked again."""

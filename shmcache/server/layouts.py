@@ -10,9 +10,9 @@ from typing import Final
 
 from .. import _engine
 from ..errors import ConfigError
-from ..protocol.directory import DIRECTORY_LAYOUT_VERSION
-from ..protocol.persistence import PERSISTENCE_LAYOUT_VERSION
-from ..protocol.replication import REPLICATION_LAYOUT_VERSION
+from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION
+from ..protocol.shm.persistence import PERSISTENCE_LAYOUT_VERSION
+from ..protocol.shm.replication import REPLICATION_LAYOUT_VERSION
 
 PROCESS_INTERFACE: Final = 2
 """Another number where supervisor and processes of this release and the one before do not fit, whichever is older: another module path in

@@ -12,7 +12,7 @@ import time
 import traceback
 
 import shmcache
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 
 KEYS = ("b", "a")
 """Of shard 0 and 1."""

@@ -14,7 +14,7 @@ from dogpile.cache.api import NO_VALUE
 import shmcache
 from shmcache import django
 from shmcache.cache.drivers import run
-from shmcache.cache.repair import repair_key
+from shmcache.cache.outages.repair import repair_key
 from shmcache.cachelib import ShmCache
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.commands import slot_of_key
@@ -148,7 +148,7 @@ def test_no_old_value_is_read_during_an_outage_or_after_the_warm_restart():
 
 
 def test_more_dropped_writes_than_the_list_holds(instance, client, prefix, monkeypatch):
-    monkeypatch.setattr("shmcache.cache.dropped.DROPPED_KEYS_MAX", 5)
+    monkeypatch.setattr("shmcache.cache.outages.dropped.DROPPED_KEYS_MAX", 5)
     down = keys_of(client, 1, prefix)
     *keys, untouched = (next(down) for _ in range(51))
     with shmcache.Cache(instance.url, prefix=prefix, timeout=TIMEOUT_S) as cache:

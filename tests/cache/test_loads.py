@@ -11,8 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import shmcache
-from shmcache.cache import drivers, loads
-from shmcache.cache.leases import Leases
+from shmcache.cache import drivers
+from shmcache.cache.loading import loads
+from shmcache.cache.loading.leases import Leases
 from shmcache.errors import CacheTimeout, DataError, LoadFailed
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from shmcache.errors import LimitExceeded, ProtocolError
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 from shmcache.server.common.logs import logger
 from shmcache.server.hub import near
 from tests.cache.test_near import stopped
@@ -19,7 +19,7 @@ from tests.support.instance import role_of, running_instance, wait_until
 DYING_OWNER = """
 import sys
 from shmcache import _engine
-from shmcache.protocol.regions import open_region
+from shmcache.protocol.shm.regions import open_region
 owner = _engine.Owner.attach(*(open_region(name, writable=True) for name in sys.argv[1:]))
 _engine.arm_fail_point("LogPublished")
 owner.command("SET", "k", "a value of another size")

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from shmcache.cache.cluster_holds import PermitRenewal
 from shmcache.cache.drivers import run
-from shmcache.cache.leases import LOAD
+from shmcache.cache.loading.leases import LOAD
+from shmcache.cache.replica_sets.cluster_holds import PermitRenewal
 from shmcache.errors import CommandFailed
 
 

@@ -61,7 +61,7 @@ def test_tags_outlast_a_slow_load(instance, client, prefix):
 
 
 def test_a_blocked_event_loop_loses_no_result(instance, prefix, monkeypatch):
-    monkeypatch.setattr("shmcache.cache.leases.LEASE_REMOTE_MS", 20)
+    monkeypatch.setattr("shmcache.cache.loading.leases.LEASE_REMOTE_MS", 20)
 
     async def main():
         async with shmcache.aio.Cache(instance.tcp, prefix=prefix) as cache:

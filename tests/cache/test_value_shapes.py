@@ -20,9 +20,9 @@ from hypothesis import strategies as st
 
 import shmcache
 from shmcache import _engine
-from shmcache.cache import packing
 from shmcache.cache.backend import BackendCache
-from shmcache.cache.values import Codec, Envelope, envelope_of
+from shmcache.cache.encoding import packing
+from shmcache.cache.encoding.values import Codec, Envelope, envelope_of
 from shmcache.errors import DataError
 from tests.cache.test_values import EVERYDAY, FIXTURE
 

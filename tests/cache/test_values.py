@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from shmcache import _engine
-from shmcache.cache.values import Codec, Envelope, envelope_of
+from shmcache.cache.encoding.values import Codec, Envelope, envelope_of
 from shmcache.errors import DataError
 
 FIXTURE = Path(__file__).parents[1] / "fixtures/cache-values-1.json"

@@ -12,8 +12,8 @@ import pytest
 import requests
 from werkzeug.exceptions import NotFound
 
+from shmcache.cache.encoding.values import Codec
 from shmcache.cache.failures import Failure
-from shmcache.cache.values import Codec
 from shmcache.errors import LoadFailed
 from tests.cache.test_loads import Gate
 from tests.support.instance import wait_until

@@ -8,7 +8,7 @@ import posix_ipc
 
 import shmcache
 from shmcache import _engine
-from shmcache.protocol.names import REGION_KINDS, region_name
+from shmcache.protocol.shm.names import REGION_KINDS, region_name
 from tests.chaos.crowd import Crowd
 from tests.support.instance import RunningInstance, wait_until
 

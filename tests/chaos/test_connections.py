@@ -16,7 +16,7 @@ import pytest
 
 import shmcache
 from shmcache._engine import key_slot
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.wire import wire
 

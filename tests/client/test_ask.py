@@ -11,7 +11,7 @@ from shmcache.client.channels import Channels
 from shmcache.client.exchange import Deadline, Request, exchange
 from shmcache.client.routes import RouterRoute
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 from tests.support.instance import wait_until
 
 Answer = list[bytes]

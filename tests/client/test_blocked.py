@@ -10,7 +10,7 @@ import pytest
 import shmcache
 from shmcache.client import channels, readiness
 from shmcache.errors import OutcomeUnknown, ResponseError
-from shmcache.protocol.lines import PARKED
+from shmcache.protocol.wire.lines import PARKED
 from tests.leases.callers import counted
 from tests.server.test_parked import counted as counted_parked
 from tests.support.instance import running_instance, wait_until

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shmcache import errors
-from shmcache.protocol import codec
+from shmcache.protocol.wire import codec
 
 ARGUMENT = st.one_of(
     st.binary(max_size=30), st.text(max_size=30), st.integers(-(2**63), 2**64 - 1), st.floats(allow_nan=False)

@@ -16,9 +16,9 @@ from shmcache.errors import (
     Unavailable,
     WrongType,
 )
-from shmcache.protocol import codec, frames
-from shmcache.protocol.clocks import RemoteClock
 from shmcache.protocol.commands import READ_ONLY, Args, SlotMap
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.clocks import RemoteClock
 
 ONE, TWO = Target("ipc:///one", (1, 1)), Target("ipc:///two", (2, 1))
 

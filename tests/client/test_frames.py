@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shmcache.errors import ProtocolError
-from shmcache.protocol import frames
-from shmcache.protocol.clocks import RemoteClock
+from shmcache.protocol.wire import frames
+from shmcache.protocol.wire.clocks import RemoteClock
 
 U64 = st.integers(0, 2**64 - 1)
 

@@ -12,9 +12,9 @@ import pytest
 
 import shmcache
 from shmcache import _engine
-from shmcache.protocol import codec, frames
-from shmcache.protocol.directory import Directory
-from shmcache.protocol.lines import SCHEME, Opening, accept_line, endpoint_of
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import SCHEME, Opening, accept_line, endpoint_of
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 PING = codec.encode_commands([("PING",)])

@@ -8,9 +8,9 @@ from pathlib import Path
 from shmcache._engine import COMMANDS, OTHERS
 from shmcache.cli.bench.region import engine
 from shmcache.errors import ResponseError
-from shmcache.protocol.codec import decode_results, encode_commands
 from shmcache.protocol.differences import DIFFERENCES
 from shmcache.protocol.reference import ROWS, page
+from shmcache.protocol.wire.codec import decode_results, encode_commands
 
 Forms = list[tuple[str, ...]]
 

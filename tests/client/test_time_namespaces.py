@@ -8,12 +8,12 @@ import pytest
 
 import shmcache
 from shmcache.errors import CacheTimeout
-from shmcache.protocol import directory
-from shmcache.protocol.clocks import now_us
-from shmcache.protocol.cluster import ClusterRegion, Memory, Pending, Word, boot_us
-from shmcache.protocol.membership import SetState
-from shmcache.protocol.names import cluster_name
-from shmcache.protocol.regions import unlink_region
+from shmcache.protocol.shm import directory
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Pending, Word, boot_us
+from shmcache.protocol.shm.names import cluster_name
+from shmcache.protocol.shm.regions import unlink_region
+from shmcache.protocol.wire.clocks import now_us
+from shmcache.protocol.wire.membership import SetState
 from tests.support.instance import running_instance
 from tests.support.programs import program_or_skip
 
@@ -42,7 +42,7 @@ assert call_process(sys.argv[1].removeprefix("shm://"), "w0", "stats", timeout={
 DEADLINE_OF_NOW = """
 import sys, time, shmcache
 from shmcache.client.exchange import Request
-from shmcache.protocol.frames import unpack_header
+from shmcache.protocol.wire.frames import unpack_header
 
 with shmcache.connect(sys.argv[1]) as client:
     client.open()
@@ -102,7 +102,7 @@ def region(instance):
     unlink_region(cluster_name(instance.name))
 
 
-OPEN = "import sys; from shmcache.protocol.cluster import *; region = ClusterRegion.take(sys.argv[1]); "
+OPEN = "import sys; from shmcache.protocol.shm.cluster import *; region = ClusterRegion.take(sys.argv[1]); "
 
 
 def test_a_lease_is_judged_by_the_clock_of_the_server(shifted, instance, region):

@@ -17,8 +17,8 @@ import shmcache
 from shmcache.client import exchange
 from shmcache.client.routes import RouterRoute
 from shmcache.errors import WrongType
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import Opening
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import Opening
 from tests.support.instance import running_instance, wait_until
 
 PING = codec.encode_commands([("PING",)])

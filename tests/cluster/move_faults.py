@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from shmcache._engine import SLOT_COUNT
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.slot_owners import text_of
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S
 

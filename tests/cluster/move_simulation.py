@@ -16,10 +16,10 @@ from unittest import mock
 from shmcache.cluster.registry import Registry
 from shmcache.cluster.view import Handover
 from shmcache.errors import Unavailable
-from shmcache.protocol.cluster import ClusterRegion, Memory, Word
-from shmcache.protocol.membership import NodeRecord, RelayReport, canonical, name_of
-from shmcache.protocol.moves import Move, MoveReport
-from shmcache.protocol.slot_owners import Served, SlotOwners, mask_of, text_of
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Word
+from shmcache.protocol.wire.membership import NodeRecord, RelayReport, canonical, name_of
+from shmcache.protocol.wire.moves import Move, MoveReport
+from shmcache.protocol.wire.slot_owners import Served, SlotOwners, mask_of, text_of
 from shmcache.server.agent import node as agent_node
 from shmcache.server.agent.etcd_thread import Result
 from tests.cluster.simulation import FAILOVER_MS, Violation
@@ -393,7 +393,7 @@ def settled(seed):
     world = World(seed)
     with (
         mock.patch.object(agent_node, "boot_us", world.now_us),
-        mock.patch("shmcache.protocol.cluster.boot_us", world.now_us),
+        mock.patch("shmcache.protocol.shm.cluster.boot_us", world.now_us),
     ):
         world.heal()
         yield world

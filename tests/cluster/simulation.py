@@ -13,8 +13,8 @@ from functools import partial
 
 from shmcache.cluster import roles
 from shmcache.cluster.view import Handover, View
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import NodeRecord, Orders, RelayReport, SetState, name_of
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.membership import NodeRecord, Orders, RelayReport, SetState, name_of
 
 STEP = 20
 FAILOVER_MS = 1_500

@@ -8,7 +8,7 @@ import pytest
 import shmcache
 from shmcache.errors import ResponseError
 from shmcache.limits import BACKLOG_FRAME_BYTES
-from shmcache.protocol.replication import Followed, Fork, Identity
+from shmcache.protocol.shm.replication import Followed, Fork, Identity
 from shmcache.replication.backlog import Backlog
 from shmcache.replication.frames import Frame
 from shmcache.replication.greeting import Welcome

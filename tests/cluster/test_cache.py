@@ -15,8 +15,8 @@ import shmcache
 import shmcache.aio
 from shmcache.cache import near, scans
 from shmcache.cache.drivers import run
-from shmcache.cache.dropped import DroppedWrites
-from shmcache.cache.repair import repair_overflow
+from shmcache.cache.outages.dropped import DroppedWrites
+from shmcache.cache.outages.repair import repair_overflow
 from shmcache.errors import (
     CacheTimeout,
     ConfigError,

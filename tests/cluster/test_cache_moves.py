@@ -10,13 +10,13 @@ import pytest
 import shmcache
 from shmcache._engine import key_slot
 from shmcache.cache.background import Renewal
-from shmcache.cache.set_renewals import SetRenewals
-from shmcache.cache.sets import tag_beside, tag_names
+from shmcache.cache.replica_sets.set_renewals import SetRenewals
+from shmcache.cache.replica_sets.sets import tag_beside, tag_names
 from shmcache.client.pubsub import Missed
 from shmcache.errors import WrongSet
 from shmcache.limits import NEAR_STALE_S_MAX
-from shmcache.protocol.membership import canonical
-from shmcache.protocol.slot_owners import SlotOwners
+from shmcache.protocol.wire.membership import canonical
+from shmcache.protocol.wire.slot_owners import SlotOwners
 from tests.cluster.test_cache_sets import is_near
 from tests.cluster.test_sharded_pubsub import hub_stats
 from tests.pubsub.conftest import messages

@@ -11,10 +11,10 @@ import pytest
 
 from shmcache import _engine
 from shmcache.errors import NotReached, OutcomeUnknown, WrongSet
-from shmcache.protocol import control, frames
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.cluster import FOREVER_US, ClusterRegion, Word
-from shmcache.protocol.slot_owners import ALL_SLOTS, bitmap_of
+from shmcache.protocol.shm.cluster import FOREVER_US, ClusterRegion, Word
+from shmcache.protocol.wire import control, frames
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS, bitmap_of
 from tests.cluster.test_foreign_keys import send
 from tests.support.instance import wait_until
 from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python

@@ -12,8 +12,8 @@ from shmcache.client.session import command_steps
 from shmcache.client.transactions import transaction_steps
 from shmcache.client.watching import guarded_steps
 from shmcache.errors import OutcomeUnknown, ReadOnly, ResponseError
-from shmcache.protocol import control, frames, plans
-from shmcache.protocol.codec import encode_results
+from shmcache.protocol.wire import control, frames, plans
+from shmcache.protocol.wire.codec import encode_results
 
 A, B, C = ADDRESSES = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3)]
 

@@ -13,7 +13,7 @@ from shmcache._engine import key_slot
 from shmcache.client import set_routes
 from shmcache.client.divisions import runs_of, to_repeat
 from shmcache.errors import ConfigError, WatchError, WrongSet
-from shmcache.protocol.membership import canonical
+from shmcache.protocol.wire.membership import canonical
 from tests.support.instance import wait_until
 from tests.support.sharded import sharded_cluster
 

@@ -8,7 +8,7 @@ import pytest
 
 import shmcache
 from shmcache.errors import NotAuthorized
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.cluster.applications import Applications, frozen, hand_over, url_of
 from tests.cluster.named_hosts import NamedHosts, named_hosts
 from tests.support import netns

@@ -12,9 +12,9 @@ from shmcache.cli.cluster import handover, local
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.cluster.registry import prefix_of
 from shmcache.errors import ConfigError, InstanceNotFound
-from shmcache.protocol import control
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import canonical
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import canonical
 from tests.cluster.test_failover import fill, has_keys
 from tests.support.instance import wait_until
 from tests.support.ports import free_port

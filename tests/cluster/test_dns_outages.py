@@ -18,8 +18,8 @@ import shmcache.aio
 from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import CacheTimeout, Unavailable
-from shmcache.protocol import control
-from shmcache.protocol.host_addresses import Unresolved, addresses_of
+from shmcache.protocol.connections.host_addresses import Unresolved, addresses_of
+from shmcache.protocol.wire import control
 from tests.cluster.dns_hooks import sitecustomize
 from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port

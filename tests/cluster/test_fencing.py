@@ -13,7 +13,7 @@ from redis.retry import Retry
 
 import shmcache
 from shmcache.errors import NotReplicated, OutcomeUnknown, ShmcacheError
-from shmcache.protocol.cluster import ClusterRegion, boot_us
+from shmcache.protocol.shm.cluster import ClusterRegion, boot_us
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set

@@ -10,9 +10,9 @@ import zlib
 from pathlib import Path
 
 from shmcache.cluster.registry import Registry
-from shmcache.protocol.cluster import ClusterRegion
-from shmcache.protocol.directory import Directory
-from shmcache.protocol.slot_owners import SlotOwners, mask_of
+from shmcache.protocol.shm.cluster import ClusterRegion
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.wire.slot_owners import SlotOwners, mask_of
 
 FIXTURES = Path(__file__).parents[1] / "fixtures/cluster"
 OF_S0 = SlotOwners.initial(["s0", "s1"]).mask("s0") & ~mask_of("0-1023")

@@ -9,8 +9,8 @@ import zmq
 
 from shmcache import _engine
 from shmcache.errors import CrossSlot, WrongSet
-from shmcache.protocol import codec, frames
 from shmcache.protocol.attach import open_reader
+from shmcache.protocol.wire import codec, frames
 from tests.support.instance import wait_until
 from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python
 from tests.support.replica_set import SETTLE_S

@@ -7,12 +7,12 @@ import zmq
 
 from shmcache.errors import OutcomeUnknown, StalePlan, Unavailable
 from shmcache.limits import FORWARD_DRAIN_MS_MAX
-from shmcache.protocol import codec, envelopes, frames
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.directory import new_snapshot
-from shmcache.protocol.plans import plan_tag
-from shmcache.protocol.security import Security
-from shmcache.protocol.slot_table import SlotTable
+from shmcache.protocol.connections.security import Security
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.shm.directory import new_snapshot
+from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.protocol.wire import codec, envelopes, frames
+from shmcache.protocol.wire.plans import plan_tag
 from shmcache.server.common.poller import Selector
 from shmcache.server.router.forwarder import Primary
 from shmcache.server.router.routing import Routing

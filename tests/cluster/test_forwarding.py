@@ -10,8 +10,8 @@ import pytest
 import shmcache
 from shmcache._engine import key_slot
 from shmcache.errors import OutcomeUnknown, TooStale, Unavailable
-from shmcache.protocol import codec, control, envelopes, frames
-from shmcache.protocol.clocks import now_us
+from shmcache.protocol.wire import codec, control, envelopes, frames
+from shmcache.protocol.wire.clocks import now_us
 from tests.support.etcd import etcd_cluster
 from tests.support.forwarded_commands import KEYS, check_all
 from tests.support.instance import wait_until

@@ -10,8 +10,8 @@ import pytest
 import shmcache
 from cli.moving.reading import FolderSource
 from cli.replication import relay_call
-from shmcache.protocol.persistence import PersistenceRegion, State
-from shmcache.protocol.replication import ReplicationRegion
+from shmcache.protocol.shm.persistence import PersistenceRegion, State
+from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.cluster.simulation import settled
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 import shmcache
 from shmcache.config import load
 from shmcache.errors import ConfigError
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from shmcache.server.supervisor.joining import agent_settings
 from shmcache.server.supervisor.plan import make_plan
 from tests.support.etcd import etcd_cluster

@@ -16,7 +16,7 @@ from shmcache.cli import reply
 from shmcache.cli.cluster.move_runs import MoveRun
 from shmcache.cli.moving import cluster_reading
 from shmcache.observation.cluster_status import read_status
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.slot_owners import text_of
 from tests.support.instance import wait_until
 from tests.support.markdown import shell_lines
 from tests.support.replica_set import SETTLE_S

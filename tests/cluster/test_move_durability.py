@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 import pytest
 
 import shmcache
-from shmcache.protocol import control
-from shmcache.protocol.membership import NO_STANDBY
-from shmcache.protocol.persistence import PersistenceRegion, Row
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.shm.persistence import PersistenceRegion, Row
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import NO_STANDBY
+from shmcache.protocol.wire.slot_owners import text_of
 from shmcache.server.common.paths import ipc_endpoint
 from tests.cluster.test_move_transfer import keys_in, relay_call, stored_keys
 from tests.support.instance import wait_until

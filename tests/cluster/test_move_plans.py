@@ -16,11 +16,11 @@ from shmcache.cli.cluster.survey import Answer, Survey
 from shmcache.cluster.registry import Registry
 from shmcache.errors import ConfigError, Unavailable
 from shmcache.limits import MOVE_BLOCK_SLOTS_MIN, MOVE_BYTES_SOFT_MAX, MOVES_MAX
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.membership import NodeRecord, RelayReport, SetState, canonical
-from shmcache.protocol.moves import Move, MoveOrders, MoveReport, Moves
-from shmcache.protocol.slot_owners import SlotOwners, mask_of
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.wire.membership import NodeRecord, RelayReport, SetState, canonical
+from shmcache.protocol.wire.moves import Move, MoveOrders, MoveReport, Moves
+from shmcache.protocol.wire.slot_owners import SlotOwners, mask_of
 
 TWO = SlotOwners({"s0": "0-8191", "s1": "8192-16383"}, 3)
 MOVE = Move(id="m", source="s0", target="s1", slots="10-19", attempt="x")

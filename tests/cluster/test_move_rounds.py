@@ -13,7 +13,7 @@ import pytest
 
 import shmcache
 from shmcache._engine import key_slot
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.slot_owners import text_of
 from tests.cluster.move_faults import ETCD_FAULTS, KILLS, STEPS, MovePoints, random_slots, victim_of
 from tests.cluster.sharded_rounds import RedisApplication, Rounds, SetApplication, rounds_of
 from tests.lifecycles import workload

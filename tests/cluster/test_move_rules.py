@@ -8,8 +8,8 @@ import pytest
 from shmcache.cluster.moves import Mover
 from shmcache.cluster.view import Handover
 from shmcache.limits import MOVE_ATTEMPTS_MAX
-from shmcache.protocol.membership import Report
-from shmcache.protocol.moves import Move
+from shmcache.protocol.wire.membership import Report
+from shmcache.protocol.wire.moves import Move
 from tests.cluster.move_simulation import STEP, history, settled
 from tests.cluster.simulation import Violation
 from tests.cluster.test_roles import rewrite

@@ -13,9 +13,9 @@ import shmcache
 from shmcache._engine import key_slot
 from shmcache.errors import WrongSet
 from shmcache.limits import MOVE_QUEUE_BYTES_MAX
-from shmcache.protocol import control
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.slot_owners import mask_of, text_of
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.slot_owners import mask_of, text_of
 from shmcache.server.common.paths import ipc_endpoint
 from tests.support.instance import remove_objects, wait_until
 from tests.support.replica_set import SETTLE_S, memory_of

@@ -8,7 +8,7 @@ import pytest
 import shmcache
 from shmcache._engine import key_slot
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.slot_owners import text_of
 from shmcache.server.common.slots_file import Provenance
 from shmcache.server.supervisor.partial_data import disown_data
 from tests.cluster.test_joining import refusal

@@ -6,8 +6,9 @@ import pytest
 
 import shmcache
 from shmcache.errors import ResponseError
-from shmcache.protocol import control, curve
-from shmcache.protocol.security import Security
+from shmcache.protocol.connections import curve
+from shmcache.protocol.connections.security import Security
+from shmcache.protocol.wire import control
 from tests.cluster.load import assert_same
 from tests.support.etcd import etcd_cluster
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set

@@ -15,10 +15,10 @@ from shmcache.observation.cluster_status import move_progress, status_of
 from shmcache.observation.cluster_text import event_text, report, troubles
 from shmcache.observation.events import decide_events
 from shmcache.observation.vitals import Vitals
-from shmcache.protocol.cluster import FOREVER_US, Memory, Word
-from shmcache.protocol.membership import ALONE, NO_STANDBY, NodeRecord, Orders, RelayReport, SetState
-from shmcache.protocol.moves import Move, Moves
-from shmcache.protocol.slot_owners import SlotOwners
+from shmcache.protocol.shm.cluster import FOREVER_US, Memory, Word
+from shmcache.protocol.wire.membership import ALONE, NO_STANDBY, NodeRecord, Orders, RelayReport, SetState
+from shmcache.protocol.wire.moves import Move, Moves
+from shmcache.protocol.wire.slot_owners import SlotOwners
 from shmcache.server.metrics.view import view
 from tests.metrics.test_view import reading, shard
 

@@ -17,7 +17,7 @@ from shmcache.cli.status import as_text, describe
 from shmcache.errors import Unavailable
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.history import read_history
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.cli.test_doctor_instances import await_events
 from tests.cli.test_doctor_instances import found as doctor
 from tests.metrics.test_endpoint import one, scrape

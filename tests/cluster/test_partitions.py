@@ -7,7 +7,7 @@ import pytest
 import shmcache
 from shmcache.cluster.timing import Timing
 from shmcache.errors import OutcomeUnknown, Unavailable
-from shmcache.protocol.cluster import ClusterRegion
+from shmcache.protocol.shm.cluster import ClusterRegion
 from tests.cluster.network import ETCD_HOST, host_of, network
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, memory_of

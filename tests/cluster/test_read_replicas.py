@@ -11,8 +11,8 @@ from shmcache.cli.cluster.probes import check_ready
 from shmcache.cli.doctor.cluster_checks import check_size
 from shmcache.errors import NotReplicated, ShmcacheError
 from shmcache.observation.cluster_status import read_status
-from shmcache.protocol import control
-from shmcache.protocol.membership import ALONE
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import ALONE
 from tests.cluster.redis_port import RESP, Raw
 from tests.cluster.test_failover import fill, has_keys
 from tests.support import netns

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from shmcache.cluster.timing import Timing
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import NodeRecord, Orders, SetState
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.membership import NodeRecord, Orders, SetState
 from shmcache.server.gateway.failover.standing import Phase, Standing, address_of
 from tests.cluster.redis_port import RESP, Raw, fields, settle, stopped
 from tests.support.instance import wait_until

@@ -10,9 +10,9 @@ import pytest
 import redis
 
 from shmcache._engine import key_slot
-from shmcache.protocol.cluster import ClusterRegion
-from shmcache.protocol.membership import canonical
-from shmcache.protocol.slot_owners import bitmap_of
+from shmcache.protocol.shm.cluster import ClusterRegion
+from shmcache.protocol.wire.membership import canonical
+from shmcache.protocol.wire.slot_owners import bitmap_of
 from tests.cluster.redis_port import RESP, Raw, stopped
 from tests.cluster.test_redis_cluster import OPTIONS, moved, run, wait_listed
 from tests.support.instance import wait_until

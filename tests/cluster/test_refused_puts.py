@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from shmcache.cluster.view import Handover
-from shmcache.protocol.membership import NO_STANDBY
+from shmcache.protocol.wire.membership import NO_STANDBY
 from tests.cluster.simulation import settled
 
 

@@ -17,8 +17,8 @@ from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.cluster.roles import decide
 from shmcache.cluster.view import View
 from shmcache.errors import ConfigError
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import NodeRecord, Report, SetState, canonical
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.membership import NodeRecord, Report, SetState, canonical
 from tests.cluster.test_failover import fill, has_keys
 from tests.cluster.test_joining import refusal
 from tests.support import words

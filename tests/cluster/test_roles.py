@@ -11,8 +11,8 @@ import pytest
 from shmcache.cluster import roles
 from shmcache.cluster.timing import Timing
 from shmcache.cluster.view import Handover, View
-from shmcache.protocol.cluster import FOREVER_US
-from shmcache.protocol.membership import ALONE, SetState
+from shmcache.protocol.shm.cluster import FOREVER_US
+from shmcache.protocol.wire.membership import ALONE, SetState
 from tests.cluster.simulated_outages import survive_outage
 from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
 from tests.support.tiers import scaled

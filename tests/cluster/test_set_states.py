@@ -26,10 +26,10 @@ from shmcache.limits import (
 )
 from shmcache.observation.cluster_status import status_of
 from shmcache.observation.cluster_text import report, troubles
-from shmcache.protocol import control
-from shmcache.protocol.cluster import ClusterRegion, Memory, Word
-from shmcache.protocol.membership import NodeRecord, Orders, Report, SetState, canonical
-from shmcache.protocol.slot_owners import SlotOwners
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Word
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import NodeRecord, Orders, Report, SetState, canonical
+from shmcache.protocol.wire.slot_owners import SlotOwners
 from tests.support.instance import remove_objects
 
 OWNERS = SlotOwners.initial(["s0", "s1", "s2"])

@@ -15,7 +15,7 @@ import shmcache
 from shmcache.cli.doctor.cluster_facts import node_checks
 from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.observation.cluster_status import read_status
-from shmcache.protocol.names import cluster_name
+from shmcache.protocol.shm.names import cluster_name
 from tests.cluster.test_joining import refusal
 from tests.cluster.test_repairs import await_stamp, cluster, replace_data
 from tests.support.etcd import etcd_cluster

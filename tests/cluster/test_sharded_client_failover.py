@@ -9,7 +9,7 @@ import pytest
 import shmcache
 import shmcache.aio
 from shmcache.errors import CacheTimeout, NotAuthorized, TooStale, Unavailable, WatchError
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.cluster.applications import frozen
 from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S

@@ -10,7 +10,7 @@ from shmcache.cli.connection import parse_target
 from shmcache.cli.sets import find_sets
 from shmcache.cli.stats import sets as stats_sets
 from shmcache.cli.top import cluster as top_sets
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set

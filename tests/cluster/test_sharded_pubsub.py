@@ -12,7 +12,8 @@ import redis
 import shmcache
 from shmcache.errors import ProtocolError, ResponseError, WrongSet
 from shmcache.limits import CHANNEL_BACKLOG_S
-from shmcache.protocol import control, curve
+from shmcache.protocol.connections import curve
+from shmcache.protocol.wire import control
 from shmcache.server.hub.sets import Chunk, SetLink
 from tests.pubsub.conftest import messages
 from tests.support.instance import wait_until

@@ -2,9 +2,9 @@
 
 import pytest
 
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.slot_owners import SlotOwners
-from shmcache.protocol.slot_table import SlotTable
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.protocol.wire.slot_owners import SlotOwners
 from tests.support.replica_set import memory_of
 from tests.support.sharded import sharded_cluster
 

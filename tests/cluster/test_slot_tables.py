@@ -6,11 +6,11 @@ import pytest
 
 import shmcache
 from shmcache._engine import key_slot
-from shmcache.protocol import control
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.directory import SLOTS
-from shmcache.protocol.slot_table import SlotTable
-from shmcache.protocol.topology import QUESTION, read_topology, read_write_slots
+from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.topology import QUESTION, read_topology, read_write_slots
 from tests.support.instance import remove_objects, running_instance
 from tests.support.sharded import sharded_cluster
 

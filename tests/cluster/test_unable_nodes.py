@@ -13,7 +13,7 @@ from shmcache.cli.cluster.probes import check_ready
 from shmcache.cli.doctor.cluster_facts import node_checks
 from shmcache.errors import ConfigError, OutOfMemory, ShmcacheError
 from shmcache.observation.cluster_status import read_status
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.cluster.redis_port import RESP, Raw
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until

@@ -8,7 +8,7 @@ import redis
 
 import shmcache
 from shmcache.errors import NotReplicated
-from shmcache.protocol.membership import NO_STANDBY
+from shmcache.protocol.wire.membership import NO_STANDBY
 from shmcache.server.common.supervisor_requests import ask_supervisor
 from shmcache.server.supervisor.processes import KINDS
 from tests.cluster.load import Load, assert_same, syncs

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from shmcache import _engine
-from shmcache.protocol import frames
+from shmcache.protocol.wire import frames
 from tests.engine.regions import execute, settle
 from tests.engine.writers import Writer, Writers
 

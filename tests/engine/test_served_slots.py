@@ -11,10 +11,10 @@ import msgpack
 import pytest
 
 from shmcache import _engine
-from shmcache.protocol.cluster import FOREVER_US, ClusterRegion
-from shmcache.protocol.names import cluster_name
-from shmcache.protocol.regions import open_region, unlink_region
-from shmcache.protocol.slot_owners import ALL_SLOTS, bitmap_of, mask_of
+from shmcache.protocol.shm.cluster import FOREVER_US, ClusterRegion
+from shmcache.protocol.shm.names import cluster_name
+from shmcache.protocol.shm.regions import open_region, unlink_region
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS, bitmap_of, mask_of
 from tests.engine.regions import ONE_SHARD, execute, settle, unpack
 from tests.engine.writers import Writer, Writers
 

@@ -4,7 +4,7 @@ import msgpack
 import pytest
 
 from shmcache import _engine
-from shmcache.protocol import codec
+from shmcache.protocol.wire import codec
 from tests.engine.damage import Regions
 
 MB = 1 << 20

@@ -5,7 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from shmcache._engine import key_slot
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.slot_owners import text_of
 from tests.cluster.move_faults import KILLS, STEPS, MovePoints, random_slots
 from tests.cluster.redis_port import fail_over
 from tests.lifecycles import workload

@@ -19,13 +19,13 @@ import pytest
 from selenium.webdriver import Chrome, Keys
 
 import shmcache
+from shmcache.config.observing_options import MetricsConfig
 from shmcache.limits import (
     METRICS_CONNECTION_S_MAX,
     PAGE_CONNECTIONS_MAX,
     PAGE_IDLE_S,
     PAGE_REQUEST_BYTES_MAX,
 )
-from shmcache.observing_options import MetricsConfig
 from shmcache.server.common.paths import socket_folder
 from shmcache.server.metrics.page.address import Address
 from tests.replication.pairs import pair

@@ -18,7 +18,7 @@ from shmcache.errors import Unavailable
 from shmcache.observation.curve import Curve
 from shmcache.observation.hot_keys import HotKeys
 from shmcache.observation.samples import await_sampling, open_samplers
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 

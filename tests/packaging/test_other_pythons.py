@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from shmcache.protocol import kernel
+from shmcache.protocol.connections import kernel
 
 
 @pytest.fixture(autouse=True)

@@ -99,7 +99,7 @@ def test_data_and_functions_survive_a_stop(sh: Shell):
 
 def test_a_killed_worker_is_a_warning_in_the_journal(sh: Shell):
     supervisor = show(sh, "MainPID")
-    worker = client(sh, "from shmcache.protocol.directory import Directory as D; print(D.open('main').snapshot().shards[0].owner_pid)")
+    worker = client(sh, "from shmcache.protocol.shm.directory import Directory as D; print(D.open('main').snapshot().shards[0].owner_pid)")
     sh(f"kill -9 {worker}")
     assert client(sh, "print(all(c.set(str(n), n) for n in range(100)))") == "True"
     assert show(sh, "MainPID") == supervisor

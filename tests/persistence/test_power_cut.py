@@ -17,7 +17,7 @@ import pytest
 
 from shmcache.persistence.segments import SegmentWriter
 from shmcache.persistence.walking import Walk
-from shmcache.protocol.rounds import Rounds
+from shmcache.protocol.shm.rounds import Rounds
 from tests.support.disk_lives import Life
 from tests.support.tiers import scaled
 from tests.support.torn_disk import Operation, materialise

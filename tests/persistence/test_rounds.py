@@ -12,7 +12,7 @@ from shmcache.persistence.blocks import Codec
 from shmcache.persistence.recovery import find_restore, load
 from shmcache.persistence.segments import open_segment, segment_numbers, segment_path
 from shmcache.persistence.snapshots import snapshot_numbers
-from shmcache.protocol.persistence import Row, State, Word
+from shmcache.protocol.shm.persistence import Row, State, Word
 from tests.support.disk_lives import Life, Shards, read_back, span_key
 from tests.support.small_keeper import SmallKeeper
 from tests.support.torn_disk import Operation

@@ -140,7 +140,7 @@ def test_children_of_an_earlier_releases_supervisor(tmp_path: Path) -> None:
 
 SIGNALLED = """
 import runpy, signal, sys
-from shmcache.protocol.directory import DirectoryWriter
+from shmcache.protocol.shm.directory import DirectoryWriter
 create = DirectoryWriter.create
 DirectoryWriter.create = lambda *words, **named: (create(*words, **named), signal.raise_signal(%d))[0]
 sys.argv[1:] = [word for word in sys.argv if word.startswith("--")]

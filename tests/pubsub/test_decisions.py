@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shmcache._engine import HubCore
-from shmcache.protocol.channels import (
+from shmcache.protocol.wire.channels import (
     CHANNEL,
     PATTERN,
     Message,

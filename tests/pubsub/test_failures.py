@@ -13,10 +13,10 @@ import zmq
 
 import shmcache
 from shmcache.client.subscriber import Missed
-from shmcache.protocol import frames
-from shmcache.protocol.channels import pack_message, unpack_messages
-from shmcache.protocol.codec import decode_results, encode_commands, encode_control
-from shmcache.protocol.streams import REQUEST, SUBSCRIBE, Records, record, stream_path
+from shmcache.protocol.wire import frames
+from shmcache.protocol.wire.channels import pack_message, unpack_messages
+from shmcache.protocol.wire.codec import decode_results, encode_commands, encode_control
+from shmcache.protocol.wire.streams import REQUEST, SUBSCRIBE, Records, record, stream_path
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.wire import wire
 

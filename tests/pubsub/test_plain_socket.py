@@ -9,7 +9,7 @@ import pytest
 import zmq
 
 import shmcache
-from shmcache.protocol import frames
+from shmcache.protocol.wire import frames
 from tests.support.instance import RunningInstance
 from tests.support.wire import wire
 

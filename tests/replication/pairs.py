@@ -10,7 +10,7 @@ import shmcache
 from cli.replication import relay_call
 from shmcache._engine import Busy
 from shmcache.protocol.attach import open_reader
-from shmcache.protocol.directory import SLOTS
+from shmcache.protocol.shm.directory import SLOTS
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 FAR_FUTURE_MS = 1 << 47

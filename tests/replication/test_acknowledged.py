@@ -10,7 +10,7 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import NotEnoughReplicas, NotReplicated, ReadOnly, TooStale
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 from tests.replication.pairs import pair, primary, relay_pid, replica, wait_caught_up
 from tests.support.instance import running_instance, wait_until
 from tests.support.wire import wire

@@ -11,7 +11,7 @@ import pytest
 
 import shmcache
 from shmcache.errors import CacheTimeout, ResponseError, TooStale
-from shmcache.protocol.replication import ReplicationRegion, Word
+from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from shmcache.replication.arrivals import Arrivals
 from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding

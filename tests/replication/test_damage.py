@@ -9,7 +9,7 @@ import pytest
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.protocol.control import seal, unseal
+from shmcache.protocol.wire.control import seal, unseal
 from tests.replication.pairs import pair, primary, relay_pid, role, status, wait_caught_up, wait_equal
 from tests.support.corrupt import CorruptingProxy, Damage
 from tests.support.hosts import hosts

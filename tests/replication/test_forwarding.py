@@ -11,7 +11,7 @@ import pytest
 import shmcache
 from shmcache import aio
 from shmcache.errors import ReadOnly
-from shmcache.protocol import frames
+from shmcache.protocol.wire import frames
 from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.support.instance import RunningInstance, wait_until
 from tests.support.wire import wire

@@ -7,7 +7,7 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
-from shmcache.protocol.replication import ReplicationRegion
+from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.replication.pairs import primary, replica, status, wait_caught_up, wait_equal
 from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until

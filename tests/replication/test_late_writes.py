@@ -6,7 +6,7 @@ import pytest
 
 import shmcache
 from shmcache.limits import CLOCK_ASK_MS, CLOCK_RETRY_MS
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 from shmcache.server.router.upstream_clock import UpstreamClock
 from tests.support.hosts import hosts
 from tests.support.instance import wait_until

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from typing import Any
 
 from shmcache.errors import ResponseError
-from shmcache.protocol.directory import SHARDS_MAX
-from shmcache.protocol.replication import Followed, Identity, ReplicationRegion, Word
+from shmcache.protocol.shm.directory import SHARDS_MAX
+from shmcache.protocol.shm.replication import Followed, Identity, ReplicationRegion, Word
 from shmcache.replication.applying import Batch
 from shmcache.replication.frames import Encoder, Frame
 from shmcache.replication.link import Link

@@ -12,7 +12,7 @@ import shmcache
 from cli.status import as_text, describe
 from shmcache import config
 from shmcache.errors import NotEnoughReplicas
-from shmcache.protocol.replication import ReplicationRegion
+from shmcache.protocol.shm.replication import ReplicationRegion
 from shmcache.server.supervisor.plan import make_plan, relay_settings
 from tests.replication.pairs import replica, role, status, wait_caught_up
 from tests.support.instance import RunningInstance, running_instance, wait_until

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from shmcache.errors import ConfigError
-from shmcache.protocol.needs import needed, parse_ack
-from shmcache.protocol.replication import Followed, Fork, Identity
+from shmcache.protocol.shm.replication import Followed, Fork, Identity
+from shmcache.protocol.wire.needs import needed, parse_ack
 from shmcache.replication.greeting import Refusal, Welcome, check, lost_writes, positions_to_follow
 from shmcache.server.worker.held_replies import Acks, Held, Holding
 

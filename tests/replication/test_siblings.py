@@ -8,7 +8,7 @@ import pytest
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.protocol.replication import INDIRECT, Followed, Fork, Identity, ReplicationRegion
+from shmcache.protocol.shm.replication import INDIRECT, Followed, Fork, Identity, ReplicationRegion
 from shmcache.replication.acks import Follower
 from shmcache.replication.frames import Encoder, Frame
 from shmcache.replication.greeting import Welcome, positions_to_follow

@@ -8,9 +8,9 @@ import shmcache
 from shmcache._engine import decode_records, key_slot
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_LAG_BYTES_MAX
-from shmcache.protocol.cluster import Memory
-from shmcache.protocol.membership import Orders, SetState
-from shmcache.protocol.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, mask_of
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.wire.membership import Orders, SetState
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, mask_of
 from shmcache.replication.move_source import SlotCopy, SlotFilter
 from shmcache.replication.move_throttle import Throttle
 from shmcache.replication.shipping import OwnLogs

@@ -9,7 +9,7 @@ import typer
 import shmcache
 from cli.replication import verify
 from shmcache.errors import ResponseError
-from shmcache.protocol import codec
+from shmcache.protocol.wire import codec
 from shmcache.replication import contents, verifying
 from tests.replication.pairs import pair, wait_equal
 from tests.support.peer_sites import Site, connect, heal

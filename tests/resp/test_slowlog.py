@@ -8,7 +8,7 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.server.gateway.slowlog import SlowLog
+from shmcache.server.gateway.diagnostics.slowlog import SlowLog
 from tests.support.instance import RunningInstance, running_instance
 
 

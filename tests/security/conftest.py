@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.support.instance import RunningInstance, running_instance
 from tests.support.wire import wire
 

@@ -101,7 +101,7 @@ def test_upstream_without_a_key_is_refused_and_told(carrying: RunningInstance) -
 def test_replicas_hub_joins_its_primarys_with_keys(tmp_path: Path) -> None:
     """Every way in is secured; the replica's channels are its primary's, by the same keys as its data."""
     keys = make_keys(tmp_path / "keys")
-    shmcache.protocol.curve.authorize(keys.authorized, keys.public("server").encode(), "server")
+    shmcache.protocol.connections.curve.authorize(keys.authorized, keys.public("server").encode(), "server")
     options = {"curve": "on", "peer_keys": keys.public("server"), "channels": True, **keys.of_server}
     with primary(**options) as one, replica(one, **options) as two:
         wait_until(lambda: hub_stats(two)["upstream"]["up"], what="the hub joins its upstream")

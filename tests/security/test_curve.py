@@ -16,7 +16,7 @@ import zmq
 import shmcache
 from shmcache.client.sockets import open_dealer
 from shmcache.errors import CacheTimeout, ConfigError, NotAuthorized, Unavailable
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.security.conftest import Keys, make_keys, router_figures
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
@@ -206,7 +206,7 @@ def test_same_identity_at_both_sockets_gets_no_foreign_replies(keys: Keys) -> No
                 socket.identity = b"twin"
                 socket.rcvtimeo = 5000
                 socket.connect(endpoint)
-            from shmcache.protocol import codec, frames
+            from shmcache.protocol.wire import codec, frames
 
             for number in range(1, 51):
                 for socket, offset in ((near, 0), (far, 1000)):

@@ -9,9 +9,9 @@ import pytest
 from shmcache.client.access import find_access
 from shmcache.client.url import parse
 from shmcache.errors import ConfigError
-from shmcache.protocol import curve
-from shmcache.protocol.allowed import AllowList
-from shmcache.protocol.security import Security
+from shmcache.protocol.connections import curve
+from shmcache.protocol.connections.allowed import AllowList
+from shmcache.protocol.connections.security import Security
 
 
 class Log:

@@ -9,8 +9,9 @@ from cli.doctor.security_checks import read_findings, security_checks
 from cli.replication import relay_call
 from shmcache.config import load
 from shmcache.errors import ConfigError, ResponseError, ShmcacheError
-from shmcache.protocol import control, curve
-from shmcache.protocol.security import Security
+from shmcache.protocol.connections import curve
+from shmcache.protocol.connections.security import Security
+from shmcache.protocol.wire import control
 from shmcache.server.common.operators import Operators, check_operator_keys
 from shmcache.server.supervisor.security_findings import findings
 from tests.replication.pairs import primary, replica, role, status, wait_caught_up

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 import shmcache
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 from tests.replication.pairs import primary, replica, wait_equal
 from tests.security.conftest import Keys, make_keys
 from tests.security.test_curve import command

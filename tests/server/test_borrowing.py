@@ -14,7 +14,7 @@ import shmcache.aio
 from cli.replication import relay_call
 from shmcache.errors import CacheTimeout, OutOfMemory, ResponseError, Unavailable
 from shmcache.limits import BORROW_GRACE_S, BORROW_S_MAX
-from shmcache.protocol import frames
+from shmcache.protocol.wire import frames
 from tests.replication.pairs import pair, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.room import MB, PATIENCE_S, Sender, stats, stopped, total, waiting

@@ -4,10 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from shmcache import _engine, config, options
+from shmcache import _engine, config
+from shmcache.config import options
 from shmcache.errors import ConfigError
 from shmcache.persistence.encryption import generate_key_file, load_cipher
-from shmcache.protocol import curve
+from shmcache.protocol.connections import curve
 
 
 def test_command_line_beats_environment_beats_file_beats_default(tmp_path: Path) -> None:

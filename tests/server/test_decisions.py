@@ -8,10 +8,10 @@ import pytest
 
 from shmcache import _engine, config, limits
 from shmcache.errors import ConfigError, NoSpace
-from shmcache.protocol import codec, frames
-from shmcache.protocol.directory import SHARDS_MAX, DirectorySnapshot, even_slots, new_snapshot
-from shmcache.protocol.slot_table import SlotTable
-from shmcache.protocol.slots import slot_bitmap, slot_ranges
+from shmcache.protocol.shm.directory import SHARDS_MAX, DirectorySnapshot, even_slots, new_snapshot
+from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
+from shmcache.protocol.wire import codec, frames
 from shmcache.server.common import paths
 from shmcache.server.router.routing import Routing
 from shmcache.server.supervisor import regions, restarts

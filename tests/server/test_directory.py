@@ -14,9 +14,9 @@ import posix_ipc
 import pytest
 
 from shmcache.errors import ConfigError, InstanceExists, InstanceNotFound, LayoutMismatch
-from shmcache.protocol import directory
-from shmcache.protocol.directory import Directory, DirectoryWriter, ShardRecord, new_snapshot
-from shmcache.protocol.names import directory_name, instance_of, region_name
+from shmcache.protocol.shm import directory
+from shmcache.protocol.shm.directory import Directory, DirectoryWriter, ShardRecord, new_snapshot
+from shmcache.protocol.shm.names import directory_name, instance_of, region_name
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ def test_second_server_of_a_name_is_refused_with_the_pid(name: str) -> None:
 def test_directory_of_a_dead_supervisor_is_retired_and_replaced(name: str) -> None:
     """A client with the old mapping is told to open by name again, and finds the new one there."""
     code = (
-        "import sys; from shmcache.protocol.directory import *;"
+        "import sys; from shmcache.protocol.shm.directory import *;"
         "DirectoryWriter.create(new_snapshot(sys.argv[1], 2, 5)); import os; os._exit(9)"
     )
     assert subprocess.run([sys.executable, "-c", code, name], check=False, timeout=20).returncode == 9
@@ -87,7 +87,7 @@ def test_directory_of_a_dead_supervisor_is_retired_and_replaced(name: str) -> No
 def test_a_start_waits_for_the_children_of_a_killed_supervisor(name: str, is_reaped: bool) -> None:
     """They hold the lock until the kernel has ended them, which a slow disk or a busy host delays."""
     code = (
-        "import os, sys, time; from shmcache.protocol.directory import *;"
+        "import os, sys, time; from shmcache.protocol.shm.directory import *;"
         "writer = DirectoryWriter.create(new_snapshot(sys.argv[1], 2, 5));"
         "os.fork() or time.sleep(0.7); os._exit(9)"
     )
@@ -155,7 +155,7 @@ def test_readers_beside_a_busy_writer_never_see_a_mixture(name: str) -> None:
     """While a supervisor changes the directory without pause, each snapshot is one that was published."""
     writer = DirectoryWriter.create(new_snapshot(name, 2, 1))
     code = (
-        "import sys; from shmcache.protocol.directory import *; d = Directory.open(sys.argv[1])\n"
+        "import sys; from shmcache.protocol.shm.directory import *; d = Directory.open(sys.argv[1])\n"
         "for _ in range(2000):\n"
         "    s = d.snapshot(); assert s.shards[0].owner_pid == s.shards[1].owner_pid == s.epoch - 1, s"
     )

@@ -10,8 +10,8 @@ import pytest
 
 from shmcache import _engine
 from shmcache.config import load
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import Opening, line_endpoint
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import Opening, line_endpoint
 from shmcache.server.supervisor.plan import make_plan, worker_settings
 from shmcache.server.worker.listener import Doors
 from tests.engine.regions import regions

@@ -5,8 +5,8 @@ import redis
 
 import shmcache
 from shmcache import _engine
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import SCHEME, Opening
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import SCHEME, Opening
 from tests.support.instance import running_instance, wait_until
 from tests.support.room import MB, PATIENCE_S, Sender, stats, stopped
 from tests.support.wire import wire

@@ -9,7 +9,7 @@ import pytest
 import shmcache
 from shmcache.limits import HEARTBEAT_MS
 from shmcache.observation.vitals import read_vitals
-from shmcache.protocol.replication import ReplicationRegion, Word
+from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from tests.replication.pairs import primary, replica
 from tests.support.instance import running_instance, wait_until
 

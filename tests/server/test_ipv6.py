@@ -9,7 +9,7 @@ import redis
 import zmq
 
 import shmcache
-from shmcache.protocol.families import connect
+from shmcache.protocol.connections.families import connect
 from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
 from tests.support.words import shmcache as command

@@ -11,7 +11,7 @@ import pytest
 
 from shmcache.errors import CacheTimeout, InstanceExists, InstanceNotFound
 from shmcache.limits import SAME_SIGNAL_S
-from shmcache.protocol.directory import Directory
+from shmcache.protocol.shm.directory import Directory
 from shmcache.server import stop
 from shmcache.server.common import exit_codes
 from shmcache.server.supervisor import regions

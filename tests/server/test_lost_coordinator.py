@@ -10,8 +10,8 @@ import pytest
 
 import shmcache
 from shmcache import _engine
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import SCHEME, Opening
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import SCHEME, Opening
 from tests.support.instance import running_instance, wait_until
 
 ASK, ASK_AND_PREPARE = 1, 5

@@ -12,7 +12,7 @@ import shmcache
 from cli.replication import relay_call
 from shmcache import _engine
 from shmcache.errors import ResponseError, ShmcacheError
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 from tests.replication.pairs import pair, wait_caught_up
 from tests.server.test_units import A, B, C, line_to
 from tests.support.instance import running_instance, wait_until

@@ -4,7 +4,7 @@ import socket
 from types import SimpleNamespace
 
 from shmcache import _engine
-from shmcache.protocol.lines import SCHEME, accept_line
+from shmcache.protocol.wire.lines import SCHEME, accept_line
 from shmcache.server.worker.peers import PeerCalls
 
 

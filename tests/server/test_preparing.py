@@ -9,8 +9,8 @@ import pytest
 import shmcache
 from shmcache import errors
 from shmcache.limits import TRANSACTION_ASIDE_MESSAGES_MAX, TRANSACTION_LEASE_MS
-from shmcache.protocol import codec
 from shmcache.protocol.commands import slot_of_key
+from shmcache.protocol.wire import codec
 from tests.support.instance import RunningInstance, running_instance
 from tests.support.wire import Wire, wire
 

@@ -6,8 +6,8 @@ import pytest
 
 from shmcache import _engine
 from shmcache.errors import InstanceNotFound
-from shmcache.protocol.names import REGION_KINDS, region_name
-from shmcache.protocol.regions import create_region, open_region, opened, unlink_region
+from shmcache.protocol.shm.names import REGION_KINDS, region_name
+from shmcache.protocol.shm.regions import create_region, open_region, opened, unlink_region
 from shmcache.server.supervisor.regions import list_objects, remove_regions
 
 MB = 1 << 20

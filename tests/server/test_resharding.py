@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from shmcache.protocol.directory import SHARDS_MAX
+from shmcache.protocol.shm.directory import SHARDS_MAX
 from shmcache.server.supervisor.regions import leftovers
 from tests.support.instance import RunningInstance, running_instance, wait_until
 

@@ -10,7 +10,7 @@ import pytest
 
 import shmcache
 from shmcache.errors import ShmcacheError
-from shmcache.protocol import frames
+from shmcache.protocol.wire import frames
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.wire import wire
 

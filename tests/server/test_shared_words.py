@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from shmcache._engine import EngineError, Pages
-from shmcache.protocol import cluster, persistence, replication
-from shmcache.protocol.names import cluster_name, persistence_name, replication_name
-from shmcache.protocol.regions import unlink_region
+from shmcache.protocol.shm import cluster, persistence, replication
+from shmcache.protocol.shm.names import cluster_name, persistence_name, replication_name
+from shmcache.protocol.shm.regions import unlink_region
 from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -26,7 +26,7 @@ OTHER_STORES = {
         "shmcache/observation/history.py",
         "shmcache/persistence/locking.py",
         # The private mark is a single byte, and its object may have no memory yet.
-        "shmcache/protocol/regions.py",
+        "shmcache/protocol/shm/regions.py",
         "shmcache/server/supervisor/privacy.py",
     },
 }

@@ -18,8 +18,8 @@ from shmcache._engine import key_slot, taken_bytes_max
 from shmcache.errors import OutOfMemory
 from shmcache.observation.history import read_history
 from shmcache.observation.vitals import read_vitals
-from shmcache.protocol import control
-from shmcache.protocol.slot_table import SlotTable
+from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.protocol.wire import control
 from shmcache.server.supervisor.regions import list_objects
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
 from tests.replication.test_two_way import mesh

@@ -12,7 +12,7 @@ import pytest
 
 import shmcache
 from shmcache import _engine
-from shmcache.protocol import codec
+from shmcache.protocol.wire import codec
 from shmcache.server.common import shard_regions
 from shmcache.server.worker import prepared_parts
 from tests.support.instance import remove_objects, running_instance, wait_until

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from shmcache.protocol.replication import ReplicationRegion
+from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 MEGABYTE = 1 << 20

@@ -10,9 +10,9 @@ import pytest
 
 import shmcache
 from shmcache import _engine
-from shmcache.protocol import frames
-from shmcache.protocol.names import region_name
-from shmcache.protocol.regions import opened
+from shmcache.protocol.shm.names import region_name
+from shmcache.protocol.shm.regions import opened
+from shmcache.protocol.wire import frames
 from tests.support.instance import running_instance, wait_until
 from tests.support.units import A, B, C, line_to, send
 from tests.support.units import receive as receive_any

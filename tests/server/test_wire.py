@@ -11,7 +11,7 @@ import pytest
 import zmq
 
 from shmcache import _engine, errors
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 from tests.support.instance import RunningInstance, running_instance
 from tests.support.wire import Wire, wire
 

@@ -19,8 +19,8 @@ import shmcache
 from shmcache.cli.connection import start_process
 from shmcache.cli.status import as_text, describe
 from shmcache.errors import DataError, InstanceNotFound, LayoutMismatch, NoSpace, StartFailed
-from shmcache.protocol.directory import Directory
-from shmcache.protocol.presence import count_clients, is_running
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.shm.presence import count_clients, is_running
 from shmcache.server import stop
 from shmcache.server.supervisor.background import memory_bytes
 from tests.support.instance import role_of, running_instance, wait_until

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from shmcache.protocol.presence import is_running
+from shmcache.protocol.shm.presence import is_running
 
 GEVENT = "from gevent import monkey; monkey.patch_all(); import gevent"
 SLOW = pytest.mark.slow

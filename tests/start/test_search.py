@@ -11,7 +11,7 @@ MOUNTS = "mount -t tmpfs -o size=64m none /dev/shm && mount -t tmpfs -o ro none 
 PRELUDE = """
 import glob, os, subprocess, sys, shmcache
 from shmcache.errors import *
-from shmcache.protocol.presence import is_running
+from shmcache.protocol.shm.presence import is_running
 from shmcache.server import stop
 
 def shell(*words):

@@ -16,7 +16,7 @@ from typing import Any
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.protocol.replication import Identity, ReplicationRegion
+from shmcache.protocol.shm.replication import Identity, ReplicationRegion
 from tests.support.corrupt import CorruptingProxy, Damage
 from tests.support.hosts import Host
 from tests.support.instance import RunningInstance, remove_objects

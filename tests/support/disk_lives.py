@@ -20,8 +20,8 @@ from typing import Any
 from shmcache import _engine
 from shmcache.persistence.files import OS_FILES, Files
 from shmcache.persistence.recovery import NOWHERE, close_open_segments, find_restore, load, prepare_folder
-from shmcache.protocol import persistence
-from shmcache.protocol.persistence import PersistenceRegion, Row, State, Word
+from shmcache.protocol.shm import persistence
+from shmcache.protocol.shm.persistence import PersistenceRegion, Row, State, Word
 from tests.engine.regions import new_regions
 from tests.support.small_keeper import SmallKeeper
 from tests.support.torn_disk import Operation, TornDisk

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from shmcache.protocol.directory import Directory, DirectorySnapshot
+from shmcache.protocol.shm.directory import Directory, DirectorySnapshot
 from tests.support import preloaded
 from tests.support.ports import free_port
 

@@ -3,8 +3,8 @@
 import functools
 
 from shmcache import _engine
-from shmcache.protocol.directory import even_slots
-from shmcache.protocol.slots import slot_bitmap, slot_ranges
+from shmcache.protocol.shm.directory import even_slots
+from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
 from tests.engine.regions import ErrorReply, execute, new_regions, settle
 
 COLLECTIONS = ("hash", "list", "set", "zset")

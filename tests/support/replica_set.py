@@ -8,9 +8,9 @@ from typing import Any
 
 import psutil
 
-from shmcache.protocol import control
-from shmcache.protocol.cluster import ClusterRegion, Memory
-from shmcache.protocol.membership import name_of
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.wire import control
+from shmcache.protocol.wire.membership import name_of
 from shmcache.server.common.paths import ipc_endpoint
 from tests.support.etcd import EtcdCluster
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until

@@ -7,7 +7,7 @@ from itertools import count
 
 import psutil
 
-from shmcache.protocol import codec, control, frames
+from shmcache.protocol.wire import codec, control, frames
 from tests.support.instance import wait_until
 from tests.support.units import line_to
 

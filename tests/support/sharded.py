@@ -11,10 +11,10 @@ from shmcache._engine import key_slot
 from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.cluster.settings import EtcdSettings
-from shmcache.protocol.cluster import ClusterRegion
-from shmcache.protocol.membership import canonical
-from shmcache.protocol.moves import Move
-from shmcache.protocol.slot_owners import SlotOwners, mask_of, text_of
+from shmcache.protocol.shm.cluster import ClusterRegion
+from shmcache.protocol.wire.membership import canonical
+from shmcache.protocol.wire.moves import Move
+from shmcache.protocol.wire.slot_owners import SlotOwners, mask_of, text_of
 from tests.support.etcd import EtcdCluster
 from tests.support.instance import RunningInstance, wait_until
 from tests.support.replica_set import SETTLE_S, ReplicaSet, agent_call, memory_of, replica_set

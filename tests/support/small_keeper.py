@@ -10,8 +10,8 @@ from shmcache.persistence.recovery import prepare_folder
 from shmcache.persistence.retention import retire
 from shmcache.persistence.snapshots import remove_unfinished, snapshot_numbers
 from shmcache.persistence.walking import Walk
-from shmcache.protocol.persistence import Word
-from shmcache.protocol.rounds import Rounds, WholeRounds
+from shmcache.protocol.shm.persistence import Word
+from shmcache.protocol.shm.rounds import Rounds, WholeRounds
 
 if TYPE_CHECKING:
     from tests.support.disk_lives import Life

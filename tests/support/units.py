@@ -5,8 +5,8 @@ from typing import Any
 
 from shmcache import _engine
 from shmcache.errors import ResponseError
-from shmcache.protocol import codec, frames
-from shmcache.protocol.lines import SCHEME, Opening
+from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.lines import SCHEME, Opening
 from tests.support.instance import RunningInstance, wait_until
 
 B, C, A = "{b}", "{c}", "{a}"

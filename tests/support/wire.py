@@ -6,7 +6,7 @@ from typing import Any
 
 import zmq
 
-from shmcache.protocol import codec, frames
+from shmcache.protocol.wire import codec, frames
 
 
 class Wire:

@@ -7,7 +7,7 @@
 //! FRESH  until when the value is fresh, unix ms (8)
 //! TAGS   their number (1); for each the length of its key (1), the key, its generation (8); zeros up to 8
 //! SHAPE  length (1) and text of the dtype, order C or F (1), number of dimensions (1), zeros up to 8; each dimension (8)
-//! SEAL   HMAC-SHA-256 (32): shmcache/cache/pickles.py
+//! SEAL   HMAC-SHA-256 (32): shmcache/cache/encoding/pickles.py
 //! ```
 //! `parts` has a bit for each of the four. `check` is the CRC-32C of the envelope with `check` zero, its halves XORed.
 //!

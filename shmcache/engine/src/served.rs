@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The error code for a slot that the node does not serve.
 pub const WRONG_SET: &str = "WRONGSET";
 
-/// Positions in the cluster region (`protocol/cluster.py`).
+/// Positions in the cluster region (`protocol/shm/cluster.py`).
 pub const SERVED_SERIAL_AT: u64 = 80;
 pub const CUTOVER_AT: u64 = 88;
 pub const SERVED_SLOTS_AT: u64 = 576;

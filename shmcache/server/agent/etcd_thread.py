@@ -11,7 +11,7 @@ from ...cluster.mirror import Mirror
 from ...cluster.registry import Registry
 from ...errors import ProtocolError, ShmcacheError
 from ...limits import ETCD_PROBE_S, ETCD_QUICK_FAILURES, ETCD_TIMEOUT_S, ETCD_TIMEOUT_S_MAX
-from ...protocol.cluster import boot_us
+from ...protocol.shm.cluster import boot_us
 
 Values = dict[str, str]
 

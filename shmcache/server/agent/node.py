@@ -14,9 +14,9 @@ from ...cluster.roles import Decision, Put, decide
 from ...cluster.view import View
 from ...errors import ConfigError, ShmcacheError
 from ...limits import CLUSTER_EVENTS_MAX, ETCD_POLL_MS, ETCD_RETRY_MS, ETCD_RETRY_NODES, ETCD_SILENCE_S
-from ...protocol.cluster import ClusterRegion, Word, boot_us
-from ...protocol.membership import NodeRecord, SetState, name_of
-from ...protocol.slot_owners import bitmap_of
+from ...protocol.shm.cluster import ClusterRegion, Word, boot_us
+from ...protocol.wire.membership import NodeRecord, SetState, name_of
+from ...protocol.wire.slot_owners import bitmap_of
 from .etcd_thread import EtcdThread
 
 

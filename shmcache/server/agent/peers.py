@@ -9,10 +9,10 @@ import zmq
 
 from ...errors import ConfigError
 from ...limits import AGENT_CALL_BYTES_MAX, AGENT_RECONNECT_S
-from ...protocol.control import read_reply, seal, unseal
-from ...protocol.families import connect
-from ...protocol.host_addresses import Unresolved, hosts_of, prefetch
-from ...protocol.security import Security
+from ...protocol.connections.families import connect
+from ...protocol.connections.host_addresses import Unresolved, hosts_of, prefetch
+from ...protocol.connections.security import Security
+from ...protocol.wire.control import read_reply, seal, unseal
 from ..common.poller import Selector
 from ..common.sockets import send_now
 

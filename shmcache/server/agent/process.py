@@ -30,12 +30,12 @@ from ...limits import (
     AGENT_TICK_MS,
     SWITCHOVER_S_MAX,
 )
-from ...protocol import codec, control, frames
-from ...protocol.cluster import ClusterRegion, boot_us
-from ...protocol.directory import Directory
-from ...protocol.membership import Report, name_of
-from ...protocol.security import Security
-from ...protocol.slot_owners import text_of
+from ...protocol.connections.security import Security
+from ...protocol.shm.cluster import ClusterRegion, boot_us
+from ...protocol.shm.directory import Directory
+from ...protocol.wire import codec, control, frames
+from ...protocol.wire.membership import Report, name_of
+from ...protocol.wire.slot_owners import text_of
 from ..common import exit_codes
 from ..common.callers import KeyedRouter
 from ..common.logs import configure_logs, logger

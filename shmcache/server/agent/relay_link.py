@@ -9,9 +9,9 @@ import zmq
 
 from ...errors import ShmcacheError
 from ...limits import AGENT_RELAY_BUSY_S_MAX, AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
-from ...protocol import control, frames
-from ...protocol.membership import RelayReport
-from ...protocol.moves import MoveReport
+from ...protocol.wire import control, frames
+from ...protocol.wire.membership import RelayReport
+from ...protocol.wire.moves import MoveReport
 from ..common.poller import Selector
 from ..common.settings import AgentSettings
 from ..common.sockets import send_now

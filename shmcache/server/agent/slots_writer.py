@@ -5,7 +5,7 @@ from typing import Any
 
 from ...limits import AGENT_FILE_RETRY_S
 from ...persistence.origin import SLOTS_FILE
-from ...protocol.cluster import Memory
+from ...protocol.shm.cluster import Memory
 from ..common.slots_file import Provenance
 
 

@@ -5,9 +5,9 @@ The node would delete the others, as it does those of slots that have moved away
 
 from ... import _engine
 from ...errors import ConfigError
-from ...protocol.directory import even_slots
-from ...protocol.names import region_name
-from ...protocol.regions import opened
+from ...protocol.shm.directory import even_slots
+from ...protocol.shm.names import region_name
+from ...protocol.shm.regions import opened
 
 
 def refuse_foreign_keys(instance: str, shard: int, forbidden: bytes, source: str) -> None:

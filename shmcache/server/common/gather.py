@@ -20,11 +20,11 @@ from ... import _engine
 from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import METRICS_ANSWERS_S_MAX, METRICS_CACHE_S
 from ...observation.cluster_status import read_status
-from ...protocol.control import Call, Caller
-from ...protocol.directory import Directory, DirectorySnapshot
-from ...protocol.persistence import PersistenceRegion
-from ...protocol.regions import opened
-from ...protocol.replication import ReplicationRegion, Word
+from ...protocol.shm.directory import Directory, DirectorySnapshot
+from ...protocol.shm.persistence import PersistenceRegion
+from ...protocol.shm.regions import opened
+from ...protocol.shm.replication import ReplicationRegion, Word
+from ...protocol.wire.control import Call, Caller
 from .paths import figures_path, ipc_endpoint, socket_folder
 
 Process = tuple[str, str]

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from urllib.parse import urlsplit
 
 from ...errors import InstanceNotFound, LayoutMismatch
-from ...protocol.cluster import ClusterRegion, Memory
-from ...protocol.host_addresses import host_of, prefetch
+from ...protocol.connections.host_addresses import host_of, prefetch
+from ...protocol.shm.cluster import ClusterRegion, Memory
 
 
 def refresh_addresses(memory: Memory, etcd_urls: Iterable[str]) -> None:

@@ -6,9 +6,9 @@ from typing import Any
 
 from ...errors import ConfigError, ResponseError
 from ...limits import ALLOWED_RELOAD_S
-from ...protocol import curve
-from ...protocol.allowed import AllowList
-from ...protocol.cluster import ClusterRegion
+from ...protocol.connections import curve
+from ...protocol.connections.allowed import AllowList
+from ...protocol.shm.cluster import ClusterRegion
 
 
 def check_operator_keys(path: str, mode: str, endpoints: Iterable[str]) -> None:

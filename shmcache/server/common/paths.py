@@ -9,7 +9,7 @@ from typing import Final
 
 from ...errors import ConfigError
 from ...limits import SOCKET_PATH_BYTES_MAX
-from ...protocol.supervisor_requests import socket_folder as socket_folder
+from ...protocol.wire.supervisor_requests import socket_folder as socket_folder
 
 _SYSTEM: Final = Path("/run/shmcache")
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 import setproctitle
 
 from ...limits import MALLOC_KEPT_BYTES
-from ...protocol.host_addresses import set_fallback
+from ...protocol.connections.host_addresses import set_fallback
 from .malloc import keep_memory
 from .node_addresses import stored_addresses
 from .settings import Settings

@@ -8,8 +8,8 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import HOLD_HEADROOM_DIVISOR, PREDECESSOR_WAIT_S, TRANSACTION_HELD_S_MAX, TRANSACTION_LOOK_MS
-from ...protocol.names import REGION_KINDS, region_name
-from ...protocol.regions import create_region, open_region, opened, remove_region
+from ...protocol.shm.names import REGION_KINDS, region_name
+from ...protocol.shm.regions import create_region, open_region, opened, remove_region
 from .settings import WorkerSettings
 
 _LOCK_PAUSE_S: Final = 0.005

@@ -8,9 +8,9 @@ from typing import Self
 from ...errors import ConfigError
 from ...persistence.files import OS_FILES
 from ...persistence.origin import SLOTS_FILE, replace_text
-from ...protocol.cluster import Memory
-from ...protocol.membership import canonical
-from ...protocol.slot_owners import SlotOwners
+from ...protocol.shm.cluster import Memory
+from ...protocol.wire.membership import canonical
+from ...protocol.wire.slot_owners import SlotOwners
 
 
 @dataclass(frozen=True, slots=True)

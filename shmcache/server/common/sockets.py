@@ -19,8 +19,8 @@ from ...limits import (
     HIGH_WATER_MESSAGES,
     LISTEN_BACKLOG_CONNECTIONS,
 )
-from ...protocol.families import bind
-from ...protocol.host_addresses import Unresolved
+from ...protocol.connections.families import bind
+from ...protocol.connections.host_addresses import Unresolved
 from .logs import say_unaccepted
 from .paths import remove_socket
 

@@ -12,7 +12,7 @@ import sys
 import traceback
 from typing import Final
 
-from ...protocol.descriptors import close_inherited
+from ...protocol.connections.descriptors import close_inherited
 from .role import SIGNALS, fill_role
 from .settings import Settings
 

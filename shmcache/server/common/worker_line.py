@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from ... import _engine
-from ...protocol.lines import Opening
+from ...protocol.wire.lines import Opening
 
 Take = Callable[[list[bytes]], None]
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 from ...client.exchange import Deadline, Patience, Request, Target, exchange
 from ...errors import CommandFailed, ConfigError, InstanceNotFound, ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
-from ...protocol import frames
-from ...protocol.clocks import RemoteClock
-from ...protocol.codec import decode_results, encode_control
+from ...protocol.wire import frames
+from ...protocol.wire.clocks import RemoteClock
+from ...protocol.wire.codec import decode_results, encode_control
 from ..common.paths import ipc_endpoint
 from ..common.supervisor_requests import ask_supervisor
 

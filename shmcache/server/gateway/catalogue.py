@@ -1,28 +1,21 @@
 """All modules that answer commands: importing them registers what they answer."""
 
-from . import (
+from . import databases
+from .administration import config_commands, keeping, rdb_sync, server_commands
+from .commands import (
     acl_commands,
     client_commands,
     cluster_commands,
-    commandlog,
-    config_commands,
-    databases,
-    debug_commands,
-    hotkeys,
-    info_commands,
-    keeping,
-    latency_commands,
     migrating,
     pubsub_commands,
-    rdb_sync,
     script_commands,
     sentinel_commands,
-    server_commands,
     session_commands,
     swapping,
     table_commands,
     tracking_commands,
 )
+from .diagnostics import commandlog, debug_commands, hotkeys, info_commands, latency_commands
 
 _MODULES = (
     session_commands,

@@ -3,12 +3,12 @@
 import asyncio
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...protocol.channels import CHANNEL, PATTERN, SHARD, compile_glob
+from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD, compile_glob
 from .replies import ENCODERS
 
 if TYPE_CHECKING:
+    from .commands.tracking_commands import Tracking
     from .gateway import Gateway
-    from .tracking_commands import Tracking
 
 _WHEN_IDLE, _AFTER_REPLY, _NOW = range(3)
 _KINDS: Final = (CHANNEL, PATTERN, SHARD)

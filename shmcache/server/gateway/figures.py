@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ...limits import LISTED_CLIENTS_MAX
 from ..common.paths import figures_path
 from ..common.stats import process_stats
-from .client_commands import fields_of, with_states
+from .commands.client_commands import fields_of, with_states
 
 if TYPE_CHECKING:
     from .gateway import Gateway

@@ -25,9 +25,9 @@ from ...limits import (
     RESP_WORKERS_PER_THREAD,
 )
 from ...protocol.commands import SlotMap
-from ...protocol.doorbell import Doorbell
-from ...protocol.streams import stream_path
+from ...protocol.connections.doorbell import Doorbell
 from ...protocol.subcommands import full_name
+from ...protocol.wire.streams import stream_path
 from ..common.logs import say_unaccepted
 from ..common.paths import bell_path, ipc_endpoint
 from ..common.role import raise_descriptor_limit
@@ -36,13 +36,13 @@ from . import calls, leasing, monitoring, units, unsent
 from .acl.guard import PROTECTED, Guard
 from .arguments import address
 from .busy import Busy
-from .call_stats import CallStats
 from .connection import Connection, State
+from .diagnostics.call_stats import CallStats
+from .diagnostics.slowlog import SlowLog
 from .figures import Figures
 from .pausing import Pause
 from .replies import ERRORS, NotPrimary
 from .rows import Row
-from .slowlog import SlowLog
 from .tls import Certificates
 from .topology import GatewayRoute, Topology
 

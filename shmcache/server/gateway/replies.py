@@ -22,7 +22,7 @@ from ...errors import (
     Unavailable,
 )
 from ...limits import RESP_ERROR_CODES_MAX
-from ...protocol.codec import SetReply
+from ...protocol.wire.codec import SetReply
 
 Encoder = Callable[[Any], bytes]
 

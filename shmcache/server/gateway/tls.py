@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ..._engine import EngineError, TlsContext
 from ...errors import ConfigError
-from ...protocol.secret_files import check_private
+from ...protocol.connections.secret_files import check_private
 from ..common.settings import TlsSettings
 
 _FILES: Final = ("cert", "key")

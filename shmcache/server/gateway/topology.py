@@ -7,9 +7,9 @@ from ..._engine import EngineError, Pages
 from ...client.routes import Attachment, LocalRoute
 from ...errors import InstanceNotFound
 from ...limits import MESSAGE_BYTES_MAX
-from ...protocol.lines import SCHEME, Opening
-from ...protocol.regions import opened
-from ...protocol.replication import Word
+from ...protocol.shm.regions import opened
+from ...protocol.shm.replication import Word
+from ...protocol.wire.lines import SCHEME, Opening
 
 if TYPE_CHECKING:
     from .gateway import Gateway

@@ -24,9 +24,9 @@ from ...errors import (
     WrongSet,
 )
 from ...limits import RESP_TIMEOUT_S
-from ...protocol import codec
 from ...protocol.commands import READ_ONLY, SCRIPTED, is_repeatable, slot_of_key
 from ...protocol.scripts import split_caller
+from ...protocol.wire import codec
 from . import blocking, databases
 from .connection import Connection
 from .replies import NotPrimary, error_line

@@ -11,11 +11,11 @@ import zmq
 
 from ...errors import ConfigError, ProtocolError
 from ...limits import CHANNEL_LINK_LOST_S, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
-from ...protocol import codec, frames
-from ...protocol.channels import seen_from
-from ...protocol.families import connect
-from ...protocol.host_addresses import Unresolved
-from ...protocol.security import Security
+from ...protocol.connections.families import connect
+from ...protocol.connections.host_addresses import Unresolved
+from ...protocol.connections.security import Security
+from ...protocol.wire import codec, frames
+from ...protocol.wire.channels import seen_from
 from ..common.poller import Selector
 
 Socket = zmq.Socket[bytes]

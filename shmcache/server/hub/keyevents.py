@@ -10,10 +10,10 @@ from typing import Any, Final
 from ..._engine import EVENTS, PART_PREFIX, EngineError, LogRecord, LogTailer, Overtaken, decode_records
 from ...errors import InstanceNotFound
 from ...limits import CHANNEL_NAME_BYTES_MAX
-from ...protocol.channels import END, INVALIDATE_CHANNEL
 from ...protocol.databases import split
-from ...protocol.directory import DirectorySnapshot
-from ...protocol.regions import opened
+from ...protocol.shm.directory import DirectorySnapshot
+from ...protocol.shm.regions import opened
+from ...protocol.wire.channels import END, INVALIDATE_CHANNEL
 
 TAILER_NAME: Final = "hub"
 POLL_BYTES_MAX: Final = 1 << 18

@@ -10,7 +10,7 @@ from typing import Any, Final
 import zmq
 
 from ...limits import CHANNEL_NAME_BYTES_MAX
-from ...protocol.security import Security
+from ...protocol.connections.security import Security
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
 from ..common.sockets import ConnectionCounter, keep_alive, limit_router, listen

@@ -6,7 +6,7 @@ from typing import Any
 
 from ..._engine import HubCore
 from ...limits import CHANNEL_EVENT_S, CHANNEL_STATS_MAX
-from ...protocol.channels import EVENTS_CHANNEL, name_of
+from ...protocol.wire.channels import EVENTS_CHANNEL, name_of
 
 
 class Losses:

@@ -17,8 +17,8 @@ from ...limits import (
     NEAR_SESSIONS_MAX,
     NEAR_WAIT_MS_MAX,
 )
-from ...protocol.cluster import ClusterRegion, Word
-from ...protocol.directory import Directory
+from ...protocol.shm.cluster import ClusterRegion, Word
+from ...protocol.shm.directory import Directory
 from .near_logs import LostTrack, NearLogs
 
 Reply = Callable[[Any], None]

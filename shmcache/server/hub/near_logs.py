@@ -14,7 +14,7 @@ from ..._engine import (
 )
 from ...limits import NEAR_AGE_MS_MAX
 from ...protocol.attach import open_reader, open_tailer
-from ...protocol.directory import Directory
+from ...protocol.shm.directory import Directory
 from .keyevents import POLL_BYTES_MAX
 
 _OTHER: Final = 0

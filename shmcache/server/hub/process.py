@@ -17,12 +17,12 @@ import zmq
 from ... import limits
 from ..._engine import HubCore
 from ...errors import ConfigError
-from ...protocol.channels import INVALIDATE_CHANNEL, probed_topic
-from ...protocol.cluster import ClusterRegion
-from ...protocol.directory import Directory
-from ...protocol.doorbell import Doorbell
-from ...protocol.security import Security
-from ...protocol.streams import split_request, stream_path
+from ...protocol.connections.doorbell import Doorbell
+from ...protocol.connections.security import Security
+from ...protocol.shm.cluster import ClusterRegion
+from ...protocol.shm.directory import Directory
+from ...protocol.wire.channels import INVALIDATE_CHANNEL, probed_topic
+from ...protocol.wire.streams import split_request, stream_path
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger, say_unaccepted
 from ..common.paths import bell_path, remove_socket

@@ -18,8 +18,8 @@ from ...limits import (
     CLIENT_BATCH_COMMANDS_MAX,
 )
 from ...option_values import NOTIFY_LETTERS
-from ...protocol import codec, frames
-from ...protocol.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
+from ...protocol.wire import codec, frames
+from ...protocol.wire.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
 from .losses import Losses
 from .near import NearSessions
 

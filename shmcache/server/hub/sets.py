@@ -23,9 +23,9 @@ from ...limits import (
     CHANNEL_MISSED_MAX,
     CHANNEL_ORIGINS_MAX,
 )
-from ...protocol.channels import CHANNEL, is_local
-from ...protocol.cluster import ClusterRegion, Memory, Word
-from ...protocol.membership import name_of
+from ...protocol.shm.cluster import ClusterRegion, Memory, Word
+from ...protocol.wire.channels import CHANNEL, is_local
+from ...protocol.wire.membership import name_of
 from .connection import HubConnection
 from .requests import Forwarded
 

@@ -16,7 +16,8 @@ import zmq
 from ..._engine import HubCore
 from ...errors import ProtocolError
 from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
-from ...protocol.channels import (
+from ...protocol.connections.security import Security
+from ...protocol.wire.channels import (
     FOREIGN,
     NONCE_BYTES,
     PATTERN,
@@ -29,7 +30,6 @@ from ...protocol.channels import (
     probed_topic,
     unpack_messages,
 )
-from ...protocol.security import Security
 from ..common.poller import Selector
 from .connection import HubConnection, Socket
 from .requests import Forwarded

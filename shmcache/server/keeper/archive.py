@@ -11,7 +11,7 @@ from ...persistence.archiving import Archiver, Wanted
 from ...persistence.origin import SLOTS_FILE
 from ...persistence.segments import segment_numbers
 from ...persistence.snapshots import snapshot_numbers
-from ...protocol.moves import SaveReport
+from ...protocol.wire.moves import SaveReport
 from ..common.settings import KeeperSettings
 
 _NICE: Final = 10

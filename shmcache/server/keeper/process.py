@@ -4,7 +4,7 @@
     bell    rung by workers after a write while the keeper sleeps
 
 All reading of the logs is in one place, so that a snapshot and the append-only file see the same frames: where a snapshot ends, a frame ends, and a round
-(shmcache/protocol/rounds.py).
+(shmcache/protocol/shm/rounds.py).
 
 Nothing of a full sync is written while it runs: the disk keeps the previous complete state until a snapshot of the new one has finished.
 """
@@ -46,15 +46,15 @@ from ...persistence.snapshots import (
     snapshot_numbers,
 )
 from ...persistence.walking import Walk
-from ...protocol import codec, frames
 from ...protocol.attach import open_reader, open_tailer
-from ...protocol.directory import Directory
-from ...protocol.doorbell import Doorbell, Ringer
-from ...protocol.full_syncs import INCOMPLETE, FullSyncs
-from ...protocol.moves import SaveReport
-from ...protocol.persistence import PersistenceRegion, Row, State, Text, Word
-from ...protocol.replication import ReplicationRegion
-from ...protocol.rounds import Rounds, WholeRounds
+from ...protocol.connections.doorbell import Doorbell, Ringer
+from ...protocol.shm.directory import Directory
+from ...protocol.shm.full_syncs import INCOMPLETE, FullSyncs
+from ...protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
+from ...protocol.shm.replication import ReplicationRegion
+from ...protocol.shm.rounds import Rounds, WholeRounds
+from ...protocol.wire import codec, frames
+from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
 from ..common.paths import bell_path, remove_socket

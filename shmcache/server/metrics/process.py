@@ -15,7 +15,7 @@ from prometheus_client.exposition import choose_encoder
 
 from ...errors import ShmcacheError
 from ...limits import METRICS_CONNECTIONS_MAX
-from ...protocol.curve import is_loopback
+from ...protocol.connections.curve import is_loopback
 from ..common import exit_codes
 from ..common.gather import Gatherer
 from ..common.logs import configure_logs, logger

@@ -10,8 +10,8 @@ from typing import Any, Final, Protocol
 from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import VIEW_ROWS_MAX
 from ...observation.hot_keys import HotKeys
-from ...protocol.directory import Directory
-from ...protocol.presence import count_clients, is_running
+from ...protocol.shm.directory import Directory
+from ...protocol.shm.presence import count_clients, is_running
 from ..common.gather import Gatherer, Process, silent_shards
 from .view import Reading, Row, view
 

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ...errors import ConfigError, ResponseError
-from ...protocol.directory import Directory
-from ...protocol.full_syncs import INCOMPLETE
+from ...protocol.shm.directory import Directory
+from ...protocol.shm.full_syncs import INCOMPLETE
 from ...replication import verify_calls
 from ...replication.relay import Relay
 from ...replication.siblings import PartialSync

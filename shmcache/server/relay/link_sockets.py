@@ -8,10 +8,10 @@ import zmq
 
 from ...errors import ProtocolError
 from ...limits import MESSAGE_BYTES_MAX, PUBLISH_QUEUE_FRAMES
-from ...protocol import codec, frames
-from ...protocol.control import read_reply, seal, unseal
-from ...protocol.families import connect
-from ...protocol.host_addresses import Unresolved
+from ...protocol.connections.families import connect
+from ...protocol.connections.host_addresses import Unresolved
+from ...protocol.wire import codec, frames
+from ...protocol.wire.control import read_reply, seal, unseal
 from ...replication.frames import topic
 from ...replication.link import Listener
 from ..common.sockets import send_now

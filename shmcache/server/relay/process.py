@@ -39,14 +39,14 @@ from ...limits import (
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
-from ...protocol import codec, control, frames
-from ...protocol.cluster import ClusterRegion
-from ...protocol.control import read_reply, seal, unseal
-from ...protocol.directory import Directory
-from ...protocol.doorbell import Doorbell, Ringer
-from ...protocol.needs import parse_ack
-from ...protocol.replication import ReplicationRegion
-from ...protocol.security import Security
+from ...protocol.connections.doorbell import Doorbell, Ringer
+from ...protocol.connections.security import Security
+from ...protocol.shm.cluster import ClusterRegion
+from ...protocol.shm.directory import Directory
+from ...protocol.shm.replication import ReplicationRegion
+from ...protocol.wire import codec, control, frames
+from ...protocol.wire.control import read_reply, seal, unseal
+from ...protocol.wire.needs import parse_ack
 from ...replication.applying import Applier, ApplyFailed
 from ...replication.link import Listener
 from ...replication.move_disk import Disk

@@ -9,10 +9,10 @@ import zmq
 
 from ...errors import ConfigError, ResponseError
 from ...limits import DNS_REPEAT_S, LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
-from ...protocol import codec, frames
-from ...protocol.control import read_reply, seal, unseal
-from ...protocol.families import connect
-from ...protocol.host_addresses import Unresolved
+from ...protocol.connections.families import connect
+from ...protocol.connections.host_addresses import Unresolved
+from ...protocol.wire import codec, frames
+from ...protocol.wire.control import read_reply, seal, unseal
 from ...replication.greeting import reachable
 
 Take = Callable[[Any], None]

@@ -9,7 +9,7 @@ from typing import Any
 
 import zmq
 
-from ...protocol.security import Security
+from ...protocol.connections.security import Security
 from ..common.paths import remove_socket
 from ..common.settings import RouterSettings
 from ..common.sockets import ConnectionCounter, keep_alive, limit_router, listen, send_now

@@ -3,11 +3,11 @@
 from typing import Any, Final
 
 from ...errors import ProtocolError
-from ...protocol import codec, envelopes, frames, plans
-from ...protocol.clocks import now_us
-from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
 from ...protocol.commands import TABLE
-from ...protocol.membership import name_of
+from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
+from ...protocol.wire import codec, envelopes, frames, plans
+from ...protocol.wire.clocks import now_us
+from ...protocol.wire.membership import name_of
 from .forwarder import Primary
 
 Refusal = tuple[str, str]

@@ -20,8 +20,8 @@ from ...limits import (
     FORWARD_PROBES_PER_TIMEOUT,
     ROUTER_BACKLOG_BYTES_MAX,
 )
-from ...protocol import codec, envelopes, frames
-from ...protocol.slot_table import SlotTable
+from ...protocol.shm.slot_table import SlotTable
+from ...protocol.wire import codec, envelopes, frames
 from .upstream_clock import UpstreamClock
 
 Message = list[bytes]

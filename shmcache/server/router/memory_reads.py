@@ -8,7 +8,7 @@ from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import ROUTER_POLL_MS
 from ...protocol.attach import open_reader
-from ...protocol.directory import DirectorySnapshot
+from ...protocol.shm.directory import DirectorySnapshot
 
 _CLOSED: Final = ("starting", "retired")
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...limits import ROUTER_CLIENTS_LISTED_MAX, ROUTER_OBSERVERS_MAX
-from ...protocol.directory import DirectorySnapshot
-from ...protocol.presence import count_clients
+from ...protocol.shm.directory import DirectorySnapshot
+from ...protocol.shm.presence import count_clients
 from ..common.gather import Gatherer, silent_shards
 
 Reply = Callable[[dict[str, Any] | BaseException], None]

@@ -19,8 +19,8 @@ from ...limits import (
     ROUTER_TIDY_MS,
     SOCKETS_MAX,
 )
-from ...protocol.directory import Directory
-from ...protocol.security import Security
+from ...protocol.connections.security import Security
+from ...protocol.shm.directory import Directory
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
 from ..common.paths import socket_folder

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from ..._engine import LOG_HEAD_STAMP_AT, EngineError, Pages
 from ...errors import ShmcacheError
 from ...limits import REPLICATION_LOOK_S
-from ...protocol.directory import DirectorySnapshot, Trait, traits_of
-from ...protocol.regions import opened
-from ...protocol.replication import ReplicationRegion, Word
-from ...protocol.slot_table import SlotTable
+from ...protocol.shm.directory import DirectorySnapshot, Trait, traits_of
+from ...protocol.shm.regions import opened
+from ...protocol.shm.replication import ReplicationRegion, Word
+from ...protocol.shm.slot_table import SlotTable
 from .cluster_view import ClusterView
 from .forwarder import Primary
 

@@ -10,12 +10,12 @@ from typing import Any, Final
 from ..._engine import SENDER_BITS
 from ...errors import ProtocolError, ShmcacheError
 from ...limits import ROUTER_BACKLOG_BYTES_MAX, WAITERS_MAX
-from ...protocol import codec, envelopes, frames, plans
-from ...protocol.clocks import now_us
-from ...protocol.directory import SLOTS, DirectorySnapshot
-from ...protocol.replication import RELAY_CALLS
-from ...protocol.topology import relay_addresses, topology
+from ...protocol.shm.directory import SLOTS, DirectorySnapshot
+from ...protocol.shm.replication import RELAY_CALLS
 from ...protocol.waits import is_waiting
+from ...protocol.wire import codec, envelopes, frames, plans
+from ...protocol.wire.clocks import now_us
+from ...protocol.wire.topology import relay_addresses, topology
 from ..common.settings import RouterSettings
 from ..common.stats import router_stats
 from .cluster_view import ClusterView, describe

@@ -13,7 +13,7 @@ from typing import Any
 
 from ...errors import ProtocolError
 from ...limits import CLOCK_ASK_MS, CLOCK_RETRY_MS
-from ...protocol import codec, frames
+from ...protocol.wire import codec, frames
 
 
 class UpstreamClock:

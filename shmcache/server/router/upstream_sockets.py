@@ -8,8 +8,8 @@ from typing import Any
 import zmq
 
 from ...errors import ConfigError
-from ...protocol.families import FollowingSocket
-from ...protocol.security import Security
+from ...protocol.connections.families import FollowingSocket
+from ...protocol.connections.security import Security
 from ..common.poller import Selector, receive
 from ..common.sockets import keep_alive, limit_router, send_now
 from .forwarder import Message, Primary

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...limits import ROUTER_BACKLOG_BYTES_MAX, ROUTER_POLL_MS
-from ...protocol.lines import Opening
+from ...protocol.wire.lines import Opening
 from ..common.poller import Selector
 
 _OPEN_MS: Final = 5

@@ -12,9 +12,9 @@ import setproctitle
 from ...config import Config, format_size, load
 from ...errors import ConfigError, LayoutMismatch, NoSpace, ShmcacheError
 from ...limits import OWN_IDLE_S, OWN_MEMORY_BYTES_MAX, OWN_MEMORY_BYTES_MIN
-from ...protocol.directory import Trait, traits_of
-from ...protocol.regions import check_owner, owner_of
-from ...protocol.search import own_instance
+from ...protocol.shm.directory import Trait, traits_of
+from ...protocol.shm.regions import check_owner, owner_of
+from ...protocol.shm.search import own_instance
 from ..common import exit_codes
 from ..common.paths import prepare_runtime_dir, runtime_dir
 from .cgroups import allowance

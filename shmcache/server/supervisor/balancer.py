@@ -21,8 +21,8 @@ from ...limits import (
     BORROW_PROMISE_BYTES_MIN,
     BORROW_PROMISE_S,
 )
-from ...protocol.names import region_name
-from ...protocol.regions import opened
+from ...protocol.shm.names import region_name
+from ...protocol.shm.regions import opened
 from . import moves
 from .children import Child
 from .moves import Move, Shard

@@ -26,11 +26,11 @@ from ...persistence.recovery import (
 )
 from ...persistence.segments import segment_numbers
 from ...persistence.snapshots import snapshot_numbers
-from ...protocol.directory import SHARDS_MAX
-from ...protocol.names import persistence_name
-from ...protocol.persistence import PersistenceRegion, Row, State, Word
-from ...protocol.regions import opened, unlink_region
-from ...protocol.replication import Followed, ReplicationRegion, new_identity
+from ...protocol.shm.directory import SHARDS_MAX
+from ...protocol.shm.names import persistence_name
+from ...protocol.shm.persistence import PersistenceRegion, Row, State, Word
+from ...protocol.shm.regions import opened, unlink_region
+from ...protocol.shm.replication import Followed, ReplicationRegion, new_identity
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.function_libraries import NONE, LibrariesFile
 from ..common.settings import RestoreSettings, WorkerSettings

@@ -11,20 +11,21 @@ from typing import Any, Final
 
 from ... import _engine
 from ...cluster.settings import EtcdSettings
-from ...cluster_options import ClusterConfig
 from ...config import Config
+from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
 from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
-from ...protocol import control, curve
-from ...protocol.cluster import ClusterRegion, Memory, Word, boot_us
-from ...protocol.membership import NodeRecord, SetState, name_of, replica_id_of
-from ...protocol.moves import MoveOrders
-from ...protocol.names import cluster_name
-from ...protocol.regions import unlink_region
-from ...protocol.replication import ReplicationRegion, new_identity
-from ...protocol.replication import Word as ReplicationWord
-from ...protocol.security import Security, security_settings
-from ...protocol.slot_owners import SlotOwners, bitmap_of
+from ...protocol.connections import curve
+from ...protocol.connections.security import Security, security_settings
+from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
+from ...protocol.shm.names import cluster_name
+from ...protocol.shm.regions import unlink_region
+from ...protocol.shm.replication import ReplicationRegion, new_identity
+from ...protocol.shm.replication import Word as ReplicationWord
+from ...protocol.wire import control
+from ...protocol.wire.membership import NodeRecord, SetState, name_of, replica_id_of
+from ...protocol.wire.moves import MoveOrders
+from ...protocol.wire.slot_owners import SlotOwners, bitmap_of
 from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings
 from ..common.slots_file import Provenance

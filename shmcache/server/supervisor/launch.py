@@ -5,8 +5,8 @@ import fcntl
 import os
 from dataclasses import dataclass
 
-from ...protocol.names import start_name
-from ...protocol.regions import is_current, unlink_region
+from ...protocol.shm.names import start_name
+from ...protocol.shm.regions import is_current, unlink_region
 
 
 @dataclass(slots=True)

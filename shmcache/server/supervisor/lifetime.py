@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from ... import _engine
-from ...protocol.directory import DirectoryWriter
-from ...protocol.presence import count_clients, exclude_clients
-from ...protocol.regions import is_current, open_region
+from ...protocol.shm.directory import DirectoryWriter
+from ...protocol.shm.presence import count_clients, exclude_clients
+from ...protocol.shm.regions import is_current, open_region
 from .launch import Launch
 
 _ASK_S: Final = 0.2

@@ -2,8 +2,8 @@
 
 import socket
 
-from ...cluster_options import check_name
 from ...config import Config
+from ...config.cluster_options import check_name
 from ...errors import ConfigError
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from ...config import Config
 from ...errors import ConfigError
-from ...protocol.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, text_of
+from ...protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, text_of
 from ..common.settings import WorkerSettings
 from ..common.slots_file import Provenance
 from .data_source import Found

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from ... import _engine
 from ...config import Config, format_size
+from ...config.resp_options import RespConfig
 from ...errors import ConfigError
 from ...limits import LINK_SILENCE_MS_MAX
 from ...persistence.credentials import check_credentials
-from ...protocol.curve import is_loopback
-from ...protocol.directory import even_slots
-from ...protocol.security import Security, security_settings
-from ...protocol.slot_table import SlotTable
-from ...protocol.slots import slot_ranges
-from ...resp_options import RespConfig
+from ...protocol.connections.curve import is_loopback
+from ...protocol.connections.security import Security, security_settings
+from ...protocol.shm.directory import even_slots
+from ...protocol.shm.slot_table import SlotTable
+from ...protocol.shm.slots import slot_ranges
 from ..common.paths import ipc_endpoint, state_dir
 from ..common.settings import (
     GatewaySettings,

@@ -12,9 +12,9 @@ from ...errors import InstanceNotFound
 from ...persistence.files import OS_FILES
 from ...persistence.segments import segment_numbers
 from ...persistence.snapshots import snapshot_numbers
-from ...protocol.names import private_name
-from ...protocol.private_mark import CLEARED, SET, is_users_alone
-from ...protocol.regions import create_region, opened, remove_region
+from ...protocol.shm.names import private_name
+from ...protocol.shm.private_mark import CLEARED, SET, is_users_alone
+from ...protocol.shm.regions import create_region, opened, remove_region
 from .data_source import Found
 from .plan import needs_relay
 from .regions import SHM

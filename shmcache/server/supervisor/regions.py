@@ -10,8 +10,8 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import ConfigError, InstanceExists, InstanceNotFound, LayoutMismatch, NoSpace, ShmcacheError
 from ...limits import PROCESS_BYTES
-from ...protocol.directory import SHARDS_MAX, Directory, _retire
-from ...protocol.names import (
+from ...protocol.shm.directory import SHARDS_MAX, Directory, _retire
+from ...protocol.shm.names import (
     REGION_KINDS,
     RegionKind,
     directory_name,
@@ -20,8 +20,8 @@ from ...protocol.names import (
     region_name,
     replication_name,
 )
-from ...protocol.regions import is_locked, opened, remove_region, unlink_region
-from ...protocol.slot_table import SlotTable
+from ...protocol.shm.regions import is_locked, opened, remove_region, unlink_region
+from ...protocol.shm.slot_table import SlotTable
 
 SHM: Final = Path("/dev/shm")
 _BEGINNING: Final = struct.Struct("<8sQ")

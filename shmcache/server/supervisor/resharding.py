@@ -17,10 +17,10 @@ from ... import _engine
 from ...config import Config
 from ...errors import NoSpace
 from ...limits import RESHARD_PARTS, RESHARD_SLICE_BYTES
-from ...protocol.directory import SHARDS_MAX, even_slots
-from ...protocol.names import REGION_KINDS, persistence_name, region_name
-from ...protocol.regions import opened, remove_region, unlink_region
-from ...protocol.replication import ReplicationRegion
+from ...protocol.shm.directory import SHARDS_MAX, even_slots
+from ...protocol.shm.names import REGION_KINDS, persistence_name, region_name
+from ...protocol.shm.regions import opened, remove_region, unlink_region
+from ...protocol.shm.replication import ReplicationRegion
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import open_regions, own, was_decided
 from .plan import Plan, worker_settings

@@ -11,8 +11,8 @@ from typing import Any
 from ...config import Config
 from ...errors import ConfigError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_SECRET_BYTES_MAX
-from ...protocol.curve import is_loopback
-from ...protocol.secret_files import read_secret
+from ...protocol.connections.curve import is_loopback
+from ...protocol.connections.secret_files import read_secret
 from ..common.paths import remove_socket
 from ..common.settings import GatewaySettings
 from .early_stop import uninterrupted

@@ -6,7 +6,7 @@ import os
 from typing import Any, Final
 
 from ...config import Config
-from ...protocol import curve
+from ...protocol.connections import curve
 from ...protocol.shown import shown
 
 _FILE_OPTIONS: Final = {

@@ -15,9 +15,9 @@ from ...limits import (
     PAGE_BYTES,
     SHARDS_CAPACITY_BYTES_MAX,
 )
-from ...protocol.directory import SHARDS_MAX
-from ...protocol.names import region_name
-from ...protocol.regions import opened
+from ...protocol.shm.directory import SHARDS_MAX
+from ...protocol.shm.names import region_name
+from ...protocol.shm.regions import opened
 from .regions import leftovers
 
 _LOG_HEADER: Final = struct.Struct("<16xQ")

@@ -14,11 +14,11 @@ from ...config import Config, format_size
 from ...errors import ConfigError, InstanceExists, LayoutMismatch, NoSpace, ShmcacheError
 from ...limits import START_REPLACE_S
 from ...persistence.locking import hold_folder
-from ...protocol.directory import DirectoryWriter, Trait, ask_to_end, new_snapshot
-from ...protocol.persistence import unsaved_message
-from ...protocol.presence import count_clients, is_running
-from ...protocol.search import DEFAULT_INSTANCE, own_instance
-from ...protocol.security import Security, security_settings
+from ...protocol.connections.security import Security, security_settings
+from ...protocol.shm.directory import DirectoryWriter, Trait, ask_to_end, new_snapshot
+from ...protocol.shm.persistence import unsaved_message
+from ...protocol.shm.presence import count_clients, is_running
+from ...protocol.shm.search import DEFAULT_INSTANCE, own_instance
 from ...protocol.shown import shown
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile

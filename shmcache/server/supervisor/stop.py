@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 
 from ...errors import CacheTimeout, InstanceNotFound, LayoutMismatch, NotDurable, ShmcacheError, Unavailable
-from ...protocol import kernel
-from ...protocol.directory import Directory, DirectorySnapshot
-from ...protocol.names import directory_name
-from ...protocol.persistence import PersistenceRegion, Text, Word, unsaved_message
+from ...protocol.connections import kernel
+from ...protocol.shm.directory import Directory, DirectorySnapshot
+from ...protocol.shm.names import directory_name
+from ...protocol.shm.persistence import PersistenceRegion, Text, Word, unsaved_message
 from ..common.paths import socket_folder
 from ..common.supervisor_requests import ask_supervisor
 from .regions import SHM, supervisor_alive

@@ -11,7 +11,7 @@ from typing import Final
 
 from ...errors import ShmcacheError
 from ...persistence.files import OS_FILES
-from ...protocol.persistence import PersistenceRegion, State, Text, Word
+from ...protocol.shm.persistence import PersistenceRegion, State, Text, Word
 from ..common import exit_codes
 from .children import Child
 

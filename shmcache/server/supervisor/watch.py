@@ -18,8 +18,8 @@ from ...limits import (
     WORKERS_HEAD_START_S,
 )
 from ...protocol.attach import has_served_slots
-from ...protocol.directory import DirectoryWriter
-from ...protocol.lines import line_endpoint
+from ...protocol.shm.directory import DirectoryWriter
+from ...protocol.wire.lines import line_endpoint
 from ..common import exit_codes
 from ..common.role import SIGNALS
 from ..common.systemd import extend_timeout

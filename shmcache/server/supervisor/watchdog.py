@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import WATCHDOG_CHECKS
-from ...protocol.names import region_name
-from ...protocol.regions import opened
+from ...protocol.shm.names import region_name
+from ...protocol.shm.regions import opened
 from ..common.thread_state import ThreadState, read_main_thread
 from .children import Child
 

@@ -21,9 +21,9 @@ from ...errors import (
     Unavailable,
 )
 from ...limits import ADMINISTRATION_CALLS_MAX, ADMINISTRATION_S, ADMINISTRATION_SAVE_S
-from ...protocol.channels import compile_glob
-from ...protocol.directory import Directory
 from ...protocol.numbers import integer
+from ...protocol.shm.directory import Directory
+from ...protocol.wire.channels import compile_glob
 from ..common import live_options
 from ..common.paths import ipc_endpoint
 from ..common.settings import WorkerSettings
@@ -44,7 +44,7 @@ class Instance:
     def ask(self, endpoint: str, call: str, arguments: dict[str, Any], *, timeout: float = ADMINISTRATION_S) -> Any:
         """The result of a control call."""
         # Imported late, so that a worker starts without ZeroMQ.
-        from ...protocol import control
+        from ...protocol.wire import control
 
         return control.call(endpoint, call, arguments, timeout)
 

@@ -1,8 +1,8 @@
 """What a worker has to do with the disk: replies that wait for it, writes that it does not take. The disk itself is the keeper's."""
 
 from ...errors import InstanceNotFound, LayoutMismatch
-from ...protocol.names import persistence_name
-from ...protocol.persistence import PersistenceRegion, Row, Word
+from ...protocol.shm.names import persistence_name
+from ...protocol.shm.persistence import PersistenceRegion, Row, Word
 
 
 class Disk:

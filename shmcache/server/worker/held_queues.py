@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from ...limits import DURABLE_WAIT_S_MAX, HELD_QUEUES_MAX, TICK_MS_BUSY
-from ...protocol.needs import Ack
+from ...protocol.wire.needs import Ack
 from .held_replies import reached
 from .listener import Doors, Message
 from .replication import Replicating

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ...limits import HELD_REPLIES_MAX
-from ...protocol.needs import Ack, needed
+from ...protocol.wire.needs import Ack, needed
 
 _EVERYTHING: Final = (1 << 64) - 1
 

@@ -19,7 +19,7 @@ import zmq
 
 from ... import _engine
 from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS, TICK_MS_DORMANT, WORKER_WAKEUPS_MIN
-from ...protocol.lines import SCHEME, accept_line, line_endpoint
+from ...protocol.wire.lines import SCHEME, accept_line, line_endpoint
 from ..common.paths import remove_socket
 from ..common.role import raise_descriptor_limit
 from ..common.settings import WorkerSettings

@@ -19,12 +19,12 @@ from ...limits import (
     WORKER_DRAIN_QUIET_MS,
     WORKER_DRAIN_S_MAX,
 )
-from ...protocol import codec, frames
-from ...protocol.directory import Directory
-from ...protocol.needs import Ack
-from ...protocol.replication import RELAY_CALLS
-from ...protocol.topology import topology
+from ...protocol.shm.directory import Directory
+from ...protocol.shm.replication import RELAY_CALLS
 from ...protocol.waits import SUPERSEDED
+from ...protocol.wire import codec, frames
+from ...protocol.wire.needs import Ack
+from ...protocol.wire.topology import topology
 from ..common.histograms import latency_histograms
 from ..common.role import StopFlag
 from ..common.settings import WorkerSettings

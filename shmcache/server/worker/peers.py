@@ -9,9 +9,9 @@ from typing import Any
 from ... import _engine
 from ...errors import ProtocolError
 from ...limits import PEER_OPEN_MS
-from ...protocol import codec, frames
-from ...protocol.directory import Directory
-from ...protocol.lines import SCHEME, Opening
+from ...protocol.shm.directory import Directory
+from ...protocol.wire import codec, frames
+from ...protocol.wire.lines import SCHEME, Opening
 from ..common.thread_state import read_main_thread
 from ..common.worker_line import WorkerLine
 

@@ -19,7 +19,7 @@ from ...limits import (
     TRANSACTION_LOOK_MS,
     TRANSACTION_OUTCOMES_MAX,
 )
-from ...protocol import codec, frames
+from ...protocol.wire import codec, frames
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import outcome_at, overdue_outcome_at
 from .replication import Refusal, Replicating, split_options

@@ -6,10 +6,10 @@ from typing import Any
 from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
-from ...protocol.directory import Directory
-from ...protocol.names import cluster_name
-from ...protocol.regions import opened
-from ...protocol.slots import slot_bitmap, slot_ranges
+from ...protocol.shm.directory import Directory
+from ...protocol.shm.names import cluster_name
+from ...protocol.shm.regions import opened
+from ...protocol.shm.slots import slot_bitmap, slot_ranges
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
 from ..common.role import StopFlag, report

@@ -7,8 +7,8 @@ So the worker serves whatever turns out to only read.
 from typing import Any, Final
 
 from ...errors import ResponseError
-from ...protocol import codec
 from ...protocol.commands import READ_ONLY, SCRIPTED
+from ...protocol.wire import codec
 
 CODES: Final = frozenset({"NOREPLICAS", "NOTDURABLE"})
 _MAY_ONLY_READ: Final = READ_ONLY | SCRIPTED | {"MULTI"}

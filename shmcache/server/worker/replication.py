@@ -7,11 +7,11 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
 from ...limits import DROP_SLICE_US, DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
-from ...protocol import codec, frames
-from ...protocol.cluster import ClusterRegion
-from ...protocol.doorbell import Doorbell, Ringer
-from ...protocol.needs import Ack, needed, parse_ack
-from ...protocol.replication import ReplicationRegion, Word, digest_word
+from ...protocol.connections.doorbell import Doorbell, Ringer
+from ...protocol.shm.cluster import ClusterRegion
+from ...protocol.shm.replication import ReplicationRegion, Word, digest_word
+from ...protocol.wire import codec, frames
+from ...protocol.wire.needs import Ack, needed, parse_ack
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 from .durability import Disk

@@ -11,8 +11,8 @@ from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_M
 from ...persistence.blocks import open_cipher
 from ...persistence.recovery import NOWHERE, Loaded, Restore, is_over_limit, load
 from ...persistence.snapshots import read_manifest
-from ...protocol.persistence import PersistenceRegion, Row
-from ...protocol.slot_owners import bitmap_of, mask_of
+from ...protocol.shm.persistence import PersistenceRegion, Row
+from ...protocol.wire.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import used_by_others

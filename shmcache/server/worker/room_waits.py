@@ -20,7 +20,7 @@ from ...limits import (
     ROOM_WAIT_MESSAGES_MAX,
     ROOM_WAIT_S_MAX,
 )
-from ...protocol import frames
+from ...protocol.wire import frames
 from .borrowing import Borrower
 from .listener import Doors, Message
 from .peers import PeerCalls

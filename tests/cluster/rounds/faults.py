@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.slot_owners import text_of
+from shmcache.protocol.wire.slot_owners import text_of
 from tests.cluster.rounds.machine import AGENT_PORT, CLIENT_PORT, RELAY_PORT, SMALLER_MEMORY_BYTES, send
 from tests.cluster.rounds.plans import EARLY_CONDITIONS, ROLES
 from tests.cluster.rounds.promises import Damage

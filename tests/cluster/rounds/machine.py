@@ -9,7 +9,7 @@ import psutil
 
 from shmcache.cli.connection import call_process
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.persistence import PersistenceRegion, Row
+from shmcache.protocol.shm.persistence import PersistenceRegion, Row
 from tests.cluster.rounds.sandbox import MountNamespace
 from tests.persistence.calls import keeper_call
 from tests.support import netns

@@ -8,7 +8,7 @@ use rmp::Marker;
 /// Of arrays and maps within each other.
 const DEPTH_MAX: usize = 32;
 
-/// Its methods return None at an error result, another extension type, or malformed bytes: `protocol/codec.py` decodes those.
+/// Its methods return None at an error result, another extension type, or malformed bytes: `protocol/wire/codec.py` decodes those.
 pub struct Unpacker<'a, 'py> {
     py: Python<'py>,
     rest: &'a [u8],

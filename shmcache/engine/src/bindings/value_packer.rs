@@ -1,4 +1,4 @@
-//! `pack_value`: a value of `shmcache.Cache` as msgpack (`cache/packing.py`).
+//! `pack_value`: a value of `shmcache.Cache` as msgpack (`cache/encoding/packing.py`).
 //!
 //! The msgpack package writes the same bytes, but cannot tell that it meets an object for the second time.
 

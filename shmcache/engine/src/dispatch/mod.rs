@@ -32,7 +32,7 @@ pub struct Asked {
 pub struct Request {
     pub flags: u8,
     pub slot: u16,
-    /// The instance's epoch, or a plan tag (`protocol/plans.py`).
+    /// The instance's epoch, or a plan tag (`protocol/wire/plans.py`).
     pub epoch: u32,
     /// Until when it may be executed, by this host's monotonic clock.
     pub until_us: u64,

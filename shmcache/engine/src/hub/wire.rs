@@ -1,4 +1,4 @@
-//! Records, frames and names of pub/sub, as `protocol/streams.py` and `protocol/channels.py` draw them.
+//! Records, frames and names of pub/sub, as `protocol/wire/streams.py` and `protocol/wire/channels.py` draw them.
 
 use crate::commands::Fail;
 use crate::lines::{header, Header};

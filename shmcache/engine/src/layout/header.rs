@@ -13,7 +13,7 @@ pub const SHARDS: u64 = 64;
 pub const CREATED_MS: u64 = 72;
 /// Short headers store their stamp relative to this (`entry.rs`). 0: the region has none (layout 1). It is set once.
 pub const STAMP_BASE: u64 = 80;
-/// 1: the instance gives neighbouring slots to different shards (`protocol/slot_table.py`).
+/// 1: the instance gives neighbouring slots to different shards (`protocol/shm/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 
 // Line 2 (128): all that a reader needs at each lookup.

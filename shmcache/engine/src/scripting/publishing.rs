@@ -1,4 +1,4 @@
-//! PUBLISH and PUBSUB in scripts, over the hub's stream socket (`protocol/streams.py`).
+//! PUBLISH and PUBSUB in scripts, over the hub's stream socket (`protocol/wire/streams.py`).
 //!
 //! Messages are sent after their script's writes are committed, so that subscribers find those writes.
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ConfigError, ResponseError, ShmcacheError
-from ....protocol.channels import PATTERN
-from ....protocol.curve import is_loopback
+from ....protocol.connections.curve import is_loopback
+from ....protocol.wire.channels import PATTERN
 from ...common.settings import GatewaySettings
 from ..rows import Row
 from .journal import Journal
@@ -141,7 +141,7 @@ class Guard:
         client.refresh()
 
     def _note(self, client: "Connection", reason: str, what: str, user: str) -> None:
-        from ..client_commands import line
+        from ..commands.client_commands import line
 
         context = "multi" if client.queued is not None or client.is_in_exec else "toplevel"
         self.journal.add(reason, context, what, user, line(client), time.time())

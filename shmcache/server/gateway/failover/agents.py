@@ -7,9 +7,9 @@ import zmq
 
 from ....errors import ShmcacheError, Unavailable
 from ....limits import RESP_REPLICAS_KNOWN_S
-from ....protocol import control
-from ....protocol.membership import SetState
-from ....protocol.security import Security
+from ....protocol.connections.security import Security
+from ....protocol.wire import control
+from ....protocol.wire.membership import SetState
 from .. import asking
 from .standing import Standing
 

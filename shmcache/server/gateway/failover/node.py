@@ -8,10 +8,10 @@ from ...._engine import Pages
 from ....cluster.timing import Timing
 from ....errors import ReadOnly, ResponseError, ShmcacheError
 from ....limits import RESP_DRAIN_MS, RESP_FAILOVER_HOLD_MS, RESP_HELD_POLL_MS, RESP_ROLE_POLL_MS
-from ....protocol.cluster import ClusterRegion, Word, boot_us
-from ....protocol.membership import name_of
 from ....protocol.scripts import RUN_SCRIPTS
-from ....protocol.slot_owners import Served
+from ....protocol.shm.cluster import ClusterRegion, Word, boot_us
+from ....protocol.wire.membership import name_of
+from ....protocol.wire.slot_owners import Served
 from .. import pausing
 from ..replies import NotPrimary
 from ..rows import Row

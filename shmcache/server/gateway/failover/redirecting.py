@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ....errors import CommandFailed, ShmcacheError
 from ....limits import RESP_REPLICAS_ASK_S
 from ....protocol.commands import slot_of_key
-from ....protocol.slot_owners import bitmap_of
+from ....protocol.wire.slot_owners import bitmap_of
 from ..arguments import word
 from ..replies import Redirect, Verbatim
 from ..rows import Row

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
 from ....errors import CommandFailed
-from ....protocol.cluster import Memory
-from ....protocol.directory import SLOTS
-from ....protocol.membership import NodeRecord, SetState, name_of
-from ....protocol.slot_owners import SlotOwners, mask_of
+from ....protocol.shm.cluster import Memory
+from ....protocol.shm.directory import SLOTS
+from ....protocol.wire.membership import NodeRecord, SetState, name_of
+from ....protocol.wire.slot_owners import SlotOwners, mask_of
 from .standing import Standing, address_of, digest, redis_id
 
 

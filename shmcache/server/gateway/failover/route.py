@@ -5,8 +5,8 @@ from collections.abc import Callable
 from ....client.exchange import Request
 from ....client.routes import Attachment
 from ....errors import OutcomeUnknown, ShmcacheError, Unavailable
-from ....protocol import frames
 from ....protocol.commands import READ_ONLY
+from ....protocol.wire import frames
 from ..topology import GatewayRoute
 
 

@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ResponseError, ShmcacheError
 from ....limits import RESP_QUORUM_ASK_S, RESP_REPLICAS_ASK_S, RESP_TIMEOUT_S, SWITCHOVER_S_MAX
-from ....protocol.channels import PATTERN
-from ....protocol.membership import NodeRecord, name_of, replica_id_of
-from ....protocol.reachability import client_ports_error
+from ....protocol.connections.reachability import client_ports_error
 from ....protocol.shown import shown
+from ....protocol.wire.channels import PATTERN
+from ....protocol.wire.membership import NodeRecord, name_of, replica_id_of
 from ..arguments import word
 from ..replies import NIL_ARRAY, Push
 from .agents import PrimaryAgent

@@ -7,9 +7,9 @@ from typing import Final
 
 from ....cluster.timing import Timing
 from ....limits import RESP_FAILOVER_HOLD_MS
-from ....protocol.cluster import Memory
-from ....protocol.membership import NodeRecord, name_of
-from ....protocol.slot_owners import ALL_SLOTS, Served
+from ....protocol.shm.cluster import Memory
+from ....protocol.wire.membership import NodeRecord, name_of
+from ....protocol.wire.slot_owners import ALL_SLOTS, Served
 
 UNSHARDED: Final = Served(0, ALL_SLOTS)
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ....protocol.directory import DirectorySnapshot
+from ....protocol.shm.directory import DirectorySnapshot
 
 HOST: Final = "127.0.0.1"
 

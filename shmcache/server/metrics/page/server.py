@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ....errors import ShmcacheError
 from ....limits import METRICS_CONNECTION_S_MAX, PAGE_CONNECTIONS_MAX, PAGE_REQUEST_BYTES_MAX
-from ....protocol.directory import Directory
+from ....protocol.shm.directory import Directory
 from ...common.gather import Gatherer
 from ..listener import Handler, Listener
 from .address import HOST, Address, AddressFile

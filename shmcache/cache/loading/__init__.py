@@ -1,0 +1,1 @@
+"""Stampede protection: one caller loads a missing value while the others wait for it."""

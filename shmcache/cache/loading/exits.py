@@ -1,0 +1,75 @@
+"""Background refreshes get time to finish when a cache is closed or the program ends."""
+
+import asyncio
+import atexit
+import contextlib
+import functools
+import os
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from importlib import import_module
+from typing import NamedTuple
+
+from ..interrupts import suppress_errors
+
+
+class _Refresh(NamedTuple):
+    owner: object
+    until: float
+
+
+_running: dict[Future[None], _Refresh] = {}
+"""The refreshes of threads. REFRESHES_MAX bounds those of each cache."""
+os.register_at_fork(after_in_child=_running.clear)
+
+
+def track(owner: object, until: float) -> Callable[[], None]:
+    """Wait for a refresh at exit, at most `until` (monotonic). Returns the function to call at its end."""
+    _register()
+    done: Future[None] = Future()
+    _running[done] = _Refresh(owner, until)
+
+    def ended() -> None:
+        _running.pop(done, None)
+        done.set_result(None)
+
+    return ended
+
+
+def wait_for_refreshes(owner: object = None) -> None:
+    """Those of one cache, or of all."""
+    if threading.current_thread().name == "shmcache refresh":
+        # A load that closes its cache would wait for itself.
+        return
+    for done, refresh in _running.copy().items():
+        if owner in (None, refresh.owner):
+            with suppress_errors(TimeoutError):
+                done.result(max(0, refresh.until - time.monotonic()))
+
+
+@functools.cache
+def _register() -> None:
+    atexit.register(wait_for_refreshes)
+    # The hooks of `threading` run earlier, also in children of `multiprocessing`. The last one runs first,
+    # so a load can still use a ThreadPoolExecutor. RuntimeError: the main thread has ended already.
+    with contextlib.suppress(AttributeError, RuntimeError):
+        import_module("concurrent.futures.thread")
+        threading._register_atexit(wait_for_refreshes)  # type: ignore[attr-defined]
+
+
+async def outlast_cancellation(attempt: Callable[[], Awaitable[None]], until: float) -> None:
+    """Run an attempt, and once more if it is cancelled before `until` (monotonic).
+
+    At its end `asyncio.run` cancels all tasks, those inside a load too, and waits for them.
+    """
+    try:
+        await attempt()
+    except asyncio.CancelledError:
+        task = asyncio.current_task()
+        if task is None or (left_s := until - time.monotonic()) <= 0:
+            raise
+        task.uncancel()
+        async with asyncio.timeout(left_s):
+            await attempt()

@@ -1,0 +1,69 @@
+"""Loads that are under way in this process. Threads and tasks that miss one key join the first of them. No I/O."""
+
+import math
+import time
+from collections import deque
+from concurrent.futures import Future
+from typing import Any, NamedTuple
+
+from ...limits import REFRESHES_MAX
+from ..failures import Failure
+
+
+class Outcome(NamedTuple):
+    """The result of a load."""
+
+    value: Any = None
+    valid_at: float = -math.inf
+    """Other callers may take `value` if they began before this moment (monotonic): no deletion that was answered
+    until then concerns it. The default says that they have to read the cache."""
+    failure: Failure | None = None
+    """The load's exception."""
+
+
+Flight = Future[Outcome]
+
+
+class Flights:
+    def __init__(self) -> None:
+        self._by_name: dict[bytes, Flight] = {}
+
+    def enter(self, name: bytes) -> tuple[Flight, bool]:
+        """The key's flight, and whether the caller leads it."""
+        own: Flight = Future()
+        # A joiner that is cancelled must not cancel it for the others.
+        own.set_running_or_notify_cancel()
+        flight = self._by_name.setdefault(name, own)
+        return flight, flight is own
+
+    def remove(self, name: bytes, flight: Flight) -> None:
+        """If two threads race here, one more caller leads: the server's lease still lets only one load."""
+        if self._by_name.get(name) is flight:
+            self._by_name.pop(name, None)
+
+
+class Refreshes:
+    """Keys whose stale values this process is loading anew, or has just asked for."""
+
+    def __init__(self) -> None:
+        self._claims: dict[bytes, object] = {}
+        self._resting: deque[tuple[float, bytes]] = deque()
+
+    def claim(self, name: bytes) -> bool:
+        """Whether the caller is to refresh the key."""
+        self._forget_rested()
+        claim = object()
+        return len(self._claims) < REFRESHES_MAX and self._claims.setdefault(name, claim) is claim
+
+    def release(self, name: bytes, rest_s: float) -> None:
+        if rest_s:
+            self._resting.append((time.monotonic() + rest_s, name))
+        else:
+            self._claims.pop(name, None)
+
+    def _forget_rested(self) -> None:
+        try:
+            while self._resting[0][0] <= time.monotonic():
+                self._claims.pop(self._resting.popleft()[1], None)
+        except IndexError:
+            return

@@ -1,0 +1,112 @@
+"""One caller's load leases: asked for, kept alive, and ended whatever happens (docs/internals/leases.md)."""
+
+import math
+import os
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Self
+
+from ...errors import CommandFailed, NotDurable, NotEnoughReplicas, ReadOnly, ShmcacheError
+from ...limits import LEASE_MS_MAX, LEASE_OPTIONS_RETRY_S, LEASE_REMOTE_MS, LEASE_RENEW_MS
+from ..background import Command, Renewal
+from ..drivers import Driver
+from ..outages.outage import UNREACHED
+from ..replica_sets.sets import writes_by_line
+
+HIT, LOAD, BUSY, FAILED = "HIT", "LOAD", "BUSY", "FAILED"
+"""The server's answers."""
+DOWN: Final = "DOWN"
+"""No lease is to be had, and nothing can be stored."""
+UNKNOWN: Final = "UNKNOWN"
+"""The server is of a release without leases."""
+_KEYS_PER_RENEWAL: Final = 1_000
+"""So many leases can be renewed in time. More are held longer, and renewed less often."""
+
+
+def new_holder() -> bytes:
+    return os.urandom(12).hex().encode()
+
+
+class Leases:
+    """A context manager: at its end the caller holds no lease and waits in no queue."""
+
+    def __init__(self, driver: Driver, load_timeout_ms: int) -> None:
+        self._driver, self._state = driver, driver.state
+        self._load_timeout_ms = load_timeout_ms
+        self._holder, self._pid = new_holder(), os.getpid()
+        self._open: set[bytes] = set()
+        """Keys at which the server may know this holder."""
+        self.tokens: dict[bytes, int] = {}
+        self._renewals: list[Renewal] = []
+        self._is_plain = time.monotonic() < self._state.plain_leases_until
+
+    async def ask(self, seen: Mapping[bytes, int], wait_ms: int = 0) -> list[list[Any]]:
+        """The answer for each key, of which the caller has seen this stamp. Only one key may be waited for."""
+        # A worker notices the end of a process at its line. All other holders have to renew.
+        is_direct = writes_by_line(self._driver.client, seen)
+        scale = 1 + len(seen) // _KEYS_PER_RENEWAL
+        hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
+        # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
+        options = ["NOVALUE"] * is_direct + ([] if self._is_plain else ["KEEP", "DETAIL"])
+        commands = [("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options) for name, stamp in seen.items()]
+        self._open.update(name for name in seen if self._state.outage.error_for(name) is None)
+        try:
+            if wait_ms:
+                wait_ms = min(wait_ms, LEASE_MS_MAX)
+                results = [await self._driver.call(*commands[0], "WAIT", wait_ms, wait_ms=wait_ms)]
+            else:
+                results = await self._driver.each(commands)
+        except ShmcacheError as error:
+            results = [error] * len(seen)
+        if not self._is_plain and any(isinstance(one, CommandFailed) and "syntax error" in one.message for one in results):
+            self._is_plain, self._state.plain_leases_until = True, time.monotonic() + LEASE_OPTIONS_RETRY_S
+            return await self.ask(seen, wait_ms)
+        answers: list[Any] = [[self._refusal(one)] if isinstance(one, ShmcacheError) else one for one in results]
+        self.tokens = {name: answer[1] for name, answer in zip(seen, answers, strict=True) if answer[0] == LOAD}
+        self._open -= {name for name, answer in zip(seen, answers, strict=True) if answer[0] not in (LOAD, DOWN)}
+        if self.tokens and hold_ms < self._load_timeout_ms:
+            renew = [("LEASE", name, self._holder, hold_ms, "RENEW", token) for name, token in self.tokens.items()]
+            until = time.monotonic() + (self._load_timeout_ms - hold_ms) / 1000
+            self.repeat(Renewal(renew, (hold_ms / 4 if is_direct else scale * LEASE_RENEW_MS) / 1000, until))
+        return answers
+
+    def repeat(self, renewal: Renewal) -> None:
+        """Send its commands again and again until this context ends."""
+        self._renewals.append(renewal)
+        self._state.renewals.add(renewal)
+
+    def _refusal(self, error: ShmcacheError) -> str:
+        """Raises the error if the caller is not to load by itself."""
+        if isinstance(error, UNREACHED):
+            self._state.tolerate(error)
+            return DOWN
+        if isinstance(error, ReadOnly | NotEnoughReplicas | NotDurable):
+            self._state.warn("the server refuses writes; loaded values are not stored", error)
+            return DOWN
+        if isinstance(error, CommandFailed) and "unknown command" in error.message:
+            self._state.warn("the server has no leases, so there is no stampede protection between processes: upgrade it", error, math.inf)
+            return UNKNOWN
+        raise error
+
+    def leave(self, name: bytes, text: str, lasts_ms: int = 0, detail: bytes = b"") -> Command:
+        """The command that ends a lease, and gives this text to all who wait."""
+        options = ("DETAIL", detail) if detail and not self._is_plain else ()
+        return ("LEAVE", name, self.tokens[name], "ERROR", text, lasts_ms, *options)
+
+    async def end(self, commands: Sequence[Command]) -> list[Any]:
+        """Send a FILL, LEAVE or DEL for each lease. Returns the result or the error of each."""
+        try:
+            results = await self._driver.each(commands)
+        except ShmcacheError as error:
+            results = [error] * len(commands)
+        self._open -= {command[1] for command, one in zip(commands, results, strict=True) if not isinstance(one, ShmcacheError)}
+        return results
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for renewal in self._renewals:
+            self._state.renewals.remove(renewal)
+        if self._open and os.getpid() == self._pid:
+            self._state.renewals.withdraw([("LEAVE", name, 0, "HOLDER", self._holder) for name in self._open])

@@ -1,0 +1,388 @@
+"""`get_or_compute` after a miss: one caller loads, the others wait for it, stale values are refreshed behind them."""
+
+import os
+import random
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final
+
+from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
+from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
+from ..arguments import Key, Rules, expiry, listed
+from ..background import Command, Renewal
+from ..drivers import failed_at
+from ..encoding.pickles import Unreadable
+from ..encoding.values import Generations
+from ..failures import Failure
+from ..fingerprints.functions import loader_fingerprint
+from ..key_patterns import refuse_address
+from ..outages.outage import UNREACHED
+from ..replica_sets.sets import tag_beside
+from ..store import Entry, Store, now_ms
+from .flights import Outcome
+from .handover import hand_over
+from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
+
+Loader = Callable[[Sequence[bytes]], Awaitable[Sequence[Any]]]
+"""The values of these keys, from their source."""
+
+_IS_NONE: Final = "!none"
+_NOT_STORED: Final = "!unstored"
+"""Told to waiters in place of an error: the value is a None that is not kept; each has to load for itself."""
+_VOIDED: Final = "its key was written or deleted during the load, or the server has lost its lease"
+
+_loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
+"""Address, fingerprint and keys of the loads that the running code is part of."""
+# A pool of processes that a load has started outlives that load.
+os.register_at_fork(after_in_child=lambda: _loading.set(()))
+_chance = random.SystemRandom()
+"""Not the module's generator: a program may have seeded that."""
+
+
+def _none_with(tags: Generations | None) -> str:
+    """A waiter compares the generations with its own: a tag may be deleted just before it is told."""
+    return _IS_NONE + "".join(sorted(generation.hex() for _, generation in tags or ()))
+
+
+def _signed(text: str, fingerprint: bytes | None) -> str:
+    """A text for waiters, followed by the start of the load's fingerprint."""
+    return f"{text}\x1f{fingerprint[:8].hex()}" if fingerprint else text
+
+
+def _unsigned(data: bytes, fingerprint: bytes | None) -> str:
+    """The text for a waiter. The None or the exception of a load with another fingerprint does not apply to it."""
+    text = data.decode("utf-8", "replace")
+    if text[-17:-16] != "\x1f":
+        return text
+    return text[:-17] if not fingerprint or text == _signed(text[:-17], fingerprint) else _NOT_STORED
+
+
+def _in_order(loaded: Any, arguments: Sequence[Any]) -> Sequence[Any]:
+    if isinstance(loaded, Mapping):
+        return [loaded.get(argument) for argument in arguments]
+    if hasattr(loaded, "keys") or isinstance(loaded, set | frozenset):
+        # The order of a set or a pandas Series need not be that of the arguments.
+        raise DataError(f"load_many must return a dict, or a list in the arguments' order, not a {type(loaded).__name__}")
+    if len(values := listed(loaded, "the result of load_many")) != len(arguments):
+        raise DataError(f"load_many returned {len(values)} values for {len(arguments)} arguments")
+    return values
+
+
+def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
+    if not callable(load):
+        raise DataError(f"load must be a function that returns the value, not {type(load).__name__}")
+
+    async def loader(_: Sequence[bytes]) -> list[Any]:
+        return [await store.driver.result(load())]
+
+    return loader
+
+
+async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
+    """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
+    call, name = _Call(store, _loader_of(store, load), rules), store.state.name(key)
+    (entry,) = await store.look([key], [fetched])
+    usable = call.usable({name: entry})
+    if hands_over and not usable:
+        call = _Call(store, hand_over, rules)
+    return usable[name] if usable else await call.one(name, entry)
+
+
+async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rules) -> Any:
+    """Load anew. Others read the old value meanwhile."""
+    return await _Call(store, _loader_of(store, load), rules).anew(store.state.name(key))
+
+
+async def compute_many(
+    store: Store, arguments: Iterable[Any], load_many: Callable[[list[Any]], Any], pattern: str, rules: Rules
+) -> dict[Any, Any]:
+    wanted = list(dict.fromkeys(listed(arguments, "arguments")))
+    try:
+        keys = [pattern.format(argument) for argument in wanted]
+    except (LookupError, AttributeError, ValueError) as error:
+        raise DataError(f'key must be a pattern such as "user:{{}}"; {pattern!r:.80} raises {error!r}') from None
+    for argument, key in zip(wanted, keys, strict=True):
+        if not isinstance(argument, str | bytes):
+            refuse_address(key, pattern)
+    if pattern == "{}":
+        store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
+    by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
+    if len(by_name) < len(wanted) or pattern in keys:
+        raise DataError(f"the pattern {pattern!r:.80} gives several arguments the same key")
+
+    async def loader(names: Sequence[bytes]) -> Sequence[Any]:
+        missing = [by_name[name] for name in names]
+        return _in_order(await store.driver.result(load_many(missing.copy())), missing)
+
+    entries = dict(zip(by_name, await store.look(keys, list(map(store.state.fetcher(store.fingerprint), keys))), strict=True))
+    values = _Call(store, loader, rules).usable(entries)
+    missing = [(name, entry) for name, entry in entries.items() if name not in values]
+    # More leases at once would push each other, and those of other callers, out of the server's table.
+    for at in range(0, len(missing), CACHE_BATCH_KEYS):
+        await _Call(store, loader, rules).many(dict(missing[at : at + CACHE_BATCH_KEYS]), values)
+    return {argument: values[name] for name, argument in by_name.items()}
+
+
+class _Call:
+    """One caller's way to its values."""
+
+    def __init__(self, store: Store, loader: Loader, rules: Rules) -> None:
+        self._store, self._driver, self._state = store, store.driver, store.state
+        self._loader, self._rules = loader, rules
+        self._began = self._waits_since = time.monotonic()
+        self._failure: Failure | None = None
+        """Of its own load."""
+        self._unstored: set[bytes] = set()
+
+    # --- stale values -------------------------------------------------------------------------------
+    def usable(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
+        """The values that can be returned at once. Stale ones among them are refreshed in the background."""
+        values = {name: entry.value for name, entry in entries.items() if entry.is_usable(self._rules.stale_ms)}
+        stale = [name for name in values if not entries[name].is_usable()]
+        self._state.counts["stale"] += len(stale)
+        if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
+            _Call(self._store, self._loader, self._rules)._refresh(claimed)
+        return values
+
+    def _refresh(self, entries: Mapping[bytes, Entry]) -> None:
+        refreshes, loaded = self._state.refreshes, {}
+        until = time.monotonic() + self._rules.load_timeout_ms / 1000
+
+        async def attempt(leases: Leases) -> None:
+            loaded.update(await self._load_free(leases, entries, is_refresh=True))
+
+        async def job() -> None:
+            _loading.set(())
+            try:
+                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                    await self._driver.persist(partial(attempt, leases), until)
+            except Exception as error:
+                self._state.warn("a background refresh failed; the stale value is kept", error)
+
+        def ended() -> None:
+            for name in entries:
+                refreshes.release(name, 0 if name in loaded else REFRESH_REST_MS / 1000)
+
+        self._driver.spawn(job, ended, until)
+
+    # --- missing values -----------------------------------------------------------------------------
+    async def many(self, missing: dict[bytes, Entry], values: dict[bytes, Any]) -> None:
+        """Add them to `values`. It waits only while it holds no lease, so two callers never wait for each other."""
+        size = len(missing)
+        while missing:
+            if len(missing) > 1 and len(missing) <= size:
+                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                    values |= await self._load_free(leases, missing)
+                names = [name for name in missing if name not in values]
+                entries = dict(zip(names, await self._store.read_or_miss(names), strict=True))
+                values |= self.usable(entries)
+                missing = {name: entry for name, entry in entries.items() if name not in values}
+                # The rest is asked for together again after one wait, and from then on each time it has halved.
+                size = len(missing) - 1 if self._waits_since == self._began else len(missing) // 2
+            if missing:
+                name, entry = missing.popitem()
+                self._waits_since = time.monotonic()
+                values[name] = await self.one(name, entry)
+
+    async def _load_free(self, leases: Leases, entries: Mapping[bytes, Entry], *, is_refresh: bool = False) -> dict[bytes, Any]:
+        """Load the keys that nobody else is loading."""
+        answers = await leases.ask({name: entry.stamp for name, entry in entries.items()})
+        rest_ms = LOAD_FAILED_REST_MS if is_refresh else 0
+        outcomes = await self._load_leased(leases, rest_ms, replaces=is_refresh) if leases.tokens else {}
+        for word in [UNKNOWN] if is_refresh else [UNKNOWN, DOWN]:
+            if names := [name for name, answer in zip(entries, answers, strict=True) if answer[0] == word]:
+                outcomes |= await self._load_alone(names, stores=word == UNKNOWN)
+        return {name: outcome.value for name, outcome in outcomes.items()}
+
+    async def one(self, name: bytes, entry: Entry) -> Any:
+        if self._is_nested(name):
+            return (await self._load_alone([name], stores=False))[name].value
+        flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"")
+        while not entry.is_usable():
+            flight, leads = flights.enter(flight_name)
+            if leads:
+                outcome = Outcome()
+                try:
+                    outcome = await self._lead(name, entry)
+                    return outcome.value
+                finally:
+                    flights.remove(flight_name, flight)
+                    flight.set_result(outcome._replace(failure=self._failure))
+            self._state.counts["waits"] += 1
+            await self._driver.join(flight, min(self._left_ms(name), self._rules.load_timeout_ms) / 1000)
+            flights.remove(flight_name, flight)
+            outcome = flight.result() if flight.done() else Outcome()
+            if outcome.failure:
+                raise outcome.failure.exception()
+            if self._began <= outcome.valid_at:
+                return outcome.value
+            (entry,) = await self._store.read_or_miss([name])
+        return entry.value
+
+    async def anew(self, name: bytes) -> Any:
+        if self._is_nested(name):
+            return (await self._load_alone([name], stores=False))[name].value
+        return (await self._lead(name, Entry(), takes_others=False)).value
+
+    async def _lead(self, name: bytes, entry: Entry, *, takes_others: bool = True) -> Outcome:
+        """Ask the server, for all callers of this process, until there is a value."""
+        wait_ms, has_waited = 0, False
+        with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+            while not (takes_others and entry.is_usable()):
+                asked_at = time.monotonic()
+                ((word, *rest),) = await leases.ask({name: entry.stamp}, wait_ms)
+                if word == LOAD:
+                    outcome = (await self._load_leased(leases, replaces=not takes_others))[name]
+                    if name in self._unstored and not takes_others:
+                        await self._store.discard(name, entry.stamp)
+                    return outcome
+                if word == HIT:
+                    entry = await self._store.filled(name, *rest)
+                elif word == BUSY and (time.monotonic() - asked_at) * 2000 >= wait_ms:
+                    self._state.counts["waits"] += not has_waited
+                    has_waited = True
+                elif word == FAILED and not takes_others:
+                    await self._driver.join(Future(), REFRESH_REST_MS / 1000)
+                elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
+                    if not text.startswith(_IS_NONE):
+                        self._failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
+                        raise self._failure.exception()
+                    if text == _none_with(await self._generations(name)):
+                        return Outcome(None, asked_at)
+                else:
+                    # Also BUSY long before the end of the wait: the server's queue is full.
+                    outcome = (await self._load_alone([name], stores=word == UNKNOWN))[name]
+                    if name in self._unstored and not takes_others:
+                        await self._store.discard(name, None)
+                    return outcome
+                if not (takes_others and entry.is_usable()):
+                    # In pieces, so that the end of a remote server is noticed.
+                    wait_ms = min(self._left_ms(name), self._rules.load_timeout_ms, int(self._state.timeout * 1000))
+                    wait_ms = self._driver.begin_wait(wait_ms)
+        return Outcome(entry.value)
+
+    def _left_ms(self, name: bytes) -> int:
+        most_ms = 2 * self._rules.load_timeout_ms
+        if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) <= 0:
+            raise CacheTimeout(f"other callers have been loading {name!r:.80} for {most_ms / 1000:g} s, which is twice load_timeout")
+        return left_ms
+
+    def _is_nested(self, name: bytes) -> bool:
+        """Whether the caller runs inside another function's load of this key. Raises LoadFailed inside its own."""
+        outer = [fingerprint for url, fingerprint, names in _loading.get() if name in names and url == self._state.url]
+        if self._store.fingerprint in outer:
+            raise LoadFailed("RecursionError", f"the load of {name!r:.80} requests its own key")
+        return bool(outer)
+
+    # --- loading ------------------------------------------------------------------------------------
+    async def _load(self, names: Sequence[bytes]) -> dict[bytes, Any]:
+        self._state.counts["loads"] += len(names)
+        under_way, outer = set(names), _loading.get()
+        _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
+        try:
+            return dict(zip(names, await self._loader(names), strict=True))
+        except Exception as error:
+            self._failure = Failure.of(error)
+            raise
+        finally:
+            # Tasks that the load has started have a copy of the context.
+            under_way.clear()
+            _loading.set(outer)
+
+    async def _generations(self, name: bytes) -> Generations | None:
+        """Read before the load: a tag that is deleted during it makes the value invalid from the start."""
+        tags, lasting = self._rules.tags, self._rules.function_tag
+        if lasting is not None and (owners := self._driver.owners) is not None:
+            shared, lasting = lasting, tag_beside(owners, name, lasting)
+            tags = tuple(lasting if tag == shared else tag for tag in tags)
+        try:
+            return await self._store.generations(tags, self._rules.longest_ms, lasting)
+        except DataError:
+            raise
+        except ShmcacheError as error:
+            self._state.warn("a loaded value is not stored", error)
+            return None
+
+    def _keep_tags(self, leases: Leases) -> None:
+        """A tag that expires during a long load would invalidate the result."""
+        rules = self._rules
+        if rules.longest_ms is not None and (tags := [tag for tag in rules.tags if tag != rules.function_tag]):
+            commands = [self._store.outlast(tag, rules.longest_ms) for tag in tags]
+            leases.repeat(Renewal(commands, max(rules.load_timeout_ms / 2, LEASE_RENEW_MS) / 1000))
+
+    def _note_unstored(self, names: Sequence[bytes], reason: object) -> None:
+        if names:
+            self._unstored.update(names)
+            self._state.note_unstored(len(names), (names[0], reason))
+
+    async def _stored_as(self, name: bytes, value: Any, tags: Generations | None) -> Command | None:
+        """The last arguments of its FILL or SET; None if it is not to be stored."""
+        rules = self._rules
+        life_ms, fresh_until_ms = rules.none_ttl_ms if value is None else rules.ttl_ms, 0
+        if life_ms == 0:
+            self._unstored.add(name)
+            return None
+        if tags is None:
+            self._note_unstored([name], "the server did not grant its lease or return its tags")
+            return None
+        if life_ms is not None:
+            life_ms -= int(life_ms * TTL_JITTER * _chance.random())
+            fresh_until_ms = now_ms() + life_ms if rules.stale_ms else 0
+            life_ms += rules.stale_ms
+        try:
+            return await self._store.encode(name, value, fresh_until_ms, tags), *expiry(life_ms)
+        except (Unreadable, *UNREACHED) as error:
+            self._note_unstored([name], error)
+            return None
+
+    async def _load_leased(self, leases: Leases, rest_ms: int = 0, *, replaces: bool) -> dict[bytes, Outcome]:
+        """`rest_ms`: how long nobody tries again after a failure. `replaces`: others are reading an old value."""
+        began, names = time.monotonic(), list(leases.tokens)
+        try:
+            tags = await self._generations(names[0])
+            self._keep_tags(leases)
+            values = await self._load(names)
+            stored = {name: await self._stored_as(name, values[name], tags) for name in names}
+        except Exception as error:
+            self._failure = failure = Failure.of(error)
+            text, detail = _signed(failure.described, self._store.fingerprint), failure.detail(self._state.codec, len(names))
+            await leases.end([leases.leave(name, text, rest_ms, detail) for name in names])
+            raise
+        ended_at = time.monotonic()
+        is_current = not all(stored.values()) and await self._store.stand(tags)
+        commands: list[Command] = []
+        for name, arguments in stored.items():
+            if arguments:
+                commands.append(("FILL", name, leases.tokens[name], *arguments))
+            elif replaces and tags is not None:
+                # The old value is known to be wrong now. Its deletion ends the lease.
+                commands.append(("DEL", name))
+            else:
+                is_none = is_current and values[name] is None
+                text = _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED
+                commands.append(leases.leave(name, text))
+        results = await leases.end(commands)
+        if failed := failed_at(results):
+            await leases.end([leases.leave(commands[at][1], _NOT_STORED) for at in failed])
+        outcomes = {name: Outcome(value) for name, value in values.items()}
+        for (word, name, *_), result in zip(commands, results, strict=True):
+            has_failed = isinstance(result, ShmcacheError)
+            if word == "FILL" and (has_failed or result is None):
+                self._note_unstored([name], result or _VOIDED)
+            if has_failed or word == "LEAVE":
+                outcomes[name] = Outcome(values[name], ended_at if result and is_current and not has_failed else began)
+        return outcomes
+
+    async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
+        """Without a lease."""
+        began, tags = time.monotonic(), await self._generations(names[0]) if stores else None
+        values = await self._load(names)
+        stored = {name: await self._stored_as(name, value, tags) for name, value in values.items()}
+        try:
+            await self._driver.batch([("SET", name, *arguments) for name, arguments in stored.items() if arguments])
+        except ShmcacheError as error:
+            self._note_unstored([name for name, arguments in stored.items() if arguments], error)
+        return {name: Outcome(value, began) for name, value in values.items()}

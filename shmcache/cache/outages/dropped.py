@@ -1,0 +1,109 @@
+"""Keys whose write was dropped during an outage. No I/O.
+
+The server may still have their old values, also after a warm restart. This process treats them as missing
+until `repair.py` has deleted them.
+"""
+
+import hashlib
+import os
+import threading
+import weakref
+from collections.abc import Callable, Iterable
+from itertools import count
+from typing import Final
+
+from ...limits import DROPPED_FILTER_BYTES, DROPPED_KEY_BYTES_MAX, DROPPED_KEYS_MAX
+
+_FILTER_HASHES: Final = 4
+
+
+def _bits(name: bytes) -> list[tuple[int, int]]:
+    """Offset and mask of each of the key's bits in the Bloom filter."""
+    words = memoryview(hashlib.blake2b(name, digest_size=4 * _FILTER_HASHES).digest()).cast("I")
+    return [(word // 8 % DROPPED_FILTER_BYTES, 1 << word % 8) for word in words]
+
+
+class DroppedWrites:
+    """Shared by all caches of a process that have the same address."""
+
+    def __init__(self) -> None:
+        self.is_pending = False
+        self.has_tags = False
+        """Whether a key is that of a tag, which concerns any number of values."""
+        self.versions: dict[bytes, int] = {}
+        """Each drop has a new version, so a repair forgets only the drops that preceded it."""
+        self.overflow_version = 0
+        """Of the last drop that went into the Bloom filter because `versions` was full; 0 if none did."""
+        self._overflow = bytearray()
+        self._counter = count(1)
+        self._listeners: set[weakref.WeakMethod[Callable[[], None]]] = set()
+        self.begin_process()
+
+    def begin_process(self) -> None:
+        self._lock = threading.RLock()
+        self.repairing = threading.Lock()
+        """Held by the thread that deletes the keys."""
+
+    def listen(self, method: Callable[[], None]) -> None:
+        """Call a method whenever `is_pending` changes, for as long as its object lives."""
+        self._listeners.add(weakref.WeakMethod(method, self._listeners.discard))
+
+    def hides(self, name: bytes) -> bool:
+        return name in self.versions or self.overflow_has(name)
+
+    def overflow_has(self, name: bytes) -> bool:
+        overflow = self._overflow
+        return bool(overflow) and all(overflow[at] & mask for at, mask in _bits(name))
+
+    def add(self, names: Iterable[bytes], *, has_tags: bool = False) -> None:
+        with self._lock:
+            self.has_tags |= has_tags
+            for name in names:
+                has_room = len(self.versions) < DROPPED_KEYS_MAX and len(name) <= DROPPED_KEY_BYTES_MAX
+                if has_room or name in self.versions:
+                    self.versions[name] = next(self._counter)
+                    continue
+                self._overflow = self._overflow or bytearray(DROPPED_FILTER_BYTES)
+                self.overflow_version = next(self._counter)
+                for at, mask in _bits(name):
+                    self._overflow[at] |= mask
+            self._publish()
+
+    def forget(self, name: bytes, version: int) -> None:
+        with self._lock:
+            if self.versions.get(name) == version:
+                del self.versions[name]
+                self._publish()
+
+    def forget_overflow(self, version: int) -> None:
+        with self._lock:
+            if self.overflow_version == version:
+                self._overflow, self.overflow_version = bytearray(), 0
+                self._publish()
+
+    def _publish(self) -> None:
+        is_pending = bool(self.versions or self.overflow_version)
+        self.has_tags &= is_pending
+        if is_pending != self.is_pending:
+            self.is_pending = is_pending
+            # The keys outlive the cache objects that dropped them.
+            (_pending.add if is_pending else _pending.discard)(self)
+            for listener in self._listeners.copy():
+                if (method := listener()) is not None:
+                    method()
+
+
+_by_address: "weakref.WeakValueDictionary[str, DroppedWrites]" = weakref.WeakValueDictionary()
+_pending: set[DroppedWrites] = set()
+
+
+def dropped_at(address: str) -> DroppedWrites:
+    return _by_address.setdefault(address, DroppedWrites())
+
+
+def _after_fork() -> None:
+    for dropped in list(_by_address.values()):
+        dropped.begin_process()
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,103 @@
+"""What keeps locks and permits across a failover or switchover (docs/internals/cluster.md)."""
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from ...errors import CacheTimeout, CommandFailed, ShmcacheError
+from ...limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_CONFIRMATIONS_MAX, LOCK_WAIT_MS, PERMIT_CLUSTER_MS
+from ..background import Command, Renewal
+from ..drivers import Driver
+from ..loading.leases import LOAD
+from ..state import State
+from .acks import is_replicated
+from .sets import writes_by_line
+
+
+class LockRenewal(Renewal):
+    def __init__(self, renew: Command, ttl_ms: int) -> None:
+        super().__init__([renew], ttl_ms / 5000)
+
+    def note(self, results: Sequence[Any]) -> bool:
+        return isinstance(results[0], ShmcacheError)
+
+
+async def confirm_lock(driver: Driver, renew: Command, ttl_ms: int) -> int | None:
+    """The fencing token, once the standby has the lock; None if the caller is not its holder.
+
+    A read cannot tell this: it may be answered by a former primary, or by a replica that lags.
+    """
+    name, holder = renew[1:3]
+    for _ in range(LOCK_CONFIRMATIONS_MAX):
+        began = time.monotonic()
+        (_, found), _ = await driver.persevere([renew, ("GETSTAMP", name)], transaction=True, needed=True)
+        if found is None or found[0] != holder:
+            return None
+        if (time.monotonic() - began) * 2000 < ttl_ms:
+            return int(found[1])
+    raise CacheTimeout(
+        f"confirming the lock {name!r:.80} takes more than half of its ttl, {ttl_ms / 1000:g} s"
+    )
+
+
+class PermitRenewal(Renewal):
+    """It also reclaims the permit from a new primary, which knows no permits."""
+
+    def __init__(
+        self, state: State, name: bytes, holder: bytes, most: int, ttl_ms: int | None, token: int = 0
+    ) -> None:
+        super().__init__([], min(LEASE_RENEW_MS, ttl_ms / 3 if ttl_ms else LEASE_RENEW_MS) / 1000)
+        self._state, self._name, self._holder, self._most, self._ttl_ms = state, name, holder, most, ttl_ms
+        self._leave = ("LEAVE", name, 0, "HOLDER", holder)
+        self._token = token
+        self._is_lost = self._is_released = self._lacks_reclaim = False
+
+    def _reclaim(self, *, is_direct: bool) -> Command:
+        """A failover can make this host the primary, whose workers notice the end of this process."""
+        remote_ms = PERMIT_CLUSTER_MS if is_replicated(self._state.client) else LEASE_REMOTE_MS
+        lease = "LEASE", self._name, self._holder, self._ttl_ms or (LOCK_WAIT_MS if is_direct else remote_ms)
+        return (
+            (*lease, "RENEW", self._token)
+            if self._lacks_reclaim
+            else (*lease, "PERMITS", self._most, "RECLAIM")
+        )
+
+    def _falls_back(self, error: ShmcacheError) -> bool:
+        """Whether the error shows, for the first time, a server of a release without RECLAIM."""
+        if self._lacks_reclaim or not (isinstance(error, CommandFailed) and "syntax error" in error.message):
+            return False
+        self._lacks_reclaim = True
+        return True
+
+    def due_commands(self) -> Sequence[Command]:
+        return [self._reclaim(is_direct=writes_by_line(self._state.client, [self._name]))]
+
+    def note(self, results: Sequence[Any]) -> bool:
+        if isinstance(results[0], ShmcacheError):
+            self._falls_back(results[0])
+            return True
+        if not self._is_released and results[0][0] != LOAD:
+            self._is_lost = True
+            self._state.renewals.remove(self)
+        elif self._is_released and results[0][0] == LOAD:
+            # It may have arrived after the release.
+            self._state.renewals.withdraw([self._leave])
+        return False
+
+    async def release(self, driver: Driver) -> bool:
+        """Whether the permit was held until now."""
+        try:
+            if self._is_lost:
+                return False
+            # LEAVE cannot tell: it finds nothing at a new primary, or when it is sent again.
+            word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
+        except CommandFailed as error:
+            if not self._falls_back(error):
+                raise
+            word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
+        finally:
+            # Not earlier: `note` would withdraw the permit, and that LEAVE could overtake the check.
+            self._is_released = True
+        if word == LOAD:
+            await driver.call(*self._leave, needed=True)
+        return bool(word == LOAD)

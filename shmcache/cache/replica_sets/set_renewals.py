@@ -1,0 +1,68 @@
+"""Renewals with a thread for each replica set, so that a silent set does not delay those of the others."""
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from ...protocol.wire.slot_owners import SlotOwners
+from ..background import Command, Renewal, Renewals
+from .sets import SetName, key_of, set_of
+
+
+class SetRenewals:
+    """The methods of `Renewals`. Any thread can reach any set, so outdated owners lose no renewal."""
+
+    def __init__(self, send: Callable[[Sequence[Command]], Sequence[Any]]) -> None:
+        self._send = send
+        self._owners: SlotOwners | None = None
+        self._by_set: dict[SetName, Renewals] = {}
+        self._parts: dict[Renewal, dict[SetName, Renewal]] = {}
+        self._lock = threading.RLock()
+
+    def add(self, renewal: Renewal) -> None:
+        with self._lock:
+            parts = self._parts[renewal] = self._split(renewal)
+            for name, part in parts.items():
+                self._of(name).add(part)
+
+    def withdraw(self, commands: Sequence[Command]) -> None:
+        for name, own in self._shares(commands).items():
+            self._of(name).withdraw(own)
+
+    def remove(self, renewal: Renewal) -> None:
+        with self._lock:
+            parts = self._parts.pop(renewal, {})
+        # In all threads, so that a second call completes an interrupted one.
+        for name, renewals in list(self._by_set.items()):
+            renewals.remove(parts.get(name, renewal))
+
+    def follow(self, owners: SlotOwners) -> None:
+        """Hand the renewals of keys that have moved to the threads of their new sets."""
+        with self._lock:
+            self._owners = owners
+            for renewal, former in list(self._parts.items()):
+                if time.monotonic() >= renewal.until or (parts := self._split(renewal)) == former:
+                    continue
+                self._parts[renewal] = parts
+                for name, part in former.items():
+                    self._of(name).remove(part)
+                for name, part in parts.items():
+                    self._of(name).add(part, is_due=True)
+
+    def _of(self, name: SetName) -> Renewals:
+        return self._by_set.get(name) or self._by_set.setdefault(name, Renewals(self._send))
+
+    def _shares(self, commands: Sequence[Command]) -> dict[SetName, list[Command]]:
+        shares: dict[SetName, list[Command]] = {}
+        for command in commands:
+            shares.setdefault(set_of(self._owners, key_of(command)), []).append(command)
+        return shares
+
+    def _split(self, renewal: Renewal) -> dict[SetName, Renewal]:
+        """Only a plain `Renewal` has several keys."""
+        if self._owners is None:
+            return {None: renewal}
+        if len(shares := self._shares(renewal.due_commands())) == 1:
+            return dict.fromkeys(shares, renewal)
+        return {name: Renewal(own, renewal.every_s, renewal.until) for name, own in shares.items()}

@@ -1,0 +1,1 @@
+"""How processes connect: sockets, host names, CURVE authentication and the system calls behind them."""

@@ -1,0 +1,74 @@
+"""ZeroMQ sockets get IP addresses instead of host names, and are told whether those are IPv6."""
+
+import contextlib
+import socket as interfaces
+
+import zmq
+
+from ...limits import DNS_LISTEN_S, DNS_QUICK_S
+from .host_addresses import Unresolved, addresses_of, host_of
+
+
+def _candidates(endpoint: str, timeout_s: float) -> list[str]:
+    """The endpoint with each of its host's addresses, the preferred one first. Raises Unresolved."""
+    if not endpoint.startswith("tcp://"):
+        return [endpoint]
+    port, found = endpoint.rpartition(":")[2], addresses_of(host_of(endpoint), timeout_s)
+    return [f"tcp://[{ip}]:{port}" if ":" in ip else f"tcp://{ip}:{port}" for ip in found]
+
+
+def _choose_family(socket: "zmq.Socket[bytes]", endpoint: str) -> None:
+    if endpoint.startswith("tcp://"):
+        socket.set(zmq.IPV6, int(endpoint.startswith("tcp://[")))
+
+
+def bind(socket: "zmq.Socket[bytes]", endpoint: str) -> None:
+    """The host may also be `*` or a network interface. Raises Unresolved, zmq.ZMQError."""
+    if not _is_interface(host_of(endpoint)):
+        endpoint = _candidates(endpoint, DNS_LISTEN_S)[0]
+    _choose_family(socket, endpoint)
+    socket.bind(endpoint)
+
+
+def _is_interface(host: str) -> bool:
+    with contextlib.suppress(OSError, ValueError):
+        return host == "*" or interfaces.if_nametoindex(host) > 0
+    return False
+
+
+def connect(socket: "zmq.Socket[bytes]", endpoint: str, timeout_s: float = DNS_QUICK_S) -> None:
+    """For a socket that is replaced when its peer is silent. Raises Unresolved, zmq.ZMQError.
+
+    `timeout_s`: as for `addresses_of`.
+    """
+    endpoint = _candidates(endpoint, timeout_s)[0]
+    _choose_family(socket, endpoint)
+    socket.connect(endpoint)
+
+
+class FollowingSocket(zmq.Socket[bytes]):
+    """A socket that outlives its peer's address. While no address is known, sending raises zmq.Again."""
+
+    _endpoint = ""
+    dialed = ""
+    """The endpoint with the address in use; empty while there is none."""
+
+    def dial(self, endpoint: str) -> None:
+        """Instead of `connect`. Raises zmq.ZMQError."""
+        self._endpoint = endpoint
+        self.follow()
+
+    def follow(self, timeout_s: float = DNS_QUICK_S) -> None:
+        """Moves to another address if the name no longer has this one. That drops the queued messages."""
+        try:
+            candidates = _candidates(self._endpoint, timeout_s)
+        except Unresolved:
+            return
+        if self.dialed not in candidates:
+            if self.dialed:
+                # ZeroMQ has forgotten a connection whose handshake was refused.
+                with contextlib.suppress(zmq.ZMQError):
+                    self.disconnect(self.dialed)
+            _choose_family(self, candidates[0])
+            self.connect(candidates[0])
+            self.dialed = candidates[0]

@@ -1,0 +1,141 @@
+"""The IP addresses of host names, for the whole process. Only a background thread asks the resolver.
+
+The system's resolver has no timeout that a caller can set, and takes 10 s or more when DNS is down. ZeroMQ
+would call it in the I/O thread that all its sockets share. So connections are made to addresses from here: a
+fresh answer if DNS is quick, and otherwise the last known one.
+"""
+
+import os
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from ...limits import DNS_LOOKUPS_MAX, DNS_NAMES_MAX, DNS_PREFETCH_S, DNS_QUICK_S, DNS_REPEAT_S
+
+Addresses = tuple[str, ...]
+"""IPv4 first, as servers that listen at a name choose it."""
+_LOOPBACK: Final = ("127.0.0.1", "::1")
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
+
+
+class Unresolved(OSError):
+    """No address of a name is known. `strerror` says why."""
+
+
+@dataclass(slots=True)
+class _Name:
+    addresses: Addresses = ()
+    error: str = ""
+    """Why the latest lookup has failed."""
+    lookup: threading.Event | None = None
+    """Of the running lookup; it is set at the end."""
+    ended_at: float = -inf
+    is_slow: bool = False
+    """Whether the latest lookup took longer than DNS_QUICK_S."""
+
+
+class _Cache:
+    def __init__(self) -> None:
+        self.names: dict[str, _Name] = {}
+        self.fallback: Callable[[str], Sequence[str]] = lambda _host: ()
+        self._lock, self._running = threading.Lock(), 0
+
+    def after_fork(self) -> None:
+        """The threads are gone, and one of them may have held the lock."""
+        self._lock, self._running = threading.Lock(), 0
+        for name in self.names.values():
+            name.lookup = None
+
+    def refresh(self, host: str, age_s: float) -> tuple[_Name, bool]:
+        """Starts a lookup, unless one runs or has ended within `age_s`. Also returns whether it did."""
+        with self._lock:
+            if host not in self.names and len(self.names) >= DNS_NAMES_MAX:
+                del self.names[next(iter(self.names))]
+            name = self.names.setdefault(host, _Name())
+            if name.lookup or time.monotonic() - name.ended_at < age_s or self._running >= DNS_LOOKUPS_MAX:
+                return name, False
+            done = name.lookup = threading.Event()
+            self._running += 1
+        try:
+            threading.Thread(target=self._run, args=(host, name, done), name="resolve", daemon=True).start()
+        except RuntimeError as error:
+            # The process is at its limit of threads, or is exiting.
+            name.error = str(error)
+            self._end(name, done)
+        return name, True
+
+    def _run(self, host: str, name: _Name, done: threading.Event) -> None:
+        began = time.monotonic()
+        try:
+            found = [str(one[4][0]) for one in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+            name.addresses, name.error = tuple(sorted(dict.fromkeys(found), key=lambda ip: ":" in ip)), ""
+        except (OSError, ValueError) as error:
+            name.error = getattr(error, "strerror", None) or str(error)
+            if getattr(error, "errno", None) in _NO_SUCH_NAME:
+                # DNS works. The former address may belong to another server by now.
+                name.addresses = ()
+        finally:
+            name.is_slow = time.monotonic() - began > DNS_QUICK_S
+            self._end(name, done)
+
+    def _end(self, name: _Name, done: threading.Event) -> None:
+        with self._lock:
+            name.lookup, name.ended_at = None, time.monotonic()
+            self._running -= 1
+        done.set()
+
+
+_cache: Final = _Cache()
+os.register_at_fork(after_in_child=_cache.after_fork)
+
+
+def host_of(endpoint: str) -> str:
+    """`HOST` of `tcp://HOST:PORT`, without the brackets of IPv6."""
+    return endpoint.removeprefix("tcp://").rpartition(":")[0].strip("[]")
+
+
+def hosts_of(endpoints: Iterable[str]) -> list[str]:
+    return [host_of(endpoint) for endpoint in endpoints if endpoint.startswith("tcp://")]
+
+
+def _fixed(host: str) -> Addresses:
+    """Empty if the host needs a lookup."""
+    if host == "localhost":
+        return _LOOPBACK
+    return (host,) if ":" in host or host.replace(".", "").isdecimal() else ()
+
+
+def addresses_of(host: str, timeout_s: float = DNS_QUICK_S) -> Addresses:
+    """Looks the name up again, for a new connection. Raises Unresolved.
+
+    If an address is known, it waits DNS_QUICK_S at most, and not at all once DNS has been slower than that.
+    Otherwise it waits up to `timeout_s`. The default waits once for each lookup, so loops may use it.
+    """
+    if fixed := _fixed(host):
+        return fixed
+    name, is_new = _cache.refresh(host, DNS_REPEAT_S)
+    lookup = name.lookup
+    if lookup is not None and is_new and not name.is_slow:
+        lookup.wait(min(timeout_s, DNS_QUICK_S))
+    if found := name.addresses or tuple(_cache.fallback(host)):
+        return found
+    if lookup is not None and timeout_s > DNS_QUICK_S:
+        lookup.wait(timeout_s - DNS_QUICK_S)
+    if found := name.addresses:
+        return found
+    raise Unresolved(0, f"cannot resolve {host}: {name.error or 'DNS has not answered in time'}")
+
+
+def prefetch(hosts: Iterable[str]) -> dict[str, Addresses]:
+    """Keeps addresses ready for a failover during a DNS outage. Returns the known ones, and never waits."""
+    names = {host: _cache.refresh(host, DNS_PREFETCH_S)[0] for host in hosts if host and not _fixed(host)}
+    return {host: name.addresses for host, name in names.items() if name.addresses}
+
+
+def set_fallback(addresses: Callable[[str], Sequence[str]]) -> None:
+    """Where to find the addresses of a name that this process has none for."""
+    _cache.fallback = addresses

@@ -1,0 +1,41 @@
+"""Two alternating JSON documents in a region, of which a counter word names the current one.
+
+A body is its length (4 bytes), its CRC-32 (4 bytes) and the JSON. The writer fills the other body and then
+increments the counter, so a kill in between leaves the previous document.
+"""
+
+import json
+import struct
+import zlib
+from typing import Any, Final
+
+from ..._engine import Pages
+
+_HEAD: Final = struct.Struct("<II")
+
+
+class Bodies:
+    def __init__(self, region: Pages, counter_at: int, bodies_at: int, body_bytes: int) -> None:
+        self._map, self._counter_at, self._at, self._bytes = region, counter_at, bodies_at, body_bytes
+
+    def _counter(self) -> int:
+        return self._map.load(self._counter_at)
+
+    def read(self) -> Any:
+        """None if nothing was written, or the region is corrupt."""
+        while True:
+            counter = self._counter()
+            start = self._at + (counter & 1) * self._bytes
+            length, checksum = _HEAD.unpack(self._map[start : start + _HEAD.size])
+            start += _HEAD.size
+            data = self._map[start : start + min(length, self._bytes - _HEAD.size)]
+            if counter == self._counter():
+                return json.loads(data) if length and zlib.crc32(data) == checksum else None
+
+    def write(self, document: Any) -> None:
+        data = json.dumps(document).encode()
+        assert len(data) <= self._bytes - _HEAD.size, "the limits bound every document"
+        counter = self._counter() + 1
+        start = self._at + (counter & 1) * self._bytes
+        self._map.write(start, _HEAD.pack(len(data), zlib.crc32(data)) + data)
+        self._map.store(self._counter_at, counter)

@@ -1,0 +1,51 @@
+"""Whether an instance's data are in the middle of a full sync, for processes that copy or save them."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Final
+
+from ...errors import InstanceNotFound, Unavailable
+from .replication import ReplicationRegion, Word
+
+INCOMPLETE: Final = "a full sync is in progress, so the data are incomplete"
+
+
+class FullSyncs:
+    """The relay counts a sync before its first record, so a poll after reading the data misses none."""
+
+    def __init__(self, instance: str, count: int = 0) -> None:
+        """`count`: the value of `Word.FULL_SYNCS` that the caller has seen."""
+        self._instance, self.count = instance, count
+        self._region: ReplicationRegion | None = None
+
+    @property
+    def is_running(self) -> bool:
+        """As of the latest poll."""
+        return self.count % 2 == 1
+
+    def poll(self) -> bool:
+        """Whether a sync has begun or ended since the previous poll. Raises LayoutMismatch."""
+        if self._region is None:
+            # A relay can start at any time.
+            with contextlib.suppress(InstanceNotFound):
+                self._region = ReplicationRegion.open(self._instance)
+        before, self.count = self.count, self._region.word(Word.FULL_SYNCS) if self._region else 0
+        return self.count != before
+
+    def close(self) -> None:
+        if self._region is not None:
+            self._region.close()
+
+
+@contextlib.contextmanager
+def without_full_sync(instance: str) -> Iterator[None]:
+    """Around a backup. Raises Unavailable if a full sync runs at any time within it."""
+    with contextlib.closing(FullSyncs(instance)) as syncs:
+        syncs.poll()
+        if syncs.is_running:
+            raise Unavailable(f"{INCOMPLETE}: retry when it has ended, or use the primary")
+        yield
+        if syncs.poll():
+            raise Unavailable(
+                "a full sync began meanwhile, so the copy is incomplete: retry when it has ended"
+            )

@@ -1,0 +1,295 @@
+"""The replication region: what the relay of an instance knows and others need.
+
+The relay is its only writer. Workers read from it how far replicas have acknowledged, clients how current a
+replica is, and the next relay (after a kill or a warm restart) who it was and how far it had come. It exists only
+where there is or was a relay, and lives as long as the data regions.
+
+    offset  size    content
+    0       8       magic "SHMCREPL"
+    8       4       layout version
+    12      4       shards of this instance
+    16      48      zero
+    64      64 x 8  words, uint64: see `Word`
+    576     8192    stamps: for each shard of the upstream, up to which stamp its log is applied here
+    8768    262144  acks: 32 replicas x 1024 shards, uint64: log position that the replica has applied
+    270912  524288  two bodies of 262144: length (4), crc32 (4), JSON of `Identity`; word BODY names the one in force
+
+Every word is written whole, by one aligned store. Positions and stamps only grow while a link lasts.
+"""
+
+import dataclasses
+import secrets
+import struct
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Any, Final, Literal, Self
+
+from ..._engine import Pages
+from ...errors import InstanceNotFound
+from ...limits import REPLICAS_MAX
+from .bodies import Bodies
+from .directory import SHARDS_MAX
+from .names import replication_name
+from .regions import mapped, opened, taken
+from .slot_table import SlotTable
+
+REPLICATION_LAYOUT_VERSION: Final = 1
+RELAY_CALLS: Final = frozenset({"apply", "mark", "sweep", "role", "nothing", "barrier", "import", "drop"})
+"""Control calls of a relay to the workers of its instance; the router lets none of them in."""
+_MAGIC: Final = b"SHMCREPL"
+_HEADER: Final = struct.Struct("<8sII48x")
+_SHARDS_AT: Final = 12
+_WORDS_AT: Final = 64
+_STAMPS_AT: Final = _WORDS_AT + 64 * 8
+_ACKS_AT: Final = _STAMPS_AT + SHARDS_MAX * 8
+_BODIES_AT: Final = _ACKS_AT + REPLICAS_MAX * SHARDS_MAX * 8
+BODY_BYTES: Final = 1 << 18
+_BYTES: Final = _BODIES_AT + 2 * BODY_BYTES
+
+Role = Literal["primary", "replica"]
+
+
+class Word(IntEnum):
+    """Places of the words."""
+
+    BODY = 0
+    """Grows with each stored identity. The lowest bit says which body is in force."""
+    IS_REPLICA = 1
+    EPOCH = 2
+    CURRENT_AS_OF_MS = 3
+    """A replica holds all that its upstream had written until then (unix ms of this host)."""
+    UPSTREAM_SHARDS = 4
+    """Of the primary, however many replicas are between; 0: not known yet."""
+    REPLICAS_GOOD = 5
+    """Replicas that are connected and not further behind than the limit."""
+    REPLICAS_KNOWN = 6
+    """Replicas that count for quorum and all."""
+    FORWARD_WRITES = 7
+    REPLICAS_NEEDED = 8
+    """One more than must be good for a write to be taken; 0: what the instance was started with."""
+    REPLICAS_SILENCE_MS = 9
+    """After which a replica is not good any more; 0: none are needed."""
+    STALE_MARKS = 10
+    """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync.
+    A node of a cluster that has lost some of its shards sets it, too."""
+    STANDBY_ROWS = 11
+    """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
+    UPSTREAM_COORDINATES = 12
+    """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
+    STANDBY_LIBRARIES = 13
+    """Of a cluster's primary: `digest_word` of the function libraries that all its standbys have; 0: not known."""
+    UPSTREAM_IS_SPREAD = 20
+    """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
+    FULL_SYNCS = 21
+    """Grows by 1 before the first record of a full or partial sync, and after its last: odd while `Identity.syncing`."""
+
+
+IN_CLUSTER: Final = 1 << 62
+STANDBY_ABSENT: Final = 1 << 61
+"""A standby has no row: nothing counts as acknowledged."""
+
+
+def digest_word(digest: str) -> int:
+    """The start of a hexadecimal digest; 0 for an empty one."""
+    return int(digest[:16] or "0", 16)
+
+
+@dataclass(frozen=True, slots=True)
+class Fork:
+    """Where an instance left its upstream's history to become a primary."""
+
+    history: int
+    """Of the former upstream."""
+    epoch: int
+    """With which it was promoted."""
+    positions: dict[int, int]
+    """Upstream's shard -> log position up to which everything was applied."""
+    heads: dict[int, int]
+    """Own shard -> own log position at that moment: the same state."""
+    exact: bool = False
+    """As in `Followed`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Followed:
+    """How far another instance's logs are applied here."""
+
+    history: int
+    positions: dict[int, int]
+    exact: bool = False
+    """The data contain nothing beyond the positions. Otherwise the positions are only a lower bound."""
+    is_spread: bool = False
+    """Of the other instance's slot table."""
+
+
+INDIRECT: Final = "indirect"
+"""Key in `Identity.followed` of a chained replica: its positions in the logs of the primary behind its upstream."""
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Who an instance is to other instances. Outlives its processes, as the data do."""
+
+    replica_id: str
+    history: int
+    """Names the lineage of this instance's own logs: a new one when what is in them no longer leads to the data
+    (a start without data, a full copy from elsewhere)."""
+    role: Role = "primary"
+    epoch: int = 1
+    upstream: str = ""
+    """Of a replica: its primary's address."""
+    followed: dict[str, Followed] = field(default_factory=dict)
+    """By address."""
+    syncing: bool = False
+    """A full copy was begun and is not complete: the data are no state of anyone."""
+    fork: Fork | None = None
+    fence: str = ""
+    """Of a primary that took over: the former primary's address, until that one knows."""
+    configured: str = ""
+    """The option `replica_of` at the last start: a changed one is obeyed, the same one does not undo what was done live."""
+    relay_endpoint: str = ""
+    log_endpoint: str = ""
+    """Where other instances reach this relay."""
+
+
+def new_identity() -> Identity:
+    """Of an instance that starts without a past."""
+    return Identity(secrets.token_hex(8), secrets.randbits(63))
+
+
+def _int_keys(table: dict[str, int]) -> dict[int, int]:
+    return {int(key): value for key, value in table.items()}
+
+
+def _unpack_identity(data: dict[str, Any]) -> Identity:
+    data["followed"] = {
+        address: Followed(item["history"], _int_keys(item["positions"]), item.get("exact", False), item.get("is_spread", False))
+        for address, item in data["followed"].items()
+    }
+    if data["fork"] is not None:
+        fork = data["fork"]
+        data["fork"] = Fork(
+            fork["history"], fork["epoch"], _int_keys(fork["positions"]), _int_keys(fork["heads"]), fork.get("exact", False)
+        )
+    return Identity(**data)
+
+
+def _ack_at(row: int, shard: int) -> int:
+    return _ACKS_AT + 8 * (SHARDS_MAX * row + shard)
+
+
+class ReplicationRegion:
+    """Read-only view of an instance's replication region; the relay has a writable one."""
+
+    def __init__(self, instance: str, fd: int, *, writable: bool = False) -> None:
+        """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
+        whose = f"the replication region of instance {instance!r}"
+        self._map = mapped(fd, _MAGIC, REPLICATION_LAYOUT_VERSION, _BYTES, whose, "start with --cold", writable=writable)
+        self._bodies = Bodies(self._map, _WORDS_AT + 8 * Word.BODY, _BODIES_AT, BODY_BYTES)
+        self.shards = _HEADER.unpack(self._map[: _HEADER.size])[2]
+
+    @classmethod
+    def open(cls, instance: str) -> Self:
+        """Raises InstanceNotFound if the instance has no relay, LayoutMismatch."""
+        absent = f"instance {instance!r} has no replication (no relay ever ran)"
+        with opened(replication_name(instance), absent) as fd:
+            return cls(instance, fd)
+
+    @classmethod
+    def take(cls, instance: str, shards: int, *, gid: int = -1) -> Self:
+        """The relay's own view: the region as an earlier relay left it, or a new one with a new identity.
+
+        Raises NoSpace, LayoutMismatch.
+        """
+        def form(region: Pages) -> None:
+            region.write(0, _HEADER.pack(bytes(8), REPLICATION_LAYOUT_VERSION, shards))
+
+        with taken(replication_name(instance), _MAGIC, _BYTES, gid, "the replication region", form) as fd:
+            region_ = cls(instance, fd, writable=True)
+        if region_.identity() is None:
+            region_.store_identity(new_identity())
+        return region_
+
+    @classmethod
+    def reshard(cls, instance: str, shards: int) -> None:
+        """The data have moved to other shards: positions in its own logs mean nothing any more. Its role, and how far it follows others, stay."""
+        try:
+            cls.open(instance).close()
+        except InstanceNotFound:
+            return
+        region = cls.take(instance, shards)
+        identity = region.identity()
+        assert identity is not None
+        region.store_identity(dataclasses.replace(identity, history=secrets.randbits(63), fork=None))
+        for row in range(REPLICAS_MAX):
+            region.clear_row(row)
+        region._map.write(_SHARDS_AT, struct.pack("<I", shards))
+        region.close()
+
+    def word(self, word: Word) -> int:
+        return self._map.load(_WORDS_AT + 8 * word)
+
+    def replicas_needed(self) -> tuple[int, int] | None:
+        """How many must be good for a write to be taken, and after which silence in ms one is not; None if no relay has said so."""
+        count = self.word(Word.REPLICAS_NEEDED)
+        return (count - 1, self.word(Word.REPLICAS_SILENCE_MS)) if count else None
+
+    def guards(self, *words: Word) -> list[tuple[Pages, int, int]]:
+        """Where a client's view of the region has these words, for `_engine.Dispatcher`, and what they are."""
+        return [(self._map, _WORDS_AT + 8 * word, self.word(word)) for word in words]
+
+    def store(self, word: Word, value: int) -> None:
+        self._map.store(_WORDS_AT + 8 * word, value)
+
+    def stamp(self, shard: int) -> int:
+        """Up to which stamp the writes of this shard of the primary are applied here."""
+        return self._map.load(_STAMPS_AT + 8 * shard)
+
+    def upstream_table(self) -> SlotTable:
+        """Of the primary; without shards until the relay's handshake."""
+        return SlotTable(self.word(Word.UPSTREAM_SHARDS), self.word(Word.UPSTREAM_IS_SPREAD) != 0)
+
+    def has_arrived(self, slot: int, stamp: int) -> bool:
+        """Whether the primary's writes to this slot are applied here up to the stamp."""
+        table = self.upstream_table()
+        return table.shards > 0 and self.stamp(table.shard_of(slot)) >= stamp
+
+    def store_stamp(self, shard: int, stamp: int) -> None:
+        self._map.store(_STAMPS_AT + 8 * shard, stamp)
+
+    def clear_stamps(self) -> None:
+        """Nothing is known of the upstream's logs any more: whoever waits for a write of its own goes on waiting."""
+        for shard in range(SHARDS_MAX):
+            self.store_stamp(shard, 0)
+
+    def acks(self, shard: int) -> list[int]:
+        """Of every replica that has acknowledged anything: the position in this shard's log up to which it has applied it."""
+        return list(filter(None, self._map.load_column(_ack_at(0, shard), 8 * SHARDS_MAX, REPLICAS_MAX)))
+
+    def standby_position(self, shard: int) -> int | None:
+        """Up to where all standbys have this shard's log; None if there is no standby."""
+        word = self.word(Word.STANDBY_ROWS)
+        rows = word & ~IN_CLUSTER
+        if rows & STANDBY_ABSENT:
+            return 0
+        position = min((self._map.load(_ack_at(row, shard)) for row in range(rows.bit_length()) if rows >> row & 1), default=None)
+        # After a change of the standbys, a row that was just read may belong to another replica.
+        return position if position is None or self.word(Word.STANDBY_ROWS) == word else 0
+
+    def store_ack(self, row: int, shard: int, position: int) -> None:
+        self._map.store(_ack_at(row, shard), position)
+
+    def clear_row(self, row: int) -> None:
+        """No replica has this row any more."""
+        self._map.write(_ack_at(row, 0), bytes(8 * SHARDS_MAX))
+
+    def identity(self) -> Identity | None:
+        """As stored last; None if there is none (or the region is damaged)."""
+        found = self._bodies.read()
+        return None if found is None else _unpack_identity(found)
+
+    def store_identity(self, identity: Identity) -> None:
+        self._bodies.write(dataclasses.asdict(identity))
+
+    def close(self) -> None:
+        """Nothing to release: the mapping ends with its last reference."""

@@ -1,0 +1,28 @@
+"""How many replicas must have acknowledged a write: `ack` as a number, "quorum", "all" or "standby"."""
+
+from ...errors import ConfigError
+from ...limits import REPLICAS_MAX
+
+Ack = int | str
+
+
+def parse_ack(text: int | str) -> Ack:
+    """0 to 32, "quorum", "all" or "standby". Raises ConfigError."""
+    if text in ("quorum", "all", "standby"):
+        return text
+    try:
+        number = int(text)
+    except (TypeError, ValueError):
+        number = -1
+    if isinstance(text, bool) or not 0 <= number <= REPLICAS_MAX:
+        raise ConfigError(f"ack is {text!r}; it must be 0 to {REPLICAS_MAX}, 'quorum', 'all' or 'standby'")
+    return number
+
+
+def needed(ack: Ack, replicas: int, has_standby: bool = False) -> int:
+    """Acknowledgements for `ack` when `replicas` replicas count. A quorum is a majority of all copies, the primary's being one of them."""
+    if ack == "standby":
+        return int(has_standby)
+    if ack == "quorum":
+        return (replicas + 1) // 2
+    return replicas if ack == "all" else int(ack)

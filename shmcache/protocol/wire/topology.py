@@ -1,0 +1,98 @@
+"""The `topology` call: the slot table in the form that remote clients get, written and read."""
+
+import array
+import contextlib
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from ...errors import ProtocolError, Unavailable
+from ..commands import SlotMap
+from ..shm.directory import SHARDS_MAX, DirectorySnapshot
+from ..shm.replication import ReplicationRegion
+from ..shm.slot_table import SlotTable
+from ..shm.slots import Ranges, slot_ranges
+from . import frames
+from .clocks import now_us
+
+QUESTION: Final = {"compact": True}
+"""The call's arguments: this client reads a spread table from its number of shards, instead of 16,384 ranges."""
+
+
+def topology(
+    snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, coordinates: bool = False, is_compact: bool = False
+) -> dict[str, Any]:
+    """What the call `topology` returns (docs/internals/protocol.md). `primary`: the table of the instance that writes are forwarded to."""
+
+    def written(table: SlotTable) -> Ranges | int:
+        return table.shards if is_compact and table.is_spread else slot_ranges(table.packed)
+
+    forwarded = {"write_slots": written(primary), "write_coordinates": coordinates} if primary and primary.shards else {}
+    return forwarded | {
+        "instance": snapshot.instance,
+        "epoch": snapshot.epoch,
+        "shards": [
+            {"shard": record.shard, "endpoints": list(record.endpoints)} for record in snapshot.shards
+        ],
+        "slots": written(snapshot.table),
+        "clock_us": now_us(),
+        "message_bytes": snapshot.shards[0].message_bytes,
+        "reaches": all(record.reaches for record in snapshot.shards),
+        "sweeps": all(record.sweeps for record in snapshot.shards),
+    }
+
+
+def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
+    """(Slot map, epoch, microseconds of the clock there) of a `topology` reply. Raises `ProtocolError`."""
+    if isinstance(answer, Exception):
+        raise answer
+    with contextlib.suppress(KeyError, TypeError, ValueError):
+        slots = read_slots(answer["slots"])
+        if slots.shards <= len(answer["shards"]):
+            slots = replace(slots, reaches=bool(answer.get("reaches", False)), sweeps=bool(answer.get("sweeps", False)))
+            return slots, int(answer["epoch"]), int(answer["clock_us"])
+    raise ProtocolError("malformed topology reply")
+
+
+def read_slots(ranges: Sequence[Any] | int) -> SlotMap:
+    """The map of [[first, last, shard], ...], or of a spread table's number of shards. Raises `ProtocolError`."""
+    if isinstance(ranges, int):
+        if not 1 < ranges <= SHARDS_MAX:
+            raise ProtocolError("malformed topology reply")
+        return _map_of(SlotTable(ranges, is_spread=True))
+    shard_of: list[int] = [0] * (frames.SLOT_MAX + 1)
+    with contextlib.suppress(KeyError, TypeError, ValueError, IndexError, OverflowError):
+        for first, last, shard in ranges:
+            shard_of[first : last + 1] = [shard] * (last + 1 - first)
+        if len(shard_of) == frames.SLOT_MAX + 1:
+            return SlotMap.of(array.array("H", shard_of), max(shard_of) + 1)
+    raise ProtocolError("malformed topology reply")
+
+
+def _map_of(table: SlotTable) -> SlotMap:
+    return SlotMap.of(array.array("H", table.packed), table.shards)
+
+
+def forwarded_slots(table: SlotTable, *, coordinates: bool) -> SlotMap:
+    """The map of a primary that writes are forwarded to. `coordinates`: see `Word.UPSTREAM_COORDINATES`."""
+    return replace(_map_of(table), reaches=coordinates, sweeps=coordinates, forwarded=True)
+
+
+def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
+    """The same from a `topology` reply; None if no writes are forwarded. Raises `ProtocolError`."""
+    if "write_slots" not in answer:
+        return None
+    coordinates = answer.get("write_coordinates") is True
+    return replace(read_slots(answer["write_slots"]), forwarded=True, reaches=coordinates, sweeps=coordinates)
+
+
+def relay_addresses(instance: str) -> dict[str, str]:
+    """What the call `replication` returns. Raises InstanceNotFound, Unavailable."""
+    region = ReplicationRegion.open(instance)
+    try:
+        identity = region.identity()
+    finally:
+        region.close()
+    if identity is None or not identity.relay_endpoint:
+        raise Unavailable(f"the relay of instance {instance!r} has no TCP address: start it with --listen")
+    return {"relay": identity.relay_endpoint, "log": identity.log_endpoint}

@@ -1,0 +1,1 @@
+"""Handlers of the commands that configure, save, replicate and stop the server."""

@@ -1,0 +1,155 @@
+"""Replication and the end of the server: asked of the processes that do it."""
+
+import asyncio
+from typing import Any
+
+from ....client.exchange import Deadline
+from ....client.session import command_steps
+from ....errors import CommandFailed, ReadOnly, ShmcacheError, Unblocked
+from ....limits import RESP_ROLE_POLL_MS, RESP_TIMEOUT_S
+from .. import asking
+from ..arguments import integer, syntax, word
+from ..commands.sentinel_commands import refuse_in_cluster
+from ..connection import Connection
+from ..replies import NO_REPLY
+from ..rows import answers
+from . import keeping
+
+
+async def replication_state(gateway: Any) -> dict[str, Any]:
+    """Role and links, as ROLE and INFO need them; of an instance without a relay: a primary without replicas."""
+    state = await _relay_state(gateway)
+    if gateway.node is None:
+        return state
+    from ..failover.sentinel import redis_addresses
+
+    return redis_addresses(gateway.node.look(), state)
+
+
+async def _relay_state(gateway: Any) -> dict[str, Any]:
+    state: dict[str, Any] = {
+        "has_relay": False, "is_replica": False, "host": "", "port": 0, "is_up": False, "is_copying": False, "offset": 0, "history": "0" * 40, "replicas": [],
+    }  # fmt: skip
+    try:
+        found = await asking.call_process(gateway, "relay", "replicas")
+    except ShmcacheError:
+        return state
+    state["history"] = str(found.get("history", "")).ljust(40, "0")
+    state |= {"has_relay": True, "offset": found["log_bytes"]}
+    if found["role"] == "replica":
+        host, _, port = str(found["upstream"]).removeprefix("tcp://").rpartition(":")
+        links = found["links"]
+        state |= {
+            "is_replica": True,
+            "host": host,
+            "port": int(port or 0),
+            "is_up": any(link["state"] in ("following", "copying") for link in links),
+            "is_copying": any(link["state"] == "copying" for link in links),
+            "offset": sum(link["applied_bytes"] for link in links),
+        }
+    # Some clients choose the replicas to read from by ROLE or INFO.
+    state["replicas"] = [_replica(replica, found["log_bytes"]) for replica in found["replicas"] if not replica.get("is_read_replica")]
+    return state
+
+
+def _replica(found: dict[str, Any], log_bytes: int) -> dict[str, Any]:
+    host, _, port = found["router"].removeprefix("tcp://").rpartition(":")
+    return {
+        "id": found["replica"],
+        "host": host or "unknown",
+        "port": int(port) if port.isdecimal() else 0,
+        "offset": log_bytes - found["lag_bytes"],
+        "is_connected": found["connected"],
+        "state": "disconnected" if not found["connected"] else "send_bulk" if found["copying"] else "online",
+        # Redis counts from the last acknowledgement. One that says that it is behind is no better than one that says nothing.
+        "lag_s": max(found["lag_ms"], found["silent_ms"]) // 1000,
+    }
+
+
+@answers("ROLE")
+async def role(client: Connection, args: list[bytes]) -> Any:
+    state = await replication_state(client.gateway)
+    if state["is_replica"]:
+        link = b"sync" if state["is_copying"] else b"connected" if state["is_up"] else b"connect"
+        return [b"slave", state["host"].encode(), state["port"], link, state["offset"]]
+    replicas = [[r["host"].encode(), b"%d" % r["port"], b"%d" % r["offset"]] for r in state["replicas"] if r["is_connected"]]
+    return [b"master", state["offset"], replicas]
+
+
+@answers("REPLICAOF")
+async def replicaof(client: Connection, args: list[bytes]) -> Any:
+    gateway = client.gateway
+    refuse_in_cluster(client, word(args[0]))
+    if word(args[1]) == "NO" and word(args[2]) == "ONE":
+        state = await replication_state(gateway)
+        if state["is_replica"]:
+            await asking.call_process(gateway, "relay", "promote")
+        return "OK"
+    port = integer(args[2], "Invalid master port")
+    if not 0 < port < 65536:
+        raise CommandFailed("ERR", "Invalid master port")
+    await asking.start(gateway, "relay")
+    try:
+        await asking.call_process(gateway, "relay", "replicate", primary=f"tcp://{args[1].decode('latin-1')}:{port}")
+    except ShmcacheError as error:
+        raise CommandFailed("ERR", str(error)) from None
+    return "OK"
+
+
+@answers("SLAVEOF")
+async def slaveof(client: Connection, args: list[bytes]) -> Any:
+    return await replicaof(client, args)
+
+
+@answers("WAIT")
+async def wait(client: Connection, args: list[bytes]) -> Any:
+    replicas, timeout_ms = integer(args[1]), integer(args[2], "timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        raise CommandFailed("ERR", "timeout is negative")
+    gateway, work = client.gateway, asyncio.ensure_future(_acknowledged(client, replicas, timeout_ms))
+    took_writes = gateway.route.takes_writes
+    try:
+        while not (await asyncio.wait([work], timeout=RESP_ROLE_POLL_MS / 1000))[0]:
+            gateway.attachment()
+            if took_writes and (client.is_closing or not gateway.route.takes_writes):
+                raise Unblocked.by_demotion()
+        return work.result()
+    except ReadOnly:
+        if not took_writes:
+            raise
+        # As in Redis, the connection closes when the instance becomes a replica.
+        client.close_after_reply()
+        raise Unblocked.by_demotion() from None
+    finally:
+        work.cancel()
+
+
+async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> Any:
+    state = await replication_state(client.gateway)
+    if not state["replicas"] and not client.gateway.slots.forwarded and (replicas <= 0 or timeout_ms > 0):
+        # Nobody can acknowledge: Redis waits for the time, too.
+        if replicas > 0:
+            await asyncio.sleep(timeout_ms / 1000)
+        return 0
+    seconds = (timeout_ms or 3_600_000) / 1000
+    return await client.gateway.run(command_steps(client.gateway.route, ("WAIT", replicas, timeout_ms), Deadline.after(seconds + RESP_TIMEOUT_S)))
+
+
+@answers("SHUTDOWN")
+async def shutdown(client: Connection, args: list[bytes]) -> Any:
+    options = {word(part) for part in args[1:]}
+    if options - {"NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"} or {"SAVE", "NOSAVE"} <= options:
+        raise syntax()
+    if "ABORT" in options:
+        raise CommandFailed("ERR", "No shutdown in progress.")
+    if "SAVE" in options:
+        await keeping.make_snapshot(client.gateway)
+    await asking.call_supervisor(client.gateway, "stop")
+    return NO_REPLY
+
+
+@answers("MODULE LIST", "MODULE LOAD", "MODULE LOADEX", "MODULE UNLOAD")
+def module(client: Connection, args: list[bytes]) -> Any:
+    if word(args[1]) == "LIST":
+        return []
+    raise CommandFailed("ERR", "modules are not supported")
