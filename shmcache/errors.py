@@ -47,11 +47,18 @@ ShmcacheError
     └── OverLimit (also LimitExceeded)
 """
 
-from typing import Any
+from typing import Any, Final
+
+# Values of an error's field `reason`, for codes that have several meanings (docs/internals/protocol.md).
+IN_MEMORY: Final = "in_memory"
+NO_FUNCTION: Final = "no_function"
+REPLICA: Final = "replica"
 
 
 class ShmcacheError(Exception):
     """The base class of all shmcache errors."""
+
+    reason = ""
 
 
 class ConfigError(ShmcacheError):
@@ -332,16 +339,35 @@ _REFUSALS: dict[str, type[ShmcacheError]] = {
     "NOREPLICAS": NotEnoughReplicas,
     "STALE": TooStale,
 }
+_REASONS_OF_OLDER_SERVERS: Final = {
+    "ERR": ("Function not found", NO_FUNCTION),
+    "NOTDURABLE": ("executed in memory", IN_MEMORY),
+    "READONLY": ("replica", REPLICA),
+}
+"""By code: the words by which a server that sends no `reason` says it."""
 
 
-def from_reply(code: str, message: str) -> ResponseError:
+def _set_reason(error: ShmcacheError, code: str, message: str, fields: dict[str, Any] | None) -> None:
+    if fields and "reason" in fields:
+        error.reason = fields["reason"]
+    elif (older := _REASONS_OF_OLDER_SERVERS.get(code)) and older[0] in message:
+        error.reason = older[1]
+
+
+def from_reply(code: str, message: str, fields: dict[str, Any] | None = None) -> ResponseError:
     """The error of one failed command; an unknown code gives a plain `ResponseError`."""
-    return _BY_CODE.get(code, ResponseError)(code, message)
+    error = _BY_CODE.get(code, ResponseError)(code, message)
+    _set_reason(error, code, message, fields)
+    return error
 
 
 def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) -> ShmcacheError:
     """The error that a whole message ended with (flag ERROR); nothing of it was executed, `NotReplicated` and `OutcomeUnknown` excepted."""
     refusal = _REFUSALS.get(code)
+    if refusal is None:
+        return from_reply(code, message, fields)
     if refusal is NotReplicated and fields:
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))
-    return refusal(message) if refusal is not None else from_reply(code, message)
+    error = refusal(message)
+    _set_reason(error, code, message, fields)
+    return error

@@ -13,6 +13,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
 from ..errors import (
+    REPLICA,
     CacheTimeout,
     LimitExceeded,
     OutcomeUnknown,
@@ -297,7 +298,7 @@ def met_a_replica(route: Route, request: Request, reply: Reply) -> bool:
         return False
     results = zip(request.commands, decode_results(reply.payload), strict=False)
     writes = [result for command, result in results if command[0] not in READ_ONLY]
-    return bool(writes) and all(isinstance(result, ReadOnly) and "replica" in result.message for result in writes)
+    return bool(writes) and all(isinstance(result, ReadOnly) and result.reason == REPLICA for result in writes)
 
 
 def exchange(

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from .._engine import MAX_BATCH_COMMANDS
 from ..errors import (
+    NO_FUNCTION,
     CommandFailed,
     CrossSlot,
     Moved,
@@ -56,7 +57,6 @@ from .routes import LocalRoute, RouterRoute, pause
 
 BATCH_COMMANDS_MAX = min(CLIENT_BATCH_COMMANDS_MAX, MAX_BATCH_COMMANDS)
 _OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
-_NO_FUNCTION: Final = "Function not found"
 _LOCAL_IN_BATCHES: Final = READ_ONLY - {"SCRIPT", "EVALSHA_RO"}
 """A forwarding replica answers a batch of these by itself. The primary's script cache is the complete one."""
 
@@ -102,7 +102,7 @@ def _script_cache_steps(
         if args[0] != "SCRIPT":
             return result
     except ResponseError as error:
-        if error.code != "NOSCRIPT" and error.message != _NO_FUNCTION:
+        if error.code != "NOSCRIPT" and error.reason != NO_FUNCTION:
             raise
     return (yield from _planned_steps(route, args, deadline, options, by_shard=by_shard, writes=True))
 

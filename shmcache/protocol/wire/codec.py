@@ -59,7 +59,7 @@ def _result_ext(code: int, data: bytes) -> Any:
         return SetReply(_unpackb(data, ext_hook=_result_ext, strict_map_key=False))
     if code != ERROR_EXT:
         raise ProtocolError(f"unknown ext type {code}")
-    return from_reply(*_decode_error_data(data)[:2])
+    return from_reply(*_decode_error_data(data))
 
 
 def _unpack(data: bytes, what: str) -> Any:

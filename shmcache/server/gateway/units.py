@@ -14,6 +14,7 @@ from ...client.policy import Next, refusal_error, silence_error
 from ...client.session import pipeline_steps
 from ...client.transactions import divide, transaction_steps
 from ...errors import (
+    IN_MEMORY,
     CacheTimeout,
     NotDurable,
     NotReplicated,
@@ -60,7 +61,7 @@ class Unit:
 
 
 def _may_have_happened(error: Any) -> bool:
-    is_in_memory = isinstance(error, NotDurable) and "executed in memory" in str(error)
+    is_in_memory = isinstance(error, NotDurable) and error.reason == IN_MEMORY
     return is_in_memory or isinstance(error, NotReplicated | OutcomeUnknown | CacheTimeout)
 
 

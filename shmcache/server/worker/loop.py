@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from ... import _engine
-from ...errors import LimitExceeded, ProtocolError, ResponseError, Unavailable, from_reply
+from ...errors import IN_MEMORY, LimitExceeded, ProtocolError, ResponseError, Unavailable, from_reply
 from ...limits import (
     TICK_MS_BUSY,
     TICK_MS_MAX,
@@ -396,7 +396,7 @@ class Service:
             return self._refuse_late(message, header)
         if not is_durable:
             reason = self._replicating.disk.trouble() or "the write did not reach the disk in time"
-            return self._refuse(message[:-2], header, "NOTDURABLE", f"{reason}; executed in memory only")
+            return self._refuse(message[:-2], header, "NOTDURABLE", f"{reason}; executed in memory only", {"reason": IN_MEMORY})
         if have >= wanted:
             return self._doors.send(message)
         text = f"applied locally, acknowledged by {have} of {wanted} replicas"
