@@ -4,7 +4,7 @@ import msgpack
 import pytest
 
 from shmcache.errors import IN_MEMORY, NO_FUNCTION, REPLICA
-from shmcache.protocol import codec
+from shmcache.protocol.wire import codec
 
 
 @pytest.mark.parametrize(

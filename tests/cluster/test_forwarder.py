@@ -13,10 +13,11 @@ from shmcache.protocol.shm.directory import new_snapshot
 from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.wire import codec, envelopes, frames
 from shmcache.protocol.wire.plans import plan_tag
+from shmcache.server.common.connection import Network
 from shmcache.server.common.poller import Selector
 from shmcache.server.router.forwarder import Primary
 from shmcache.server.router.routing import Routing
-from shmcache.server.router.upstream_sockets import UpstreamSockets
+from shmcache.server.router.upstream_sockets import UpstreamSocket
 from tests.support.instance import wait_until
 
 MS = 1000
@@ -243,14 +244,14 @@ def test_the_limit_for_one_client_does_not_apply_to_a_whole_node():
 def test_a_new_connection_resolves_the_name_again(monkeypatch):
     selector, port = Selector(), "*"
     with zmq.Context() as context:
-        sockets = UpstreamSockets(context, selector, Security("off", "", "", "", log=None), None)
+        network = Network(context, selector, Security("off"))
         for ip in ("127.0.0.1", "127.0.0.2"):
             monkeypatch.setattr(socket, "getaddrinfo", lambda *_, ip=ip, **__: [(0, 0, 0, "", (ip, 0))])
             with context.socket(zmq.ROUTER) as router:
                 router.linger = 0
                 router.bind(f"tcp://{ip}:{port}")
                 port = router.last_endpoint.decode().rpartition(":")[2]
-                wire = sockets.connect(Primary(f"tcp://primary.invalid:{port}", b"term"), print)
+                wire = UpstreamSocket(network, f"tcp://primary.invalid:{port}", print)
                 wait_until(lambda wire=wire: wire.send([b"hello"]), 30, "a connection")
                 assert router.poll(30_000)
             wait_until(lambda wire=wire: (selector.run(10), wire.is_broken)[1], 30, "the disconnect")

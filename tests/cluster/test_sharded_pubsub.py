@@ -188,13 +188,13 @@ def test_losses_become_gaps_and_late_messages_are_dropped(cluster):
 
 def test_a_link_repeats_refused_calls_and_reports_expired_messages(monkeypatch):
     calls = []
-    link = SetLink(None, None, None, 0, None)
-    monkeypatch.setattr(link, "_call", lambda _socket, _name, **arguments: not calls.append(arguments))
+    link = SetLink(None, 0, None)
+    monkeypatch.setattr(link, "_call", lambda _name, **arguments: not calls.append(arguments))
     now = time.monotonic()
     old, new = ((b"c", b"news", b"", 1, number, 1, 0) for number in (1, 2))
     link.add(Chunk(now - CHANNEL_BACKLOG_S - 1, 1, [old]))
     link.add(Chunk(now, 1, [new]))
-    link.up, link._control = True, object()
+    link.up = True
     link.tick(now)
     monkeypatch.setattr("shmcache.server.hub.sets.time", SimpleNamespace(monotonic=lambda: now))
     link._answered(False)

@@ -38,6 +38,7 @@ from ...protocol.wire.membership import Report, name_of
 from ...protocol.wire.slot_owners import text_of
 from ..common import exit_codes
 from ..common.callers import KeyedRouter
+from ..common.connection import Network
 from ..common.logs import configure_logs, logger
 from ..common.node_addresses import refresh_addresses
 from ..common.operators import Operators
@@ -73,8 +74,9 @@ class Agent:
         self._operators = Operators(keys, settings.security, self._region, log) if keys else None
         self._selector = Selector()
         self._selector.add_bell(etcd.fileno(), self._node.hear_etcd)
-        self._peers = Peers(self._context, self._selector, self._security, self._on_answer, log)
-        self._relay = RelayLink(self._context, self._selector, settings, log)
+        network = Network(self._context, self._selector, self._security)
+        self._peers = Peers(network, self._on_answer, log)
+        self._relay = RelayLink(network, settings, log)
         self._replies: list[tuple[Any, list[bytes]]] = []
         """They are sent after the next decision is stored: an answer to `renew` carries a promise."""
 

@@ -5,26 +5,23 @@ import threading
 from pathlib import Path
 from typing import Any
 
-import zmq
-
 from ...errors import ShmcacheError
 from ...limits import AGENT_RELAY_BUSY_S_MAX, AGENT_RELAY_POLL_MS, AGENT_RELAY_SILENCE_S, AGENT_RELAY_STUCK_S
 from ...protocol.wire import control, frames
 from ...protocol.wire.membership import RelayReport
 from ...protocol.wire.moves import MoveReport
-from ..common.poller import Selector
+from ..common.connection import Connection, Network
 from ..common.settings import AgentSettings
-from ..common.sockets import send_now
 from ..common.supervisor_requests import ask_supervisor
 
 
 class RelayLink:
-    def __init__(self, context: Any, selector: Selector, settings: AgentSettings, log: Any) -> None:
-        self._selector, self._settings, self._log = selector, settings, log
-        self._socket = context.socket(zmq.DEALER)
-        self._socket.linger, self._socket.immediate, self._socket.reconnect_ivl = 0, 1, 20
-        self._socket.connect(settings.relay_endpoint)
-        selector.add(self._socket, self._on_reply)
+    def __init__(self, network: Network, settings: AgentSettings, log: Any) -> None:
+        self._settings, self._log = settings, log
+        self._relay = Connection(
+            network, settings.relay_endpoint, self._on_reply, immediate=1, reconnect_ivl=20
+        )
+        self._relay.open()
         self._report: RelayReport | None = None
         self._asked_us = self._unanswered_since_us = 0
         self._stuck_s = 0.0
@@ -56,10 +53,8 @@ class RelayLink:
             pause_ms = AGENT_RELAY_POLL_MS
         if serial == self._serial and now_us - self._asked_us < pause_ms * 1000:
             return
-        with contextlib.suppress(zmq.Again):
-            send_now(self._socket, control.request("cluster", {"wants_stamp": wants_stamp}, self._asked + 1))
-            self._selector.used(self._socket)
-            self._serial, self._asked_us, self._asked = serial, now_us, self._asked + 1
+        if self._relay.call("cluster", {"wants_stamp": wants_stamp}):
+            self._serial, self._asked_us, self._asked = serial, now_us, self._relay.request_id
             self._unanswered_since_us = self._unanswered_since_us or now_us
         if self._report is not None:
             self._unanswered_since_us = self._unanswered_since_us or now_us

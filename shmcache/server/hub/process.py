@@ -24,6 +24,7 @@ from ...protocol.shm.directory import Directory
 from ...protocol.wire.channels import INVALIDATE_CHANNEL, probed_topic
 from ...protocol.wire.streams import split_request, stream_path
 from ..common import exit_codes
+from ..common.connection import Network
 from ..common.logs import configure_logs, logger, say_unaccepted
 from ..common.paths import bell_path, remove_socket
 from ..common.poller import Selector
@@ -84,13 +85,12 @@ class Hub:
         self._stream_path = stream_path(listen[1])
         self._bell = Doorbell(bell_path(Path(self._stream_path).parent, settings.instance, TAILER_NAME), settings.gid)
         self._is_accepting = True
-        self._link = UpstreamLink(
-            self._context, self._selector, self.core, self._security, settings.message_bytes, log
-        )
+        network = Network(self._context, self._selector, self._security)
+        self._link = UpstreamLink(network, self.core, settings.message_bytes, log)
         cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self._sets: OtherSets | None = None
         if cluster is not None:
-            connect = partial(SetLink, self._context, self._selector, self._security, settings.message_bytes, log)
+            connect = partial(SetLink, network, settings.message_bytes, log)
             self._sets = OtherSets(cluster, self.core, connect)
         forward = self._link.forward if self._sets is None else self._forward
         self._near = NearSessions(self._directory, log, cluster)

@@ -75,7 +75,7 @@ class SetLink(HubConnection):
             self._backlog_bytes > CHANNEL_BACKLOG_BYTES_MAX or now - backlog[0].at > CHANNEL_BACKLOG_S
         ):
             self._lose(self._pop())
-        if self._control is None or not self.up or self._sent or now < self._resume_at:
+        if not self.up or self._sent or now < self._resume_at:
             return
         # Losses are older than the backlog, so they go first.
         missed = dict(islice(self._missed.items(), CHANNEL_MISSED_BATCH_MAX))
@@ -93,7 +93,7 @@ class SetLink(HubConnection):
         if chunks or missed:
             self._sent = now, chunks, missed
             messages = [message for chunk in chunks for message in chunk.messages]
-            if not self._call(self._control, "broadcast", messages=messages, missed=list(missed.items())):
+            if not self._call("broadcast", messages=messages, missed=list(missed.items())):
                 self._take_back()
 
     def _pop(self) -> Chunk:

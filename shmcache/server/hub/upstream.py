@@ -16,7 +16,6 @@ import zmq
 from ..._engine import HubCore
 from ...errors import ProtocolError
 from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
-from ...protocol.connections.security import Security
 from ...protocol.wire.channels import (
     FOREIGN,
     NONCE_BYTES,
@@ -30,26 +29,18 @@ from ...protocol.wire.channels import (
     probed_topic,
     unpack_messages,
 )
-from ..common.poller import Selector
-from .connection import HubConnection, Socket
+from ..common.connection import Connection, Network
+from .connection import HubConnection
 from .requests import Forwarded
 
 
 class UpstreamLink(HubConnection):
     """The way to the upstream hub, or the search for it."""
 
-    def __init__(
-        self,
-        context: "zmq.Context[Socket]",
-        selector: Selector,
-        core: HubCore,
-        security: Security,
-        message_bytes: int,
-        log: Any,
-    ) -> None:
-        super().__init__(context, selector, security, message_bytes, log)
+    def __init__(self, network: Network, core: HubCore, message_bytes: int, log: Any) -> None:
+        super().__init__(network, message_bytes, log)
         self._core = core
-        self._sub: Socket | None = None
+        self._messages: Connection | None = None
         self._outbox: list[Forwarded] = []
         self._generation = 0
         self._last: dict[bytes, int] = {}
@@ -60,6 +51,10 @@ class UpstreamLink(HubConnection):
         """(topic, probe) of our subscribers who wait for that."""
 
     # --- subscriptions ---------------------------------------------------------------------------
+    @property
+    def _sub(self) -> "zmq.Socket[bytes] | None":
+        return None if self._messages is None else self._messages.socket
+
     def subscribe(self, topic: bytes) -> None:
         """Somebody here wants a topic."""
         if self._sub is None or not self._carries(topic):
@@ -113,20 +108,14 @@ class UpstreamLink(HubConnection):
                 size += len(batch[len(part)][2])
                 part.append(batch[len(part)])
             batch = batch[len(part) :]
-            if self._control is not None and self._call(self._control, "forward", messages=part):
+            if self._call("forward", messages=part):
                 self.forwarded += len(part)
             else:
                 self.unforwarded += len(part)
 
-    def _received(self, socket: Socket, message: list[bytes]) -> None:
-        if socket is self._sub:
-            self._take(message[0])
-        else:
-            super()._received(socket, message)
-
-    def _take(self, frame: bytes) -> None:
+    def _take(self, parts: list[bytes]) -> None:
         try:
-            messages = unpack_messages(frame)
+            messages = unpack_messages(parts[0])
         except ProtocolError as error:
             self._log.warning("malformed message from upstream", reason=str(error))
             return
@@ -178,15 +167,14 @@ class UpstreamLink(HubConnection):
         return min(self._asked_at + CHANNEL_LINK_S, *self._confirming.values(), inf) - now
 
     def _opened(self, messages: str) -> None:
-        self._sub = self._open(zmq.SUB, messages)
+        self._messages = self._open(messages, self._take, zmq.SUB)
         for topic in self._core.topics():
             self.subscribe(topic)
 
     def _drop(self) -> None:
         super()._drop()
-        if self._sub is not None:
-            self._close(self._sub)
-        self._sub = None
+        if self._messages is not None:
+            self._messages.close()
         self._last.clear()
         self._confirming.clear()
         self._release()

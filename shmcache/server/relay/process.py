@@ -21,7 +21,6 @@ import zmq
 
 from ... import _engine
 from ...errors import (
-    CacheTimeout,
     LimitExceeded,
     ProtocolError,
     ResponseError,
@@ -56,6 +55,7 @@ from ...replication.shipping import OwnLogs, Publisher
 from ...replication.steering import Steering
 from ..common import exit_codes
 from ..common.callers import KeyedRouter
+from ..common.connection import Connection, Network
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.logs import configure_logs, logger
 from ..common.malloc import keep_memory
@@ -91,6 +91,7 @@ class RelayProcess:
         self.context = zmq.Context(io_threads=1)
         self.security = Security(**settings.security, log=log)
         self.selector = Selector()
+        self._network = Network(self.context, self.selector, self.security)
         self._admin, self._peers = self._router(), self._router(KeyedRouter if settings.operator_keys else None)
         self._operators: Operators | None = None
         if settings.operator_keys:
@@ -117,7 +118,7 @@ class RelayProcess:
         self._worker_bells: list[str] = []
         self._version = -1
         self._hub: tuple[str, int] = ("", 0)
-        self._hub_socket: zmq.Socket[bytes] | None = None
+        self._hub_connection: Connection | None = None
         self._told_hub: Any = None
         self.steering: Steering | None = None
 
@@ -170,11 +171,6 @@ class RelayProcess:
         self._follow_directory()
         self._open_lines()
         return self.relay
-
-    def unwatch(self, socket: Any) -> None:
-        """Close a socket of `selector`."""
-        self.selector.remove(socket)
-        socket.close(linger=0)
 
     # --- the loop -----------------------------------------------------------------------------------
     def run(self, stop: StopFlag) -> None:
@@ -230,7 +226,8 @@ class RelayProcess:
             self._open_lines()
         for wires in self._wires:
             wires.look()
-        self._look_after_questions()
+        for question in list(self.questions):
+            question.tick(time.monotonic())
         self._tell_hub()
 
     def close(self) -> None:
@@ -255,13 +252,13 @@ class RelayProcess:
             self._workers[shard].send(message)
 
     def wires(self, address: str) -> SocketWires:
-        wires = SocketWires(self, address, lambda: self.relay.links.get(address), self._on_upstream_request)
+        wires = SocketWires(self._network, address, lambda: self.relay.links.get(address), self._on_upstream_request)
         self._wires.append(wires)
         return wires
 
     def _connect(self, address: str, listener: Listener) -> SocketWires:
         """To the source of a slot move, which requests nothing. The caller closes the sockets."""
-        return SocketWires(self, address, lambda: listener, lambda *_: None)
+        return SocketWires(self._network, address, lambda: listener, lambda *_: None)
 
     def drop_wires(self) -> None:
         for wires in self._wires:
@@ -271,21 +268,17 @@ class RelayProcess:
     def ask(self, address: str, call: str, arguments: dict[str, Any], take: Callable[[Any], None]) -> None:
         if len(self.questions) >= QUESTIONS_MAX:
             return take(LimitExceeded(f"{QUESTIONS_MAX} requests to other instances are outstanding (QUESTIONS_MAX)"))
-        question = Question(self, address, call, arguments, take)
-        self.questions.append(question)
-        question.ask_router()
 
-    def _look_after_questions(self) -> None:
-        now = time.monotonic()
-        for question in list(self.questions):
-            if now >= question.until:
-                question.end(CacheTimeout("no answer"))
-            elif question.ask_again_at is not None and now >= question.ask_again_at:
-                question.ask_router()
+        def ended(result: Any) -> None:
+            self.questions.remove(question)
+            take(result)
+
+        question = Question(self._network, address, call, arguments, ended)
+        self.questions.append(question)
+        question.start()
 
     def request(self, route: list[bytes], call: str, arguments: dict[str, Any]) -> None:
-        head = frames.pack_header(flags=frames.CONTROL, request_id=next(self._numbers))
-        self._reply(self._peers, seal([*route, head, codec.encode_control(call, arguments)]))
+        self._reply(self._peers, seal([*route, *control.request(call, arguments, next(self._numbers))]))
 
     def _reply(self, socket: Any, message: list[bytes]) -> None:
         try:
@@ -341,13 +334,13 @@ class RelayProcess:
         if not endpoint or wanted == self._told_hub or (self._told_hub is None and not upstreams):
             return
         self._told_hub = wanted
-        if self._hub_socket is not None:
-            self.unwatch(self._hub_socket)
-        socket = self._hub_socket = self.context.socket(zmq.DEALER)
-        socket.connect(endpoint)
-        head = frames.pack_header(flags=frames.CONTROL, request_id=next(self._numbers))
-        socket.send_multipart([head, codec.encode_control("upstream", {"endpoints": upstreams[:CHANNEL_UPSTREAMS_MAX]})])
-        self.selector.add(socket, lambda message: self._log.info("channels joined", upstream=upstreams, answer=str(read_reply(message))[:200]))
+        if self._hub_connection is not None:
+            self._hub_connection.close()
+        hub = self._hub_connection = Connection(
+            self._network, endpoint, lambda message: self._log.info("channels joined", upstream=upstreams, answer=str(read_reply(message))[:200])
+        )
+        hub.open()
+        hub.call("upstream", {"endpoints": upstreams[:CHANNEL_UPSTREAMS_MAX]})
 
     def _on_worker(self, shard: int, message: list[bytes]) -> None:
         try:

@@ -22,6 +22,7 @@ from ...limits import (
 from ...protocol.connections.security import Security
 from ...protocol.shm.directory import Directory
 from ..common import exit_codes
+from ..common.connection import Network
 from ..common.logs import configure_logs, logger
 from ..common.paths import socket_folder
 from ..common.poller import Selector
@@ -35,7 +36,7 @@ from .memory_reads import MemoryReads
 from .observers import Observers
 from .replication_view import ReplicationView
 from .routing import Routing
-from .upstream_sockets import UpstreamSockets
+from .upstream_sockets import UpstreamSocket
 from .worker_lines import WorkerLines
 
 
@@ -56,7 +57,7 @@ class Router:
         self._observers = Observers(self._directory.snapshot(), self._fronts.tcp_since)
         self._cluster = ClusterView(settings.instance) if settings.in_cluster else None
         self._replication = ReplicationView(self._directory.snapshot(), self._cluster)
-        self._upstream = UpstreamSockets(self._context, self._selector, self._security, log)
+        self._network = Network(self._context, self._selector, self._security)
         self._routing = Routing(
             self._directory.snapshot(), settings, self._reply, self._forward, self._reads.answer, self._fronts.figures,
             replication=self._replication, connect=self._connect,
@@ -153,7 +154,11 @@ class Router:
             self._has_answered = True
             take(message)
 
-        return self._upstream.connect(primary, answered)
+        try:
+            return UpstreamSocket(self._network, primary.address, answered)
+        except ConfigError as error:
+            self._log.error("cannot forward writes to the primary", primary=primary.address, reason=str(error))
+            return None
 
     def _request(self, message: list[bytes]) -> None:
         if self._is_asleep:

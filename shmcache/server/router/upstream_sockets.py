@@ -1,78 +1,57 @@
-"""The sockets from a replica's router to its primary's."""
+"""The connection over which a replica's router forwards writes to its primary's."""
 
 import contextlib
-from collections.abc import Callable
 from itertools import count
-from typing import Any
 
 import zmq
 
-from ...errors import ConfigError
 from ...protocol.connections.families import FollowingSocket
-from ...protocol.connections.security import Security
-from ..common.poller import Selector, receive
-from ..common.sockets import keep_alive, limit_router, send_now
-from .forwarder import Message, Primary
+from ..common.connection import Connection, Network
+from ..common.poller import Take, receive
+from ..common.sockets import keep_alive, limit_router
 
 _numbers = count()
 
 
-class UpstreamSockets:
-    def __init__(self, context: Any, selector: Selector, security: Security, log: Any) -> None:
-        self.context, self.selector, self.security, self.log = context, selector, security, log
+class UpstreamSocket(Connection):
+    """A `forwarder.Wire`. Until its first message is sent, it follows the name to new addresses."""
 
-    def connect(self, primary: Primary, take: Callable[[Message], None]) -> "UpstreamSocket | None":
-        """A `forwarder.Wire`; None if this instance has no keys for that address."""
-        try:
-            return UpstreamSocket(self, primary.address, take)
-        except ConfigError as error:
-            self.log.error("cannot forward writes to the primary", primary=primary.address, reason=str(error))
-            return None
+    _SOCKET_CLASS = FollowingSocket
+    socket: FollowingSocket | None
 
-
-class UpstreamSocket:
-    def __init__(self, sockets: UpstreamSockets, address: str, take: Callable[[Message], None]) -> None:
+    def __init__(self, network: Network, address: str, take: Take) -> None:
         """Raises ConfigError."""
-        self._selector, self._take = sockets.selector, take
-        self._socket: FollowingSocket = sockets.context.socket(zmq.DEALER, FollowingSocket)
-        self.is_broken = False
-        limit_router(self._socket, -1)
-        keep_alive(self._socket)
         # Without a connection a message is refused at once, and is not sent to whichever server comes later.
-        self._socket.immediate = 1
-        try:
-            sockets.security.client(self._socket, address)
-        except ConfigError:
-            self._socket.close()
-            raise
-        self._is_used = False
-        self._monitor = self._socket.get_monitor_socket(
+        super().__init__(network, address, take, immediate=1)
+        self.is_broken = self._is_used = False
+        self.open()
+
+    def _connect(self, socket: FollowingSocket, dns_timeout_s: float) -> None:
+        limit_router(socket, -1)
+        keep_alive(socket)
+        self._monitor = socket.get_monitor_socket(
             zmq.EVENT_DISCONNECTED, f"inproc://upstream.{next(_numbers)}"
         )
-        self._selector.add(self._monitor, self._note_disconnect)
-        self._selector.add(self._socket, take)
-        self._socket.dial(address)
+        self._network.selector.add(self._monitor, self._note_disconnect)
+        socket.dial(self.endpoint)
 
-    def _note_disconnect(self, _event: Message) -> None:
+    def _note_disconnect(self, _event: list[bytes]) -> None:
         # ZeroMQ repeats failed handshakes by itself, with pauses.
         self.is_broken = self._is_used
 
-    def send(self, message: Message) -> bool:
-        try:
-            send_now(self._socket, message)
-        except zmq.Again:
-            if not self._is_used:
-                self._socket.follow(0)
-            return False
-        self._is_used = True
-        self._selector.used(self._socket)
-        return True
+    def send(self, message: list[bytes]) -> bool:
+        is_sent = super().send(message)
+        self._is_used |= is_sent
+        if not self._is_used and self.socket is not None:
+            self.socket.follow(0)
+        return is_sent
 
     def close(self) -> None:
-        with contextlib.suppress(zmq.Again):
-            while True:
-                self._take(receive(self._socket))
-        self._socket.disable_monitor()
-        for socket in (self._monitor, self._socket):
-            self._selector.remove(socket)
-            socket.close(linger=0)
+        if self.socket is not None:
+            with contextlib.suppress(zmq.Again):
+                while True:
+                    self._take(receive(self.socket))
+            self.socket.disable_monitor()
+            self._network.selector.remove(self._monitor)
+            self._monitor.close(linger=0)
+        super().close()
