@@ -9,7 +9,7 @@
 //! Each string is its length as a LEB128 number, then its bytes. A score is a little-endian 64-bit float. What is read here may come from a region
 //! that another program damaged: then the walk ends early, and nothing else happens.
 
-use crate::owner::collections::FORM_COMPACT;
+use crate::layout::roots::FORM_COMPACT;
 use std::ops::Range;
 
 const HEADER_BYTES: usize = 8;

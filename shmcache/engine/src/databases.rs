@@ -5,11 +5,6 @@
 //! ```
 //! A key has the same slot in every database. What walks all keys passes over those with a prefix, unless its pattern begins with one.
 
-use crate::acl::named_positions;
-use crate::commands::table::{Command, Spec};
-use crate::commands::Args;
-use smallvec::SmallVec;
-
 /// Databases that there are.
 pub const COUNT: u8 = 16;
 pub const PREFIX_BYTES: usize = 4;
@@ -33,41 +28,6 @@ pub fn with_key(database: u8, key: &[u8], with: impl FnOnce(&[u8])) {
         0 => with(key),
         other => with(&[&prefix(other), key].concat()),
     }
-}
-
-/// Call `with` with the command as it is stored: its keys and key patterns have the database's prefix.
-#[inline]
-pub fn in_database<T>(database: u8, spec: &Spec, args: &Args, with: impl FnOnce(&Args) -> T) -> T {
-    if database == 0 {
-        return with(args);
-    }
-    let (prefix, mut room) = (prefix(database), SmallVec::<[u8; 256]>::new());
-    let mut words: SmallVec<[&[u8]; 8]> = args.into();
-    let mut places: SmallVec<[usize; 8]> = spec.key_positions(args).collect();
-    if let Some(named) = spec.named {
-        places.extend(
-            named_positions(named, args)
-                .filter(|&(at, stores)| stores || args[at].contains(&b'*'))
-                .map(|(at, _)| at),
-        );
-    }
-    match spec.command {
-        Command::Keys | Command::Unlease => places = [1][..].into(),
-        Command::Scan => {
-            words.insert_from_slice(2, &[b"MATCH", b"*"]);
-            places.extend((3..words.len()).step_by(2).filter(|&at| words[at - 1].eq_ignore_ascii_case(b"MATCH")));
-        }
-        _ => {}
-    }
-    for &at in &places {
-        room.extend_from_slice(&prefix);
-        room.extend_from_slice(words[at]);
-    }
-    let mut rest = &room[..];
-    for &at in &places {
-        (words[at], rest) = rest.split_at(prefix.len() + words[at].len());
-    }
-    with(&words)
 }
 
 /// Whether a key (or a pattern for keys) is one of another database than 0.

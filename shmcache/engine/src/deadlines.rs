@@ -133,7 +133,7 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
 
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 

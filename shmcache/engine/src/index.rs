@@ -11,6 +11,7 @@ mod split;
 use crate::bucket;
 use crate::failpoint::{pass, FailPoint};
 use crate::hints::{mark_at, Hints};
+use crate::layout::chain::MAX_CHAIN;
 use crate::layout::*;
 use crate::memory::OwnerMap;
 use crate::samples::Tripwire;
@@ -45,9 +46,6 @@ pub struct Found {
 
 /// Keys whose memory is fetched at a time: about what a core keeps track of.
 pub const EXPECTED: usize = 16;
-
-/// Buckets that a chain may have. A real one has a few; one that goes round in a circle must not hold the owner for ever.
-pub const MAX_CHAIN: u32 = 4096;
 
 /// Count a step along a chain. A region whose chains have no end is damaged beyond what a repair mends: the owner stops, loudly.
 #[inline(always)]

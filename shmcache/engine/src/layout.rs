@@ -77,6 +77,8 @@ impl Offset {
 
 // ---------------------------------------------------------------- header of the data region
 
+pub mod check;
+pub mod flush_marks;
 pub mod header;
 pub mod line;
 
@@ -90,7 +92,7 @@ pub const STATE_SERVING_MASK: u64 = !(STATE_SHARDED ^ STATE_SERVING);
 
 // ---------------------------------------------------------------- index words and buckets
 
-mod chain;
+pub(crate) mod chain;
 pub use chain::{Span, SMALL_BUCKET_BYTES};
 
 pub const BUCKET_BYTES: u64 = 64;
@@ -243,6 +245,7 @@ impl IndexState {
 
 mod entry;
 mod kind;
+pub mod roots;
 pub use entry::{SHORT_ENTRY_BYTES_MAX, SHORT_KEY_BYTES_MAX, SHORT_REGION_BYTES_MAX, SHORT_STAMPS};
 pub use kind::Kind;
 

@@ -43,6 +43,7 @@ pub mod port;
 pub mod presence;
 pub mod rdb;
 pub mod reader;
+pub mod reads;
 pub mod resp;
 pub mod samples;
 pub mod scripting;
@@ -50,3 +51,5 @@ pub mod served;
 pub mod slots;
 pub mod sockets;
 pub mod sync;
+#[cfg(test)]
+pub mod testing;

@@ -43,3 +43,23 @@ impl Hasher for NameHasher {
         self.0
     }
 }
+
+/// For ids that are hashes already, or numbers that follow each other.
+#[derive(Default)]
+pub struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, _bytes: &[u8]) {
+        unreachable!("ids are numbers")
+    }
+
+    #[inline]
+    fn write_u64(&mut self, id: u64) {
+        self.0 = id;
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}

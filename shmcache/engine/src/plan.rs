@@ -3,8 +3,8 @@
 //! A unit is what runs atomically: a command, a script or a transaction. The Redis port and the Python client share this module.
 
 use crate::commands::number::parse_int;
-use crate::commands::table::{self, Command, Spec};
-use crate::commands::Args;
+use crate::commands::table::{Command, Spec};
+use crate::commands::{table, Args};
 use crate::layout::SLOT_COUNT;
 use crate::slots::slot_of;
 
@@ -162,6 +162,15 @@ pub fn is_repeatable(spec: &Spec, args: &Args) -> bool {
         // FLUSHDB SWEEP with two databases swaps them.
         Command::Flushdb => args.len() < 4,
         _ => spec.flags & (table::WRITE | table::IDEMPOTENT) != table::WRITE,
+    }
+}
+
+/// Whether a gateway has to see the command by itself: it may wait, or changes which leases its connection holds.
+#[inline]
+pub fn needs_connection(spec: &Spec, args: &Args) -> bool {
+    match spec.command {
+        Command::Set => args.len() > 5 && args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"wait")),
+        command => matches!(command, Command::Lease | Command::Fill | Command::Leave),
     }
 }
 

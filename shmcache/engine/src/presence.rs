@@ -118,12 +118,11 @@ fn process_lives(pid: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing;
     use std::os::fd::AsFd;
 
     #[test]
     fn a_place_is_free_when_its_lock_is_whatever_its_number_says() {
-        let object = testing::memory();
+        let object = crate::testing::memory();
         crate::memory::format_object(object.as_fd(), 4096, 4096).unwrap();
         let open = || {
             let own = reopen(object.as_fd()).unwrap();

@@ -13,18 +13,16 @@ pub mod survey;
 mod sampling;
 pub mod walk;
 
-use crate::bucket;
 use crate::clock::now_ms;
 use crate::grace::registration::Registration;
 use crate::hints::{Hints, SLOW_TO_READ_BYTES};
-use crate::intents;
+use crate::layout::check::OwnError;
 use crate::layout::*;
 use crate::memory::{object_bytes, ReaderMap};
-use crate::owner::OwnError;
-use crate::presence;
 use crate::samples::{rings_at, Countdown, Samples};
 use crate::served::ServedSlots;
 use crate::sync::Ordering;
+use crate::{bucket, intents, presence};
 use lookup::{Lookup, Reading, Region};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::AtomicU64;
@@ -108,7 +106,7 @@ impl ShardReader {
             return Err(OwnError::Layout(format!("a data region of {bytes} bytes")));
         }
         let map = ReaderMap::new(data, bytes)?;
-        crate::owner::check_header(|at| map.load(at), bytes)?;
+        crate::layout::check::check_header(|at| map.load(at), bytes)?;
         let samples = Samples::map(hints, rings_at(|field| map.load(field)))?;
         let own = presence::reopen(hints).ok();
         let own = own.as_ref().map(AsFd::as_fd);
@@ -144,7 +142,7 @@ impl ShardReader {
 
     /// For any thread at any time. A walk enters once for each bucket, so it never holds up a grace period for long.
     #[inline]
-    fn enter(&self) -> Lookup<'_> {
+    pub(crate) fn enter(&self) -> Lookup<'_> {
         self.map.guarded(self.registration.enter(self.hints.map()))
     }
 
@@ -158,7 +156,7 @@ impl ShardReader {
     }
 
     #[inline]
-    fn state(&self) -> IndexState {
+    pub(crate) fn state(&self) -> IndexState {
         IndexState(self.map.word(header::INDEX_STATE).load(Ordering::Acquire))
     }
 

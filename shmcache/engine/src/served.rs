@@ -3,16 +3,12 @@
 //! The agent changes the bitmap between two increments of a serial. Each bit is valid at any time, so an odd serial
 //! blocks nobody. The serial tells a reader that was paused whether its slot may have left and come back meanwhile.
 
-use crate::commands::Fail;
 use crate::memory::Pages;
 use crate::slots::SlotSet;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{fence, Ordering};
 use std::sync::Arc;
-
-/// The error code for a slot that the node does not serve.
-pub const WRONG_SET: &str = "WRONGSET";
 
 /// Positions in the cluster region (`protocol/shm/cluster.py`).
 pub const SERVED_SERIAL_AT: u64 = 80;
@@ -59,9 +55,7 @@ impl ServedSlots {
     }
 }
 
-#[cold]
-pub fn unserved(slot: u16) -> Fail {
-    let advice = "connect with a shmcache client of the server's release, or with a Redis Cluster client, \
-        and give keys that are used together one {hash tag}";
-    Fail::new(WRONG_SET, format!("slot {slot} belongs to another replica set: {advice}"))
-}
+/// Where the cluster region has the end of the lease, in microseconds of CLOCK_BOOTTIME.
+pub const LEASE_UNTIL_AT: u64 = 64;
+/// Where it has the lease's epoch. The agent ends the lease before it changes this word.
+pub const LEASE_EPOCH_AT: u64 = 72;

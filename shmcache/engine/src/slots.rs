@@ -139,6 +139,12 @@ impl SlotSet {
     }
 }
 
+/// True if the slot is one of the scope's.
+#[inline]
+pub fn in_scope(scope: &[u8], slot: u16) -> bool {
+    scope.is_empty() || scope[slot as usize / 8] >> (slot % 8) & 1 == 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,19 +1,19 @@
 //! Batches that only read, answered by a reader in the place of their shard's owner.
 
 use super::local::Local;
-use super::reader::PyReader;
 use crate::clock::is_to_come;
-use crate::commands::batch::read_batch;
+use crate::commands::decode::{Batch, FULL_REPLY_BYTES};
 use crate::commands::reply::Sink;
-use crate::commands::table::{self, Command};
-use crate::commands::ASK_OWNER;
+use crate::commands::table::{Command, Spec};
+use crate::commands::{resolve, table, Args, ASK_OWNER};
 use crate::layout::header::LAST_STAMP;
 use crate::lines::{header as fields, Header};
 use crate::reader::Unread;
+use crate::reads::shards::Shards;
 
-impl PyReader {
+impl Shards {
     /// The owner's reply to a request: header and payload. None: it has to be asked.
-    pub(super) fn reply(&self, request: &Header, payload: &[u8], epoch: u32) -> Result<Option<(Header, Vec<u8>)>, Unread> {
+    pub fn reply(&self, request: &Header, payload: &[u8], epoch: u32) -> Result<Option<(Header, Vec<u8>)>, Unread> {
         let slot = u16::from_le_bytes([request[2], request[3]]);
         let deadline_us = fields::deadline_us(request);
         let is_late = deadline_us != 0 && request[1] & fields::HOST_CLOCK != 0 && !is_to_come(deadline_us);
@@ -57,4 +57,18 @@ impl PyReader {
         header[16..].copy_from_slice(&stamp.to_le_bytes());
         Ok(reply.map(|reply| (header, reply)))
     }
+}
+
+/// Answer a batch of commands that only read: `read` writes a result, or says that it cannot. None: another one has to answer all of it.
+fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
+    let batch = Batch::parse(payload, false).ok()?;
+    let mut out = Vec::with_capacity(64 + batch.count() * 16);
+    out.array(batch.count());
+    for number in 0..batch.count() {
+        let args = batch.args(number);
+        if out.len() > FULL_REPLY_BYTES || batch.requester(number).is_some() || !read(resolve(&args).ok()?, &args, &mut out) {
+            return None;
+        }
+    }
+    Some(out)
 }

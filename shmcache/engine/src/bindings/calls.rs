@@ -1,6 +1,6 @@
 //! What commands have done, for INFO commandstats and its kin.
 
-use crate::commands::latencies::{Calls, CallsByCommand};
+use crate::commands::calls::{Calls, CallsByCommand};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 

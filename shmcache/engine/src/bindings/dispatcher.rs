@@ -10,7 +10,7 @@ use super::reader::PyReader;
 use super::results::result_of;
 use super::unpacking::Unpacker;
 use crate::clock::monotonic_coarse_us;
-use crate::commands::batch::MAX_TRANSACTION_COMMANDS;
+use crate::commands::decode::MAX_TRANSACTION_COMMANDS;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::Reply;
 use crate::commands::table::{self, Command, Spec};

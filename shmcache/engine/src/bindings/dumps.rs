@@ -3,8 +3,8 @@
 use super::errors::{self, EngineError};
 use crate::commands::number::{float_of, format_float};
 use crate::compact::Compact;
+use crate::layout::roots::score_of;
 use crate::layout::Kind;
-use crate::owner::large::score_of;
 use crate::owner::stream::{entry_value, Consumer, Group, Part, Pending, State, StreamId};
 use crate::rdb::file::{DumpFile, Found};
 use crate::rdb::streams::Besides;

@@ -1,10 +1,12 @@
 //! Engine errors as Python exceptions: one function per error type, each match exhaustive.
 
-use crate::commands::batch::Unfit;
+use crate::commands::decode::Unfit;
+use crate::commands::fail::Refused;
 use crate::commands::Fail;
+use crate::layout::check::OwnError;
 use crate::log::frame::MAX_FRAME_BYTES;
 use crate::log::{FrameError, TailError};
-use crate::owner::{ApplyError, OwnError, Refused};
+use crate::owner::ApplyError;
 use crate::reader::digest::Unlisted;
 use crate::reader::Unread;
 use pyo3::create_exception;

@@ -7,7 +7,6 @@ use super::suspended::PySuspended;
 use crate::commands::latencies::Latencies;
 use crate::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use crate::lines::{self, Bell, Gone, Header, Line, Lines, Link, Mode, Rule, Wire};
-use crate::owner::fencing;
 use crate::owner::lease_table::SHARED_LINE;
 use crate::owner::ticks::Ticks;
 use crate::owner::Owner;
@@ -18,7 +17,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 pub type Frame<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
@@ -378,8 +378,8 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
     module.add("LOG_HEAD_STAMP_AT", crate::layout::log::HEAD_STAMP)?;
-    module.add("LEASE_UNTIL_AT", fencing::LEASE_UNTIL_AT)?;
-    module.add("LEASE_EPOCH_AT", fencing::LEASE_EPOCH_AT)?;
+    module.add("LEASE_UNTIL_AT", crate::served::LEASE_UNTIL_AT)?;
+    module.add("LEASE_EPOCH_AT", crate::served::LEASE_EPOCH_AT)?;
     module.add("SERVED_SERIAL_AT", crate::served::SERVED_SERIAL_AT)?;
     module.add("CUTOVER_AT", crate::served::CUTOVER_AT)?;
     module.add("SERVED_SLOTS_AT", crate::served::SERVED_SLOTS_AT)?;

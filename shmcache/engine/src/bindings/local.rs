@@ -1,17 +1,19 @@
 //! What the commands that a reader answers see of an instance: its keys, and its shards.
 
-use super::convert::PySink;
-use super::reader::PyReader;
 use crate::clock::now_ms;
-use crate::commands::read::{Busy, Part, Seen, View};
-use crate::commands::scan::{self, Names, Walk};
+use crate::commands::reply::Sink;
+use crate::commands::scan::{Names, Walk};
 use crate::commands::table::{Command, Spec};
-use crate::commands::{read_local, reply::Sink, Args, Fail, ASK_OWNER};
+use crate::commands::{scan, Args, Fail, ASK_OWNER};
 use crate::layout::{header, IndexState, Kind, STATE_SHARDED};
 use crate::memory::ReaderMap;
 use crate::reader::moment::{Moment, CHANGES, LOOKS};
 use crate::reader::walk::{KeyBuffer, Sight, Visitor};
 use crate::reader::{Glimpse, ShardReader, Unread};
+use crate::reads::read_local;
+use crate::reads::shards::Shards;
+use crate::reads::view::{Busy, Part, Seen, View};
+use std::convert::Infallible;
 use std::ops::Range;
 
 /// How many keys before its turn a key of MGET has its bucket fetched into the processor's cache.
@@ -23,18 +25,19 @@ const PEEK: u8 = 1;
 const AGAIN: u8 = 2;
 
 /// Reading commands over all shards.
-pub(super) struct Local<'a> {
-    reader: &'a PyReader,
+pub struct Local<'a> {
+    reader: &'a Shards,
     /// The last value looked at. Taken back by who reads on.
-    pub(super) scratch: Vec<u8>,
+    pub scratch: Vec<u8>,
     /// Why the last look saw nothing.
-    pub(super) failed: Option<Unread>,
+    pub failed: Option<Unread>,
     /// The looks at keys that are to belong together; None: each stands for itself.
     moment: Option<Moment<'a>>,
 }
 
 impl View for Local<'_> {
     const CONCURRENT: bool = true;
+    type Large<'a> = Infallible where Self: 'a;
 
     fn time_ms(&mut self) -> u64 {
         now_ms()
@@ -75,7 +78,7 @@ impl View for Local<'_> {
 }
 
 impl<'a> Local<'a> {
-    pub(super) fn new(reader: &'a PyReader, scratch: Vec<u8>) -> Local<'a> {
+    pub fn new(reader: &'a Shards, scratch: Vec<u8>) -> Local<'a> {
         Local {
             reader,
             scratch,
@@ -141,7 +144,7 @@ impl<'a> Local<'a> {
 
     /// Answer a command flagged LOCAL that has keys; several of them, or several elements, as they are at one moment.
     #[inline]
-    pub(super) fn read(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    pub fn read(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         // Elements of a large collection are entries of their own.
         let has_several = match spec.command {
             Command::Hmget | Command::Smismember | Command::Zmscore | Command::Geopos | Command::Geodist => args.len() > 3,
@@ -222,7 +225,7 @@ impl<'a> Local<'a> {
         self.reader.shards.iter().any(|shard| shard.served_serial() != 0 || shard.header(header::STATE) == STATE_SHARDED)
     }
 
-    pub(super) fn over_all_shards(&mut self, command: Command, args: &[&[u8]], out: &mut PySink) -> Result<(), Fail> {
+    pub fn over_all_shards(&mut self, command: Command, args: &[&[u8]], out: &mut impl Sink) -> Result<(), Fail> {
         let total = self.total()?;
         match command {
             // Where only some of the keys count it takes more than a look.
@@ -291,15 +294,15 @@ impl<F: Fn(&[u8]) -> bool> Visitor for Matching<'_, F> {
 }
 
 /// Steps over the buckets of one shard. It shows the keys of served slots, and fails if these change.
-pub(super) struct ShardWalk<'a> {
+pub struct ShardWalk<'a> {
     reader: &'a ShardReader,
     served_serial: u64,
     /// Why the last step failed.
-    pub(super) failed: Option<Unread>,
+    pub failed: Option<Unread>,
 }
 
 impl ShardWalk<'_> {
-    pub(super) fn new(reader: &ShardReader) -> ShardWalk<'_> {
+    pub fn new(reader: &ShardReader) -> ShardWalk<'_> {
         ShardWalk { reader, served_serial: reader.served_serial(), failed: None }
     }
 

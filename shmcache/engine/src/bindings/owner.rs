@@ -5,7 +5,7 @@ use super::convert::{borrow_fd, served_slots, slot_bitmap, to_bytes, PySink};
 use super::errors::{self, EngineError};
 use super::suspended::PySuspended;
 use super::workers::PyWorkers;
-use crate::commands::batch::Unfit;
+use crate::commands::decode::Unfit;
 use crate::commands::latencies::Latencies;
 use crate::commands::resolve;
 use crate::commands::slow::{shortened, MAX_ENTRIES};

@@ -6,9 +6,10 @@ use crate::layout::WORD;
 use crate::memory::Pages;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PySlice};
+use std::sync::Arc;
 
 #[pyclass(name = "Pages", module = "shmcache._engine", frozen)]
-pub struct PyPages(pub Pages);
+pub struct PyPages(pub Arc<Pages>);
 
 impl PyPages {
     fn check_range(&self, at: u64, bytes: u64) -> PyResult<()> {
@@ -39,7 +40,7 @@ impl PyPages {
     #[pyo3(signature = (fd, *, writable = false))]
     fn new(fd: i32, writable: bool) -> PyResult<PyPages> {
         let pages = Pages::map(borrow_fd(fd)?, writable).map_err(|error| EngineError::new_err(error.to_string()))?;
-        Ok(PyPages(pages))
+        Ok(PyPages(Arc::new(pages)))
     }
 
     fn __len__(&self) -> usize {

@@ -3,22 +3,17 @@
 use super::calls::told;
 use super::convert::{borrow_fd, owned_fd, slot_table};
 use super::errors::EngineError;
-use super::local::Local;
 use super::pages::PyPages;
 use super::reader::PyReader;
 use crate::acl::Rights;
-use crate::clock::boot_us;
-use crate::commands::table::Spec;
-use crate::commands::{Args, Fail, ASK_OWNER};
 use crate::lines::Line;
-use crate::owner::fencing::LEASE_UNTIL_AT;
 use crate::plan::SlotMap;
 use crate::port::rows::ROWS;
 use crate::port::{
-    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Memory, Options, Outcome, OutputLimit, Question, Redirects,
-    Request, Shared, Thread, Topology, Tracking, Verdict,
+    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Question, Redirects, Request,
+    Shared, Thread, Topology, Tracking, Verdict,
 };
-use crate::resp::RespSink;
+use crate::reads::instance::Instance;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use pyo3::IntoPyObjectExt;
@@ -26,45 +21,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-struct Instance {
-    reader: Py<PyReader>,
-    /// Words of shared memory, with the values that they have while nothing has changed.
-    guards: Vec<(Py<PyPages>, u64, u64)>,
-    /// The cluster region, at the primary of a cluster.
-    lease: Option<Py<PyPages>>,
-}
-
-impl Memory for Instance {
-    #[inline]
-    fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
-        let mut local = Local::new(self.reader.get(), std::mem::take(scratch));
-        let result = local.read(spec, args, out);
-        *scratch = local.scratch;
-        if scratch.capacity() > 1 << 20 {
-            *scratch = Vec::new();
-        }
-        (local.failed.is_none() && !result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER)).then_some(result)
-    }
-
-    fn is_full(&self) -> bool {
-        self.reader.get().is_full()
-    }
-
-    fn has_same_users(&self) -> bool {
-        self.guards
-            .first()
-            .is_none_or(|(pages, at, value)| pages.get().0.word(*at) == *value)
-    }
-
-    fn is_current(&self) -> bool {
-        self.guards.iter().all(|(pages, at, value)| pages.get().0.word(*at) == *value)
-            && self
-                .lease
-                .as_ref()
-                .is_none_or(|region| boot_us() < region.get().0.word(LEASE_UNTIL_AT))
-    }
-}
 
 fn failed(error: impl ToString) -> PyErr {
     EngineError::new_err(error.to_string())
@@ -269,7 +225,14 @@ impl PyPort {
         reader.get().shards.iter().for_each(|shard| shard.set_serial(false));
         let shards = reader.get().shards.len();
         let slots = SlotMap::new(slot_table(slots, shards)?, shards);
-        let memory = Box::new(Instance { reader, guards, lease });
+        let memory = Instance {
+            reader: reader.get().all.clone(),
+            guards: guards
+                .iter()
+                .map(|(pages, at, value)| (pages.get().0.clone(), *at, *value))
+                .collect(),
+            lease: lease.map(|pages| pages.get().0.clone()),
+        };
         let topology = Arc::new(Topology {
             memory,
             slots,

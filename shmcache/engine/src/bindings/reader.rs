@@ -5,29 +5,36 @@ use super::errors::{self, EngineError};
 use super::lines::Frame;
 use super::local::{Local, ShardWalk};
 use super::regions::header_dict;
-use crate::commands::read::Busy;
-use crate::commands::scan;
-use crate::commands::table;
-use crate::commands::{resolve, Fail, ASK_OWNER};
+use crate::commands::{resolve, scan, table, Fail, ASK_OWNER};
 use crate::layout::{header, Kind};
 use crate::memory::ReaderMap;
-use crate::owner::Policy;
 use crate::reader::digest::SlotEntry;
 use crate::reader::moment::{Moment, CHANGES};
 use crate::reader::route::Route;
 use crate::reader::{Glimpse, ShardReader, Unread};
-use crate::slots::slot_of;
+use crate::reads::shards::Shards;
+use crate::reads::view::Busy;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
+use std::ops::Deref;
+use std::sync::Arc;
 
 /// How many keys before its turn an entry of MGET is fetched into the processor's cache.
 const ENTRIES_AHEAD: usize = 4;
 #[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref)]
 pub struct PyReader {
-    pub(super) shards: Vec<ShardReader>,
-    pub(super) slots: Vec<u16>,
+    pub(super) all: Arc<Shards>,
     pub(super) decode: bool,
+}
+
+impl Deref for PyReader {
+    type Target = Shards;
+
+    #[inline]
+    fn deref(&self) -> &Shards {
+        &self.all
+    }
 }
 
 /// Key, stamp, node, digest.
@@ -39,31 +46,6 @@ impl PyReader {
         self.shards
             .get(shard)
             .ok_or_else(|| EngineError::new_err(format!("there is no shard {shard}")))
-    }
-
-    pub(super) fn has_databases(&self) -> bool {
-        self.shards.iter().any(|shard| shard.header(header::DATABASES) & 1 != 0)
-    }
-
-    #[inline]
-    pub(super) fn shard_of(&self, key: &[u8]) -> Route<'_> {
-        // One shard needs no hash slot. `new` checked that the table names existing shards.
-        match self.shards.as_slice() {
-            [only] => only.route(),
-            shards => {
-                let slot = slot_of(key);
-                Route { shard: &shards[self.slots[slot as usize] as usize], slot: Some(slot) }
-            }
-        }
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.shards.iter().all(|shard| {
-            let limit = shard.header(header::MEMORY_BYTES);
-            let evicts = Policy::stored(|field| shard.header(field)) != Policy::NoEviction;
-            shard.header(header::USED_BYTES) > limit
-                && (!evicts || shard.header(header::KEYS) == 0 || shard.index_bytes() > limit)
-        })
     }
 
     #[inline]
@@ -204,7 +186,7 @@ impl PyReader {
         };
         let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;
         let slots = slot_table(slots, shards.len())?;
-        Ok(PyReader { shards, slots, decode })
+        Ok(PyReader { all: Arc::new(Shards { shards, slots }), decode })
     }
 
     #[pyo3(signature = (key, /))]

@@ -2,11 +2,12 @@
 
 use super::convert::borrow_fd;
 use super::errors::{self, EngineError};
-use crate::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
 use crate::grace::period::noted_blocker;
+use crate::layout::check::check_header;
 use crate::layout::hints::{all_places, CLIENT_HITS, CLIENT_MISSES, MARKS_AT};
+use crate::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
 use crate::memory::{object_bytes, OwnerMap, ReaderMap};
-use crate::owner::{check_header, figures_in, limit, Policy, MIN_CAPACITY_BYTES};
+use crate::owner::{figures_in, limit, Policy, MIN_CAPACITY_BYTES};
 use crate::pins::table::Pinned;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

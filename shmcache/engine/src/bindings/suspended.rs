@@ -3,7 +3,8 @@
 use super::owner::PyOwner;
 use crate::commands::suspended::Suspended;
 use crate::commands::Fail;
-use crate::lines::senders::{self, Sender, SENDER_BITS};
+use crate::lines::header::SENDER_BITS;
+use crate::lines::senders::{self, Sender};
 use crate::owner::clearance::Progress;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;

@@ -8,9 +8,10 @@ use super::events::event;
 use super::number::{int_arg, parse_int};
 use super::reply::Sink;
 use super::write::{invalid_expire, string_entry, write_option};
-use super::{expect_string, leases, Args, Fail};
+use super::{leases, Args, Fail};
 use crate::layout::Kind;
 use crate::owner::{Entry, Owner};
+use crate::reads::view::expect_string;
 
 const DEL: u8 = event("del");
 const PERSIST: u8 = event("persist");

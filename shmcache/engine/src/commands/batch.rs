@@ -1,19 +1,19 @@
 //! Execution of a batch, unit by unit. A unit is atomic: a command, `["MULTI", n]` with its n commands, or a whole frame flagged TRANSACTION.
 
-use super::decode::Batch;
+use super::decode::{Batch, Unfit, FULL_REPLY_BYTES};
+use super::fail::{Refused, WIDER};
 use super::latencies::Latencies;
 use super::reply::{Sink, ERROR_EXTENSION};
 use super::suspended::Lack;
-use super::table::{self, Spec};
+use super::table::Spec;
 use super::timing::Watch;
-use super::{resolve, Args, Fail};
+use super::{resolve, table, Args, Fail};
 use crate::cross::forecast::PEEK;
 use crate::cross::round::Round;
-use crate::cross::WIDER;
 use crate::index::EXPECTED;
 use crate::owner::admission::Reserve;
 use crate::owner::lease_table::Caller;
-use crate::owner::{Owner, Refused};
+use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -22,26 +22,10 @@ pub const FLAG_TRANSACTION: u32 = 1;
 pub const FLAG_READ_ONLY: u32 = 2;
 /// The batch may have the commands of `scripting`.
 pub const FLAG_SCRIPTS: u32 = 4;
-/// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
-const FULL_REPLY_BYTES: usize = 256 << 20;
 /// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
 pub(crate) const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
 pub(crate) const REPLY_TOO_LARGE: &str = "the reply is larger than 512 MB: request less at a time";
 const NOT_EXECUTED: &str = "not executed: the earlier replies already fill the message";
-/// One batch must not hold the shard for long: who has more to do sends several.
-pub const MAX_BATCH_COMMANDS: usize = 16_384;
-/// A transaction cannot be divided.
-pub const MAX_TRANSACTION_COMMANDS: usize = 1 << 20;
-
-/// Why nothing of a batch is carried out.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Unfit {
-    /// The payload is not what `docs/internals/protocol.md` describes.
-    Malformed(&'static str),
-    TooLarge(String),
-    /// Its only command waits, in the place of this ticket or else 0 (`owner/lease_table.rs`).
-    Parked(u64),
-}
 
 /// A batch in execution.
 pub struct Job<'a> {
@@ -180,18 +164,6 @@ pub fn has_write(payload: &[u8]) -> bool {
         let mut specs = (0..batch.count()).filter_map(|number| table::find(batch.arg(number, 0)));
         specs.any(|spec| spec.flags & table::WRITE != 0)
     })
-}
-
-/// Answer a batch of commands that only read: `read` writes a result, or says that it cannot. None: another one has to answer all of it.
-pub fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
-    let Job { batch, mut out, .. } = Job::new(payload, FLAG_READ_ONLY).ok()?;
-    for number in 0..batch.count() {
-        let args = batch.args(number);
-        if out.len() > FULL_REPLY_BYTES || batch.requester(number).is_some() || !read(resolve(&args).ok()?, &args, &mut out) {
-            return None;
-        }
-    }
-    Some(out)
 }
 
 impl Owner {

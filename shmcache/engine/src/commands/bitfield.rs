@@ -2,30 +2,28 @@
 
 use super::bits::bit_offset;
 use super::number::int_arg;
-use super::read::{string_of, Part, View};
 use super::reply::Sink;
-use super::write::{check_length, patch_changed, string_entry};
 use super::{Args, Fail};
-use crate::owner::Owner;
+use crate::reads::view::{string_of, Part, View};
 
 /// i1 to i64, u1 to u63 (so that every value fits a reply's integer).
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Field {
-    signed: bool,
-    bits: u32,
+pub(crate) struct Field {
+    pub(crate) signed: bool,
+    pub(crate) bits: u32,
     /// Its first bit.
-    offset: u64,
+    pub(crate) offset: u64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Overflow {
+pub(crate) enum Overflow {
     Wrap,
     Saturate,
     Fail,
 }
 
 #[derive(Clone, Copy)]
-enum Action {
+pub(crate) enum Action {
     Get,
     Set(i64, Overflow),
     Add(i64, Overflow),
@@ -48,7 +46,7 @@ impl Field {
     }
 
     /// Bytes of the shortest value that holds all of it.
-    fn end(self) -> usize {
+    pub(crate) fn end(self) -> usize {
         ((self.offset + self.bits as u64 - 1) / 8 + 1) as usize
     }
 
@@ -64,7 +62,7 @@ impl Field {
     }
 
     /// What stands there; behind the value's end there are zeros.
-    fn read(self, value: &[u8]) -> i64 {
+    pub(crate) fn read(self, value: &[u8]) -> i64 {
         let (bytes, shift) = self.place();
         let number = bytes.fold(0u128, |number, at| number << 8 | value.get(at).copied().unwrap_or(0) as u128);
         let raw = (number >> shift & self.mask()) as u64;
@@ -76,7 +74,7 @@ impl Field {
         }
     }
 
-    fn write(self, value: &mut [u8], number: i64) {
+    pub(crate) fn write(self, value: &mut [u8], number: i64) {
         let (bytes, shift) = self.place();
         let place = &mut value[bytes];
         let old = place.iter().fold(0u128, |number, &byte| number << 8 | byte as u128);
@@ -87,7 +85,7 @@ impl Field {
     }
 
     /// `number` as the field holds it; None if it does not fit and must.
-    fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
+    pub(crate) fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (least, most) = if self.signed {
             (-(1i128 << (self.bits - 1)), (1i128 << (self.bits - 1)) - 1)
         } else {
@@ -105,7 +103,7 @@ impl Field {
 }
 
 /// All steps, before any is done.
-fn parse(args: &Args) -> Result<Vec<Step>, Fail> {
+pub(crate) fn parse(args: &Args) -> Result<Vec<Step>, Fail> {
     let mut overflow = Overflow::Wrap;
     let mut steps = Vec::new();
     let mut at = 2;
@@ -157,63 +155,10 @@ pub fn read_only<V: View>(view: &mut V, args: &Args, out: &mut impl Sink) -> Res
     })?
 }
 
-pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let steps = parse(args)?;
-    let written = steps.iter().filter(|(_, action)| !matches!(action, Action::Get));
-    let Some(bytes) = written.map(|(field, _)| field.end()).max() else {
-        return read_only(owner, args, out);
-    };
-    let entry = string_entry(owner, args[1])?;
-    check_length(bytes)?;
-    // Only the bytes from the first field to the last one.
-    let first = (steps.iter().map(|(field, _)| field.offset / 8).min().unwrap_or(0) as usize).min(bytes);
-    let old = entry.map_or(&b""[..], |entry| owner.value(&entry));
-    let mut changed = old.len() < bytes;
-    let last = steps.iter().map(|(field, _)| field.end()).max().unwrap_or(bytes);
-    let mut value = old.get(first..last.min(old.len())).unwrap_or_default().to_vec();
-    // What is only read may lie behind the end.
-    value.resize(value.len().max(bytes - first), 0);
-    let mut answers = Vec::with_capacity(steps.len());
-    for (field, action) in steps {
-        let offset = field.offset - first as u64 * 8;
-        let field = Field { offset, ..field };
-        let old = field.read(&value);
-        let (new, answer) = match action {
-            Action::Get => (None, Some(old)),
-            Action::Set(number, overflow) => {
-                // For an unsigned field a negative number is a very large one.
-                let number = if field.signed { number as i128 } else { number as u64 as i128 };
-                let new = field.fit(number, overflow);
-                (new, new.map(|_| old))
-            }
-            Action::Add(by, overflow) => {
-                let new = field.fit(old as i128 + by as i128, overflow);
-                (new, new)
-            }
-        };
-        if let Some(new) = new.filter(|&new| new != old) {
-            field.write(&mut value, new);
-            changed = true;
-        }
-        answers.push(answer);
-    }
-    if changed {
-        patch_changed(owner, args[1], entry, first, &value)?;
-    }
-    out.array(answers.len());
-    for answer in answers {
-        match answer {
-            Some(number) => out.int(number),
-            None => out.nil(),
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
 
     fn field(signed: bool, bits: u32, offset: u64) -> Field {
         Field { signed, bits, offset }

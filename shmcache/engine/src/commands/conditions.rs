@@ -1,14 +1,10 @@
 //! Conditions on a string's value, and the commands that exist for them: DIGEST, DELEX, DELIFEQ.
 
+use super::read::digest;
 use super::write::string_entry;
-use super::{expect_string, Args, Fail};
+use super::{Args, Fail};
 use crate::owner::Owner;
-use xxhash_rust::xxh3::xxh3_64;
-
-/// The reply of DIGEST.
-pub fn digest(value: &[u8]) -> String {
-    format!("{:016x}", xxh3_64(value))
-}
+use crate::reads::view::expect_string;
 
 /// IFEQ, IFNE, IFDEQ or IFDNE.
 #[derive(Clone, Copy, PartialEq)]

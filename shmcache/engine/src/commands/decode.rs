@@ -1,13 +1,12 @@
 //! Decoding of a batch: a msgpack array of commands (docs/internals/protocol.md).
 
-use super::batch::Unfit::{self, Malformed};
-use super::batch::{MAX_BATCH_COMMANDS, MAX_TRANSACTION_COMMANDS};
 use super::number::parse_int;
 use super::Fail;
 use rmp::Marker;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::ops::Range;
+use Unfit::Malformed;
 
 /// Of one command. Each takes 24 bytes while it runs, however short it is.
 const MAX_ARGUMENTS: usize = 1 << 23;
@@ -347,6 +346,23 @@ impl<'a> Batch<'a> {
         let found = Requester::decode(&self.payload[self.maps[at].1.clone()]);
         Some(found.ok_or_else(|| Fail::err("malformed map of caller and database at the end of a command")))
     }
+}
+
+/// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
+pub(crate) const FULL_REPLY_BYTES: usize = 256 << 20;
+/// One batch must not hold the shard for long: who has more to do sends several.
+pub const MAX_BATCH_COMMANDS: usize = 16_384;
+/// A transaction cannot be divided.
+pub const MAX_TRANSACTION_COMMANDS: usize = 1 << 20;
+
+/// Why nothing of a batch is carried out.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Unfit {
+    /// The payload is not what `docs/internals/protocol.md` describes.
+    Malformed(&'static str),
+    TooLarge(String),
+    /// Its only command waits, in the place of this ticket or else 0 (`owner/lease_table.rs`).
+    Parked(u64),
 }
 
 #[cfg(test)]

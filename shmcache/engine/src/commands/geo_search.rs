@@ -3,48 +3,20 @@
 //! What is asked for lies in a box of longitudes and latitudes (Jan Philip Matuschek, "Finding Points Within a Distance of a Latitude/Longitude Using
 //! Bounding Coordinates", 2010). The box is covered by few cells of one size, each a range of scores, and what lies in them is measured.
 
-use super::geo::{interleave, step_of, unit_arg, write_distance, write_point, Point};
-use super::geo::{EARTH_RADIUS_M, LATITUDE_MAX, LONGITUDE_MAX, STEPS};
+use super::geo::{
+    interleave, step_of, unit_arg, write_distance, write_point, Point, EARTH_RADIUS_M, LATITUDE_MAX, LONGITUDE_MAX, STEPS,
+};
 use super::number::int_arg;
-use super::read::View;
 use super::reply::Sink;
 use super::scores::{score_arg, ScoreBound};
-use super::sort::check_target;
 use super::table::Command;
-use super::zset_changes::{element_of, sort};
-use super::zset_view::{look, Ranked, Scored};
-use super::zsets::scores_of;
-use super::{events::event, Args, Fail};
-use crate::layout::Kind;
-use crate::owner::large::Element;
-use crate::owner::Owner;
+use super::zset_view::{look, Ranked};
+use super::{Args, Fail};
+use crate::reads::view::{Elements, View};
+use crate::reads::zsets::scores_of;
 
 /// Cells that a box may touch: as many as a circle of the size of a cell does.
 const CELLS_MAX: u32 = 9;
-
-pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    match command {
-        Command::Geosearchstore => {
-            let query = Query::parse(owner, command, args, 2)?;
-            let found = find(owner, args[2], &query)?;
-            store(owner, args[1], &query, found, out)
-        }
-        _ => {
-            let query = Query::parse(owner, command, args, 1)?;
-            let found = find(owner, args[1], &query)?;
-            match query.target {
-                Some(target) => {
-                    check_target(owner, target)?;
-                    store(owner, target, &query, found, out)
-                }
-                None => {
-                    write(&query, &found, out);
-                    Ok(())
-                }
-            }
-        }
-    }
-}
 
 pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
     let query = Query::parse(view, command, args, 1)?;
@@ -70,12 +42,12 @@ enum Sorted {
     Farthest,
 }
 
-struct Query<'a> {
+pub(crate) struct Query<'a> {
     /// None: the sorted set is missing, and so is the member to start from.
     center: Option<Point>,
     shape: Shape,
     /// Metres.
-    unit: f64,
+    pub(crate) unit: f64,
     sorted: Sorted,
     /// 0: all.
     count: usize,
@@ -83,9 +55,9 @@ struct Query<'a> {
     with_distance: bool,
     with_hash: bool,
     with_point: bool,
-    target: Option<&'a [u8]>,
+    pub(crate) target: Option<&'a [u8]>,
     /// The distances are stored.
-    by_distance: bool,
+    pub(crate) by_distance: bool,
 }
 
 fn length_arg(text: &[u8], wrong: &'static str, negative: &'static str) -> Result<f64, Fail> {
@@ -116,10 +88,10 @@ fn box_arg(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), Fai
 
 impl<'a> Query<'a> {
     /// The key to search is argument number `key_at`; behind it stands what is asked.
-    fn parse<V: View>(view: &mut V, command: Command, all: &[&'a [u8]], key_at: usize) -> Result<Query<'a>, Fail> {
+    pub(crate) fn parse<V: View>(view: &mut V, command: Command, all: &[&'a [u8]], key_at: usize) -> Result<Query<'a>, Fail> {
         use Command::*;
         let (key, args) = (all[key_at], &all[key_at + 1..]);
-        let exists = look(view, key, |ranked| ranked.len())? > 0;
+        let exists = look(view, key, |ranked| ranked.count())? > 0;
         let (mut center, mut shape) = (None, None);
         let mut from_given = false;
         let (searches, stores) = (matches!(command, Geosearch | Geosearchstore), command == Geosearchstore);
@@ -259,12 +231,12 @@ fn member_point<V: View>(view: &mut V, key: &[u8], exists: bool, member: &[u8]) 
 
 // ---------------------------------------------------------------- what is found
 
-struct Found {
-    member: Vec<u8>,
-    score: f64,
+pub(crate) struct Found {
+    pub(crate) member: Vec<u8>,
+    pub(crate) score: f64,
     point: Point,
     /// Metres.
-    distance: f64,
+    pub(crate) distance: f64,
 }
 
 impl Shape {
@@ -355,7 +327,7 @@ fn cover(center: &Point, (longitude, latitude): (f64, f64)) -> Vec<(f64, f64)> {
     apart.into_iter().map(|(first, last)| (first as f64, last as f64)).collect()
 }
 
-fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Found>, Fail> {
+pub(crate) fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Found>, Fail> {
     let Some(center) = query.center else { return Ok(Vec::new()) };
     let ranges = cover(&center, query.shape.reach(&center));
     let enough = if query.any { query.count } else { usize::MAX };
@@ -372,7 +344,7 @@ fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Found>, 
     Ok(found)
 }
 
-fn search(ranked: &Ranked, ranges: &[(f64, f64)], center: &Point, shape: Shape, enough: usize) -> Vec<Found> {
+fn search(ranked: &Ranked<impl Elements>, ranges: &[(f64, f64)], center: &Point, shape: Shape, enough: usize) -> Vec<Found> {
     let bound = |score| ScoreBound { score, excluded: false };
     let mut found = Vec::new();
     for &(first, last) in ranges {
@@ -394,7 +366,7 @@ fn search(ranked: &Ranked, ranges: &[(f64, f64)], center: &Point, shape: Shape, 
     found
 }
 
-fn write(query: &Query, found: &[Found], out: &mut impl Sink) {
+pub(crate) fn write(query: &Query, found: &[Found], out: &mut impl Sink) {
     let fields = 1 + query.with_distance as usize + query.with_hash as usize + query.with_point as usize;
     out.array(found.len());
     for one in found {
@@ -414,29 +386,10 @@ fn write(query: &Query, found: &[Found], out: &mut impl Sink) {
     }
 }
 
-fn store(owner: &mut Owner, target: &[u8], query: &Query, found: Vec<Found>, out: &mut impl Sink) -> Result<(), Fail> {
-    let score = |one: &Found| {
-        if query.by_distance {
-            one.distance / query.unit
-        } else {
-            one.score
-        }
-    };
-    let mut all: Vec<Scored> = found.iter().map(|one| (score(one), one.member.as_slice())).collect();
-    sort(&mut all);
-    let elements: Vec<Element> = all.into_iter().map(element_of).collect();
-    if elements.is_empty() {
-        owner.event = event("del");
-    }
-    owner.store(target, Kind::Zset, &elements, 0)?;
-    out.int(elements.len() as i64);
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
 
     /// Whatever lies in a shape lies in the cells that cover it.
     #[test]

@@ -3,7 +3,7 @@
 //! A field with a deadline is a part whose own entry has it, so a hash that gets one becomes large; the field expires as keys do.
 
 use super::events::event;
-use super::hashes::{delete_fields, pairs_of, set_fields, write_value, Lasting};
+use super::hashes::{delete_fields, pairs_of, set_fields, Lasting};
 use super::number::{int_arg, parse_int};
 use super::reply::Sink;
 use super::table::Command;
@@ -13,6 +13,7 @@ use crate::layout::Kind;
 use crate::name_sets::NameSet;
 use crate::owner::large::{decode, Large, Opened};
 use crate::owner::Owner;
+use crate::reads::hashes::write_value;
 
 const HDEL: u8 = event("hdel");
 const HPERSIST: u8 = event("hpersist");

@@ -1,8 +1,6 @@
 //! Commands on hashes. Deadlines of fields are in `hash_expiry`, random fields and HSCAN in `picks`.
 
 use super::number::{float_of, int_arg, parse_int, Decimal};
-use super::parts::{if_small, large_of, look_for};
-use super::read::View;
 use super::reply::Sink;
 use super::table::Command;
 use super::write::sum_text;
@@ -14,9 +12,8 @@ use crate::name_sets::NameMap;
 use crate::owner::large::{Element, Large, Opened};
 use crate::owner::order::Item;
 use crate::owner::{Entry, Owner};
+use crate::reads::hashes::Pair;
 use smallvec::SmallVec;
-
-pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// Deadline of fields that are set.
 #[derive(Clone, Copy, PartialEq)]
@@ -77,93 +74,12 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
-/// Commands that a lock-free reader answers too.
-pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
-    let fields = &args[2..];
-    match command {
-        Command::Hexists => {
-            let small = |compact: Option<crate::compact::Compact>| compact.is_some_and(|hash| hash.field(fields[0]).is_some());
-            let there = look_for(view, args[1], Kind::Hash, fields, small, |found| found[0].is_some())?;
-            out.flag(there);
-        }
-        Command::Hstrlen => {
-            let small =
-                |compact: Option<crate::compact::Compact>| compact.and_then(|hash| hash.field(fields[0])).map_or(0, <[u8]>::len);
-            let length = look_for(view, args[1], Kind::Hash, fields, small, |found| {
-                found[0].as_ref().map_or(0, Vec::len)
-            })?;
-            out.int(length as i64);
-        }
-        Command::Hget | Command::Hmget => {
-            let values = look_for(
-                view,
-                args[1],
-                Kind::Hash,
-                fields,
-                |compact| {
-                    let value = |name: &&[u8]| compact.and_then(|hash| hash.field(name)).map(<[u8]>::to_vec);
-                    fields.iter().map(value).collect::<Vec<_>>()
-                },
-                <[Option<Vec<u8>>]>::to_vec,
-            )?;
-            if command == Command::Hmget {
-                out.array(values.len());
-            }
-            values.iter().for_each(|value| write_value(value.as_deref(), out));
-        }
-        Command::Hlen => match if_small(view, args[1], Kind::Hash, |compact| compact.map_or(0, |hash| hash.count))? {
-            Some(length) => out.int(length as i64),
-            None => {
-                let (owner, large) = large_of(view, args[1], Kind::Hash)?;
-                out.int(owner.length(&large) as i64);
-            }
-        },
-        Command::Hgetall | Command::Hkeys | Command::Hvals => {
-            let (names, values) = (command != Command::Hvals, command != Command::Hkeys);
-            let each = names as usize + values as usize;
-            let small = if_small(view, args[1], Kind::Hash, |compact| {
-                let pairs: Vec<Pair> = compact.iter().flat_map(|hash| hash.pairs()).collect();
-                out.array(pairs.len() * each);
-                pairs.into_iter().for_each(|pair| write_pair(pair, names, values, out));
-            })?;
-            if small.is_none() {
-                let (owner, large) = large_of(view, args[1], Kind::Hash)?;
-                let items = live_items(owner, &large);
-                out.array(items.len() * each);
-                for item in items {
-                    write_pair((owner.item_name(item), owner.item_value(item)), names, values, out);
-                }
-            }
-        }
-        Command::Hrandfield => picks::random_fields(view, args, out)?,
-        other => unreachable!("{other:?} is flagged LOCAL and has no reader"),
-    }
-    Ok(())
-}
-
-pub(super) fn write_value(value: Option<&[u8]>, out: &mut impl Sink) {
-    match value {
-        Some(value) => out.bytes(value),
-        None => out.nil(),
-    }
-}
-
-pub(super) fn write_pair((name, value): Pair, names: bool, values: bool, out: &mut impl Sink) {
-    if names {
-        out.bytes(name);
-    }
-    if values {
-        out.bytes(value);
-    }
-}
-
 pub(super) fn pairs_of<'a>(args: &[&'a [u8]]) -> SmallVec<[Pair<'a>; 4]> {
     args.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
-/// The parts of a large hash or set that have not expired.
-pub(super) fn live_items(owner: &mut Owner, large: &Large) -> Vec<Item> {
-    owner.order(large);
+/// The parts of a large hash or set that have not expired. `Owner::order` must have come before.
+pub(crate) fn live_items(owner: &Owner, large: &Large) -> Vec<Item> {
     let items = owner.known_order(large).iter();
     if large.kind == Kind::Hash {
         items.filter(|&item| owner.item_lives(item)).collect()

@@ -12,16 +12,13 @@
 //! then the same dense form, or 3 bytes for each register that is not zero, ascending: its number and its content, 14 + 6 bits, highest byte first. What
 //! they made stays as it is and is counted on. The two cannot be united, as one element is another register in each.
 
-use super::read::{string_of, Part, View};
 use super::reply::Sink;
-use super::table::Command;
-use super::write::{patch_changed, replace, string_entry};
 use super::{Args, Fail};
-use crate::owner::Owner;
+use crate::reads::view::{string_of, Part, View};
 use xxhash_rust::xxh3::xxh3_64;
 
 const INDEX_BITS: u32 = 14;
-const REGISTERS: usize = 1 << INDEX_BITS;
+pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
 /// Hash bits that are not the register's number; a register holds 0 to one more than that.
 const RANK_BITS: u32 = 64 - INDEX_BITS;
 const RANK_MAX: u8 = RANK_BITS as u8 + 1;
@@ -34,7 +31,7 @@ const FORMER_ENTRIES_MAX: usize = 1000;
 
 /// Who made a sketch: what its elements are hashed by.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Family {
+pub(crate) enum Family {
     Redis,
     Former,
 }
@@ -73,7 +70,7 @@ impl Family {
     }
 
     /// Register and rank of an element.
-    fn place(self, element: &[u8]) -> (usize, u8) {
+    pub(crate) fn place(self, element: &[u8]) -> (usize, u8) {
         let hash = match self {
             Family::Redis => murmur(element),
             Family::Former => xxh3_64(element),
@@ -110,14 +107,14 @@ type Ranks = [u8; REGISTERS];
 
 /// A sketch's bytes, checked as far as reading needs it.
 #[derive(Clone, Copy)]
-struct Sketch<'a> {
-    family: Family,
+pub(crate) struct Sketch<'a> {
+    pub(crate) family: Family,
     is_dense: bool,
     body: &'a [u8],
 }
 
 impl<'a> Sketch<'a> {
-    fn open(value: &'a [u8]) -> Result<Sketch<'a>, Fail> {
+    pub(crate) fn open(value: &'a [u8]) -> Result<Sketch<'a>, Fail> {
         let families = [Family::Redis, Family::Former];
         let family = families.into_iter().find(|family| {
             value.len() >= family.header_bytes()
@@ -136,7 +133,7 @@ impl<'a> Sketch<'a> {
     }
 
     /// Whether one of these registers is lower.
-    fn is_below(&self, places: &[(usize, u8)]) -> Result<bool, Fail> {
+    pub(crate) fn is_below(&self, places: &[(usize, u8)]) -> Result<bool, Fail> {
         if self.is_dense {
             return Ok(places.iter().any(|&(register, rank)| dense_rank(self.body, register) < rank));
         }
@@ -144,7 +141,7 @@ impl<'a> Sketch<'a> {
         Ok(places.iter().any(|&(register, rank)| ranks[register] < rank))
     }
 
-    fn ranks(&self) -> Result<Box<Ranks>, Fail> {
+    pub(crate) fn ranks(&self) -> Result<Box<Ranks>, Fail> {
         let mut ranks = Box::new([0; REGISTERS]);
         self.for_each(|register, rank| ranks[register] = rank)?;
         Ok(ranks)
@@ -222,7 +219,7 @@ fn former_entries(body: &[u8], mut visit: impl FnMut(usize, u8)) -> Result<(), F
 }
 
 /// A value of these registers, sparse if that is short.
-fn pack(family: Family, ranks: &Ranks) -> Vec<u8> {
+pub(crate) fn pack(family: Family, ranks: &Ranks) -> Vec<u8> {
     let sparse = match family {
         Family::Redis => pack_runs(ranks),
         Family::Former => pack_former(ranks),
@@ -282,9 +279,9 @@ fn corrupted() -> Fail {
 }
 
 /// All registers, unpacked: the union of sketches is the larger rank of each.
-struct Union {
-    ranks: Box<Ranks>,
-    is_empty: bool,
+pub(crate) struct Union {
+    pub(crate) ranks: Box<Ranks>,
+    pub(crate) is_empty: bool,
 }
 
 impl Default for Union {
@@ -314,13 +311,13 @@ impl Union {
 
 /// Unions of sketches by their families.
 #[derive(Default)]
-struct Unions {
-    redis: Union,
-    former: Union,
+pub(crate) struct Unions {
+    pub(crate) redis: Union,
+    pub(crate) former: Union,
 }
 
 impl Unions {
-    fn add(&mut self, value: &[u8]) -> Result<(), Fail> {
+    pub(crate) fn add(&mut self, value: &[u8]) -> Result<(), Fail> {
         let sketch = Sketch::open(value)?;
         match sketch.family {
             Family::Redis => self.redis.add(sketch),
@@ -427,70 +424,10 @@ pub fn count<V: View>(view: &mut V, args: &Args, out: &mut impl Sink) -> Result<
     Ok(())
 }
 
-pub fn write(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    match command {
-        Command::Pfadd => add(owner, args, out),
-        Command::Pfmerge => merge(owner, args, out),
-        other => unreachable!("{other:?} writes no HyperLogLog"),
-    }
-}
-
-/// Writes only if a register rises (or there is no key yet).
-fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let entry = string_entry(owner, args[1])?;
-    let old = entry.as_ref().map(|entry| Sketch::open(owner.value(entry))).transpose()?;
-    let family = old.map_or(Family::Redis, |old| old.family);
-    let places: Vec<(usize, u8)> = args[2..].iter().map(|element| family.place(element)).collect();
-    let mut risen = None;
-    if old.map_or(Ok(true), |old| old.is_below(&places))? {
-        let mut ranks = old.map_or_else(|| Ok(Box::new([0; REGISTERS])), |old| old.ranks())?;
-        places
-            .iter()
-            .for_each(|&(register, rank)| ranks[register] = ranks[register].max(rank));
-        risen = Some(pack(family, &ranks));
-    }
-    if let Some(value) = &risen {
-        // A dense sketch has 12 KB, and changes in one place.
-        if entry.is_some_and(|entry| owner.value(&entry).len() > value.len()) {
-            replace(owner, args[1], entry, value)?;
-        } else {
-            patch_changed(owner, args[1], entry, 0, value)?;
-        }
-    }
-    out.flag(risen.is_some());
-    Ok(())
-}
-
-fn merge(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let mut unions = Unions::default();
-    for key in &args[1..] {
-        if let Some(entry) = string_entry(owner, key)? {
-            unions.add(owner.value(&entry))?;
-        }
-    }
-    let (family, union) = match (unions.redis.is_empty, unions.former.is_empty) {
-        (false, false) => return Err(Fail::err(
-            "a HyperLogLog of an older release cannot be merged with a newer one, as they hash differently: PFCOUNT adds them",
-        )),
-        (true, false) => (Family::Former, unions.former),
-        _ => (Family::Redis, unions.redis),
-    };
-    let entry = string_entry(owner, args[1])?;
-    let old = entry
-        .as_ref()
-        .map(|entry| Sketch::open(owner.value(entry))?.ranks())
-        .transpose()?;
-    if old.as_ref() != Some(&union.ranks) {
-        replace(owner, args[1], entry, &pack(family, &union.ranks))?;
-    }
-    out.ok();
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
 
     const FAMILIES: [Family; 2] = [Family::Redis, Family::Former];
 

@@ -4,9 +4,9 @@
 //! a cell; the number of cells is limited because time grows with it.
 
 use super::number::int_arg;
-use super::read::{string_of, Part, Seen, View};
 use super::reply::Sink;
-use super::{expect_string, Args, Fail};
+use super::{Args, Fail};
+use crate::reads::view::{expect_string, string_of, Part, Seen, View};
 
 /// Product of the lengths: as many cells as Redis allows by default. About a fifth of a second.
 const CELLS_MAX: u64 = 1 << 27;
@@ -190,7 +190,7 @@ impl Bits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
 
     fn length_by_definition(one: &[u8], other: &[u8]) -> u32 {
         match (one.split_last(), other.split_last()) {

@@ -3,16 +3,18 @@
 //! A command that parks its request also writes the reply for a caller that cannot wait.
 
 use super::assign::deadline_option;
+use super::fail::Refused;
 use super::number::parse_int;
 use super::readiness::Condition;
 use super::reply::Sink;
 use super::table::{Command, Spec};
 use super::write::string_entry;
-use super::{expect_string, Args, Fail};
+use super::{Args, Fail};
 use crate::clock::next_stamp;
 use crate::layout::{Kind, MAX_KEY_BYTES};
 use crate::owner::lease_table::{Claim, Dismissal, Failure, Want, MAX_LEASES};
-use crate::owner::{Owner, Refused};
+use crate::owner::Owner;
+use crate::reads::view::expect_string;
 use std::ops::RangeInclusive;
 
 /// Of `hold_ms` and WAIT.
@@ -46,15 +48,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         other => unreachable!("{other:?} is no command of leases"),
     }
     Ok(())
-}
-
-/// Whether a gateway has to see the command by itself: it may wait, or changes which leases its connection holds.
-#[inline]
-pub fn needs_connection(spec: &Spec, args: &Args) -> bool {
-    match spec.command {
-        Command::Set => args.len() > 5 && args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"wait")),
-        command => matches!(command, Command::Lease | Command::Fill | Command::Leave),
-    }
 }
 
 fn number(text: &[u8], name: &str, range: RangeInclusive<u64>) -> Result<u64, Fail> {

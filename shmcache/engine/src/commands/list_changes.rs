@@ -1,6 +1,5 @@
 //! What changes a list. Small ones are written anew here, large ones a part at a time by the owner (`owner/list.rs`).
 
-use super::lists::{rank, ranks};
 use super::number::int_arg;
 use super::Fail;
 use crate::compact::Builder;
@@ -8,6 +7,7 @@ use crate::layout::Kind;
 use crate::owner::large::{decode, Element, Opened};
 use crate::owner::list::End;
 use crate::owner::{Entry, Owner};
+use crate::reads::lists::{rank, ranks};
 use std::ops::Range;
 
 fn elements_of(owner: &Owner, entry: &Entry) -> Vec<Element> {

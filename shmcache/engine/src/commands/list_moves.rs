@@ -4,8 +4,8 @@
 
 use super::events::event;
 use super::list_changes::{peek, pop, push, rotate};
-use super::lists::{array, range_arg};
-use super::number::float_of;
+use super::lists::array;
+use super::number::{float_of, range_arg};
 use super::reply::Sink;
 use super::table::Command;
 use super::{Args, Fail};

@@ -1,16 +1,12 @@
 //! Commands on lists: what they say. What changes a list is in `list_changes`, what concerns several lists in `list_moves`.
 
 use super::list_changes::{insert, pop, push, remove_equal, set_element, trim};
-use super::list_moves;
-use super::number::{int_arg, parse_int};
-use super::read::{Busy, Part, View};
+use super::number::{int_arg, range_arg};
 use super::reply::Sink;
 use super::table::Command;
-use super::{Args, Fail};
-use crate::compact::Compact;
+use super::{list_moves, Args, Fail};
 use crate::layout::Kind;
-use crate::owner::collections::root_id;
-use crate::owner::large::{Large, Opened};
+use crate::owner::large::Opened;
 use crate::owner::list::End;
 use crate::owner::Owner;
 
@@ -58,37 +54,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
-/// A number that is at least `least`; `message` is said of any that is not, or Redis' words.
-pub(super) fn range_arg(text: &[u8], least: i64, message: Option<&'static str>) -> Result<i64, Fail> {
-    match (parse_int(text), message) {
-        (Some(number), _) if number >= least => Ok(number),
-        (_, Some(message)) => Err(Fail::err(message)),
-        (None, None) => int_arg(text),
-        (Some(_), None) => Err(Fail::err(format!(
-            "value is out of range, value must between {least} and {}",
-            i64::MAX
-        ))),
-    }
-}
-
-/// Ranks of a range of positions in a list of this length, as LRANGE has them; empty if there are none.
-pub(super) fn ranks(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
-    let length = length as i64;
-    let from_start = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
-    let (first, last) = (from_start(first).max(0), from_start(last).min(length - 1));
-    if first > last {
-        0..0
-    } else {
-        first as usize..last as usize + 1
-    }
-}
-
-/// The rank of one position; None if it is outside.
-pub(super) fn rank(at: i64, length: usize) -> Option<usize> {
-    let at = if at < 0 { at.checked_add(length as i64)? } else { at };
-    usize::try_from(at).ok().filter(|&at| at < length)
-}
-
 fn pop_command(owner: &mut Owner, args: &Args, end: End, name: &str, out: &mut impl Sink) -> Result<(), Fail> {
     if args.len() > 3 {
         return Err(Fail::err(format!("wrong number of arguments for '{name}' command")));
@@ -111,99 +76,6 @@ fn pop_command(owner: &mut Owner, args: &Args, end: End, name: &str, out: &mut i
 pub(super) fn array(elements: &[Vec<u8>], out: &mut impl Sink) {
     out.array(elements.len());
     elements.iter().for_each(|element| out.bytes(element));
-}
-
-// ---------------------------------------------------------------- looking
-
-/// LLEN, LRANGE, LINDEX. A large list's order is known to the owner alone: a reader sends its client there.
-pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
-    let range = match command {
-        Command::Lrange => (int_arg(args[2])?, int_arg(args[3])?),
-        _ => (0, -1),
-    };
-    let is_large = view.look(args[1], Part::All, |seen| {
-        let Some(seen) = seen else {
-            answer_missing(command, out);
-            return Ok(false);
-        };
-        if seen.kind_code != Kind::List as u8 {
-            return Err(Fail::wrong_type());
-        }
-        if root_id(seen.value).is_some() {
-            return Ok(true);
-        }
-        if let Some(list) = Compact::parse(seen.value) {
-            answer_small(&list, command, args, range, out)?;
-        } else {
-            answer_missing(command, out);
-        }
-        Ok(false)
-    })??;
-    if !is_large {
-        return Ok(());
-    }
-    let Some(owner) = view.owner() else { return Err(Busy.into()) };
-    match owner.open(args[1], Kind::List)? {
-        Opened::Large(large) => answer_large(owner, &large, command, args, range, out),
-        _ => unreachable!("it was large a moment ago"),
-    }
-}
-
-fn answer_missing(command: Command, out: &mut impl Sink) {
-    match command {
-        Command::Llen => out.int(0),
-        Command::Lrange => out.array(0),
-        _ => out.nil(),
-    }
-}
-
-fn answer_small(list: &Compact, command: Command, args: &Args, range: (i64, i64), out: &mut impl Sink) -> Result<(), Fail> {
-    match command {
-        Command::Llen => out.int(list.count as i64),
-        Command::Lrange => {
-            let ranks = ranks(range.0, range.1, list.count);
-            out.array(ranks.len());
-            list.strings()
-                .skip(ranks.start)
-                .take(ranks.len())
-                .for_each(|element| out.bytes(element));
-        }
-        _ => {
-            let rank = rank(int_arg(args[2])?, list.count);
-            match rank.and_then(|rank| list.strings().nth(rank)) {
-                Some(element) => out.bytes(element),
-                None => out.nil(),
-            }
-        }
-    }
-    Ok(())
-}
-
-fn answer_large(
-    owner: &mut Owner,
-    large: &Large,
-    command: Command,
-    args: &Args,
-    range: (i64, i64),
-    out: &mut impl Sink,
-) -> Result<(), Fail> {
-    let length = owner.length(large);
-    match command {
-        Command::Llen => out.int(length as i64),
-        Command::Lrange => {
-            let ranks = ranks(range.0, range.1, length);
-            out.array(ranks.len());
-            owner.list_range(large, ranks).for_each(|element| out.bytes(element));
-        }
-        _ => {
-            let rank = rank(int_arg(args[2])?, length);
-            match rank.and_then(|rank| owner.list_range(large, rank..rank + 1).next()) {
-                Some(element) => out.bytes(element),
-                None => out.nil(),
-            }
-        }
-    }
-    Ok(())
 }
 
 // ---------------------------------------------------------------- LPOS
@@ -299,22 +171,4 @@ fn positions(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_are_cut_as_in_redis() {
-        assert_eq!(ranks(0, -1, 5), 0..5);
-        assert_eq!(ranks(-100, 1, 5), 0..2);
-        assert_eq!(ranks(3, 100, 5), 3..5);
-        assert!(ranks(5, 9, 5).is_empty() && ranks(0, -100, 5).is_empty() && ranks(i64::MIN, i64::MIN, 5).is_empty());
-        assert_eq!(ranks(i64::MIN, i64::MAX, 5), 0..5);
-        assert_eq!(
-            (rank(-1, 5), rank(4, 5), rank(5, 5), rank(-6, 5), rank(i64::MIN, 5)),
-            (Some(4), Some(4), None, None, None)
-        );
-    }
 }

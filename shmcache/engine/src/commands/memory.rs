@@ -3,10 +3,10 @@
 use super::number::int_arg;
 use super::reply::Sink;
 use super::{Args, Fail};
+use crate::heap::classes::{COLLECTION_BYTES, ITEM_BYTES};
 use crate::layout::{Kind, Meta, Offset, WORD};
-use crate::owner::collections::COLLECTION_BYTES;
 use crate::owner::large::Opened;
-use crate::owner::order::{Item, Order, ITEM_BYTES};
+use crate::owner::order::{Item, Order};
 use crate::owner::stream::STATE;
 use crate::owner::Owner;
 use crate::parts::CollectionId;

@@ -2,21 +2,23 @@
 
 pub(crate) mod assign;
 pub mod batch;
-mod bitfield;
-mod bits;
+pub mod bitfield;
+pub mod bits;
+pub mod calls;
 mod conditions;
 pub mod decode;
 pub(crate) mod dump;
 pub mod events;
-mod geo;
-mod geo_search;
+pub mod fail;
+pub mod geo;
+pub mod geo_search;
 pub mod glob;
 mod hash_expiry;
-mod hashes;
-mod hyperloglog;
+pub(crate) mod hashes;
+pub mod hyperloglog;
 pub mod keys;
 pub mod latencies;
-mod lcs;
+pub mod lcs;
 pub mod leases;
 mod list_changes;
 pub(crate) mod list_moves;
@@ -26,11 +28,13 @@ pub(crate) mod names;
 pub mod number;
 mod object;
 pub mod parts;
-mod picks;
+pub(crate) mod picks;
+pub mod prefixes;
 pub mod read;
 pub(crate) mod readiness;
 pub mod reply;
 pub mod reply_types;
+pub mod resolve;
 pub mod scan;
 pub mod scores;
 mod server;
@@ -48,157 +52,40 @@ mod stream_groups;
 mod stream_info;
 mod stream_progress;
 pub(crate) mod streams;
+pub mod strings;
 mod subcommand;
 pub mod suspended;
 pub mod sweep;
 pub mod table;
 pub mod timing;
+pub mod view;
 mod write;
 pub(crate) mod zset_algebra;
 mod zset_changes;
-mod zset_picks;
+pub mod zset_geo;
+pub(crate) mod zset_picks;
 mod zset_pops;
+pub mod zset_range_writes;
 pub(crate) mod zset_ranges;
-mod zset_view;
+pub mod zset_view;
 pub mod zsets;
 
+pub use fail::{Fail, ASK_OWNER};
+pub use resolve::{resolve, unknown_command, Args};
+
 use crate::cross;
-use crate::layout::Kind;
 use crate::owner::large::WrongKind;
-use crate::owner::{Owner, Refused};
-use crate::parts::is_reserved;
-use crate::served::unserved;
+use crate::owner::Owner;
+use crate::reads::read_local;
 use crate::slots::slot_of;
-use read::{Busy, View};
+use fail::unserved;
 use reply::Sink;
-use std::borrow::Cow;
 use table::{Command, Spec};
-
-/// A command's error reply.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Fail {
-    /// First word of the reply.
-    pub code: &'static str,
-    pub message: Cow<'static, str>,
-}
-
-impl Fail {
-    pub(crate) fn is_for_memory(&self) -> bool {
-        Fail::is_memory_code(self.code)
-    }
-
-    pub(crate) fn is_memory_code(code: &str) -> bool {
-        matches!(code, "OOM" | "NOSPACE")
-    }
-
-    pub fn new(code: &'static str, message: impl Into<Cow<'static, str>>) -> Fail {
-        Fail {
-            code,
-            message: message.into(),
-        }
-    }
-
-    pub fn err(message: impl Into<Cow<'static, str>>) -> Fail {
-        Fail::new("ERR", message)
-    }
-
-    pub fn syntax() -> Fail {
-        Fail::err("syntax error")
-    }
-
-    pub fn wrong_type() -> Fail {
-        Fail::new("WRONGTYPE", "Operation against a key holding the wrong kind of value")
-    }
-}
-
-impl From<Refused> for Fail {
-    fn from(refused: Refused) -> Fail {
-        match refused {
-            Refused::OutOfMemory => Fail::new("OOM", "command not allowed when used memory > 'maxmemory'."),
-            Refused::LargerThanMemory => Fail::new(
-                "OOM",
-                "the value is larger than its shard's memory: raise `maxmemory`, or `--memory` at the next start",
-            ),
-            Refused::NoSpace => Fail::new("NOSPACE", "the host has no memory left for the region (/dev/shm is full)"),
-            Refused::NameTooLong => Fail::new("LIMIT", "a field or member of a large collection can have at most 65522 bytes"),
-            Refused::KeyTooLong => Fail::new("LIMIT", "the key is longer than 65536 bytes"),
-            Refused::ValueTooLong => Fail::new("LIMIT", "the value is longer than 512 MB"),
-            Refused::Unavailable => Fail::new(
-                "UNAVAILABLE",
-                "another shard that the command needs is busy or starting; not executed",
-            ),
-            Refused::Wider => Fail::new(
-                cross::WIDER,
-                "the command needs more shards than its keys say: ask the first one",
-            ),
-            Refused::GroupTooLarge => Fail::new(
-                "LIMIT",
-                "the transaction's writes exceed the write log's limit of 1 GB, not counting large values",
-            ),
-        }
-    }
-}
 
 impl From<WrongKind> for Fail {
     fn from(_: WrongKind) -> Fail {
         Fail::wrong_type()
     }
-}
-
-/// Code of an answer that a reader does not have: the owner does. No client sees it.
-pub const ASK_OWNER: &str = "ASKOWNER";
-
-impl From<Busy> for Fail {
-    fn from(_: Busy) -> Fail {
-        Fail::new(ASK_OWNER, "the bucket is being changed, or only the owner knows")
-    }
-}
-
-/// Arguments, the name first.
-pub type Args<'a> = [&'a [u8]];
-
-/// Check a command against its row: name, number of arguments, slots.
-#[inline]
-pub fn resolve(args: &Args) -> Result<&'static Spec, Fail> {
-    let Some(spec) = args.first().and_then(|name| table::find(name)) else {
-        return Err(unknown_command(args));
-    };
-    if !spec.arity_fits(args.len()) {
-        return Err(Fail::err(format!(
-            "wrong number of arguments for '{}' command",
-            spec.name.to_lowercase()
-        )));
-    }
-    // Seldom does any argument begin so.
-    if args.iter().any(|arg| is_reserved(arg)) && spec.key_positions(args).any(|at| is_reserved(args[at])) {
-        return Err(Fail::new(
-            "LIMIT",
-            "keys that begin with the bytes ff 50 00 ff are reserved for the parts of large collections",
-        ));
-    }
-    Ok(spec)
-}
-
-/// Bytes of the arguments that the refusal of an unknown command repeats: whoever sent it by mistake shall recognise it.
-const SHOWN_BYTES: usize = 128;
-
-pub fn unknown_command(args: &Args) -> Fail {
-    let shown = |text: &[u8]| String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES)]).into_owned();
-    let mut message = format!(
-        "unknown command '{}', with args beginning with: ",
-        args.first().map_or(String::new(), |name| shown(name))
-    );
-    let mut left = SHOWN_BYTES;
-    for argument in args.iter().skip(1) {
-        if left == 0 {
-            break;
-        }
-        let part = shown(&argument[..argument.len().min(left)]);
-        left -= argument.len().min(left);
-        message.push_str(&format!("'{part}' "));
-    }
-    // An error is one line on the wires.
-    Fail::err(message.replace(['\r', '\n'], " "))
 }
 
 impl Owner {
@@ -310,24 +197,22 @@ impl Owner {
     }
 }
 
-/// Run a command flagged LOCAL that has a key.
-#[inline]
-pub fn read_local<V: View, S: Sink>(view: &mut V, spec: &Spec, args: &Args, out: &mut S) -> Result<(), Fail> {
-    match spec.family {
-        table::HASH => hashes::read(view, spec.command, args, out),
-        table::LIST => lists::read(view, spec.command, args, out),
-        table::SET => sets::read(view, spec.command, args, out),
-        table::ZSET => zsets::read(view, spec.command, args, out),
-        _ => read::run(view, spec.command, args, out),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use crate::commands::table::COMMANDS;
+    use crate::owner::testing::{run, Regions};
+    use crate::owner::Policy;
 
-/// The only kind that string commands accept.
-#[inline]
-pub fn expect_string(kind_code: u8) -> Result<(), Fail> {
-    if kind_code == Kind::String as u8 {
-        Ok(())
-    } else {
-        Err(Fail::wrong_type())
+    #[test]
+    fn each_row_has_its_function() {
+        let mut owner = Regions::new().create(16 << 20, 1 << 20, Policy::ALL[0].1);
+        for spec in COMMANDS {
+            for arguments in [spec.arity.unsigned_abs() as usize, spec.arity.unsigned_abs() as usize + 2] {
+                let mut args = vec![&b"1"[..]; arguments];
+                args[0] = spec.name.as_bytes();
+                // One that is in no module's match panics.
+                assert!(!run(&mut owner, &args).is_empty(), "{}", spec.name);
+            }
+        }
     }
 }

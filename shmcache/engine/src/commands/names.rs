@@ -4,7 +4,7 @@ use super::number::int_arg;
 use super::reply::Sink;
 use super::{Args, Fail};
 use crate::databases;
-use crate::owner::collections::root_id;
+use crate::layout::roots::root_id;
 use crate::owner::large::Opened;
 use crate::owner::{Entry, Owner};
 use crate::slots::slot_of;

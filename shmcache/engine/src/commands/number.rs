@@ -130,6 +130,19 @@ pub fn format_float(value: f64) -> String {
     format!("{value}")
 }
 
+/// A number that is at least `least`; `message` is said of any that is not, or Redis' words.
+pub(crate) fn range_arg(text: &[u8], least: i64, message: Option<&'static str>) -> Result<i64, Fail> {
+    match (parse_int(text), message) {
+        (Some(number), _) if number >= least => Ok(number),
+        (_, Some(message)) => Err(Fail::err(message)),
+        (None, None) => int_arg(text),
+        (Some(_), None) => Err(Fail::err(format!(
+            "value is out of range, value must between {least} and {}",
+            i64::MAX
+        ))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,8 +4,8 @@ use super::number::parse_int;
 use super::reply::Sink;
 use super::subcommand::{subcommand, Form};
 use super::{Args, Fail};
+use crate::layout::roots::root_id;
 use crate::layout::Kind;
-use crate::owner::collections::root_id;
 use crate::owner::large::Opened;
 use crate::owner::{Entry, Owner, Policy};
 

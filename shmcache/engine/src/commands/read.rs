@@ -3,143 +3,10 @@
 use super::number::int_arg;
 use super::reply::Sink;
 use super::table::Command;
-use super::{bitfield, bits, conditions, expect_string, hyperloglog, lcs, Args, Fail};
+use super::{bitfield, bits, hyperloglog, lcs, Args, Fail};
 use crate::layout::Kind;
-use crate::owner::{Entry, Owner};
-
-/// The reader's retries ran out, or its region is retired: the reader knows which.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Busy;
-
-/// Which part of the value is wanted.
-#[derive(Clone, Copy)]
-pub enum Part {
-    Nothing,
-    All,
-    /// First and last byte, as GETRANGE has them.
-    Range(i64, i64),
-}
-
-impl Part {
-    /// Start and length within a value of `total` bytes.
-    pub fn of(self, total: u64) -> (u64, u64) {
-        match self {
-            Part::Nothing => (0, 0),
-            Part::All => (0, total),
-            Part::Range(first, last) => {
-                let total = total as i64;
-                // As Redis: both from the end and in the wrong order is nothing, even where clamping would make them meet.
-                if first < 0 && last < 0 && first > last {
-                    return (0, 0);
-                }
-                let clamp = |end: i64| if end < 0 { (total + end).max(0) } else { end };
-                let (first, last) = (clamp(first), clamp(last).min(total - 1));
-                if total == 0 || first > last {
-                    (0, 0)
-                } else {
-                    (first as u64, (last - first + 1) as u64)
-                }
-            }
-        }
-    }
-}
-
-/// A live entry, consistent in itself.
-pub struct Seen<'a> {
-    pub stamp: u64,
-    /// Unix ms; 0 = none.
-    pub deadline: u64,
-    pub kind_code: u8,
-    /// Bytes of the whole value.
-    pub total: u64,
-    /// The part that was asked for.
-    pub value: &'a [u8],
-}
-
-pub trait View {
-    /// Somebody else may change what is looked at between two looks.
-    const CONCURRENT: bool;
-    fn time_ms(&mut self) -> u64;
-    /// Look at a key's live entry; it counts as an access.
-    fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
-
-    /// As `look`, without the value, and no use of the key for eviction. Redis calls it LOOKUP_NOTOUCH.
-    fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
-
-    /// As `look`, at a key that the command has looked at before.
-    fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        self.look(key, Part::All, visit)
-    }
-    /// Say that these keys come next.
-    fn prefetch(&self, key: &[u8]);
-
-    /// The owner, if it is who looks: it alone knows the order of a large collection.
-    fn owner(&mut self) -> Option<&mut Owner> {
-        None
-    }
-
-    /// Something random.
-    fn draw(&mut self) -> u64;
-
-    /// Whether all that was looked at was there at one moment. A command with several keys is asked so at its end; who computes for long asks before.
-    fn meet(&mut self) -> Result<(), Busy> {
-        Ok(())
-    }
-}
-
-impl View for Owner {
-    const CONCURRENT: bool = false;
-
-    fn time_ms(&mut self) -> u64 {
-        self.now_ms
-    }
-
-    #[inline]
-    fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        let entry = self.access(key);
-        Ok(visit(entry.map(|entry| seen_of(self, &entry, part))))
-    }
-
-    fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        let entry = self.lookup(key);
-        self.count_read(key, entry.as_ref());
-        Ok(visit(entry.map(|entry| seen_of(self, &entry, Part::Nothing))))
-    }
-
-    #[inline]
-    fn prefetch(&self, key: &[u8]) {
-        Owner::prefetch(self, key);
-    }
-
-    fn owner(&mut self) -> Option<&mut Owner> {
-        Some(self)
-    }
-
-    fn draw(&mut self) -> u64 {
-        self.random()
-    }
-}
-
-#[inline]
-fn seen_of<'a>(owner: &'a Owner, entry: &Entry, part: Part) -> Seen<'a> {
-    let total = entry.meta.value_bytes();
-    let (start, length) = part.of(total);
-    Seen {
-        stamp: owner.stamp(entry),
-        deadline: owner.deadline(entry),
-        kind_code: entry.meta.kind_code(),
-        total,
-        value: &owner.value(entry)[start as usize..(start + length) as usize],
-    }
-}
-
-/// The value of a string, or the part that was asked for; None without a key.
-pub fn string_of<'a>(seen: Option<Seen<'a>>) -> Result<Option<&'a [u8]>, Fail> {
-    match seen {
-        Some(seen) => expect_string(seen.kind_code).map(|()| Some(seen.value)),
-        None => Ok(None),
-    }
-}
+use crate::reads::view::{expect_string, Part, View};
+use xxhash_rust::xxh3::xxh3_64;
 
 #[inline]
 pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
@@ -173,7 +40,7 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
             }
         })?,
         Command::Digest => view.look(args[1], Part::All, |seen| match seen {
-            Some(seen) => expect_string(seen.kind_code).map(|()| out.bytes(conditions::digest(seen.value).as_bytes())),
+            Some(seen) => expect_string(seen.kind_code).map(|()| out.bytes(digest(seen.value).as_bytes())),
             None => {
                 out.nil();
                 Ok(())
@@ -273,6 +140,11 @@ fn time_left<V: View, S: Sink>(view: &mut V, key: &[u8], out: &mut S, answer: im
         Some(deadline) => answer(deadline, now),
     });
     Ok(())
+}
+
+/// The reply of DIGEST.
+pub fn digest(value: &[u8]) -> String {
+    format!("{:016x}", xxh3_64(value))
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@
 use super::number::parse_int;
 use super::reply::Sink;
 use super::table::Command;
-use super::{glob, read::Busy, Args, Fail};
+use super::{glob, Args, Fail};
 use crate::databases::is_shown;
 use crate::layout::{IndexState, Kind};
-use crate::owner::Owner;
+use crate::reader::walk::{is_behind, next_cursor};
+use crate::reads::view::Busy;
 
 /// What can be walked.
 pub trait Walk {
@@ -70,93 +71,11 @@ impl Names {
     }
 }
 
-impl Walk for Owner {
-    fn state(&self) -> IndexState {
-        self.index_state()
-    }
-
-    fn bucket(&mut self, bucket: u64) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
-        let mut found = Vec::new();
-        self.bucket_entries(bucket, |entry| {
-            let key = self.key_at(entry.offset);
-            if !self.is_waiting(key) {
-                found.push((key.to_vec(), entry.meta.kind_code()));
-            }
-        });
-        Ok(found)
-    }
-
-    fn waiting(&self) -> Vec<(Vec<u8>, u8)> {
-        self.waiting_keys()
-    }
-
-    fn hash(&self, key: &[u8]) -> u64 {
-        self.hash_key(key)
-    }
-
-    fn random(&mut self) -> u64 {
-        Owner::random(self)
-    }
-
-    fn keys(&self) -> u64 {
-        self.visible_keys()
-    }
-
-    /// Outside of transactions whoever asks counts the keys of several databases by itself.
-    fn size(&mut self) -> Result<u64, Busy> {
-        if self.is_sharded() {
-            // Only the walk after an attach tells how many keys are foreign. `tick` reports a damaged region.
-            let _ = self.finish_walk();
-        }
-        if let Some(keys) = if self.in_group() { self.visible_keys_in(0) } else { Some(self.visible_keys()) } {
-            return Ok(keys);
-        }
-        let mut names = Names::default();
-        self.all(|key| is_shown(key, None), &mut names)?;
-        Ok(names.count() as u64)
-    }
-
-    /// Nothing changes meanwhile, so the buckets are taken in the order in which they lie.
-    fn all(&mut self, keep: impl Fn(&[u8]) -> bool, names: &mut Names) -> Result<(), Busy> {
-        for bucket in 0..self.index_state().buckets() {
-            self.expect_bucket(bucket + BUCKETS_AHEAD);
-            self.bucket_entries(bucket, |entry| {
-                let key = self.key_at(entry.offset);
-                if keep(key) && !self.is_waiting(key) {
-                    names.push(key);
-                }
-            });
-        }
-        let waiting = self.waiting_keys();
-        waiting
-            .iter()
-            .filter(|(key, _)| keep(key))
-            .for_each(|(key, _)| names.push(key));
-        Ok(())
-    }
-}
-
-/// Entries of a bucket are on their way to the cache so many buckets before its turn.
-const BUCKETS_AHEAD: u64 = 4;
-
 /// Keys that one step may ask for at most.
 pub const MAX_COUNT: u64 = 100_000;
 const DEFAULT_COUNT: u64 = 10;
 /// Buckets that one step may look at, however few keys it asks for: in an index that was larger once, most are empty. Some ten microseconds.
 const BUCKETS: u64 = 4096;
-
-/// The cursor after the bucket of `bits` low hash bits that `cursor` lies in; 0 when that was the last.
-pub fn next_cursor(cursor: u64, bits: u32) -> u64 {
-    let mask = (1u64 << bits) - 1;
-    let mut next = cursor | !mask;
-    next = next.reverse_bits().wrapping_add(1).reverse_bits();
-    next & mask
-}
-
-/// Whether a walk that is at this cursor has passed the keys of this hash.
-pub fn is_behind(cursor: u64, hash: u64) -> bool {
-    hash.reverse_bits() < cursor.reverse_bits()
-}
 
 /// One step: keys of some buckets, about `count`, and the next cursor.
 pub fn step(

@@ -3,18 +3,17 @@
 use super::events::event;
 use super::hashes::remove_parts;
 use super::number::parse_int;
-use super::parts::{if_small, large_of, look_for};
-use super::picks::{self, different, different_items, Dice};
-use super::read::View;
+use super::picks::different_items;
 use super::reply::Sink;
 use super::table::Command;
-use super::{set_algebra, Args, Fail};
-use crate::compact::{Builder, Compact};
+use super::{picks, set_algebra, Args, Fail};
+use crate::compact::Builder;
 use crate::index::EXPECTED;
 use crate::layout::Kind;
 use crate::name_sets::NameSet;
 use crate::owner::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
+use crate::reads::random::{different, Dice};
 use std::collections::HashSet;
 
 const SADD: u8 = event("sadd");
@@ -48,53 +47,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Command::Spop => return Err(Fail::syntax()),
         Command::Sscan => picks::scan(owner, Kind::Set, args, out)?,
         _ => set_algebra::run(owner, command, args, out)?,
-    }
-    Ok(())
-}
-
-/// Commands that a lock-free reader answers too.
-pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
-    let members = &args[2..];
-    match command {
-        Command::Sismember => {
-            let small = |compact: Option<Compact>| compact.is_some_and(|set| set.has_member(members[0]));
-            let there = look_for(view, args[1], Kind::Set, members, small, |found| found[0].is_some())?;
-            out.flag(there);
-        }
-        Command::Smismember => {
-            let small = |compact: Option<Compact>| {
-                let there = |member: &&[u8]| compact.is_some_and(|set| set.has_member(member));
-                members.iter().map(there).collect::<Vec<bool>>()
-            };
-            let there = look_for(view, args[1], Kind::Set, members, small, |found| {
-                found.iter().map(Option::is_some).collect()
-            })?;
-            out.array(there.len());
-            there.into_iter().for_each(|there| out.flag(there));
-        }
-        Command::Scard => match if_small(view, args[1], Kind::Set, |compact| compact.map_or(0, |set| set.count))? {
-            Some(count) => out.int(count as i64),
-            None => {
-                let (owner, large) = large_of(view, args[1], Kind::Set)?;
-                out.int(owner.length(&large) as i64);
-            }
-        },
-        Command::Smembers => {
-            let small = if_small(view, args[1], Kind::Set, |compact| {
-                let members: Vec<&[u8]> = compact.iter().flat_map(|set| set.strings()).collect();
-                out.array(members.len());
-                members.into_iter().for_each(|member| out.bytes(member));
-            })?;
-            if small.is_none() {
-                let (owner, large) = large_of(view, args[1], Kind::Set)?;
-                out.array(owner.length(&large));
-                for item in owner.known_order(&large).iter() {
-                    out.bytes(owner.item_name(item));
-                }
-            }
-        }
-        Command::Srandmember => picks::random_members(view, args, out)?,
-        other => unreachable!("{other:?} is flagged LOCAL and has no reader"),
     }
     Ok(())
 }

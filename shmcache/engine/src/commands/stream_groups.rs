@@ -3,6 +3,7 @@
 //! What is delivered, claimed or acknowledged leaves the key as it is, for WATCH and for those who wait for entries: its root is not written. It is when
 //! groups and consumers come and go, as there are messages about that.
 
+use super::fail::Refused;
 use super::number::int_arg;
 use super::reply::Sink;
 use super::stream_args::{count_arg, end_arg, id_arg, ids_arg, start_arg};
@@ -14,7 +15,7 @@ use super::{events, Args, Fail};
 use crate::databases::bare;
 use crate::owner::large::Large;
 use crate::owner::stream::{Consumer, Group, Pending, StreamId};
-use crate::owner::{Owner, Refused};
+use crate::owner::Owner;
 use std::collections::BTreeMap;
 
 const FORMS: &[Form] = &[

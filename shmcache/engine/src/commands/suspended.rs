@@ -1,6 +1,7 @@
 //! Jobs that stop before a unit which lacks memory (`owner/shortage.rs`), and go on when the worker has made room.
 
-use super::batch::{Job, Unfit, Unit};
+use super::batch::{Job, Unit};
+use super::decode::Unfit;
 use super::latencies::Latencies;
 use super::{table, Fail};
 use crate::databases;

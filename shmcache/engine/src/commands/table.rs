@@ -632,8 +632,6 @@ impl Spec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::{run, Regions};
-    use crate::owner::Policy;
 
     #[test]
     fn rows_are_sorted_and_found_in_any_case() {
@@ -654,18 +652,5 @@ mod tests {
         }
         assert!(find(b"NOSUCH").is_none());
         assert!(OTHERS.windows(2).all(|pair| pair[0].name < pair[1].name));
-    }
-
-    #[test]
-    fn each_row_has_its_function() {
-        let mut owner = Regions::new().create(16 << 20, 1 << 20, Policy::ALL[0].1);
-        for spec in COMMANDS {
-            for arguments in [spec.arity.unsigned_abs() as usize, spec.arity.unsigned_abs() as usize + 2] {
-                let mut args = vec![&b"1"[..]; arguments];
-                args[0] = spec.name.as_bytes();
-                // One that is in no module's match panics.
-                assert!(!run(&mut owner, &args).is_empty(), "{}", spec.name);
-            }
-        }
     }
 }

@@ -3,11 +3,13 @@
 use super::names::{copy, move_to, rename};
 use super::number::{float_arg, format_float, int_arg, Decimal};
 use super::reply::Sink;
+use super::strings::{bitfield, bits, hyperloglog};
 use super::sweep::Sweep;
 use super::table::Command;
-use super::{assign, bitfield, bits, conditions, expect_string, hyperloglog, Args, Fail};
+use super::{assign, conditions, Args, Fail};
 use crate::layout::{Kind, MAX_VALUE_BYTES};
 use crate::owner::{Entry, Owner};
+use crate::reads::view::expect_string;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {

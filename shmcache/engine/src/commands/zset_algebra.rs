@@ -5,12 +5,14 @@ use super::number::int_arg;
 use super::reply::Sink;
 use super::scores::score_arg;
 use super::table::Command;
+use super::view::scored;
 use super::zset_changes::{element_of, sort};
-use super::zset_view::{scored, write_one, Scored};
+use super::zset_view::{write_one, Scored};
 use super::{Args, Fail};
+use crate::layout::roots::score_of;
 use crate::layout::Kind;
 use crate::name_sets::NameMap;
-use crate::owner::large::{score_of, Element, Large, Opened};
+use crate::owner::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 
 #[derive(Clone, Copy, PartialEq)]

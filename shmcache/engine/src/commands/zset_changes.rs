@@ -5,9 +5,10 @@ use super::zset_view::{look, Scored};
 use super::Fail;
 use crate::compact::Builder;
 use crate::index::EXPECTED;
+use crate::layout::roots::score_of;
 use crate::layout::Kind;
 use crate::owner::collections::score_sort;
-use crate::owner::large::{score_of, Element, Large, Opened};
+use crate::owner::large::{Element, Large, Opened};
 use crate::owner::Owner;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -195,7 +196,7 @@ pub fn take_ranks(
     choose: impl FnOnce(usize) -> Range<usize>,
 ) -> Result<Vec<(f64, Vec<u8>)>, Fail> {
     let taken = look(owner, key, |ranked| {
-        let ranks = choose(ranked.len());
+        let ranks = choose(ranked.count());
         let mut taken = Vec::with_capacity(ranks.len());
         ranked.each(ranks, false, |(score, member)| taken.push((score, member.to_vec())));
         taken

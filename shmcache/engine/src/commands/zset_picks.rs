@@ -4,11 +4,11 @@
 //! places, and the cursor names one. A place that is forgotten, after a restart too, is the start: then members are given again. What keeps its score
 //! from the first step to the last is given at least once; of what gets another score meanwhile that is not sure.
 
-use super::picks::{different, different_items, Dice, Options, Wanted};
-use super::read::View;
+use super::picks::Options;
 use super::reply::Sink;
 use super::scan::cursor_arg;
-use super::zset_view::{look, scored, write_one, Ranked, Scored};
+use super::view::scored;
+use super::zset_view::{write_one, Scored};
 use super::{Args, Fail};
 use crate::layout::Kind;
 use crate::owner::large::{Large, Opened};
@@ -65,38 +65,4 @@ fn write_step(cursor: u64, all: &[Scored], scores: bool, out: &mut impl Sink) {
     out.bytes(cursor.to_string().as_bytes());
     out.array(all.len() * (1 + scores as usize));
     all.iter().for_each(|&one| write_one(one, scores, out));
-}
-
-/// ZRANDMEMBER key [count [WITHSCORES]].
-pub fn random<V: View, S: Sink>(view: &mut V, args: &Args, out: &mut S) -> Result<(), Fail> {
-    let (wanted, scores) = Wanted::with_option(args, b"withscores")?;
-    let mut dice = Dice(view.draw());
-    look(view, args[1], |ranked| {
-        let total = ranked.len();
-        let chosen: Vec<Scored> = match (wanted, ranked) {
-            (Wanted::One, _) => {
-                match ranked.at(dice.below(total.max(1))) {
-                    Some((_, member)) => out.bytes(member),
-                    None => out.nil(),
-                }
-                return;
-            }
-            (_, _) if total == 0 => Vec::new(),
-            (Wanted::Different(count), Ranked::Small(all)) => different(count, total, &mut dice)
-                .into_iter()
-                .map(|number| all[number])
-                .collect(),
-            (Wanted::Any(count), Ranked::Small(all)) => (0..count).map(|_| all[dice.below(total)]).collect(),
-            (Wanted::Different(count), Ranked::Large(owner, order)) => {
-                let items = different_items(*order, count, &mut dice).into_iter();
-                items.map(|item| scored(owner, item)).collect()
-            }
-            (Wanted::Any(count), Ranked::Large(owner, order)) => {
-                let items = (0..count).filter_map(|_| order.random(|end| dice.below(end)));
-                items.map(|item| scored(owner, item)).collect()
-            }
-        };
-        out.array(chosen.len() * (1 + scores as usize));
-        chosen.into_iter().for_each(|one| write_one(one, scores, out));
-    })
 }

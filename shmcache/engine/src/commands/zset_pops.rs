@@ -3,7 +3,7 @@
 
 use super::events::event;
 use super::list_moves::{check_timeout, keys_by_number};
-use super::lists::range_arg;
+use super::number::range_arg;
 use super::reply::Sink;
 use super::table::Command;
 use super::zset_changes::take_ranks;
@@ -85,7 +85,7 @@ fn pop_first(owner: &mut Owner, args: &Args, numkeys_at: usize, out: &mut impl S
     };
     owner.event = if highest { event("zpopmax") } else { event("zpopmin") };
     for key in keys {
-        if look(owner, key, |ranked| ranked.len())? == 0 {
+        if look(owner, key, |ranked| ranked.count())? == 0 {
             continue;
         }
         let taken = pop(owner, key, highest, count)?;

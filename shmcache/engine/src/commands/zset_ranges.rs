@@ -1,36 +1,31 @@
 //! Ranges of sorted sets: by rank, score or member; counted, read, stored, removed.
 
-use super::events::event;
-use super::lists;
 use super::number::int_arg;
-use super::read::View;
 use super::reply::Sink;
 use super::scores::{LexBound, ScoreBound};
 use super::table::Command;
-use super::zset_changes::{element_of, take_ranks};
 use super::zset_view::{look, write_one, Ranked};
 use super::{Args, Fail};
-use crate::layout::Kind;
-use crate::owner::large::Element;
-use crate::owner::Owner;
+use crate::reads::lists;
+use crate::reads::view::{Elements, View};
 use std::ops::Range;
 
 #[derive(Clone, Copy)]
-enum By {
+pub(crate) enum By {
     Rank,
     Score,
     Member,
 }
 
 #[derive(Clone, Copy)]
-enum Bounds<'a> {
+pub(crate) enum Bounds<'a> {
     Ranks(i64, i64),
     Scores(ScoreBound, ScoreBound),
     Members(LexBound<'a>, LexBound<'a>),
 }
 
 impl<'a> Bounds<'a> {
-    fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, Fail> {
+    pub(crate) fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, Fail> {
         Ok(match by {
             By::Rank => Bounds::Ranks(int_arg(min)?, int_arg(max)?),
             By::Score => Bounds::Scores(ScoreBound::parse(min)?, ScoreBound::parse(max)?),
@@ -38,9 +33,9 @@ impl<'a> Bounds<'a> {
         })
     }
 
-    fn ranks(&self, ranked: &Ranked) -> Range<usize> {
+    pub(crate) fn ranks(&self, ranked: &Ranked<impl Elements>) -> Range<usize> {
         match *self {
-            Bounds::Ranks(first, last) => lists::ranks(first, last, ranked.len()),
+            Bounds::Ranks(first, last) => lists::ranks(first, last, ranked.count()),
             Bounds::Scores(min, max) => ranked.by_score(min, max),
             Bounds::Members(min, max) => ranked.by_member(min, max),
         }
@@ -48,7 +43,7 @@ impl<'a> Bounds<'a> {
 }
 
 /// What ZRANGE and its older forms ask for.
-struct Wanted<'a> {
+pub(crate) struct Wanted<'a> {
     bounds: Bounds<'a>,
     backward: bool,
     scores: bool,
@@ -59,7 +54,7 @@ struct Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     /// `args` from the first bound on. What is given is fixed; None: options may say it.
-    fn parse(args: &[&'a [u8]], stores: bool, by: Option<By>, backward: Option<bool>) -> Result<Wanted<'a>, Fail> {
+    pub(crate) fn parse(args: &[&'a [u8]], stores: bool, by: Option<By>, backward: Option<bool>) -> Result<Wanted<'a>, Fail> {
         let (mut chosen, mut reversed, mut scores) = (None, None, false);
         let (mut offset, mut count) = (0, -1);
         let mut rest = &args[2..];
@@ -113,12 +108,12 @@ impl<'a> Wanted<'a> {
         })
     }
 
-    fn ranks(&self, ranked: &Ranked) -> Range<usize> {
+    pub(crate) fn ranks(&self, ranked: &Ranked<impl Elements>) -> Range<usize> {
         let range = self.bounds.ranks(ranked);
         if let Bounds::Ranks(..) = self.bounds {
             // Ranks count from the other end.
             return if self.backward {
-                ranked.len() - range.end..ranked.len() - range.start
+                ranked.count() - range.end..ranked.count() - range.start
             } else {
                 range
             };
@@ -160,40 +155,4 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
         out.array(ranks.len() * (1 + wanted.scores as usize));
         ranked.each(ranks, wanted.backward, |one| write_one(one, wanted.scores, out));
     })
-}
-
-/// ZRANGESTORE and ZREMRANGEBY...
-pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let by = match command {
-        Command::Zremrangebyrank => By::Rank,
-        Command::Zremrangebyscore => By::Score,
-        Command::Zremrangebylex => By::Member,
-        _ => return store(owner, args, out),
-    };
-    let bounds = Bounds::parse(by, args[2], args[3])?;
-    let ranks = look(owner, args[1], |ranked| bounds.ranks(ranked))?;
-    let gone = take_ranks(owner, args[1], |_| ranks)?;
-    out.int(gone.len() as i64);
-    Ok(())
-}
-
-/// Check the range and the options of ZRANGESTORE.
-pub fn check_store(args: &Args) -> Result<(), Fail> {
-    Wanted::parse(&args[3..], true, None, None).map(drop)
-}
-
-fn store(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let wanted = Wanted::parse(&args[3..], true, None, None)?;
-    let elements = look(owner, args[2], |ranked| {
-        let ranks = wanted.ranks(ranked);
-        let mut elements: Vec<Element> = Vec::with_capacity(ranks.len());
-        ranked.each(ranks, false, |one| elements.push(element_of(one)));
-        elements
-    })?;
-    if elements.is_empty() {
-        owner.event = event("del");
-    }
-    owner.store(args[1], Kind::Zset, &elements, 0)?;
-    out.int(elements.len() as i64);
-    Ok(())
 }

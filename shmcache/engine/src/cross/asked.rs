@@ -1,11 +1,13 @@
 //! The other side of `peers`: a worker that is held by another one's transaction.
 
 use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RUN, SWEEP};
-use crate::commands::batch::{has_write, Unfit};
+use crate::commands::batch::has_write;
+use crate::commands::decode::Unfit;
+use crate::commands::fail::Refused;
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;
 use crate::lines::{Gone, Header, Line};
-use crate::owner::{Owner, Refused};
+use crate::owner::Owner;
 
 const LOOK_MS: i32 = 100;
 

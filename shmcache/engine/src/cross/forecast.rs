@@ -8,13 +8,14 @@
 
 use super::history::{Call, History};
 use super::{Answer, Peers};
+use crate::commands::fail::Refused;
 use crate::commands::number::parse_int;
 use crate::commands::reply::Sink;
 use crate::commands::table::{Command, Spec, WRITE};
 use crate::commands::{Args, Fail};
 use crate::layout::Kind;
-use crate::owner::collections::IdHasher;
-use crate::owner::{Owner, Refused};
+use crate::name_sets::IdHasher;
+use crate::owner::Owner;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 

@@ -26,6 +26,8 @@ pub use asked::{refuse, serve, Ended};
 pub use peers::Peers;
 pub use workers::Workers;
 
+use crate::clock::next_stamp;
+use crate::commands::fail::{Refused, WIDER};
 use crate::commands::reply::Sink;
 use crate::commands::table::{Command, Spec, WRITE};
 use crate::commands::{resolve, Args, Fail};
@@ -33,11 +35,7 @@ use crate::failpoint::{pass, FailPoint};
 use crate::lines::Header;
 use crate::log::mark::{self, Mark};
 use crate::owner::admission::Reserve;
-use crate::owner::{Owner, Refused};
-use crate::clock::next_stamp;
-
-/// Code of the answer to who has to ask the first shard instead.
-pub const WIDER: &str = "WIDER";
+use crate::owner::Owner;
 
 /// A guessed mark allows for so many writes that another shard has made unknown to this one, and for so much time until that shard is locked.
 const UNSEEN_STAMPS: u64 = 128;

@@ -19,12 +19,12 @@ pub use super::message::VERSION;
 use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RUN};
 use super::outbox::Outbox;
 use super::Workers;
+use crate::commands::fail::Refused;
 use crate::commands::reply::Sink;
 use crate::failpoint::{pass, FailPoint};
 use crate::lines::{Gone, Line};
 use crate::log::mark::Mark;
 use crate::owner::admission::Reserve;
-use crate::owner::Refused;
 use crate::slots::slot_of;
 use std::time::{Duration, Instant};
 

@@ -3,19 +3,19 @@
 //! Commands that `split.rs` can defer collect in the shards' outboxes, and travel together. Any other command first has the outboxes flushed, and
 //! then asks step by step. A round that cannot commit leaves nothing, and its units run again one by one.
 
+use super::failure_in;
 use super::split::{is_one_shard, is_separable};
-use super::{failure_in, WIDER};
 use crate::commands::batch::{error_code, is_check, Job, Unit, FLAG_READ_ONLY, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use crate::commands::fail::{Refused, WIDER, WRONG_SET};
 use crate::commands::leases::changes_leases;
 use crate::commands::reply::Sink;
-use crate::commands::table::{self, Command, Spec, ALL_SHARDS, WRITE};
+use crate::commands::table::{Command, Spec, ALL_SHARDS, WRITE};
 use crate::commands::timing::Watch;
-use crate::commands::{resolve, Args, Fail};
+use crate::commands::{resolve, table, Args, Fail};
 use crate::databases;
-use crate::owner::{Owner, Refused};
+use crate::owner::Owner;
 use crate::plan::script_keys;
 use crate::scripting::Entry;
-use crate::served::WRONG_SET;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 

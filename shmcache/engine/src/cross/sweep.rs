@@ -6,12 +6,13 @@
 
 use super::message::{CLOSE, SWEEP};
 use super::{moved, Answer};
+use crate::commands::fail::Refused;
 use crate::commands::reply::Sink;
 use crate::commands::sweep::Sweep;
 use crate::commands::Fail;
 use crate::intents::Intents;
 use crate::owner::admission::Reserve;
-use crate::owner::{Owner, Refused};
+use crate::owner::Owner;
 
 impl Owner {
     /// Carry a sweep out in all shards.

@@ -1,6 +1,6 @@
 //! Size classes: every 8 bytes up to 512, then eight to each doubling up to 16 KiB.
 
-use crate::layout::{BUCKET_BYTES, MAX_SLAB_ENTRY_BYTES, SLAB_BYTES, SMALL_BUCKET_BYTES};
+use crate::layout::{BUCKET_BYTES, MAX_SLAB_ENTRY_BYTES, PAGE_BYTES, SLAB_BYTES, SMALL_BUCKET_BYTES};
 
 const FINE_BYTES: u64 = 512;
 const FINE_CLASSES: usize = 64;
@@ -72,6 +72,22 @@ pub fn class_places(class: usize) -> u64 {
 #[inline]
 pub fn class_footprint(class: usize) -> u64 {
     SHAPES[class].1.into()
+}
+
+/// What an item counts against the memory limit: its 16 bytes, and its share of its block's header, unused end and place in the list.
+pub const ITEM_BYTES: u64 = 18;
+
+/// What a large collection counts against the memory limit without its items: its record, and the header and spare item of its first block.
+pub const COLLECTION_BYTES: u64 = 228;
+
+/// What an entry of `bytes` takes.
+#[inline]
+pub fn entry_footprint(bytes: u64) -> u64 {
+    if bytes <= MAX_SLAB_ENTRY_BYTES {
+        class_footprint(class_of(bytes))
+    } else {
+        bytes.next_multiple_of(PAGE_BYTES)
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use super::classes::class_of;
 use super::{Full, Heap};
 use crate::failpoint::{pass, FailPoint};
+use crate::heap::classes::entry_footprint;
 use crate::layout::*;
 use crate::memory::OwnerMap;
 
@@ -50,7 +51,7 @@ impl Heap {
     /// What an entry of `bytes` takes here.
     pub fn taken(&self, offset: Offset, bytes: u64) -> u64 {
         if bytes <= MAX_SLAB_ENTRY_BYTES {
-            Heap::footprint(bytes)
+            entry_footprint(bytes)
         } else {
             self.pages_of(offset, bytes).1 * PAGE_BYTES
         }

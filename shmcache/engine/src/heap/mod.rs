@@ -142,16 +142,6 @@ impl Heap {
         &mut self.slabs.idle_marks
     }
 
-    /// What an entry of `bytes` takes.
-    #[inline]
-    pub fn footprint(bytes: u64) -> u64 {
-        if bytes <= MAX_SLAB_ENTRY_BYTES {
-            class_footprint(class_of(bytes))
-        } else {
-            bytes.next_multiple_of(PAGE_BYTES)
-        }
-    }
-
     /// Memory for an entry of `bytes`, its content undefined.
     #[inline]
     pub fn allocate(&mut self, map: &mut OwnerMap, bytes: u64) -> Result<Offset, Full> {

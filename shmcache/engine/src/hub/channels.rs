@@ -5,11 +5,11 @@
 use super::peers::Peers;
 use super::replay::Replay;
 use super::table::{Table, TOPIC_BYTES_MAX};
-use super::wire::{self, Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, PROBE, PROBE_BYTES, SHARD};
-use super::{Limits, Names, Work};
+use super::wire::{Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, PROBE, PROBE_BYTES, SHARD};
+use super::{wire, Limits, Names, Work};
 use crate::clock::now_ms;
+use crate::commands::fail::WRONG_SET;
 use crate::commands::Fail;
-use crate::served::WRONG_SET;
 use crate::slots::{slot_of, SlotSet};
 use hashlink::LinkedHashSet;
 use std::io;

@@ -133,3 +133,6 @@ macro_rules! bucket_loads {
 
 bucket_loads!(OwnerMap);
 bucket_loads!(ReaderMap);
+
+/// Buckets that a chain may have. A real one has a few; one that goes round in a circle must not hold the owner for ever.
+pub const MAX_CHAIN: u32 = 4096;

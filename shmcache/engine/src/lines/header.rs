@@ -20,3 +20,8 @@ pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK | SCRIPTS |
 pub fn deadline_us(header: &super::Header) -> u64 {
     u64::from_le_bytes(*header.last_chunk().expect("the last field"))
 }
+
+/// In a request id: the frame need not stay in order with any other.
+pub const UNORDERED: u64 = 1 << 61;
+/// Otherwise these bits tell the sender.
+pub const SENDER_BITS: u64 = 0xfff << 48;

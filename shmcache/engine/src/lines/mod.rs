@@ -15,6 +15,10 @@ mod relayed;
 pub mod ring;
 pub mod senders;
 mod serving;
+#[cfg(test)]
+mod serving_tests;
+#[cfg(test)]
+pub mod testing;
 mod wire;
 
 use crate::layout::line::{self, FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT};

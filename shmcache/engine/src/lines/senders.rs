@@ -2,12 +2,8 @@
 //!
 //! A line has one sender, unless it is shared. Then the request id tells the sender (docs/internals/protocol.md, "Lines").
 
+use super::header::{SENDER_BITS, UNORDERED};
 use crate::owner::lease_table::SHARED_LINE;
-
-/// In a request id: the frame need not stay in order with any other.
-pub const UNORDERED: u64 = 1 << 61;
-/// Otherwise these bits tell the sender.
-pub const SENDER_BITS: u64 = 0xfff << 48;
 
 /// A line's number, and a number within that line.
 pub type Sender = (u64, u64);

@@ -6,7 +6,8 @@
 //! A write that is refused for memory discards the whole transaction, or a script that has written before.
 
 use super::create::page_limit;
-use super::{Owner, Refused};
+use super::Owner;
+use crate::commands::fail::Refused;
 use crate::commands::table::Spec;
 use crate::commands::{Args, Fail};
 use crate::layout::PAGE_BYTES;

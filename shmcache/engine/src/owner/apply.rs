@@ -3,7 +3,8 @@
 
 use super::admission::Reserve;
 use super::collection_tombstones::deleted_collection;
-use super::{Entry, Owner, Refused};
+use super::{Entry, Owner};
+use crate::commands::fail::Refused;
 use crate::index::{Found, EXPECTED};
 use crate::layout::*;
 use crate::log::mark::Mark;

@@ -23,6 +23,7 @@ pub struct CollectionTable<T> {
 }
 
 impl<T: Default> CollectionTable<T> {
+    #[cfg(test)]
     pub const RECORD_BYTES: u64 = (size_of::<Record<T>>() + size_of::<u32>()) as u64;
 
     #[inline]
@@ -145,7 +146,7 @@ impl<T: Default> CollectionTable<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
     use std::collections::BTreeMap;
 
     #[test]

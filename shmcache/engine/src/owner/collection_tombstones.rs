@@ -9,9 +9,10 @@
 //! | PREFIX | slot | 0 | id |
 //! ```
 
-use super::collections::{root_id, rooted_at};
+use super::collections::rooted_at;
 use super::Owner;
 use crate::failpoint::{pass, FailPoint};
+use crate::layout::roots::root_id;
 use crate::layout::*;
 use crate::log::{Effect, Record};
 use crate::parts::{id_in, is_part_key, name_in, part_key, CollectionId, PartKey};

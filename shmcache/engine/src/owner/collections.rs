@@ -9,23 +9,18 @@
 
 use super::chunk::Chunk;
 use super::collection_table::CollectionTable;
-use super::order::{BlockList, Blocks, Editor, Item, Order, ITEM_BYTES};
+use super::order::{BlockList, Blocks, Editor, Item, Order};
 use super::{stream, Owner};
+use crate::heap::classes::{COLLECTION_BYTES, ITEM_BYTES};
+use crate::layout::roots::root_id;
 use crate::layout::*;
 use crate::memory::{OwnerMap, PrivateVec};
 use crate::parts::{id_in, is_part_key, name_in, CollectionId};
 use crate::slots::slot_of;
 use smallvec::SmallVec;
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::hash::Hasher;
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
-
-/// First byte of a collection's value: everything is in this entry, or in parts.
-pub const FORM_COMPACT: u8 = 1;
-pub const FORM_LARGE: u8 = 2;
-/// Value of a root: form, and the id in the second word.
-pub const ROOT_BYTES: usize = 16;
 
 /// How long parts may be without a root before they are garbage.
 const ROOTLESS_MS: u64 = 3_600_000;
@@ -53,8 +48,8 @@ pub struct Collection {
     is_unsorted: bool,
 }
 
-/// What a large collection counts against the memory limit without its items: its record, and the header and spare item of its first block.
-pub const COLLECTION_BYTES: u64 = CollectionTable::<Collection>::RECORD_BYTES + 2 * size_of::<Item>() as u64;
+#[cfg(test)]
+const _: () = assert!(COLLECTION_BYTES == CollectionTable::<Collection>::RECORD_BYTES + 2 * size_of::<Item>() as u64);
 /// The queue of dying collections keeps room for so many once it is empty.
 const DYING_KEPT: usize = 1024;
 
@@ -63,26 +58,6 @@ const ALL_PARTS: u64 = u64::MAX;
 impl Collection {
     fn free_up_to(&mut self, stamp: u64) {
         (self.free_to, self.skipped) = (stamp, 0);
-    }
-}
-
-/// For ids that are hashes already, or numbers that follow each other.
-#[derive(Default)]
-pub struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn write(&mut self, _bytes: &[u8]) {
-        unreachable!("ids are numbers")
-    }
-
-    #[inline]
-    fn write_u64(&mut self, id: u64) {
-        self.0 = id;
-    }
-
-    #[inline]
-    fn finish(&self) -> u64 {
-        self.0
     }
 }
 
@@ -99,23 +74,6 @@ pub struct Collections {
     syncing: HashSet<u16>,
     /// Dying collections of slots that the node does not serve. An import may yet bring their roots.
     foreign: HashSet<CollectionId>,
-}
-
-/// The value of a large collection's root.
-pub fn root_value(id: u64) -> [u8; ROOT_BYTES] {
-    let mut value = [0; ROOT_BYTES];
-    value[0] = FORM_LARGE;
-    value[8..].copy_from_slice(&id.to_le_bytes());
-    value
-}
-
-/// The id in a collection's value; None if it is compact.
-pub fn root_id(value: &[u8]) -> Option<u64> {
-    if value.len() == ROOT_BYTES && value[0] == FORM_LARGE {
-        Some(u64::from_le_bytes(value[8..].try_into().expect("eight bytes")))
-    } else {
-        None
-    }
 }
 
 /// A score as a number that sorts as the scores do (IEEE 754 totalOrder; minus zero counts as zero).
@@ -253,7 +211,7 @@ impl Collections {
 
     /// A full sync of these slots begins or ends.
     pub fn set_syncing(&mut self, scope: &[u8], is_syncing: bool) {
-        let slots = (0..crate::layout::SLOT_COUNT as u16).filter(|&slot| super::flush::in_scope(scope, slot));
+        let slots = (0..crate::layout::SLOT_COUNT as u16).filter(|&slot| crate::slots::in_scope(scope, slot));
         if is_syncing {
             self.syncing.extend(slots);
         } else {

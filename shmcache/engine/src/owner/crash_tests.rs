@@ -1,11 +1,12 @@
 //! Crashes at every fail point, thousands of times: what was acknowledged is there afterwards, what was not is whole or absent, the accounts
 //! add up, and the log tells the same story as the data.
 
-use super::testing::{run, Random, Regions};
+use super::testing::{run, Regions};
 use super::{Owner, Policy};
 use crate::failpoint::{arm, FailPoint, FAIL_POINTS, SIMULATED_CRASH};
 use crate::layout::{header, PAGE_BYTES, PLACES};
 use crate::log::tailer::read_groups;
+use crate::testing::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Mutex, MutexGuard};

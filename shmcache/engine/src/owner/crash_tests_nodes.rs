@@ -2,11 +2,12 @@
 //! remembered and the flush marks come through, and afterwards both agree.
 
 use super::crash_tests::{random_operation, take_turn, Operation};
-use super::testing::{Random, Regions};
+use super::testing::Regions;
 use super::{Owner, Policy};
 use crate::failpoint::{arm, FAIL_POINTS};
 use crate::layout::*;
 use crate::log::tailer::read_groups;
+use crate::testing::Random;
 use std::collections::BTreeMap;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 

@@ -18,37 +18,15 @@ use crate::heap::classes::CLASSES;
 use crate::heap::Heap;
 use crate::hints::Hints;
 use crate::index::{Index, FIRST_LEVEL};
+use crate::layout::check::OwnError;
 use crate::layout::*;
 use crate::log::writer::MIN_LOG_BYTES;
 use crate::log::LogWriter;
 use crate::memory::{format_object, OwnerMap};
 use crate::pins::table::Table;
 use smallvec::SmallVec;
-use std::io;
 use std::os::fd::BorrowedFd;
 use std::time::Instant;
-
-/// Why regions cannot be owned.
-#[derive(Debug)]
-pub enum OwnError {
-    /// A setting is out of its bounds.
-    Setting(String),
-    /// The region is not one of ours or of another layout version.
-    Layout(String),
-    /// The region contradicts itself.
-    Damaged(String),
-    NoSpace(String),
-    Io(io::Error),
-}
-
-impl From<io::Error> for OwnError {
-    fn from(error: io::Error) -> OwnError {
-        match error.raw_os_error() {
-            Some(libc::ENOSPC) | Some(libc::ENOMEM) => OwnError::NoSpace(error.to_string()),
-            _ => OwnError::Io(error),
-        }
-    }
-}
 
 #[derive(Clone, Debug)]
 pub struct Options {

@@ -6,10 +6,12 @@
 //! A snapshot or a full sync brings subkeys in no order, most of them before their root. If no key is left to evict, a collection
 //! without a root is dropped in the same way.
 
-use super::collections::{root_id, rooted_at, IdHasher};
+use super::collections::rooted_at;
 use super::Owner;
 use crate::index::Found;
+use crate::layout::roots::root_id;
 use crate::log::{Effect, Record};
+use crate::name_sets::IdHasher;
 use crate::parts::{id_in, is_part_key, CollectionId};
 use crate::slots::slot_of;
 use std::collections::{HashSet, VecDeque};

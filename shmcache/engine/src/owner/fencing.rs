@@ -6,12 +6,9 @@
 use super::Owner;
 use crate::clock::boot_us;
 use crate::memory::Pages;
+use crate::served::{LEASE_EPOCH_AT, LEASE_UNTIL_AT};
 use crate::slots::{slot_of, SlotSet};
 
-/// Where the cluster region has the end of the lease, in microseconds of CLOCK_BOOTTIME.
-pub const LEASE_UNTIL_AT: u64 = 64;
-/// Where it has the lease's epoch. The agent ends the lease before it changes this word.
-pub const LEASE_EPOCH_AT: u64 = 72;
 /// The epoch of a shard that is in no cluster.
 const UNFENCED: u64 = 1;
 /// How long a shard that resumes writing, or gains a slot, grants permits only to their former holders.

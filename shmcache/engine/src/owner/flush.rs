@@ -5,22 +5,16 @@
 //! that all of them lie in the scope, which takes a look at every key unless HELD_SLOTS in the header says so: it is the hash of a bitmap
 //! that contains the slot of each entry. A cluster node knows it from its count by slots (`census.rs`).
 
-use super::marks::ranges;
 use super::Owner;
 use crate::commands::events::{is_move, DROPPED, DROPPING};
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;
+use crate::layout::flush_marks::ranges;
 use crate::layout::*;
 use crate::log::{Effect, Record};
-use crate::slots::{slot_of, SlotSet};
+use crate::slots::{in_scope, slot_of, SlotSet};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
-
-/// True if the slot is one of the scope's.
-#[inline]
-pub fn in_scope(scope: &[u8], slot: u16) -> bool {
-    scope.is_empty() || scope[slot as usize / 8] >> (slot % 8) & 1 == 1
-}
 
 /// Never 0, which says that nothing is known.
 fn held_hash(slots: &[u8]) -> u64 {

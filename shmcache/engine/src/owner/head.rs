@@ -3,7 +3,8 @@
 //! The two heads overlap. So the record comes first, as always; then no word points at the entry until the new head is whole. A kill in between leaves a value
 //! without a head, which `redo` writes again: the record has all of it.
 
-use super::{Entry, Owner, Refused};
+use super::{Entry, Owner};
+use crate::commands::fail::Refused;
 use crate::failpoint::{pass, FailPoint};
 use crate::index::Found;
 use crate::layout::*;

@@ -8,42 +8,17 @@
 //! Both steps are logged with the root's own stamp. Peers ignore such records and decide for themselves.
 //! Replicas and other readers of the log follow them.
 
-use super::collections::{root_id, root_value, rooted_at, value_at};
+use super::collections::{rooted_at, value_at};
 use super::Owner;
 use crate::commands::events::event;
 use crate::failpoint::{pass, FailPoint};
 use crate::index::Found;
+use crate::layout::roots::{root_id, root_value, HiddenRoot, HIDDEN_ROOT_BYTES};
 use crate::layout::*;
 use crate::log::{Effect, Record};
 use crate::parts::CollectionId;
 use crate::slots::slot_of;
 use std::collections::{BTreeSet, HashMap};
-
-pub const HIDDEN_ROOT_BYTES: usize = 24;
-
-/// The value of the tombstone: three little-endian words.
-pub struct HiddenRoot {
-    pub id: u64,
-    /// Of the key, unix ms; 0 = none.
-    pub deadline: u64,
-    pub kind: Kind,
-}
-
-impl HiddenRoot {
-    pub fn parse(value: &[u8]) -> Option<HiddenRoot> {
-        let value: &[u8; HIDDEN_ROOT_BYTES] = value.try_into().ok()?;
-        let word = |at: usize| u64::from_le_bytes(value[at..at + 8].try_into().expect("eight bytes"));
-        Some(HiddenRoot {
-            id: word(0),
-            deadline: word(8),
-            kind: Kind::from_code(value[16]).filter(|kind| kind.is_collection())?,
-        })
-    }
-
-    fn to_value(&self) -> Vec<u8> {
-        [self.id, self.deadline, self.kind as u64].map(u64::to_le_bytes).concat()
-    }
-}
 
 /// Both members have at most one element for each root or tombstone of the index, or for one that has just left it.
 #[derive(Default)]

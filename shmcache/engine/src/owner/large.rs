@@ -4,11 +4,13 @@
 //! is what WATCH and last-write-wins look at. One part may be changed without a group, for a kill between the two records leaves a change that
 //! nobody was told of; several belong in one (`grouped`), up to what the log takes.
 
-use super::collections::{name_at, root_id, root_value, value_at, FORM_COMPACT};
+use super::collections::{name_at, value_at};
 use super::order::{Item, Order, Position};
-use super::{Entry, Owner, Refused};
+use super::{Entry, Owner};
+use crate::commands::fail::Refused;
 use crate::compact::{Builder, Compact};
 use crate::index::{Found, EXPECTED};
+use crate::layout::roots::{root_id, root_value, score_of, FORM_COMPACT};
 use crate::layout::*;
 use crate::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use crate::slots::slot_of;
@@ -589,11 +591,4 @@ pub fn decode(kind: Kind, compact: Compact) -> Vec<Element> {
         // A stream is never compact, whatever a record of another host says.
         _ => Vec::new(),
     }
-}
-
-/// The score in a sorted set's part.
-pub fn score_of(value: &[u8]) -> f64 {
-    value
-        .get(..8)
-        .map_or(0.0, |bytes| f64::from_le_bytes(bytes.try_into().expect("eight bytes")))
 }

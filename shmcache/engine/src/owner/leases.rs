@@ -1,7 +1,8 @@
 //! Where writes meet leases: what voids a token, and the write of FILL (docs/internals/leases.md).
 
 use super::lease_table::Want;
-use super::{Owner, Refused};
+use super::Owner;
+use crate::commands::fail::Refused;
 use crate::layout::{Kind, Origin};
 use crate::log::Effect;
 

@@ -2,13 +2,14 @@
 
 use super::crash_tests::take_turn;
 use super::stories::{is_what_was_written, survives_kills, Model, Story};
-use super::testing::{run, Random, Regions};
+use super::testing::{run, Regions};
 use super::{Entry, Owner, Policy};
 use crate::commands::latencies::Latencies;
 use crate::layout::Kind;
 use crate::log::record::records;
 use crate::log::tailer::read_groups;
 use crate::parts::is_part_key;
+use crate::testing::Random;
 use std::time::Duration;
 
 struct Lists;

@@ -57,6 +57,8 @@ mod patch;
 mod positions;
 mod prepared;
 mod private_memory;
+#[cfg(test)]
+mod reader_tests;
 mod rebuild;
 mod recover;
 mod redo;
@@ -91,10 +93,10 @@ mod write;
 mod zset_tests;
 
 pub use apply::ApplyError;
-pub use create::{Options, OwnError, MIN_CAPACITY_BYTES};
+pub use create::{Options, MIN_CAPACITY_BYTES};
 pub use evict::Policy;
 pub use prepared::Decisions;
-pub use recover::{check_header, Recovery};
+pub use recover::Recovery;
 pub use release::taken_bytes_max;
 pub use stats::figures_in;
 
@@ -120,50 +122,6 @@ use rebuild::Walk;
 use smallvec::SmallVec;
 use stats::{Counters, Work};
 use std::time::Instant;
-
-/// Why a write cannot be done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
-    /// The memory limit is reached and the policy allows no eviction, or nothing is left to evict.
-    OutOfMemory,
-    /// Also an empty shard would have no room for it.
-    LargerThanMemory,
-    /// The system has no memory for the region (/dev/shm or the cgroup is full).
-    NoSpace,
-    KeyTooLong,
-    /// A field or member of a large collection.
-    NameTooLong,
-    ValueTooLong,
-    /// A transaction's records would take more than the log has room for (`log/annex.rs`).
-    GroupTooLarge,
-    /// Another shard that the command needs cannot be held now. Nothing was done.
-    Unavailable,
-    /// The command needs a shard before one that it holds: shards are taken in ascending order. Nothing was done.
-    Wider,
-}
-
-impl Refused {
-    const ALL: [Refused; 9] = [
-        Refused::OutOfMemory,
-        Refused::LargerThanMemory,
-        Refused::NoSpace,
-        Refused::KeyTooLong,
-        Refused::NameTooLong,
-        Refused::ValueTooLong,
-        Refused::GroupTooLarge,
-        Refused::Unavailable,
-        Refused::Wider,
-    ];
-
-    /// As one worker tells another.
-    pub fn number(self) -> u8 {
-        self as u8
-    }
-
-    pub fn from_number(number: u8) -> Refused {
-        Refused::ALL.get(number as usize).copied().unwrap_or(Refused::Unavailable)
-    }
-}
 
 /// An entry as commands see it: valid until the next write.
 #[derive(Clone, Copy, Debug)]

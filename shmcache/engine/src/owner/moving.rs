@@ -2,8 +2,8 @@
 
 use super::Owner;
 use crate::failpoint::{pass, FailPoint};
-use crate::heap::classes::is_bucket_class;
-use crate::heap::{Emptying, Heap, Wanted};
+use crate::heap::classes::{entry_footprint, is_bucket_class};
+use crate::heap::{Emptying, Wanted};
 use crate::index::Found;
 use crate::layout::*;
 use smallvec::SmallVec;
@@ -75,7 +75,7 @@ impl Owner {
 
     fn lacking_pages(&self, bytes: u64) -> Option<Range<u64>> {
         let taken_max = self
-            .page_bound(Heap::footprint(bytes) + BUCKET_BYTES)
+            .page_bound(entry_footprint(bytes) + BUCKET_BYTES)
             .min(self.heap.page_limit);
         self.heap.pool.lacking(bytes.div_ceil(PAGE_BYTES), taken_max)
     }

@@ -5,10 +5,10 @@
 //!
 //! While a unit waits for room, other shards evict for it too. So its worker has each shard *spare* the unit's keys until it has run.
 
-use super::collections::IdHasher;
 use super::Owner;
 use crate::commands::table::Spec;
 use crate::commands::Args;
+use crate::name_sets::IdHasher;
 use crate::parts::CollectionId;
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasherDefault;

@@ -2,9 +2,9 @@
 //!
 //! A unit keeps only its last write of a key. The writes of earlier units stay, so that the log has a record for each unit and key.
 
-use super::collections::IdHasher;
 use crate::layout::{Offset, Origin};
 use crate::log::Effect;
+use crate::name_sets::IdHasher;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::ops::Range;

@@ -7,7 +7,8 @@
 //! Who copies a long value begins again when it changes meanwhile, and changes of some bytes could go on for ever. Whom that befalls asks for time
 //! (`Hints::ask_for_time`): then the value moves a few times, and the one that is linked stays as it is while its copy is made.
 
-use super::{Entry, Owner, Refused};
+use super::{Entry, Owner};
+use crate::commands::fail::Refused;
 use crate::failpoint::{pass, FailPoint};
 use crate::hints::SLOW_TO_READ_BYTES;
 use crate::index::{Found, Place};
@@ -242,10 +243,11 @@ impl Owner {
 #[cfg(test)]
 mod tests {
     use super::super::crash_tests::take_turn;
-    use super::super::testing::{run, Random, Regions};
+    use super::super::testing::{run, Regions};
     use super::super::{Owner, Policy};
     use crate::failpoint::{arm, FailPoint};
     use crate::log::tailer::read_groups;
+    use crate::testing::Random;
     use std::panic::{catch_unwind, AssertUnwindSafe};
 
     fn value(owner: &mut Owner, key: &[u8]) -> Vec<u8> {

@@ -8,7 +8,8 @@
 
 use super::large::Large;
 use super::list::End;
-use super::{Owner, Refused};
+use super::Owner;
+use crate::commands::fail::Refused;
 use crate::layout::Kind;
 
 /// Positions are this far apart, so that parts can be put between.
@@ -134,10 +135,11 @@ impl Owner {
 #[cfg(test)]
 mod tests {
     use super::super::crash_tests::take_turn;
-    use super::super::testing::{run, Random, Regions};
+    use super::super::testing::{run, Regions};
     use super::super::Policy;
     use super::*;
     use crate::owner::large::Opened;
+    use crate::testing::Random;
 
     fn elements(owner: &mut Owner, key: &[u8]) -> Vec<Vec<u8>> {
         let entry = owner.lookup(key).unwrap();

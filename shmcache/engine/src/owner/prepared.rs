@@ -19,7 +19,8 @@
 //!
 //! A killed participant's successor asks before it attaches, and is told the answer (`Owner::attach`): so a group that was prepared outlives its owner.
 
-use super::{Owner, Refused};
+use super::Owner;
+use crate::commands::fail::Refused;
 use crate::failpoint::{pass, FailPoint};
 use crate::intents::Intents;
 use crate::layout::*;

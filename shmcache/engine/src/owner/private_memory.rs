@@ -4,10 +4,10 @@
 //! warm restart, from disk or from a full sync may exceed the limit by that much. Housekeeping evicts nothing for this
 //! excess. Each write of a client evicts twice what it takes, or is refused, until the shard is within its limit.
 
-use super::collections::{rooted_at, COLLECTION_BYTES};
+use super::collections::rooted_at;
 use super::create::page_limit;
-use super::order::ITEM_BYTES;
 use super::Owner;
+use crate::heap::classes::{COLLECTION_BYTES, ITEM_BYTES};
 use crate::layout::{Offset, PAGE_BYTES};
 
 /// Data that exceed the limit by this fraction of it even without their orders did not fit in an earlier release either.

@@ -4,7 +4,8 @@
 use super::census::Home;
 use super::Owner;
 use crate::databases::Counts;
-use crate::index::{Moved, MAX_CHAIN};
+use crate::index::Moved;
+use crate::layout::chain::MAX_CHAIN;
 use crate::layout::*;
 use smallvec::SmallVec;
 
@@ -238,9 +239,10 @@ impl Owner {
 #[cfg(test)]
 mod tests {
     use super::super::crash_tests::take_turn;
-    use super::super::testing::{run, Random, Regions};
+    use super::super::testing::{run, Regions};
     use super::super::Policy;
     use super::*;
+    use crate::testing::Random;
 
     fn filled(regions: &Regions) -> Owner {
         let mut owner = regions.create(64 << 20, 16 << 20, Policy::NoEviction);

@@ -1,6 +1,6 @@
 //! Owning regions that a former owner left, however it ended.
 
-use super::create::{buckets_in, OwnError};
+use super::create::buckets_in;
 use super::rebuild::Walk;
 use super::{overwrite, prepared, Owner};
 use crate::clock::now_ms;
@@ -9,6 +9,7 @@ use crate::heap::Heap;
 use crate::hints::Hints;
 use crate::index::Index;
 use crate::intents::Intents;
+use crate::layout::check::{check_header, OwnError};
 use crate::layout::*;
 use crate::log::record::records;
 use crate::log::tailer::{map_log, read_groups, TailError};
@@ -29,43 +30,6 @@ pub struct Recovery {
     pub repaired_buckets: u64,
     pub redone_records: u64,
     pub duration_us: u64,
-}
-
-/// Check a data region's header; returns its size.
-pub fn check_header(load: impl Fn(u64) -> u64, object_bytes: u64) -> Result<(), OwnError> {
-    if load(header::MAGIC) != MAGIC_DATA {
-        return Err(OwnError::Layout(
-            "not a shmcache data region (or its creation was interrupted)".into(),
-        ));
-    }
-    let version = load(header::LAYOUT_VERSION);
-    if version != LAYOUT_VERSION {
-        return Err(OwnError::Layout(format!(
-            "the region has layout version {version}, this release needs {LAYOUT_VERSION}"
-        )));
-    }
-    let (table, index, heap, committed, bytes) = (
-        load(header::PAGE_TABLE_BASE),
-        load(header::INDEX_BASE),
-        load(header::HEAP_BASE),
-        load(header::HEAP_COMMITTED),
-        load(header::REGION_BYTES),
-    );
-    let in_order = header::BYTES <= table
-        && table < index
-        && index < heap
-        && heap <= committed
-        && committed <= bytes
-        && bytes <= object_bytes;
-    let aligned = table == header::BYTES
-        && [index, heap, committed].iter().all(|at| at.is_multiple_of(PAGE_BYTES))
-        && table + (committed.max(heap) - heap) / PAGE_BYTES <= index;
-    let state = IndexState(load(header::INDEX_STATE));
-    let plausible = state.level() < 40 && state.split() < 1 << state.level() && index + state.buckets() * BUCKET_BYTES <= heap;
-    if !in_order || !aligned || !plausible {
-        return Err(OwnError::Damaged("the header's numbers contradict each other".into()));
-    }
-    Ok(())
 }
 
 impl Owner {

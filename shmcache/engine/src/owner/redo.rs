@@ -1,8 +1,9 @@
 //! Redo: doing again, after a kill, what the log says and the data may have already, in part or not at all.
 
-use super::create::OwnError;
 use super::head::Head;
 use super::Owner;
+use crate::commands::fail::Refused;
+use crate::layout::check::OwnError;
 use crate::layout::*;
 use crate::log::record::{Effect, Record};
 
@@ -12,7 +13,7 @@ impl Owner {
         if record.is_mark() || record.event == crate::commands::events::DROPPING {
             return Ok(());
         }
-        let refused = |refused: super::Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
+        let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
         let origin = record.origin();
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
         let newer = found.is_none_or(|found| self.origin_of(&found) < origin);

@@ -1,11 +1,13 @@
 //! Compaction and holes: a kill at any of their steps loses nothing, and views keep their bytes.
 
 use super::crash_tests::{crash_once, take_turn};
-use super::testing::{run, Random, Regions};
+use super::testing::{run, Regions};
 use super::{Owner, Policy};
 use crate::failpoint::FailPoint;
 use crate::layout::*;
-use crate::pins::{viewer::Viewer, Pin};
+use crate::pins::viewer::Viewer;
+use crate::pins::Pin;
+use crate::testing::Random;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;

@@ -5,15 +5,16 @@
 //! its deletion is logged, and its bucket stays closed to readers until the new value is there. After a kill in between the key is missing.
 
 use super::admission::Reserve;
-use super::collections::{rooted_at, COLLECTION_BYTES};
+use super::collections::rooted_at;
 use super::group::MANY;
 use super::large::{Large, PART_BYTES};
-use super::order::ITEM_BYTES;
 use super::shortage::{Shape, AT_ONCE_BYTES_MAX};
-use super::{Owner, Policy, Refused};
+use super::{Owner, Policy};
 use crate::commands::events::is_move;
+use crate::commands::fail::Refused;
 use crate::failpoint::{pass, FailPoint};
-use crate::heap::{Full, Heap};
+use crate::heap::classes::{entry_footprint, COLLECTION_BYTES, ITEM_BYTES};
+use crate::heap::Full;
 use crate::index::{Found, BUCKET_SHARE_BYTES, FIRST_LEVEL};
 use crate::layout::*;
 use crate::log::Effect;
@@ -24,7 +25,7 @@ const LARGE_COMMAND_BYTES: u64 = 1 << 20;
 
 /// What a part with so many bytes of name and value takes.
 pub(super) fn part_footprint(bytes: usize) -> u64 {
-    Heap::footprint(bytes as u64 + PART_BYTES)
+    entry_footprint(bytes as u64 + PART_BYTES)
 }
 
 /// The old value of a key.
@@ -55,7 +56,7 @@ impl Owner {
     #[inline]
     pub(super) fn allocate(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
         // A new key may need an overflow bucket as well.
-        if bytes <= AT_ONCE_BYTES_MAX && self.used_bytes() + Heap::footprint(bytes) + BUCKET_BYTES <= self.memory_limit() {
+        if bytes <= AT_ONCE_BYTES_MAX && self.used_bytes() + entry_footprint(bytes) + BUCKET_BYTES <= self.memory_limit() {
             if let Ok(offset) = self.allocate_within_bound(bytes) {
                 return Ok(offset);
             }
@@ -84,7 +85,7 @@ impl Owner {
             let _ = self.finish_walk();
             self.heap.reclaim();
         }
-        let needed = Heap::footprint(bytes) + BUCKET_BYTES;
+        let needed = entry_footprint(bytes) + BUCKET_BYTES;
         let old = self.old_value(replaced);
         let limit = match old {
             // A peer rewrites a collection's root with each change. That adds nothing, and must not count the subkeys each time.
@@ -236,7 +237,7 @@ impl Owner {
     ///
     /// An attempt may search the whole heap. So the work between two attempts doubles, and their number is logarithmic.
     fn allocate_large(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
-        let needed = Heap::footprint(bytes) + BUCKET_BYTES;
+        let needed = entry_footprint(bytes) + BUCKET_BYTES;
         let (mut slabs, mut slabs_left, mut evicted_bytes) = (1, self.heap.slab_numbers(), needed / 16);
         loop {
             let full = match self.allocate_beside(bytes) {
@@ -268,7 +269,7 @@ impl Owner {
 
     /// Pages for a large entry, if moving other entries is all that it takes.
     fn allocate_beside(&mut self, bytes: u64) -> Result<Offset, Full> {
-        let (needed, pages) = (Heap::footprint(bytes) + BUCKET_BYTES, bytes.div_ceil(PAGE_BYTES));
+        let (needed, pages) = (entry_footprint(bytes) + BUCKET_BYTES, bytes.div_ceil(PAGE_BYTES));
         if self.used_bytes().saturating_add(needed) > self.memory_limit() {
             self.heap.page_bound = self.page_bound(0);
             return Err(Full::Limit);
@@ -293,7 +294,7 @@ impl Owner {
             let taken = [self.heap.page_bound, u64::MAX, self.heap.pool.taken_pages()];
             taken.into_iter().any(|taken_max| self.clear_stretch(bytes.div_ceil(PAGE_BYTES), Some(old.offset), taken_max))
         } else {
-            self.used_bytes().saturating_add(Heap::footprint(bytes) + BUCKET_BYTES) > self.memory_limit()
+            self.used_bytes().saturating_add(entry_footprint(bytes) + BUCKET_BYTES) > self.memory_limit()
         };
         // Its word may have moved.
         let Some(old) = self.old_value(replaced).filter(|old| helps && self.shut_out_views(old.place.bucket, old.offset, old.meta)) else {
@@ -336,9 +337,9 @@ impl Owner {
         if self.heap.is_viewed(found.offset, found.meta.entry_bytes()) {
             return 0;
         }
-        let entry = Heap::footprint(found.meta.entry_bytes());
+        let entry = entry_footprint(found.meta.entry_bytes());
         let parts = rooted_at(&self.map, found.offset.0).map(|id| self.collections.order(id));
-        let bytes_at = |at: u64| Heap::footprint(self.meta_of(Offset(at)).entry_bytes()) + ITEM_BYTES;
+        let bytes_at = |at: u64| entry_footprint(self.meta_of(Offset(at)).entry_bytes()) + ITEM_BYTES;
         entry + parts.map_or(0, |parts| COLLECTION_BYTES + parts.iter().map(|item| bytes_at(item.at())).sum::<u64>())
     }
 
@@ -392,7 +393,7 @@ impl Owner {
     pub(super) fn survey_bucket(&self, bucket: u64, survey: &mut Survey) {
         self.index.expect_bucket(&self.map, (bucket + 1).min(self.index.state.buckets() - 1));
         self.index.for_each(&self.map, bucket, |_, word| {
-            let bytes = Heap::footprint(self.meta_of(word.offset()).entry_bytes()) + self.order_bytes_of(word.offset());
+            let bytes = entry_footprint(self.meta_of(word.offset()).entry_bytes()) + self.order_bytes_of(word.offset());
             if self.may_go(word) {
                 survey.evictable_bytes += bytes;
             } else {

@@ -1,10 +1,11 @@
 //! Room for large values, and the shrinking index: nothing goes in vain, and a kill at any fail point leaves whole values.
 
 use super::crash_tests::{crash_once, take_turn};
-use super::testing::{run, Random, Regions};
+use super::testing::{run, Regions};
 use super::{Owner, Policy};
 use crate::failpoint::{FailPoint, FAIL_POINTS};
 use crate::layout::PAGE_BYTES;
+use crate::testing::Random;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -6,12 +6,13 @@
 use super::census::{Census, Home};
 use super::transfer::Dropping;
 use super::Owner;
+use crate::commands::fail::{unserved, WRONG_SET};
 use crate::commands::table::Spec;
 use crate::commands::{Args, Fail};
 use crate::databases::{self, Counts};
 use crate::deadlines::Deadlines;
 use crate::layout::{header, Meta, Offset, STATE_SERVING, STATE_SHARDED};
-use crate::served::{unserved, ServedSlots, WRONG_SET};
+use crate::served::ServedSlots;
 use crate::slots::{slot_of, SlotSet};
 
 /// What only the shards of a cluster node have.

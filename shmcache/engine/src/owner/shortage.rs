@@ -3,7 +3,8 @@
 //! A unit that may wait is refused with OOM like any other, which undoes it. `commands/suspended.rs` then takes that result back.
 
 use super::admission::Reserve;
-use super::{Owner, Refused};
+use super::Owner;
+use crate::commands::fail::Refused;
 use crate::commands::Fail;
 use crate::layout::PAGE_BYTES;
 use crate::parts::CollectionId;

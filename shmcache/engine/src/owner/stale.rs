@@ -93,7 +93,7 @@ impl Owner {
             let offset = word.offset();
             if !word.is_tombstone()
                 && wanted(self.map.meta(offset))
-                && super::flush::in_scope(scope, slot_of(self.key_at(offset)))
+                && crate::slots::in_scope(scope, slot_of(self.key_at(offset)))
             {
                 words.push(word);
             }

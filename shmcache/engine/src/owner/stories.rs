@@ -2,10 +2,11 @@
 //! model, and a replay of the log. A kind tells its commands and what a key of it holds.
 
 use super::crash_tests::take_turn;
-use super::testing::{run, Random, Regions};
+use super::testing::{run, Regions};
 use super::{Entry, Owner, Policy};
 use crate::failpoint::{arm, FailPoint, FAIL_POINTS, SIMULATED_CRASH};
 use crate::log::tailer::read_groups;
+use crate::testing::Random;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::panic::{catch_unwind, AssertUnwindSafe};

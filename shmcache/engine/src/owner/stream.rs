@@ -13,7 +13,8 @@
 
 use super::large::{Element, Large};
 use super::order::Item;
-use super::{Owner, Refused};
+use super::Owner;
+use crate::commands::fail::Refused;
 use crate::compact::Builder;
 use std::ops::Range;
 

@@ -3,9 +3,10 @@
 use super::large::Opened;
 use super::stories::{is_what_was_written, survives_kills, Model, Story};
 use super::stream::StreamId;
-use super::testing::{run, Random, Regions};
+use super::testing::{run, Regions};
 use super::{Entry, Owner, Policy};
 use crate::layout::Kind;
+use crate::testing::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,13 +1,14 @@
 //! Regions in anonymous memory, for tests.
-#![allow(unsafe_code)]
 
-use super::{Options, OwnError, Owner, Policy};
+use super::{Options, Owner, Policy};
 use crate::commands::reply::Sink;
 use crate::commands::resolve;
+use crate::layout::check::OwnError;
 use crate::layout::Kind;
 use crate::log::record::{Effect, Record};
 use crate::reader::ShardReader;
-use std::os::fd::{AsFd, FromRawFd, OwnedFd};
+use crate::testing::memory;
+use std::os::fd::{AsFd, OwnedFd};
 
 pub struct Regions {
     pub data: OwnedFd,
@@ -54,15 +55,6 @@ impl Regions {
     }
 }
 
-pub fn memory() -> OwnedFd {
-    // SAFETY: a constant name; the new descriptor is ours.
-    unsafe {
-        let fd = libc::memfd_create(c"shmcache-test".as_ptr(), libc::MFD_CLOEXEC);
-        assert!(fd >= 0);
-        OwnedFd::from_raw_fd(fd)
-    }
-}
-
 /// Run one command; its reply as msgpack.
 pub fn run(owner: &mut Owner, args: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -71,22 +63,6 @@ pub fn run(owner: &mut Owner, args: &[&[u8]]) -> Vec<u8> {
         Err(fail) => out.error(fail.code, &fail.message),
     }
     out
-}
-
-/// xorshift64 (Marsaglia 2003), seeded so that a failure can be repeated.
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn number(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.number() % bound
-    }
 }
 
 /// The record of a SET as another host sends it.

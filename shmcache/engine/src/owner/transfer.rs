@@ -3,12 +3,12 @@
 //! A drop logs two flush records. DROPPING lets every host of the replica set delete the slots' entries in slices,
 //! without records. DROPPED is an ordinary flush that deletes the rest, so a kill or a missed DROPPING loses nothing.
 
-use super::{ApplyError, Owner, Refused};
+use super::{ApplyError, Owner};
 use crate::commands::events::{DROPPED, DROPPING, IMPORTED};
+use crate::commands::fail::{Refused, WRONG_SET};
 use crate::commands::Fail;
 use crate::layout::{Kind, Origin};
 use crate::log::record::{records, Effect, Record};
-use crate::served::WRONG_SET;
 use crate::slots::{slot_of, SlotSet};
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,9 @@
 //! Writing: the four steps of every mutation (see the top of `owner`), and making room for them.
 
 use super::room::Replaced;
-use super::{Entry, Owner, Refused};
+use super::{Entry, Owner};
 use crate::clock::next_stamp;
+use crate::commands::fail::Refused;
 use crate::databases::has_prefix;
 use crate::deadlines::Deadlines;
 use crate::failpoint::{pass, FailPoint};

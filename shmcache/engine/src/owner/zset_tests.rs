@@ -1,10 +1,11 @@
 //! Sorted sets through groups that fail, kills, replay and deletion in slices.
 
-use super::large::score_of;
 use super::stories::{is_what_was_written, survives_kills, Model, Story};
-use super::testing::{run, Random};
+use super::testing::run;
 use super::{Entry, Owner};
+use crate::layout::roots::score_of;
 use crate::layout::Kind;
+use crate::testing::Random;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

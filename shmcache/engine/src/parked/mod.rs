@@ -11,8 +11,8 @@ mod watches;
 pub use request::{awaited_keys, command_of};
 pub use table::{Origin, Parked, Reply, PARKED_BYTES_MAX, PARKED_MAX};
 
-use crate::commands::batch::{error_code, Unfit, FLAG_READ_ONLY, FLAG_TRANSACTION};
-use crate::commands::decode::Batch;
+use crate::commands::batch::{error_code, FLAG_READ_ONLY, FLAG_TRANSACTION};
+use crate::commands::decode::{Batch, Unfit};
 use crate::commands::latencies::Latencies;
 use crate::commands::reply::Sink;
 use crate::commands::table::Command;

@@ -1,15 +1,16 @@
 //! The path of every command: its checks, and who answers it.
 
 use super::connection::{Connection, Flow};
-use super::rows::{self, shown, wrong_arity, Action, Row};
+use super::rows::{shown, wrong_arity, Action, Row};
 use super::units::Kind;
-use super::{Context, Question};
-use crate::commands::leases::needs_connection;
+use super::{rows, Context, Question};
 use crate::commands::number::int_arg;
+use crate::commands::prefixes::in_database;
 use crate::commands::reply::Sink;
-use crate::commands::table::{self, Spec};
-use crate::commands::{resolve, unknown_command, Args, Fail};
-use crate::databases::{self, in_database};
+use crate::commands::table::Spec;
+use crate::commands::{resolve, table, unknown_command, Args, Fail};
+use crate::databases;
+use crate::plan::needs_connection;
 use std::time::Instant;
 
 /// Counts the commands that the port answers itself. A run of the same command reads the clock once.

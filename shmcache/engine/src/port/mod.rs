@@ -26,13 +26,11 @@ pub use thread::{Io, Thread};
 pub use tracking::Tracking;
 pub use waves::{Failure, Handed, Outcome};
 
-use crate::commands::latencies::Calls;
-use crate::commands::table::Spec;
-use crate::commands::{Args, Fail};
+use crate::commands::calls::Calls;
 use crate::hub::feed::Feed;
-use crate::owner::collections::IdHasher;
+use crate::name_sets::IdHasher;
 use crate::plan::SlotMap;
-use crate::resp::RespSink;
+use crate::reads::instance::Instance;
 use crate::sockets::Alarm;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -43,23 +41,9 @@ type Map<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
 type Mailbox = Mutex<Vec<(u64, tracking::Notice)>>;
 pub type Request = Vec<Vec<u8>>;
 
-/// The instance's shared memory.
-pub trait Memory: Send + Sync {
-    /// Answer a command flagged LOCAL. None: the shard's worker must.
-    fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>>;
-
-    /// Whether all shards are over their memory limits and have nothing to evict.
-    fn is_full(&self) -> bool;
-
-    /// Whether directory, role and users are unchanged, and a cluster's primary still has its lease.
-    fn is_current(&self) -> bool;
-
-    fn has_same_users(&self) -> bool;
-}
-
 /// The instance as Python last saw it.
 pub struct Topology {
-    pub memory: Box<dyn Memory>,
+    pub memory: Instance,
     pub slots: SlotMap,
     /// Writes go to the workers of this host. Otherwise Python forwards them.
     pub is_direct: bool,
@@ -221,7 +205,9 @@ impl Context {
     }
 
     fn is_full(&self) -> bool {
-        self.topology.as_ref().is_some_and(|topology| topology.memory.is_full())
+        self.topology
+            .as_ref()
+            .is_some_and(|topology| topology.memory.reader.is_full())
     }
 
     #[inline]

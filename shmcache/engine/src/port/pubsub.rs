@@ -1,14 +1,14 @@
 //! PUBLISH and subscriptions, through the thread's one connection to the hub.
 
 use super::connection::{Connection, Flow, Wait};
-use super::rows::{self, Row};
+use super::rows::Row;
 use super::units::{Kind, State};
-use super::{Context, Failure, Map, Question, Request};
+use super::{rows, Context, Failure, Map, Question, Request};
+use crate::commands::fail::WRONG_SET;
 use crate::commands::reply::Sink;
 use crate::commands::{Args, Fail};
 use crate::hub::feed::Event;
 use crate::resp::RespSink;
-use crate::served::WRONG_SET;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 

@@ -192,7 +192,7 @@ impl Io {
         self.lines_opened += 1;
         // A connection has one frame in flight at a shard.
         let first_number =
-            1 << 62 | crate::lines::senders::UNORDERED | (self.number as u64) << 56 | (self.lines_opened & 0xffff) << 40;
+            1 << 62 | crate::lines::header::UNORDERED | (self.number as u64) << 56 | (self.lines_opened & 0xffff) << 40;
         let bytes_max = FRAME_BYTES.min(topology.message_bytes / 2);
         *place = Some(Shard::new(
             line,

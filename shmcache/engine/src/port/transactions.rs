@@ -4,15 +4,15 @@ use super::commands::{database_of, Timer};
 use super::connection::{Connection, Flow, Wait};
 use super::parser::{write_request, Parser};
 use super::redirects::Slots;
-use super::rows::{self, is_one_of, Action, Row};
+use super::rows::{is_one_of, Action, Row};
 use super::units::{stored_keys, write_for_caller, Form, Kind, Unit};
-use super::{Context, Request};
+use super::{rows, Context, Request};
+use crate::commands::fail::Refused;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::PLAIN;
 use crate::commands::{Args, Fail};
 use crate::databases;
 use crate::lines::header::{ASKS_CONFINED, SCRIPTS};
-use crate::owner::Refused;
 use crate::plan::Reach;
 
 const QUEUED_MAX: usize = 1_000_000;

@@ -5,17 +5,16 @@
 
 use super::connection::{Closing, Connection, Verdict, Wait};
 use super::results::{KeysAt, Malformed, Results, Value};
-use super::rows;
 use super::shards::{Item, Lane, Shard};
 use super::transactions::Step;
 use super::units::{write_command, Form, Kind, State, Unit, MULTI};
-use super::{Context, Event};
+use super::{rows, Context, Event};
+use crate::commands::fail::WRONG_SET;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::PLAIN;
 use crate::lines::header::ASKS_CONFINED;
 use crate::plan::{Reach, Wave};
 use crate::resp::RespSink;
-use crate::served::WRONG_SET;
 use smallvec::SmallVec;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Reading what Redis wrote: lengths, strings, numbers. Nothing here trusts what it reads.
 
+use crate::commands::fail::Refused;
 use crate::commands::Fail;
-use crate::owner::Refused;
 use std::borrow::Cow;
 
 /// Why a value cannot be read.

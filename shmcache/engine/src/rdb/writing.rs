@@ -3,8 +3,8 @@
 use super::crc64::crc64;
 use super::streams::Writer;
 use super::types;
+use crate::layout::roots::score_of;
 use crate::layout::Kind;
-use crate::owner::large::score_of;
 
 pub fn put_number(out: &mut Vec<u8>, number: u64) {
     match number {

@@ -9,13 +9,10 @@
 
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
-use crate::layout::{header, Kind};
+use crate::layout::roots::{root_value, HiddenRoot, HIDDEN_ROOT_BYTES};
+use crate::layout::{flush_marks, header, Kind};
 use crate::log::record::{Effect, Record};
-use crate::owner::collections::root_value;
-use crate::owner::flush::in_scope;
-use crate::owner::hidden_roots::{HiddenRoot, HIDDEN_ROOT_BYTES};
-use crate::owner::marks;
-use crate::slots::slot_of;
+use crate::slots::{in_scope, slot_of};
 
 /// Some buckets' entries as log records.
 #[derive(Debug)]
@@ -113,7 +110,7 @@ impl ShardReader {
     /// flushes whose effects the slice has.
     pub fn flush_records(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for (origin, ranges) in marks::flushes(|field| self.header_acquire(field)) {
+        for (origin, ranges) in flush_marks::flushes(|field| self.header_acquire(field)) {
             let record = Record {
                 seq: 0,
                 stamp: origin.stamp,
@@ -126,7 +123,7 @@ impl ShardReader {
                 created: false,
                 deadline: 0,
                 key: &[],
-                value: &marks::scope(&ranges),
+                value: &flush_marks::scope(&ranges),
             };
             record.encode(&mut out);
         }

@@ -2,8 +2,8 @@
 
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
+use crate::layout::roots::{root_id, ROOT_BYTES};
 use crate::layout::Kind;
-use crate::owner::collections::{root_id, ROOT_BYTES};
 
 /// A key and the type of its collection.
 pub type LargeKey = (Vec<u8>, Kind);

@@ -7,7 +7,7 @@
 use super::Glimpse;
 use crate::bucket;
 use crate::grace::registration::Guard;
-use crate::index::MAX_CHAIN;
+use crate::layout::chain::MAX_CHAIN;
 use crate::layout::*;
 use crate::memory::ReaderMap;
 use crate::sync::Ordering;
@@ -67,7 +67,7 @@ impl Region {
 }
 
 /// The index state must be loaded after this was made.
-pub(super) struct Lookup<'a> {
+pub(crate) struct Lookup<'a> {
     region: &'a Region,
     _guard: Guard<'a>,
 }
@@ -97,7 +97,7 @@ impl Lookup<'_> {
 
 /// One attempt to read a bucket. Its errors mean that what it sees cannot be, or is out of date.
 #[derive(Clone, Copy)]
-pub(super) struct Reading<'a> {
+pub(crate) struct Reading<'a> {
     region: &'a Region,
     at: u64,
     pub version: u64,
@@ -137,7 +137,7 @@ impl Reading<'_> {
 
     /// The entry of the index word at `word_at`. All its bytes may be read.
     #[inline(always)]
-    fn glimpse(self, word_at: u64, offset: Offset) -> Result<Glimpse, ()> {
+    pub(crate) fn glimpse(self, word_at: u64, offset: Offset) -> Result<Glimpse, ()> {
         self.follow(word_at, offset, offset.header_bytes())?;
         let meta = self.region.map.meta(offset);
         if meta.value_bytes() > MAX_VALUE_BYTES as u64 {
@@ -184,25 +184,5 @@ impl Reading<'_> {
             is_damaged
         })?;
         damaged.map_or(Ok(()), |_| Err(()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::owner::testing::{run, Regions};
-    use crate::owner::Policy;
-
-    #[test]
-    fn a_length_is_not_returned_once_its_entry_may_have_been_freed() {
-        let _turn = crate::owner::crash_tests::take_turn();
-        let regions = Regions::new();
-        let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
-        run(&mut owner, &[b"SET", b"key", b"value"]);
-        let reader = regions.reader();
-        let (lookup, state) = (reader.enter(), reader.state());
-        let reading = lookup.begin_reading(state, state.bucket_of(reader.hash(b"key"))).unwrap();
-        let (glimpse, word_at) = reading.search(|_| true, |_, _| true).unwrap().unwrap();
-        run(&mut owner, &[b"DEL", b"key"]);
-        assert!(reading.glimpse(word_at, glimpse.offset).is_err());
     }
 }

@@ -7,7 +7,6 @@
 
 use super::lookup::{Lookup, Reading};
 use super::{Glimpse, ShardReader, Unread, SPINS, YIELDS};
-use crate::commands::scan::{is_behind, next_cursor};
 use crate::layout::*;
 use crate::memory::ReaderMap;
 
@@ -221,4 +220,17 @@ impl ShardReader {
         }
         self.map.prefetch(self.map.bucket_at(state.bucket_of(ahead)));
     }
+}
+
+/// The cursor after the bucket of `bits` low hash bits that `cursor` lies in; 0 when that was the last.
+pub fn next_cursor(cursor: u64, bits: u32) -> u64 {
+    let mask = (1u64 << bits) - 1;
+    let mut next = cursor | !mask;
+    next = next.reverse_bits().wrapping_add(1).reverse_bits();
+    next & mask
+}
+
+/// Whether a walk that is at this cursor has passed the keys of this hash.
+pub fn is_behind(cursor: u64, hash: u64) -> bool {
+    hash.reverse_bits() < cursor.reverse_bits()
 }

@@ -6,15 +6,15 @@ use super::tally::Tally;
 use super::{info, is, is_retried, keyspaces, lossy};
 use crate::acl::{is_command, Denial, Rights};
 use crate::commands::batch::error_code;
+use crate::commands::fail::WRONG_SET;
 use crate::commands::latencies::Latencies;
 use crate::commands::leases::changes_leases;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::{Reply, PLAIN};
-use crate::commands::table::{self, Command, Spec, COMMANDS, WRITE};
-use crate::commands::{resolve, Args, Fail};
+use crate::commands::table::{Command, Spec, COMMANDS, WRITE};
+use crate::commands::{resolve, table, Args, Fail};
 use crate::cross::{failure_in, Answer};
 use crate::owner::Owner;
-use crate::served::WRONG_SET;
 use std::time::Instant;
 
 /// Commands that scripts can call although no shard knows them, with their arities.

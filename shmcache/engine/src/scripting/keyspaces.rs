@@ -3,13 +3,14 @@
 
 use super::calls::Session;
 use super::is;
+use crate::commands::fail::Refused;
 use crate::commands::number::parse_int;
+use crate::commands::prefixes::in_database;
 use crate::commands::reply::Sink;
 use crate::commands::table::{Command, Spec};
 use crate::commands::{Args, Fail};
 use crate::cross::Answer;
-use crate::databases::{self, bare, in_database, prefix};
-use crate::owner::Refused;
+use crate::databases::{self, bare, prefix};
 use crate::slots::slot_of;
 use std::collections::HashSet;
 

@@ -33,12 +33,13 @@ mod values;
 
 use crate::acl::Rights;
 use crate::commands::batch::error_code;
+use crate::commands::calls::Calls;
 use crate::commands::decode::Requester;
-use crate::commands::latencies::{Calls, Latencies};
+use crate::commands::fail::WIDER;
+use crate::commands::latencies::Latencies;
 use crate::commands::number::parse_int;
 use crate::commands::reply::Sink;
 use crate::commands::{Args, Fail};
-use crate::cross::WIDER;
 use crate::owner::Owner;
 use crate::plan::script_keys;
 use cache::Cache;

@@ -2,7 +2,8 @@
 //! an abandoned group usually run again.
 
 use super::{Entry, ENTRIES};
-use crate::commands::latencies::{Calls, Latencies};
+use crate::commands::calls::Calls;
+use crate::commands::latencies::Latencies;
 use crate::commands::table::Spec;
 
 /// The calls of one command in one group.

@@ -4,10 +4,10 @@ use super::cmsgpack::{count_keys, read, write_map, Item};
 use super::limits::{RESULT_BYTES_MAX, RESULT_DEPTH_MAX, RESULT_VALUES_MAX};
 use super::lua::{read_number, Lua, Type};
 use super::{is_retried, lossy};
+use crate::commands::fail::WRONG_SET;
 use crate::commands::reply::Sink;
 use crate::commands::reply_types::Reply;
 use crate::commands::Fail;
-use crate::served::WRONG_SET;
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;

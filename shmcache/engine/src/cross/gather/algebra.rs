@@ -7,12 +7,12 @@ use super::each;
 use crate::commands::reply::Sink;
 use crate::commands::scores::score_arg;
 use crate::commands::table::{Spec, WRITE};
-use crate::commands::zset_algebra::{self, Member, Operation, Source};
-use crate::commands::{set_algebra, zset_ranges, Args, Fail};
+use crate::commands::zset_algebra::{Member, Operation, Source};
+use crate::commands::{set_algebra, zset_algebra, Args, Fail};
 use crate::cross::Answer;
+use crate::layout::roots::score_of;
 use crate::layout::Kind;
 use crate::name_sets::NameSet;
-use crate::owner::large::score_of;
 use crate::owner::Owner;
 use crate::rdb::writing::Writing;
 use crate::rdb::Payload;
@@ -82,7 +82,7 @@ pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl S
 }
 
 pub fn range(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    zset_ranges::check_store(args)?;
+    crate::commands::zset_range_writes::check_store(args)?;
     // BYLEX does not allow WITHSCORES, so the scores are looked up.
     let found = owner.at(owner.shard_of(args[2]), &[&[&b"ZRANGE"[..]], &args[2..]].concat())?;
     let names = elements(&found).iter().filter_map(|name| match name {

@@ -5,9 +5,9 @@
 
 use super::ghosts::Ghosts;
 use super::ranks::{Ranks, STEP_TICKS};
-use crate::heap::Heap;
-use crate::hints::density_mark::{self, AGES, COPIES, MARKS, USES};
-use crate::hints::Hints;
+use crate::heap::classes::entry_footprint;
+use crate::hints::density_mark::{AGES, COPIES, MARKS, USES};
+use crate::hints::{density_mark, Hints};
 use crate::index::Found;
 use crate::layout::*;
 use crate::owner::collections::rooted_at;
@@ -224,7 +224,7 @@ impl Owner {
         let own_bytes = offset
             .short_bytes()
             .or_else(|| self.heap.place_bytes(offset))
-            .unwrap_or_else(|| Heap::footprint(self.meta_of(offset).entry_bytes()));
+            .unwrap_or_else(|| entry_footprint(self.meta_of(offset).entry_bytes()));
         let root = if self.parts > 0 {
             rooted_at(&self.map, offset.0)
         } else {

@@ -10,14 +10,13 @@ mod edit;
 pub use blocks::Blocks;
 pub use edit::Editor;
 
+use crate::heap::classes::ITEM_BYTES;
 use blocks::Block;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 
 /// Items of a block; a full one is halved.
 const BLOCK: usize = 512;
-/// What an item counts against the memory limit: its 16 bytes, and its share of its block's header, unused end and place in the list.
-pub const ITEM_BYTES: u64 = 18;
 
 /// One part: what it is sorted by first, and where its entry lies. Among equals the names decide.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -343,7 +342,7 @@ impl Orders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::owner::testing::Random;
+    use crate::testing::Random;
 
     /// The names are the places themselves.
     fn name(at: u64) -> &'static [u8] {

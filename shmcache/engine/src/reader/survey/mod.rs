@@ -8,10 +8,9 @@ mod shapes;
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
 use crate::commands::glob;
-use crate::heap::Heap;
+use crate::heap::classes::{entry_footprint, COLLECTION_BYTES, ITEM_BYTES};
+use crate::layout::roots::{root_id, FORM_COMPACT, ROOT_BYTES};
 use crate::layout::{Meta, WORD};
-use crate::owner::collections::{root_id, COLLECTION_BYTES, FORM_COMPACT, ROOT_BYTES};
-use crate::owner::order::ITEM_BYTES;
 use crate::parts::CollectionId;
 use crate::{clock, databases, parts};
 use shapes::Shapes;
@@ -138,7 +137,7 @@ impl Visitor for Bucket {
 
 /// As MEMORY USAGE counts an entry.
 fn footprint(meta: Meta) -> u64 {
-    Heap::footprint(meta.entry_bytes()) + WORD + if meta.is_part() { ITEM_BYTES } else { 0 }
+    entry_footprint(meta.entry_bytes()) + WORD + if meta.is_part() { ITEM_BYTES } else { 0 }
 }
 
 #[derive(Default)]
