@@ -1,6 +1,6 @@
 """What relays send each other beside calls: frames of the log, and acknowledgements. No I/O.
 
-The bytes of frames and acknowledgements are the engine's (`engine/src/log/shipped.rs` says how they lie): one of each comes with every write that somebody waits for.
+The bytes of frames and acknowledgements are the engine's (`engine/shm/src/log/shipped.rs` says how they lie): one of each comes with every write that somebody waits for.
 """
 
 from typing import Final, NamedTuple

@@ -11,7 +11,7 @@ from shmcache._engine import PART_PREFIX, Overtaken, decode_records
 from .shipping import OwnLogs
 
 _TRANSACTION_MARK = PART_PREFIX + b"x"
-"""The key of a record that only ties a transaction's parts together (engine/src/log/mark.rs)."""
+"""The key of a record that only ties a transaction's parts together (engine/shm/src/log/mark.rs)."""
 _MOVE_EVENTS = ("imported", "dropping", "dropped")
 """A slot move repeats what a failover has lost of these."""
 

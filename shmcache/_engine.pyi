@@ -314,7 +314,7 @@ MODEL_PERCENTS: list[int]
 
 @final
 class ShardModel:
-    """Small LRU caches that follow one key in 2 ** level (engine/src/curve.rs). Times are seconds."""
+    """Small LRU caches that follow one key in 2 ** level (engine/shm/src/curve.rs). Times are seconds."""
 
     def __new__(cls, memory_bytes: int, keys_max: int, overhead_bytes: int = 0) -> ShardModel: ...
     def feed(self, samples: list[tuple[int, bool, int, int]], now: float) -> int:
@@ -1044,7 +1044,7 @@ def pack_frame(
     uncompressed_bytes: int | None = None,
     is_marked: bool = False,
 ) -> bytes:
-    """A frame as relays publish it (engine/src/log/shipped.rs). `uncompressed_bytes`: of records that are compressed. `is_marked`: `needs_of` them is not empty."""
+    """A frame as relays publish it (engine/shm/src/log/shipped.rs). `uncompressed_bytes`: of records that are compressed. `is_marked`: `needs_of` them is not empty."""
 
 def unpack_frame(message: bytes) -> tuple[tuple[int, int, int, int, int, int, int, int, int, bytes], int | None, bool]:
     """(The arguments of `pack_frame` up to the records, the last two). Raises `EngineError` with what is wrong; the records' own checksums are not looked at."""

@@ -52,7 +52,7 @@ def messages() -> Iterator[tuple[str, int, str]]:
         for path in sorted((ROOT / folder).rglob("*.py")):
             found = texts(ast.parse(path.read_text()))
             yield from ((str(path.relative_to(ROOT)), line, text) for line, text in found if " " in text)
-    for path in sorted((ROOT / "shmcache/engine/src").rglob("*.rs")):
+    for path in sorted((ROOT / "shmcache/engine").glob("*/src/**/*.rs")):
         for line, text in enumerate(path.read_text().splitlines(), 1):
             found = re.findall(r'"([^"]* [^"]*)"', text)
             yield from ((str(path.relative_to(ROOT)), line, re.sub("{.*?}", VALUE, one)) for one in found)

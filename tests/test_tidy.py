@@ -13,7 +13,7 @@ SERVER = ROOT / "shmcache/server"
 PACKAGES = {"shmcache": ROOT / "shmcache", "shmcache.cli": ROOT / "cli", "shmcache.replication": ROOT / "replication"}
 SOURCES = sorted(path for folder in PACKAGES.values() for path in folder.rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
-RUST = sorted((ROOT / "shmcache/engine/src").rglob("*.rs"))
+RUST = sorted((ROOT / "shmcache/engine").glob("*/src/**/*.rs"))
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
 
 LAYERS = (

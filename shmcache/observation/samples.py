@@ -1,4 +1,4 @@
-"""The samplers of an instance's shards (engine/src/samples.rs)."""
+"""The samplers of an instance's shards (engine/shm/src/samples.rs)."""
 
 import time
 from collections.abc import Callable

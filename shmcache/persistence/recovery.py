@@ -46,7 +46,7 @@ from .snapshots import (
 _STAMP_AT: Final = 16
 _FLAGS_AT: Final = 31
 _MORE: Final = 1
-"""Of a record: where its stamp and its flags stand; more of its group follow (shmcache/engine/src/log/record.rs)."""
+"""Of a record: where its stamp and its flags stand; more of its group follow (shmcache/engine/shm/src/log/record.rs)."""
 
 
 FETCHING: Final = "fetching"

@@ -1,6 +1,6 @@
 """Databases after 0: commands with keys as clients name them become commands with keys as they are stored, and replies the other way round.
 
-All databases lie in one keyspace (engine/src/databases.rs). No I/O.
+All databases lie in one keyspace (engine/shm/src/databases.rs). No I/O.
 """
 
 from typing import Any, Final

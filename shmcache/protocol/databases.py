@@ -1,4 +1,4 @@
-"""Databases as the Redis port has them: names of their keys (engine/src/databases.rs). No I/O."""
+"""Databases as the Redis port has them: names of their keys (engine/shm/src/databases.rs). No I/O."""
 
 from typing import Final
 

@@ -11,7 +11,7 @@ from tests.engine.writers import Writer, Writers
 
 LONG = bytes(range(250)) * 20
 READS_AT = 1024 + 56
-"""Where the log says what its first tailer knows (layout.rs)."""
+"""Where the log says what its first tailer knows (layout/mod.rs)."""
 
 
 def change(writer: Writer, chance: random.Random) -> None:

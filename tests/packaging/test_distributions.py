@@ -78,8 +78,8 @@ def test_sdist_builds_the_same_wheel(tmp_path: Path):
     (source,) = (tmp_path / "source").iterdir()
     names = {path.relative_to(source).as_posix() for path in source.rglob("*") if path.is_file()}
     assert names >= EXPECTED
-    assert {"pyproject.toml", "README.md", "shmcache/engine/Cargo.toml", "shmcache/engine/Cargo.lock", "shmcache/engine/src/lib.rs"} <= names
-    assert "shmcache/engine/build.rs" in names
+    assert {"pyproject.toml", "README.md", "shmcache/engine/Cargo.toml", "shmcache/engine/Cargo.lock", "shmcache/engine/shm/src/lib.rs"} <= names
+    assert "shmcache/engine/worker/build.rs" in names
     assert not [name for name in names if "__pycache__" in name or "/target/" in name or name.endswith(".so")]
     rebuilt = contents(build(source, tmp_path / "wheel"))
     assert {name for name in rebuilt if ".dist-info/" not in name and not name.endswith(".so")} == EXPECTED

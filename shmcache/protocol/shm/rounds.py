@@ -4,7 +4,7 @@ Each shard's part of such a transaction stands in its own log. Whoever takes the
 has read one part and not yet another at nearly every moment. A *round* is what is read between two moments at which that is not so: a consistent cut of all logs
 (Chandy, Lamport 1985).
 
-A frame says what it needs of the other logs: each up to a stamp (`shmcache/engine/src/log/mark.rs`). What it needs was decided before its own part could be read, so it is
+A frame says what it needs of the other logs: each up to a stamp (`shmcache/engine/shm/src/log/mark.rs`). What it needs was decided before its own part could be read, so it is
 there, or comes when the other worker has done what it was told, within microseconds; if that worker was killed in between, its successor does it. Reading on ends, however fast
 others write: what is needed next is always older.
 """

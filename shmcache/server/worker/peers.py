@@ -1,4 +1,4 @@
-"""A worker's lines to the other workers of its instance: those by which the engine carries out commands over several shards (`engine/src/cross/`), and one for
+"""A worker's lines to the other workers of its instance: those by which the engine carries out commands over several shards (`engine/worker/src/cross/`), and one for
 what their replies have to wait for.
 """
 

@@ -1,4 +1,4 @@
-"""Connects the engine's Lua (engine/src/scripting/) to a worker's settings, log and supervisor."""
+"""Connects the engine's Lua (engine/worker/src/scripting/) to a worker's settings, log and supervisor."""
 
 from functools import partial
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""What a user may do, packed for the matcher (engine/src/acl.rs) of the Redis port and of workers that run scripts. No I/O.
+"""What a user may do, packed for the matcher (engine/protocol/src/acl.rs) of the Redis port and of workers that run scripts. No I/O.
 
 A message carries the rights themselves, not a name: a worker knows no users, and what a replica forwards is carried out by another instance, which has
 users of its own. Commands are told by name: those that are not allowed if the rules begin with +@all, else those that are. So a command that the other

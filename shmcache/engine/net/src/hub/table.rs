@@ -1,0 +1,101 @@
+//! The topics in use and their subscribers.
+
+use super::{Limits, Names};
+use protocol::hub_wire::{is_whole, name_of, NAME_BYTES_MAX, PATTERN};
+use shm::glob;
+use std::os::fd::RawFd;
+use std::sync::Arc;
+
+pub const TOPIC_BYTES_MAX: usize = NAME_BYTES_MAX + 2;
+
+#[derive(Default)]
+pub struct Topic {
+    /// All subscriptions. A connection may have several.
+    pub count: u64,
+    /// Those of ZeroMQ sockets.
+    pub remote: u64,
+    /// The subscribed stream connections, each once.
+    pub peers: Vec<RawFd>,
+    /// Of a pattern: the number of messages sent under it.
+    pub seq: u64,
+}
+
+#[derive(Default)]
+pub struct Table {
+    pub topics: Names<Topic>,
+    /// Subscriptions of ZeroMQ sockets that are not whole topics. They may match any frame.
+    pub prefixes: Names<Topic>,
+    pub patterns: Vec<Arc<[u8]>>,
+    /// The matching patterns of recent channel names.
+    matches: Names<Arc<[Arc<[u8]>]>>,
+}
+
+impl Table {
+    fn map_of(&mut self, topic: &[u8]) -> &mut Names<Topic> {
+        if is_whole(topic) {
+            &mut self.topics
+        } else {
+            &mut self.prefixes
+        }
+    }
+
+    pub fn get(&mut self, topic: &[u8]) -> Option<&mut Topic> {
+        self.map_of(topic).get_mut(topic)
+    }
+
+    /// Counts a subscription. None if it is over a limit.
+    pub fn add(&mut self, topic: &[u8], limits: &Limits) -> Option<&mut Topic> {
+        if self.get(topic).is_none() {
+            let is_pattern = is_whole(topic) && topic[0] == PATTERN;
+            let is_full = self.topics.len() + self.prefixes.len() >= limits.topics;
+            if is_full || topic.len() > TOPIC_BYTES_MAX || is_pattern && self.patterns.len() >= limits.patterns {
+                return None;
+            }
+            if is_pattern {
+                self.patterns.push(topic.into());
+                self.matches.clear();
+            }
+            self.map_of(topic).insert(topic.to_vec(), Topic::default());
+        }
+        let entry = self.get(topic)?;
+        entry.count += 1;
+        Some(entry)
+    }
+
+    /// Takes back `times` subscriptions and returns whether they were the topic's last.
+    pub fn remove(&mut self, topic: &[u8], times: u64) -> bool {
+        let Some(entry) = self.get(topic) else { return false };
+        entry.count -= times;
+        if entry.count > 0 {
+            return false;
+        }
+        self.map_of(topic).remove(topic);
+        if topic.first() == Some(&PATTERN) {
+            self.patterns.retain(|pattern| **pattern != *topic);
+            self.matches.clear();
+        }
+        true
+    }
+
+    pub fn count(&self, topic: &[u8]) -> u64 {
+        self.topics.get(topic).map_or(0, |entry| entry.count)
+    }
+
+    /// The topics of the patterns that match a channel's name.
+    pub fn matching(&mut self, channel: &[u8], limits: &Limits) -> Arc<[Arc<[u8]>]> {
+        if let Some(found) = self.matches.get(channel) {
+            return found.clone();
+        }
+        if self.matches.len() >= limits.cached_matches {
+            self.matches.clear();
+        }
+        let found: Arc<[_]> = self
+            .patterns
+            .iter()
+            .filter(|topic| glob::matches(name_of(topic), channel))
+            .cloned()
+            .collect();
+        self.matches.insert(channel.to_vec(), found.clone());
+        found
+    }
+}

@@ -1,0 +1,6 @@
+//! The native threads of the Redis port, and the pub/sub hub.
+//!
+//! Not a goal: writing to a shard. The port reads shared memory, and sends all other commands to the workers.
+
+pub mod hub;
+pub mod port;

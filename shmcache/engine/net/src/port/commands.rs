@@ -1,0 +1,244 @@
+//! The path of every command: its checks, and who answers it.
+
+use super::connection::{Connection, Flow};
+use super::rows::{shown, wrong_arity, Action, Row};
+use super::units::Kind;
+use super::{rows, Context, Question};
+use protocol::number::int_arg;
+use protocol::plan::needs_connection;
+use protocol::prefixes::in_database;
+use protocol::reply::Sink;
+use protocol::table::Spec;
+use protocol::{resolve, table, unknown_command, Args, Fail};
+use shm::databases;
+use std::time::Instant;
+
+/// Counts the commands that the port answers itself. A run of the same command reads the clock once.
+#[derive(Default)]
+pub struct Timer(Option<(&'static Row, Instant, u64, u64)>);
+
+impl Timer {
+    #[inline]
+    fn start(&mut self, cx: &mut Context, row: &'static Row) {
+        if !self.0.is_some_and(|(timed, ..)| std::ptr::eq(timed, row)) {
+            self.stop(cx);
+            self.0 = Some((row, Instant::now(), 0, 0));
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, has_failed: bool) {
+        if let Some((_, _, calls, failed)) = &mut self.0 {
+            *calls += 1;
+            *failed += u64::from(has_failed);
+        }
+    }
+
+    #[inline]
+    pub fn stop(&mut self, cx: &mut Context) {
+        if let Some((row, begun, calls @ 1.., failed)) = self.0.take() {
+            cx.calls(row).0.note(calls, failed, begun.elapsed().as_nanos() as u64 / calls);
+        }
+    }
+}
+
+pub fn database_of(word: &[u8]) -> Result<u8, Fail> {
+    let number = u8::try_from(int_arg(word)?).ok();
+    number
+        .filter(|&number| number < databases::COUNT)
+        .ok_or(Fail::err("DB index is out of range"))
+}
+
+/// Python merges what concerns all shards, and keeps the leases of a connection.
+#[inline]
+fn needs_python(spec: &Spec, args: &Args) -> bool {
+    needs_connection(spec, args) || spec.flags & table::ALL_SHARDS != 0
+}
+
+impl Connection {
+    /// `checks`: Python must see the command first.
+    #[inline]
+    pub(super) fn begin(&mut self, cx: &mut Context, args: &Args, checks: bool, timer: &mut Timer) -> Flow {
+        let row = rows::find(args[0]);
+        let flow = match row {
+            Some(row) if row.takes(args) => self.admit(cx, row, args, checks, timer),
+            _ => self.reject(
+                cx,
+                row,
+                row.map_or_else(|| unknown_command(args), |row| wrong_arity(row.name)),
+            ),
+        };
+        if flow != Flow::Again {
+            cx.counts.commands += u64::from(!self.is_in_exec);
+            (self.is_checked, self.skips_reply) = (false, false);
+            (self.has_asked_for_hub, self.has_asked_for_slot) = (false, false);
+            if let Some(tracking) = &mut self.tracking {
+                let keeps = self.transaction.is_some() || row.is_some_and(|row| row.name == "CLIENT");
+                tracking.caching = tracking.caching.filter(|_| keeps);
+            }
+        }
+        flow
+    }
+
+    /// Refuse a command before it runs. That dooms its transaction.
+    #[cold]
+    pub(super) fn reject(&mut self, cx: &mut Context, row: Option<&Row>, mut fail: Fail) -> Flow {
+        if let Some(row) = row {
+            cx.calls(row).1 += 1;
+        }
+        if let Some(transaction) = &mut self.transaction {
+            transaction.is_broken = true;
+        }
+        if row.is_some_and(|row| row.name == "EXEC") {
+            self.discard(cx);
+            let code = if fail.code == "ERR" {
+                String::new()
+            } else {
+                format!("{} ", fail.code)
+            };
+            fail = Fail::new(
+                "EXECABORT",
+                format!("Transaction discarded because of: {code}{}", fail.message),
+            );
+        }
+        self.fail(cx, &fail);
+        Flow::Next
+    }
+
+    #[inline]
+    pub(super) fn is_denied(&self, row: &Row, args: &Args) -> bool {
+        match &self.rights {
+            _ if self.needs_login => !row.has("no_auth"),
+            Some(rights) => rights.denial(args).is_some(),
+            None => false,
+        }
+    }
+
+    #[inline]
+    fn admit(&mut self, cx: &mut Context, row: &'static Row, args: &Args, checks: bool, timer: &mut Timer) -> Flow {
+        let is_queued = self.transaction.is_some() && !row.runs_at_once;
+        self.last_command = match row.subcommand(args) {
+            Ok(subcommand) => subcommand.map_or(row.name, |part| part.name),
+            Err(fail) if is_queued || self.rights.is_some() || cx.options.redirects.is_some() => {
+                return self.reject(cx, None, fail);
+            }
+            Err(_) => row.name,
+        };
+        if self.needs_login && !checks && !self.is_checked && !row.has("no_auth") {
+            return self.reject(cx, Some(row), Fail::new("NOAUTH", "Authentication required."));
+        }
+        let is_denied = !self.is_checked && self.is_denied(row, args);
+        if cx.options.redirects.is_some() && !is_denied {
+            if let Some(flow) = self.redirect(cx, row, args, self.is_checked || !checks) {
+                return flow;
+            }
+        }
+        let may_be_refused = is_queued && cx.topology.as_ref().is_some_and(|topology| topology.is_read_only);
+        if !self.is_checked && (checks || may_be_refused || is_denied) {
+            return self.ask(cx, Question::Check, row, args);
+        }
+        if !self.resp3 && self.is_subscribed() && !self.is_in_exec && !row.has("always") {
+            let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+            self.fail(
+                cx,
+                &Fail::err(format!("Can't execute '{}': {allowed}", shown(args[0]).to_lowercase())),
+            );
+            return Flow::Next;
+        }
+        if is_queued {
+            return self.enqueue(cx, row, args);
+        }
+        if let Some(fail) = cx.cluster_refusal(row, args) {
+            timer.start(cx, row);
+            timer.count(true);
+            self.fail(cx, &fail);
+            return Flow::Next;
+        }
+        let result = match row.action_for(args) {
+            Action::Data(spec) if !needs_python(spec, args) => return self.data(cx, row, spec, args, timer),
+            Action::Data(_) | Action::Call => return self.ask(cx, Question::Call, row, args),
+            Action::Script => return self.add_command(cx, row, None, args, Kind::Command),
+            Action::Publish { is_shard } => return self.publish(cx, row, args, is_shard),
+            action => {
+                timer.start(cx, row);
+                self.session_command(cx, row, action, args)
+            }
+        };
+        if result != Ok(Flow::Again) {
+            timer.count(result.is_err());
+        }
+        result.unwrap_or_else(|fail| {
+            self.fail(cx, &fail);
+            Flow::Next
+        })
+    }
+
+    fn session_command(&mut self, cx: &mut Context, row: &Row, action: Action, args: &Args) -> Result<Flow, Fail> {
+        match action {
+            Action::Subscribe { kind, is_on } => return self.subscribe(cx, row, args, kind, is_on),
+            Action::Exec => return self.exec(cx),
+            Action::Watch => return self.watch(cx, &args[1..]),
+            Action::Ping if args.len() > 2 => return Err(wrong_arity("ping")),
+            Action::Ping | Action::Echo => {
+                let is_message = !self.resp3 && self.is_subscribed() && row.name == "PING";
+                self.reply(|out| match args.get(1) {
+                    text if is_message => {
+                        out.array(2);
+                        out.bytes(b"pong");
+                        out.bytes(text.unwrap_or(&&[][..]));
+                    }
+                    Some(text) => out.bytes(text),
+                    None => out.status("PONG"),
+                });
+                return Ok(Flow::Next);
+            }
+            Action::Select => self.database = database_of(args[1])?,
+            Action::Multi if self.transaction.is_some() => return Err(Fail::err("MULTI calls can not be nested")),
+            Action::Multi => self.transaction = Some(Default::default()),
+            Action::Discard if self.transaction.is_none() => return Err(Fail::err("DISCARD without MULTI")),
+            _ => self.discard(cx),
+        }
+        self.reply(Sink::ok);
+        Ok(Flow::Next)
+    }
+
+    #[inline]
+    fn data(&mut self, cx: &mut Context, row: &'static Row, spec: &'static Spec, args: &Args, timer: &mut Timer) -> Flow {
+        if spec.flags & table::BLOCKING != 0 && super::units::may_block(spec, args) {
+            // `$` must mean the same in the try and in the wait, so a stream read has no separate try.
+            self.parks_at_once |= spec.keys_after.is_some();
+            return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
+        }
+        // A log record may be visible before its value, so a tracked read asks the worker, which sees both.
+        if spec.flags & table::LOCAL == 0 || !self.queue.units.is_empty() || self.tracks_reads() {
+            timer.stop(cx);
+            return self.add_command(cx, row, Some(spec), args, Kind::Command);
+        }
+        timer.start(cx, row);
+        let database = self.database;
+        let answered = self.reply(|out| {
+            let (start, memory) = (out.mark(), &cx.topology.as_ref()?.memory);
+            out.expect(spec.reply_to(args));
+            let mut read = |args: &Args| match args.iter().any(|arg| shm::parts::is_reserved(arg)).then(|| resolve(args)) {
+                Some(Err(fail)) => Some(Err(fail)),
+                _ => memory.read(spec, args, &mut cx.scratch, out),
+            };
+            let result = in_database(database, spec, args, &mut read);
+            if result != Some(Ok(())) {
+                out.rewind(start);
+            }
+            Some(result?.map_err(|fail| cx.counts.errors.fail(&fail, &mut out.out)))
+        });
+        match answered {
+            Some(result) => {
+                timer.count(result.is_err());
+                Flow::Next
+            }
+            // Its keys are being written together with others. Later reads wait, so as not to see the time before.
+            None => match self.add_command(cx, row, Some(spec), args, Kind::Command) {
+                Flow::Again => Flow::Again,
+                _ => Flow::Last,
+            },
+        }
+    }
+}

@@ -1,0 +1,563 @@
+//! One client: its state, and the loop that takes requests in and puts replies out in their order.
+
+use super::redirects::Slots;
+use super::rows::Row;
+use super::stream::{Buffer, Stream};
+use super::tracking::{Notice, Tracking};
+use super::transactions::{Step, Transaction};
+use super::units::{Kind, Queue};
+use super::{tls, Context, Event, Question, Request};
+use hashlink::LinkedHashSet;
+use protocol::acl::Rights;
+use protocol::requests::Parser;
+use protocol::resp::RespSink;
+use protocol::{sockets, Args, Fail};
+use std::collections::{HashMap, VecDeque};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+/// After so many commands or bytes of replies, the other connections have their turn.
+const STEP_COMMANDS: usize = 1024;
+const STEP_BYTES: usize = 64 << 10;
+/// With this much unsent output, a client's requests wait...
+const OUTPUT_HIGH_BYTES: usize = 1 << 20;
+/// ...unless it has sent this much more: it may only begin to read when it has sent everything.
+const INPUT_URGENT_BYTES: usize = 64 << 20;
+/// With this much input, reading stops until the commands have caught up. It is below the smallest query buffer limit.
+const INPUT_HIGH_BYTES: usize = 32 << 10;
+/// After a read of this size, the next one waits while a shard has a backlog. The data then crosses the thread within the processor's cache.
+const BULK_BYTES: usize = 8 << 10;
+const INPUT_LOGIN_BYTES_MAX: usize = 1 << 20;
+const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+/// A connection that is idle for this long frees its buffers.
+const IDLE_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Closing {
+    No,
+    /// Once all that has arrived is answered, but not within a request or a transaction.
+    WhenIdle,
+    /// Once the commands that were begun are answered.
+    AfterReply,
+    Now,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    Nothing,
+    /// So many units of a wave, at the shards or the hub.
+    Units(usize),
+    /// Shard and number of the frame.
+    Parked(u16, u64),
+    /// Python has a wave.
+    Handed,
+    /// The flag says that the reply is dropped.
+    Python(Question, bool),
+    /// So many confirmations of the hub.
+    Subscriptions(usize),
+}
+
+/// What a parked command ends with, if it has not been served.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Nil,
+    Unblocked,
+    /// Python continues it.
+    Recalled,
+}
+
+pub struct Connection {
+    pub id: u64,
+    pub(super) stream: Stream,
+    pub input: Buffer,
+    pub output: Buffer,
+    parser: Parser,
+    pub(super) queue: Queue,
+    pub(super) wait: Wait,
+    pub(super) verdict: Option<Verdict>,
+    /// Its last blocking command had to wait, so the next one is parked without a try.
+    pub(super) parks_at_once: bool,
+    /// Messages have put it among the connections that can go on.
+    pub(super) is_due: bool,
+    /// Epoll reports when its socket has room.
+    pub(super) awaits_room: bool,
+    pub closing: Closing,
+    /// The input has ended, or cannot be parsed any further.
+    has_ended: bool,
+    /// Its last read had at least `BULK_BYTES`.
+    is_bulk: bool,
+    /// It is in `Context::deferred`.
+    pub(super) is_deferred: bool,
+    /// The last turn ended before it had reached the end of the input.
+    is_behind: bool,
+    /// Why the port gave up on it.
+    pub(super) complaint: &'static str,
+
+    pub resp3: bool,
+    pub database: u8,
+    pub needs_login: bool,
+    /// None: the user may do everything.
+    pub rights: Option<Rights>,
+    /// The same as scripts take them along.
+    pub packed_rights: Vec<u8>,
+    pub is_monitor: bool,
+    /// It has sent READONLY.
+    pub reads_stale: bool,
+    /// With `--resp-cluster`: those of the command that is being begun.
+    pub(super) slots: Slots,
+    /// CLIENT REPLY OFF and SKIP.
+    pub is_muted: bool,
+    pub skips_reply: bool,
+    /// Python has allowed the next command.
+    pub(super) is_checked: bool,
+    pub(super) has_asked_for_hub: bool,
+    pub(super) has_asked_for_slot: bool,
+
+    pub transaction: Option<Transaction>,
+    /// Keys and their stamps; 0 for a missing key.
+    pub watched: HashMap<Vec<u8>, u64>,
+    /// What is left of an EXEC that has commands for the port or Python. It comes before further input.
+    pub(super) replay: VecDeque<Step>,
+    pub(super) is_in_exec: bool,
+    pub(super) is_exec_silent: bool,
+    pub tracking: Option<Box<Tracking>>,
+    /// Channels, patterns and shard channels.
+    pub topics: [LinkedHashSet<Vec<u8>>; 3],
+    /// The replies to a SUBSCRIBE that the hub has not confirmed yet, and the names that it adds.
+    pub(super) subscribing: (Vec<u8>, u8, Request),
+    /// Messages and invalidations that must not overtake a reply.
+    pub(super) late_pushes: Vec<u8>,
+    pub(super) late_notices: Vec<Notice>,
+
+    pub heard: Instant,
+    written: Instant,
+    pub last_command: &'static str,
+    over_soft_limit_since: Option<Instant>,
+}
+
+/// What became of a command.
+#[derive(PartialEq, Eq)]
+pub(super) enum Flow {
+    Next,
+    /// Later commands wait for its reply.
+    Last,
+    /// It has not begun: it waits for the earlier commands or for Python.
+    Again,
+}
+
+impl Connection {
+    pub fn new(id: u64, socket: OwnedFd, tls: Option<tls::Session>) -> Connection {
+        Connection {
+            id,
+            stream: Stream {
+                tls,
+                socket,
+                is_readable: true,
+                has_hung_up: false,
+                is_full: false,
+            },
+            input: Buffer::default(),
+            output: Buffer::default(),
+            parser: Parser::default(),
+            queue: Queue::default(),
+            wait: Wait::Nothing,
+            verdict: None,
+            parks_at_once: false,
+            closing: Closing::No,
+            has_ended: false,
+            is_bulk: false,
+            is_deferred: false,
+            is_behind: false,
+            complaint: "",
+            resp3: false,
+            database: 0,
+            needs_login: true,
+            rights: None,
+            packed_rights: Vec::new(),
+            is_monitor: false,
+            reads_stale: false,
+            slots: Slots::None,
+            is_muted: false,
+            skips_reply: false,
+            is_checked: false,
+            has_asked_for_hub: false,
+            has_asked_for_slot: false,
+            is_due: false,
+            awaits_room: false,
+            transaction: None,
+            watched: HashMap::new(),
+            replay: VecDeque::new(),
+            is_in_exec: false,
+            is_exec_silent: false,
+            tracking: None,
+            topics: Default::default(),
+            subscribing: Default::default(),
+            late_pushes: Vec::new(),
+            late_notices: Vec::new(),
+            heard: Instant::now(),
+            written: Instant::now(),
+            last_command: "NULL",
+            over_soft_limit_since: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_silent(&self) -> bool {
+        self.is_muted
+            || if self.is_in_exec {
+                self.is_exec_silent
+            } else {
+                self.skips_reply
+            }
+    }
+
+    pub fn is_parked(&self) -> bool {
+        matches!(self.wait, Wait::Parked(..))
+    }
+
+    /// The keys that its parked command waits for.
+    pub fn awaited(&self) -> Request {
+        match self.queue.units.last() {
+            Some(unit) if self.is_parked() => self.queue.keys_of(unit),
+            _ => Vec::new(),
+        }
+    }
+
+    pub fn pending(&self) -> usize {
+        self.queue.units.len()
+    }
+
+    /// Do all that can be done without waiting.
+    pub(super) fn advance(&mut self, cx: &mut Context) {
+        self.read(cx);
+        let mut has_more = false;
+        for is_first in [true, false] {
+            if self.wait == Wait::Nothing && self.closing != Closing::Now {
+                self.dispatch(cx);
+            }
+            if is_first && self.wait == Wait::Nothing {
+                self.release_late(cx);
+                has_more = self.begin_commands(cx);
+            }
+        }
+        // While a pipeline goes on, its replies are collected for one write.
+        if !matches!(self.wait, Wait::Units(_)) || self.output.rest().len() >= STEP_BYTES {
+            self.flush(cx, !has_more);
+        }
+        if self.wait == Wait::Nothing && has_more || self.stream.is_readable && self.may_read() {
+            cx.due.push(self.id);
+        }
+    }
+
+    fn may_read(&self) -> bool {
+        let catches_up = match self.wait {
+            Wait::Nothing => self.is_behind && !self.is_stalled(),
+            Wait::Units(_) if self.is_bulk => return false,
+            Wait::Units(_) | Wait::Subscriptions(_) => true,
+            Wait::Handed => self.queue.units.last().is_some_and(|unit| unit.kind != Kind::Blocking),
+            // These may wait for long, and only reading shows that the client has hung up.
+            Wait::Parked(..) | Wait::Python(..) => false,
+        };
+        !(self.has_ended
+            || self.is_deferred
+            || self.closing >= Closing::AfterReply
+            || catches_up && self.input.rest().len() > INPUT_HIGH_BYTES)
+    }
+
+    fn read(&mut self, cx: &mut Context) {
+        if !self.stream.is_readable || !self.may_read() {
+            return;
+        }
+        if self.is_bulk && !self.is_parked() && cx.has_backlog() {
+            self.is_deferred = true;
+            return cx.deferred.push_back(self.id);
+        }
+        match self.stream.receive(&mut cx.room, &mut self.input.data, self.is_bulk) {
+            None => {}
+            Some(0) => self.has_ended = true,
+            Some(bytes) => {
+                cx.counts.bytes_in += bytes as u64;
+                (self.heard, self.is_bulk) = (cx.now, bytes >= BULK_BYTES);
+            }
+        }
+        // A client that has hung up must not be served an element, nor have a held write executed.
+        if self.has_ended && matches!(self.wait, Wait::Parked(..)) {
+            self.closing = Closing::Now;
+        } else if self.has_ended && (self.wait != Wait::Nothing || !self.input.rest().is_empty()) {
+            cx.shared.tell(Event::HungUp(self.id));
+        }
+        let most = if self.needs_login {
+            INPUT_LOGIN_BYTES_MAX
+        } else {
+            cx.options.input_bytes_max
+        };
+        if self.input.rest().len() > most {
+            self.give_up("its query buffer is over the limit");
+        }
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.output.rest().len() > OUTPUT_HIGH_BYTES && self.input.rest().len() < INPUT_URGENT_BYTES
+    }
+
+    /// Begin the commands that have arrived. Returns whether there may be more to do.
+    fn begin_commands(&mut self, cx: &mut Context) -> bool {
+        if self.is_in_exec {
+            return self.go_on_with_exec(cx);
+        }
+        if self.input.rest().is_empty() || self.closing >= Closing::AfterReply || self.is_stalled() {
+            return false;
+        }
+        let (mut input, mut parser) = (std::mem::take(&mut self.input), std::mem::take(&mut self.parser));
+        // After the packet has arrived: a check before that would miss a pause of this process in between.
+        let checks = cx.options.checks_all || !cx.is_current();
+        let (mut at, mut has_more, full) = (0, true, self.output.data.len() + STEP_BYTES);
+        let mut timer = super::commands::Timer::default();
+        self.is_behind = true;
+        if self.is_bulk {
+            self.queue.bodies.reserve(input.rest().len().min(2 * STEP_BYTES));
+        }
+        for _ in 0..STEP_COMMANDS {
+            let data = &input.rest()[at..];
+            let bytes = match parser.parse(data, self.needs_login) {
+                Ok(Some(bytes)) => bytes,
+                Ok(None) => {
+                    (has_more, self.is_behind) = (!self.queue.units.is_empty(), false);
+                    break;
+                }
+                Err(complaint) => {
+                    self.fail(cx, &Fail::err(format!("Protocol error: {complaint}")));
+                    self.closing = Closing::AfterReply;
+                    break;
+                }
+            };
+            let flow = match &parser.words(data)[..] {
+                [] => Flow::Next,
+                args => self.begin(cx, args, checks, &mut timer),
+            };
+            if flow != Flow::Again {
+                at += bytes;
+                parser.reset();
+            }
+            let goes_on =
+                flow == Flow::Next || flow == Flow::Last && self.may_repeat_try() && data[bytes..].starts_with(&data[..bytes]);
+            if !goes_on || self.output.data.len() >= full || self.queue.is_full() {
+                break;
+            }
+        }
+        timer.stop(cx);
+        input.consume(at);
+        (self.input, self.parser) = (input, parser);
+        has_more
+    }
+
+    /// Write a reply that is known now, in its place among those that are not.
+    #[inline]
+    pub(super) fn reply<T>(&mut self, write: impl FnOnce(&mut RespSink) -> T) -> T {
+        let (is_silent, is_behind) = (self.is_silent(), !self.queue.units.is_empty());
+        let buffer = if is_behind {
+            &mut self.queue.replies
+        } else {
+            &mut self.output.data
+        };
+        let mut sink = RespSink::behind(std::mem::take(buffer), self.resp3);
+        let start = sink.out.len();
+        let result = write(&mut sink);
+        *buffer = sink.out;
+        if is_silent {
+            buffer.truncate(start);
+        } else if is_behind {
+            self.queue.add_ready(start);
+        }
+        result
+    }
+
+    pub(super) fn fail(&mut self, cx: &mut Context, fail: &Fail) {
+        self.reply(|sink| cx.counts.errors.fail(fail, &mut sink.out));
+    }
+
+    /// Ask Python about a command, once the earlier ones are answered.
+    pub(super) fn ask(&mut self, cx: &mut Context, question: Question, row: &Row, args: &Args) -> Flow {
+        if !self.queue.units.is_empty() {
+            return Flow::Again;
+        }
+        let queued = |transaction: &Transaction| {
+            if row.name == "EXEC" {
+                transaction.requests()
+            } else {
+                Vec::new()
+            }
+        };
+        cx.shared.tell(Event::Asked {
+            id: self.id,
+            question,
+            database: self.database,
+            args: args.iter().map(|arg| arg.to_vec()).collect(),
+            queued: self.transaction.as_ref().map(queued),
+            is_in_exec: self.is_in_exec,
+            slot: self.slots.only(),
+        });
+        self.wait = Wait::Python(question, self.is_silent());
+        if question == Question::Call {
+            Flow::Last
+        } else {
+            Flow::Again
+        }
+    }
+
+    /// Python's answer to a question. A check without a reply allows the command; one with a reply refuses it.
+    pub fn answer(&mut self, cx: &mut Context, reply: Option<&[u8]>) {
+        let Wait::Python(question, is_silent) = self.wait else {
+            return;
+        };
+        self.wait = Wait::Nothing;
+        self.heard = Instant::now();
+        let Some(reply) = reply else {
+            self.is_checked = matches!(question, Question::Check | Question::Hub);
+            self.has_asked_for_hub = question == Question::Hub;
+            self.has_asked_for_slot |= question == Question::Slot;
+            return;
+        };
+        if !is_silent {
+            self.output.data.extend_from_slice(reply);
+        }
+        if question == Question::Call {
+            return;
+        }
+        let mut is_exec = false;
+        if self.is_in_exec {
+            self.replay.pop_front();
+        } else if let Ok(Some(bytes)) = self.parser.parse(self.input.rest(), false) {
+            is_exec = self.parser.words(self.input.rest())[0].eq_ignore_ascii_case(b"EXEC");
+            self.input.consume(bytes);
+            self.parser.reset();
+        }
+        cx.counts.commands += 1;
+        (self.skips_reply, self.is_checked, self.has_asked_for_slot) = (false, false, false);
+        match &mut self.transaction {
+            Some(_) if is_exec => self.discard(cx),
+            Some(transaction) => transaction.is_broken = true,
+            None => {}
+        }
+    }
+
+    /// CLIENT REPLY OFF, ON (whose own reply is sent), or SKIP for None.
+    pub fn mute(&mut self, is_muted: Option<bool>) {
+        (self.is_muted, self.skips_reply) = (is_muted.unwrap_or(self.is_muted), is_muted.is_none());
+        if let Wait::Python(_, is_silent) = &mut self.wait {
+            *is_silent &= self.is_muted;
+        }
+    }
+
+    /// Send what is no reply to a command.
+    pub fn push(&mut self, data: &[u8]) {
+        let is_late = self.is_in_exec || matches!(self.wait, Wait::Subscriptions(_));
+        (if is_late {
+            &mut self.late_pushes
+        } else {
+            &mut self.output.data
+        })
+        .extend_from_slice(data);
+    }
+
+    fn release_late(&mut self, cx: &mut Context) {
+        if !self.is_in_exec {
+            self.output.data.extend_from_slice(&std::mem::take(&mut self.late_pushes));
+            self.release_notices(cx);
+        }
+    }
+
+    /// RESET, as far as the port keeps the state; also at the end.
+    pub fn reset(&mut self, cx: &mut Context) {
+        self.discard(cx);
+        self.unsubscribe_all(cx);
+        self.track(cx, None);
+        self.mute(Some(false));
+        (self.database, self.is_monitor, self.reads_stale) = (0, false, false);
+    }
+
+    pub(super) fn give_up(&mut self, complaint: &'static str) {
+        (self.closing, self.complaint) = (Closing::Now, complaint);
+    }
+
+    /// `is_done`: no further command can begin with the input so far.
+    pub(super) fn flush(&mut self, cx: &mut Context, is_done: bool) {
+        let is_idle = self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec;
+        let ends = is_idle
+            && match self.closing {
+                Closing::AfterReply | Closing::Now => true,
+                Closing::WhenIdle if self.input.rest().is_empty() && self.transaction.is_none() => true,
+                _ => self.has_ended && is_done && !self.is_stalled(),
+            };
+        if ends && self.stream.tls.as_ref().is_none_or(tls::Session::is_established) {
+            // The last reply and the end go out together: in between, a pool would take the connection for a live one.
+            sockets::cork(&self.stream.socket);
+        }
+        let was_stalled = self.is_stalled();
+        match self.stream.send(&mut self.output) {
+            Ok(0) => {}
+            Ok(bytes) => {
+                cx.counts.bytes_out += bytes as u64;
+                self.written = cx.now;
+            }
+            Err(_) => self.closing = Closing::Now,
+        }
+        if ends && self.stream.tls.as_ref().is_some_and(|tls| !tls.is_established()) {
+            // A client that is refused gets its error after the handshake, which only writing continues.
+            self.stream.is_full = false;
+        }
+        if ends {
+            self.closing = self.closing.max(if self.output.rest().is_empty() {
+                Closing::Now
+            } else {
+                Closing::AfterReply
+            });
+        }
+        if was_stalled && !self.is_stalled() {
+            cx.due.push(self.id);
+        }
+        self.check_output(cx);
+    }
+
+    fn check_output(&mut self, cx: &Context) {
+        let (unsent, listens) = (
+            self.output.rest().len() + self.late_pushes.len(),
+            self.is_monitor || self.is_subscribed(),
+        );
+        let (hard_bytes, soft_bytes, seconds) = cx.options.output[usize::from(listens)];
+        let since = &mut self.over_soft_limit_since;
+        *since = (soft_bytes > 0 && unsent > soft_bytes).then(|| since.unwrap_or(cx.now));
+        if hard_bytes > 0 && unsent > hard_bytes || since.is_some_and(|since| cx.now - since > Duration::from_secs(seconds)) {
+            self.give_up(if listens {
+                "it does not read its messages"
+            } else {
+                "it does not read its replies"
+            });
+        }
+    }
+
+    /// Once a second: timeouts, and the buffers of an idle connection.
+    pub(super) fn sweep(&mut self, cx: &Context) {
+        self.check_output(cx);
+        let (idle, timeout) = (cx.now.saturating_duration_since(self.heard), cx.options.idle_timeout);
+        let may_stay = self.wait != Wait::Nothing || self.is_monitor || self.is_subscribed();
+        let is_unborn = self.stream.tls.as_ref().is_some_and(|tls| !tls.is_established());
+        let is_silent = idle.min(cx.now.saturating_duration_since(self.written)) > timeout;
+        if !timeout.is_zero() && is_silent && !may_stay || is_unborn && idle > HANDSHAKE_TIME {
+            self.closing = Closing::Now;
+        }
+        if idle > IDLE_TIME && self.queue.units.is_empty() {
+            self.queue = Queue::default();
+            for buffer in [&mut self.input, &mut self.output]
+                .into_iter()
+                .filter(|buffer| buffer.rest().is_empty())
+            {
+                *buffer = Buffer::default();
+            }
+        }
+    }
+}

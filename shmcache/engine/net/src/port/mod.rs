@@ -1,0 +1,216 @@
+//! The Redis port: I/O threads that serve every connection from its first byte to its last (docs/internals/gateway.md).
+//!
+//! Each command is parsed, checked, given its database prefix, and answered from shared memory or sent to a shard.
+//! The threads never take the GIL. What needs Python becomes an `Event`, and only that connection waits for the answer.
+
+mod commands;
+mod connection;
+mod lost_slots;
+mod pubsub;
+mod redirects;
+mod results;
+pub mod rows;
+mod shards;
+mod stream;
+mod thread;
+pub mod tls;
+mod tracking;
+mod transactions;
+mod units;
+mod waves;
+
+pub use connection::{Closing, Connection, Verdict};
+pub use redirects::Redirects;
+pub use thread::{Io, Thread};
+pub use tracking::Tracking;
+pub use waves::{Failure, Handed, Outcome};
+
+use crate::hub::feed::Feed;
+use protocol::calls::Calls;
+use protocol::plan::SlotMap;
+use protocol::sockets::Alarm;
+use reads::instance::Instance;
+use shm::name_sets::IdHasher;
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+type Map<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
+type Mailbox = Mutex<Vec<(u64, tracking::Notice)>>;
+pub type Request = Vec<Vec<u8>>;
+
+/// The instance as Python last saw it.
+pub struct Topology {
+    pub memory: Instance,
+    pub slots: SlotMap,
+    /// Writes go to the workers of this host. Otherwise Python forwards them.
+    pub is_direct: bool,
+    /// A replica in a cluster refuses writes when MULTI queues them.
+    pub is_read_only: bool,
+    /// The largest frame that a worker takes.
+    pub message_bytes: usize,
+}
+
+/// Above `hard_bytes` of unsent replies a client is closed at once, above `soft_bytes` after `seconds`. 0: no limit.
+pub type OutputLimit = (usize, usize, u64);
+
+#[derive(Clone, Default)]
+pub struct Options {
+    /// Python checks each command first: during MONITOR, CLIENT PAUSE, a busy script or a failover.
+    pub checks_all: bool,
+    pub has_monitors: bool,
+    pub is_in_cluster: bool,
+    /// With `--resp-cluster`. It changes together with `checks_all`.
+    pub redirects: Option<Arc<Redirects>>,
+    /// For ordinary clients, and for subscribers and monitors.
+    pub output: [OutputLimit; 2],
+    pub input_bytes_max: usize,
+    /// Zero: idle clients stay.
+    pub idle_timeout: Duration,
+    /// Python hears of frames that take this long.
+    pub slow: Option<Duration>,
+    pub tracked_keys_max: usize,
+}
+
+/// What Python is to do for a connection, which waits meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Question {
+    /// Run the command's handler, and `reply`.
+    Call,
+    /// Decide whether the command may run: `proceed` or `refuse`.
+    Check,
+    /// Wait for the hub, with the same answers.
+    Hub,
+    /// Wait until the command's slot is served or has moved, with the same answers.
+    Slot,
+}
+
+pub enum Event {
+    Asked {
+        id: u64,
+        question: Question,
+        database: u8,
+        args: Request,
+        /// In a transaction: its commands if this is EXEC, otherwise none.
+        queued: Option<Vec<Request>>,
+        /// The command is part of an EXEC.
+        is_in_exec: bool,
+        /// With `--resp-cluster`.
+        slot: Option<u16>,
+    },
+    /// Python is to execute these units, and `finish` them.
+    Units(u64, Vec<Handed>),
+    /// A script has called a command while a client monitors.
+    Called(u8, Request),
+    /// The client sends nothing more, but is still owed replies.
+    HungUp(u64),
+    /// With a reason, if the port gave up on the client.
+    Closed(u64, &'static str),
+    /// The topology has changed, or a worker is gone.
+    Stale,
+    /// A frame has been waiting for a while, perhaps for a script.
+    Late,
+    /// Duration, end and number of a slow frame, and how many of its commands came from which connection.
+    Slow(Duration, Instant, u64, Vec<(u32, u64)>),
+}
+
+/// What a thread has done since Python last took the counts.
+#[derive(Default)]
+pub struct Counts {
+    pub commands: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    pub frames: u64,
+    pub frame_commands: u64,
+    pub waited: Duration,
+    pub errors: results::Errors,
+    /// By row: the commands that the port answered itself, and how many it rejected.
+    pub calls: Map<(Calls, u64)>,
+}
+
+/// What the threads of a process share.
+pub struct Shared {
+    events: Mutex<Vec<Event>>,
+    /// Readable while there are events.
+    pub told: Alarm,
+    /// By thread: its alarm, and notices for its connections from other threads.
+    mailboxes: Vec<(Alarm, Mailbox)>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    pub fn new(threads: usize) -> std::io::Result<Shared> {
+        let mailboxes = (0..threads).map(|_| Ok((Alarm::new()?, Mutex::default())));
+        Ok(Shared {
+            events: Mutex::default(),
+            told: Alarm::new()?,
+            mailboxes: mailboxes.collect::<std::io::Result<_>>()?,
+        })
+    }
+
+    pub fn thread_of(&self, connection: u64) -> usize {
+        connection as usize % self.mailboxes.len()
+    }
+
+    fn tell(&self, event: Event) {
+        let mut events = lock(&self.events);
+        if events.is_empty() {
+            self.told.ring();
+        }
+        events.push(event);
+    }
+
+    pub fn take_events(&self) -> Vec<Event> {
+        let mut events = lock(&self.events);
+        self.told.silence();
+        std::mem::take(&mut events)
+    }
+}
+
+/// Everything of one thread but its connections.
+pub struct Context {
+    shared: Arc<Shared>,
+    topology: Option<Arc<Topology>>,
+    pub options: Options,
+    shards: Vec<Option<shards::Shard>>,
+    pub changes: tracking::Changes,
+    feed: Feed,
+    /// The feed's socket, once epoll has it.
+    hub_fd: Option<std::os::fd::RawFd>,
+    /// Subscribers by their sockets, which are their numbers in the feed.
+    subscribers: Map<u64>,
+    /// Subscriptions to take back after the feed has reported its events.
+    unsubscribed: Vec<(u32, u8, Vec<u8>)>,
+    /// What workers have told of scripts, by their hashes.
+    scripts: Map<waves::Known>,
+    pub counts: Counts,
+    /// Connections that can go on.
+    due: Vec<u64>,
+    /// Connections whose next read waits for the end of a backlog.
+    deferred: std::collections::VecDeque<u64>,
+    /// When this turn of the loop began.
+    now: Instant,
+    room: Box<[u8]>,
+    scratch: Vec<u8>,
+}
+
+impl Context {
+    fn is_current(&self) -> bool {
+        self.topology.as_ref().is_some_and(|topology| topology.memory.is_current())
+    }
+
+    fn is_full(&self) -> bool {
+        self.topology
+            .as_ref()
+            .is_some_and(|topology| topology.memory.reader.is_full())
+    }
+
+    #[inline]
+    fn calls(&mut self, row: &rows::Row) -> &mut (Calls, u64) {
+        self.counts.calls.entry(row.number as u64).or_default()
+    }
+}

@@ -1,0 +1,272 @@
+//! PUBLISH and subscriptions, through the thread's one connection to the hub.
+
+use super::connection::{Connection, Flow, Wait};
+use super::rows::Row;
+use super::units::{Kind, State};
+use super::{rows, Context, Failure, Map, Question, Request};
+use crate::hub::feed::Event;
+use protocol::reply::Sink;
+use protocol::resp::RespSink;
+use protocol::{Args, Fail, WRONG_SET};
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+const KINDS: [u8; 3] = *b"cps";
+const SUBSCRIPTIONS_MAX: usize = 10_000;
+const HUB_TIMEOUT: Duration = Duration::from_secs(5);
+/// A ticket is a connection's id without the gateway's number, then the place of a unit.
+const UNIT_BITS: u32 = 16;
+
+fn place(kind: u8) -> usize {
+    KINDS.iter().position(|&known| known == kind).unwrap_or(0)
+}
+
+/// Begin an out-of-band message with these elements, and `more`.
+pub fn write_push(words: &Args, more: usize, out: &mut RespSink) {
+    out.aggregate(b'>', words.len() + more);
+    words.iter().for_each(|word| out.bytes(word));
+}
+
+impl Connection {
+    #[inline]
+    pub fn is_subscribed(&self) -> bool {
+        self.topics.iter().any(|names| !names.is_empty())
+    }
+
+    fn listener(&self) -> u32 {
+        self.stream.socket.as_raw_fd() as u32
+    }
+
+    /// Without a hub, Python starts one or waits for it.
+    fn reach_hub(&mut self, cx: &mut Context, row: &Row, args: &Args) -> Option<Flow> {
+        (!cx.feed.connect() && !self.has_asked_for_hub).then(|| self.ask(cx, Question::Hub, row, args))
+    }
+
+    pub(super) fn publish(&mut self, cx: &mut Context, row: &Row, args: &Args, is_shard: bool) -> Flow {
+        if let Some(flow) = self.reach_hub(cx, row, args) {
+            return flow;
+        }
+        let unit = self.queue.unit(
+            Kind::Publish {
+                is_shard,
+                channel_bytes: args[1].len(),
+            },
+            self.is_silent(),
+            self.slots,
+        );
+        args[1..].iter().for_each(|part| self.queue.bodies.extend_from_slice(part));
+        self.queue.add(unit);
+        Flow::Next
+    }
+
+    /// The connection's earlier writes are done, so subscribers find them.
+    pub(super) fn send_messages(&mut self, cx: &mut Context, wave: &[usize]) {
+        for &at in wave {
+            let unit = &mut self.queue.units[at];
+            if let Kind::Publish { is_shard, channel_bytes } = unit.kind {
+                let (channel, message) = self.queue.bodies[unit.body.clone()].split_at(channel_bytes);
+                cx.feed.publish(is_shard, channel, message, self.id << UNIT_BITS | at as u64);
+                unit.state = State::Sent;
+            }
+        }
+        self.wait = Wait::Units(wave.len());
+    }
+
+    /// The replies go out when the hub has applied the change. They are messages: CLIENT REPLY does not drop them.
+    pub(super) fn subscribe(&mut self, cx: &mut Context, row: &Row, args: &Args, kind: u8, is_on: bool) -> Result<Flow, Fail> {
+        if !self.queue.units.is_empty() {
+            return Ok(Flow::Again);
+        } else if let Some(flow) = is_on.then(|| self.reach_hub(cx, row, args)).flatten() {
+            return Ok(flow);
+        } else if is_on && self.topics.iter().map(|names| names.len()).sum::<usize>() + args.len() - 1 > SUBSCRIPTIONS_MAX {
+            return Err(Fail::err(format!(
+                "a client can have at most {SUBSCRIPTIONS_MAX} subscriptions"
+            )));
+        }
+        let (listener, ticket, name) = (self.listener(), self.id << UNIT_BITS, row.name.to_lowercase());
+        let others = if kind == b's' { 0 } else { self.topics[1 - place(kind)].len() };
+        let topics = &mut self.topics[place(kind)];
+        let all: Vec<Vec<u8>> = topics
+            .iter()
+            .take(if args.len() == 1 { usize::MAX } else { 0 })
+            .cloned()
+            .collect();
+        let (mut told, mut added, mut has_left) = (RespSink::new(self.resp3, 0), Vec::new(), false);
+        for topic in args[1..].iter().copied().chain(all.iter().map(Vec::as_slice)) {
+            if is_on && !topics.contains(topic) {
+                topics.insert(topic.to_vec());
+                added.push(topic.to_vec());
+                cx.feed.subscribe(listener, kind, topic, ticket);
+            } else if !is_on && topics.remove(topic) {
+                cx.feed.unsubscribe(listener, kind, topic);
+                has_left = true;
+            }
+            write_push(&[name.as_bytes(), topic], 1, &mut told);
+            told.int((others + topics.len()) as i64);
+        }
+        if told.out.is_empty() {
+            write_push(&[name.as_bytes()], 2, &mut told);
+            told.nil();
+            told.int(others as i64);
+        }
+        let syncs = has_left && cx.feed.fd().is_some();
+        if syncs {
+            cx.feed.sync(ticket);
+        } else if added.is_empty() {
+            self.output.data.extend_from_slice(&told.out);
+            return Ok(Flow::Next);
+        }
+        cx.subscribers.insert(listener.into(), self.id);
+        self.wait = Wait::Subscriptions(added.len() + usize::from(syncs));
+        self.subscribing = (told.out, kind, added);
+        Ok(Flow::Last)
+    }
+
+    /// End subscriptions without a request, as Redis does when their slot has moved.
+    pub(super) fn leave_shard_channels(&mut self, cx: &mut Context, is_lost: impl Fn(&[u8]) -> bool) {
+        let lost: Request = self.topics[place(b's')]
+            .iter()
+            .filter(|name| is_lost(name))
+            .cloned()
+            .collect();
+        for channel in lost {
+            self.topics[place(b's')].remove(&channel);
+            cx.feed.unsubscribe(self.listener(), b's', &channel);
+            let mut told = RespSink::new(self.resp3, 0);
+            write_push(&[b"sunsubscribe", &channel], 1, &mut told);
+            told.int(self.topics[place(b's')].len() as i64);
+            self.push(&told.out);
+            cx.due.push(self.id);
+        }
+    }
+
+    /// The hub's refusal of the current command as a Redis client gets it.
+    fn hub_error(&self, cx: &Context, fail: Fail) -> Fail {
+        match (&cx.options.redirects, self.slots.only()) {
+            (Some(redirects), Some(slot)) if fail.code == WRONG_SET => redirects.channel_error(slot, self.is_in_exec),
+            _ => fail,
+        }
+    }
+
+    fn confirmed(&mut self, cx: &mut Context, result: Result<(), Fail>) {
+        let Wait::Subscriptions(left) = self.wait else { return };
+        let result = result.map_err(|fail| self.hub_error(cx, fail));
+        let (listener, (told, kind, added)) = (self.listener(), &mut self.subscribing);
+        if let (Err(fail), false) = (result, added.is_empty()) {
+            for topic in added.drain(..) {
+                self.topics[place(*kind)].remove(&topic);
+                cx.unsubscribed.push((listener, *kind, topic));
+            }
+            told.clear();
+            cx.counts.errors.fail(&fail, told);
+        }
+        self.wait = if left > 1 {
+            Wait::Subscriptions(left - 1)
+        } else {
+            Wait::Nothing
+        };
+        if left == 1 {
+            self.output.data.extend_from_slice(&std::mem::take(&mut self.subscribing).0);
+            if !self.is_in_exec {
+                self.output.data.extend_from_slice(&std::mem::take(&mut self.late_pushes));
+            }
+            cx.due.push(self.id);
+        }
+    }
+
+    pub(super) fn unsubscribe_all(&mut self, cx: &mut Context) {
+        let listener = self.listener();
+        for (kind, topics) in KINDS.into_iter().zip(&mut self.topics) {
+            topics.drain().for_each(|topic| cx.feed.unsubscribe(listener, kind, &topic));
+        }
+        cx.subscribers.remove(&listener.into());
+    }
+}
+
+/// Hand the hub's replies and messages to their connections. `base`: the bits that all ids of this gateway have.
+pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: u64, expires: bool) {
+    let mut feed = std::mem::take(&mut cx.feed);
+    let mut encoded = [RespSink::new(false, 0), RespSink::new(true, 0)];
+    let mut published = [(0, 0); 2];
+    let mut on = |event: Event| match event {
+        Event::Published { ticket, result } => {
+            let Some(connection) = connections.get_mut(&(base | ticket >> UNIT_BITS)) else {
+                return;
+            };
+            let at = ticket as usize & ((1 << UNIT_BITS) - 1);
+            let result = match result {
+                Err(fail) if fail.code == WRONG_SET && cx.options.redirects.is_some() && !connection.is_in_exec => {
+                    return connection.lose(cx, at, Failure::refused(fail.code, &fail.message));
+                }
+                result => result.map_err(|fail| connection.hub_error(cx, fail)),
+            };
+            let count = &mut published[usize::from(matches!(
+                connection.queue.units[at].kind,
+                Kind::Publish { is_shard: true, .. }
+            ))];
+            *count = (count.0 + 1, count.1 + u64::from(result.is_err()));
+            connection.complete(at, |out| match result {
+                Ok(receivers) => [":", itoa::Buffer::new().format(receivers), "\r\n"]
+                    .iter()
+                    .for_each(|part| out.extend(part.bytes())),
+                Err(fail) => cx.counts.errors.fail(&fail, out),
+            });
+            connection.landed(cx);
+        }
+        Event::Subscribed { ticket, result } => {
+            if let Some(connection) = connections.get_mut(&(base | ticket >> UNIT_BITS)) {
+                connection.confirmed(cx, result);
+            }
+        }
+        // In a cluster only the gateway speaks on Sentinel's channel: a message there could send clients anywhere.
+        Event::Message {
+            kind: b'c' | b'p',
+            channel: b"+switch-master",
+            ..
+        } if cx.options.is_in_cluster => {}
+        Event::Message {
+            kind,
+            topic,
+            channel,
+            payload,
+            clients,
+        } => {
+            encoded.iter_mut().for_each(|sink| sink.out.clear());
+            for client in clients {
+                let id = cx.subscribers.get(&(*client).into());
+                let Some(connection) = id.and_then(|id| connections.get_mut(id)) else {
+                    continue;
+                };
+                let sink = &mut encoded[usize::from(connection.resp3)];
+                match kind {
+                    _ if !sink.out.is_empty() => {}
+                    b'p' => write_push(&[b"pmessage", topic, channel, payload], 0, sink),
+                    b's' => write_push(&[b"smessage", channel, payload], 0, sink),
+                    _ => write_push(&[b"message", channel, payload], 0, sink),
+                }
+                connection.push(&sink.out);
+                if !std::mem::replace(&mut connection.is_due, true) {
+                    cx.due.push(connection.id);
+                }
+            }
+        }
+        Event::Lost => cx.hub_fd = None,
+    };
+    feed.receive(&mut on);
+    if expires {
+        feed.expire(HUB_TIMEOUT, &mut on);
+    }
+    for (listener, kind, topic) in cx.unsubscribed.drain(..) {
+        feed.unsubscribe(listener, kind, &topic);
+    }
+    cx.feed = feed;
+    for (name, (calls, failed)) in ["PUBLISH", "SPUBLISH"]
+        .into_iter()
+        .zip(published)
+        .filter(|(_, count)| count.0 > 0)
+    {
+        cx.calls(rows::find(name.as_bytes()).expect("it is in the table"))
+            .0
+            .note(calls, failed, 1000);
+    }
+}

@@ -1,0 +1,197 @@
+//! What the port does with each row of the command table.
+
+use protocol::table::{Command, Other, Spec, COMMANDS, OTHERS};
+use protocol::{table, Args, Fail};
+use std::sync::LazyLock;
+
+#[derive(Clone, Copy)]
+pub enum Action {
+    /// A reader or the shards answer it.
+    Data(&'static Spec),
+    Script,
+    /// A Python handler answers it.
+    Call,
+    Ping,
+    Echo,
+    Select,
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+    Publish {
+        is_shard: bool,
+    },
+    /// `kind` is the hub's: `c`, `p` or `s`.
+    Subscribe {
+        kind: u8,
+        is_on: bool,
+    },
+}
+
+pub struct Row {
+    pub name: &'static str,
+    /// Its place in `ROWS`.
+    pub number: usize,
+    arity: i32,
+    pub action: Action,
+    pub writes: bool,
+    flags: &'static str,
+    /// MULTI does not queue it.
+    pub runs_at_once: bool,
+    subcommands: Vec<&'static Other>,
+}
+
+fn has(flags: &str, flag: &str) -> bool {
+    flags.split(' ').any(|word| word == flag)
+}
+
+fn action(name: &str) -> Action {
+    let kind = match name.as_bytes() {
+        [b'P', ..] => b'p',
+        [b'S', b'S', ..] | [b'S', b'U', b'N', ..] => b's',
+        _ => b'c',
+    };
+    match name {
+        "EVAL" | "EVALSHA" | "EVAL_RO" | "EVALSHA_RO" | "FCALL" | "FCALL_RO" => Action::Script,
+        "PING" => Action::Ping,
+        "ECHO" => Action::Echo,
+        "SELECT" => Action::Select,
+        "MULTI" => Action::Multi,
+        "EXEC" => Action::Exec,
+        "DISCARD" => Action::Discard,
+        "WATCH" => Action::Watch,
+        "UNWATCH" => Action::Unwatch,
+        "PUBLISH" | "SPUBLISH" => Action::Publish {
+            is_shard: name == "SPUBLISH",
+        },
+        _ if name.ends_with("SUBSCRIBE") => Action::Subscribe {
+            kind,
+            is_on: !name.contains("UN"),
+        },
+        _ => Action::Call,
+    }
+}
+
+pub static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
+    let others = OTHERS.iter().filter(|other| !other.name.contains(' '));
+    let specs = COMMANDS
+        .iter()
+        .filter(|spec| OTHERS.iter().all(|other| other.name != spec.name));
+    let rows = specs.map(|spec| (spec.name, spec.arity, Action::Data(spec), spec.flags & table::WRITE != 0, ""));
+    let rows = rows.chain(others.map(|other| {
+        (
+            other.name,
+            other.arity,
+            action(other.name),
+            has(other.flags, "write"),
+            other.flags,
+        )
+    }));
+    let row = |(number, (name, arity, action, writes, flags))| Row {
+        name,
+        number,
+        arity,
+        action,
+        writes,
+        flags,
+        runs_at_once: has(flags, "at_once"),
+        subcommands: OTHERS
+            .iter()
+            .filter(|part| part.name.split_once(' ').is_some_and(|(of, _)| of == name))
+            .collect(),
+    };
+    rows.enumerate().map(row).collect()
+});
+
+/// Open addressing by `table::place_of`.
+static BY_NAME: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
+    let mut places = vec![None; table::PLACES];
+    for row in ROWS.iter() {
+        let mut probes = (table::place_of(row.name.as_bytes())..).map(|at| at % table::PLACES);
+        let free = probes.find(|&at| places[at].is_none()).expect("the probes do not end");
+        places[free] = Some(row);
+    }
+    places
+});
+
+#[inline]
+pub fn find(name: &[u8]) -> Option<&'static Row> {
+    let probes = (table::place_of(&name[..name.len().min(32)])..).map_while(|at| BY_NAME[at % table::PLACES]);
+    probes.into_iter().find(|row| row.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+fn fits(arity: i32, args: &Args) -> bool {
+    args.len() == arity as usize || arity < 0 && args.len() >= arity.unsigned_abs() as usize
+}
+
+pub fn wrong_arity(name: &str) -> Fail {
+    Fail::err(format!(
+        "wrong number of arguments for '{}' command",
+        name.to_lowercase().replace(' ', "|")
+    ))
+}
+
+/// An argument in an error message.
+pub fn shown(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned()
+}
+
+pub fn is_one_of(word: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+impl Row {
+    #[inline]
+    pub fn takes(&self, args: &Args) -> bool {
+        fits(self.arity, args)
+    }
+
+    pub fn has(&self, flag: &str) -> bool {
+        has(self.flags, flag)
+    }
+
+    /// The row of the subcommand, if the command has subcommands and it is not HELP.
+    #[inline]
+    pub fn subcommand(&self, args: &Args) -> Result<Option<&'static Other>, Fail> {
+        if self.subcommands.is_empty() || args.len() < 2 || args[1].eq_ignore_ascii_case(b"HELP") {
+            return Ok(None);
+        }
+        match self
+            .subcommands
+            .iter()
+            .find(|part| is_one_of(args[1], &[&part.name[self.name.len() + 1..]]))
+        {
+            Some(part) if fits(part.arity, args) => Ok(Some(part)),
+            Some(part) => Err(wrong_arity(part.name)),
+            None => Err(Fail::err(format!(
+                "unknown subcommand '{}'. Try {} HELP.",
+                shown(args[1]),
+                self.name
+            ))),
+        }
+    }
+
+    /// MEMORY USAGE is the one subcommand with a key of a command that Python answers.
+    #[inline]
+    pub fn action_for(&self, args: &Args) -> Action {
+        match self.action {
+            Action::Call if self.name == "MEMORY" && args.len() > 2 && is_one_of(args[1], &["USAGE"]) => {
+                Action::Data(&COMMANDS[Command::Memory as usize])
+            }
+            action => action,
+        }
+    }
+
+    /// Whether it is refused at the memory limit.
+    pub fn denies_oom(&self, args: &Args) -> bool {
+        match self.action {
+            Action::Data(spec) => spec.denies_oom(args),
+            _ => self
+                .subcommand(args)
+                .ok()
+                .flatten()
+                .is_some_and(|part| has(part.flags, "denyoom")),
+        }
+    }
+}

@@ -1,0 +1,522 @@
+//! Sending a connection's units, a wave at a time, and turning their results into replies.
+//!
+//! A unit that was not executed is sent again here. Python takes over when that needs a pause or a decision,
+//! and when there is no channel to a worker that takes units.
+
+use super::connection::{Closing, Connection, Verdict, Wait};
+use super::results::{KeysAt, Malformed, Results, Value};
+use super::shards::{Item, Lane, Shard};
+use super::transactions::Step;
+use super::units::{write_command, Form, Kind, State, Unit, MULTI};
+use super::{rows, Context, Event};
+use protocol::lines::header::ASKS_CONFINED;
+use protocol::plan::{Reach, Wave};
+use protocol::reply::Sink;
+use protocol::reply_types::PLAIN;
+use protocol::resp::RespSink;
+use protocol::WRONG_SET;
+use smallvec::SmallVec;
+use std::time::Duration;
+
+const TRIES_MAX: u8 = 3;
+/// A larger transaction does not fit in a batch, so Python sends it in a frame of its own.
+const UNIT_COMMANDS_MAX: u32 = 8192;
+const SCRIPTS_MAX: usize = 4096;
+/// A parked command that is answered this quickly has hardly waited.
+const PARKED_BRIEFLY: Duration = Duration::from_micros(300);
+
+#[derive(Clone)]
+pub enum Failure {
+    NotExecuted,
+    /// Its worker ended after it had taken the frame.
+    Lost,
+    /// The error with which the unit or its whole frame was answered.
+    Refused(Vec<u8>),
+}
+
+impl Failure {
+    #[cold]
+    pub(super) fn refused(code: &str, message: &str) -> Failure {
+        let mut error = Vec::new();
+        error.error(code, message);
+        Failure::Refused(error)
+    }
+}
+
+/// What a worker has told of a script.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Known {
+    /// It can only touch its declared keys.
+    Confined,
+    /// It has needed more shards than its keys have.
+    Wide,
+}
+
+/// A unit for Python.
+pub struct Handed {
+    /// A msgpack array of its commands.
+    pub commands: Vec<u8>,
+    pub is_transaction: bool,
+    pub is_blocking: bool,
+    pub slot: Option<u16>,
+    pub failure: Failure,
+}
+
+/// What Python has made of it.
+pub enum Outcome {
+    /// A msgpack array.
+    Results(Vec<u8>),
+    /// A reply for the whole unit, as RESP.
+    Reply(Vec<u8>),
+}
+
+impl Context {
+    pub(super) fn has_backlog(&self) -> bool {
+        self.shards.iter().flatten().any(|shard| shard.has_backlog(self.now))
+    }
+
+    /// Remember something about a unit's last script, if it has one.
+    pub(super) fn learn(&mut self, unit: &Unit, known: Known) {
+        if self.scripts.len() >= SCRIPTS_MAX {
+            self.scripts.clear();
+        }
+        // A transaction may have ended before its script ran.
+        if unit.scripts != 0 && (known == Known::Wide || unit.kind == Kind::Command) {
+            self.scripts.insert(unit.script, known);
+        }
+    }
+
+    fn usable(&mut self, shard: u16) -> Option<&mut Shard> {
+        let shard = self.shards.get_mut(shard as usize)?.as_mut()?;
+        (!shard.is_retired).then_some(shard)
+    }
+}
+
+impl Unit {
+    fn is_done(&self) -> bool {
+        matches!(self.state, State::Done(_))
+    }
+
+    fn is_publish(&self) -> bool {
+        matches!(self.kind, Kind::Publish { .. })
+    }
+}
+
+impl Connection {
+    /// No unit is in flight: write out the replies that are in order, and send the next wave.
+    pub(super) fn dispatch(&mut self, cx: &mut Context) {
+        let queue = &mut self.queue;
+        while let Some(Unit {
+            state: State::Done(reply),
+            ..
+        }) = queue.units.get(queue.written)
+        {
+            self.output.data.extend_from_slice(&queue.replies[reply.clone()]);
+            queue.written += 1;
+            self.verdict = None;
+        }
+        let Some(first) = queue.units.get(queue.written) else {
+            if queue.written > 0 {
+                queue.clear();
+            }
+            return;
+        };
+        let open = (queue.written..queue.units.len()).filter(|&at| !queue.units[at].is_done());
+        let has_failed = matches!(first.state, State::Failed(_));
+        let is_alike = |&at: &usize| {
+            let unit = &queue.units[at];
+            unit.is_publish() == first.is_publish() && matches!(unit.state, State::Failed(_)) == has_failed
+        };
+        let mut wave: SmallVec<[usize; 32]> = open.take_while(is_alike).collect();
+        match (first.is_publish(), has_failed) {
+            (true, false) => return self.send_messages(cx, &wave),
+            (true, true) => return self.hand_over(cx, &wave),
+            _ => {}
+        }
+        let units = &queue.units;
+        let plan = Wave::of(wave.iter().map(|&at| units[at].reach));
+        let (is_direct, bytes_max) = cx
+            .topology
+            .as_ref()
+            .map_or((false, 0), |found| (found.is_direct, found.message_bytes));
+        let shard_of = |unit: &Unit| plan.joined.unwrap_or(unit.reach.shard());
+        // While a script may touch undeclared keys, nothing may be in flight at another shard.
+        let (mut has_scripts, mut is_spread, mut bytes) = (false, false, 0);
+        let fitting = wave[..plan.units].iter().take_while(|&&at| {
+            has_scripts |= units[at].scripts & ASKS_CONFINED != 0;
+            is_spread |= shard_of(&units[at]) != shard_of(first);
+            bytes += units[at].body.len();
+            at == wave[0] || !(has_scripts && is_spread) && bytes < bytes_max / 2
+        });
+        let count = fitting.count();
+        let is_sendable = |&at: &usize| {
+            let unit: &Unit = &units[at];
+            let may_repeat = matches!(unit.state, State::Unsent | State::Failed(Failure::NotExecuted)) && unit.tries < TRIES_MAX;
+            let fits = unit.commands <= UNIT_COMMANDS_MAX && unit.body.len() + 64 <= bytes_max;
+            may_repeat && fits && !unit.is_for_python && cx.usable(shard_of(unit)).is_some()
+        };
+        if !is_direct || !wave[..count].iter().all(is_sendable) {
+            return self.hand_over(cx, &wave);
+        }
+        wave.truncate(count);
+        if first.kind == Kind::Blocking && self.parks_at_once {
+            return self.park(cx, wave[0]);
+        }
+        let lane = if plan.joined.is_some() { Lane::Joined } else { Lane::Single };
+        let bytes = self.queue.units[wave[count - 1]].body.end - self.queue.units[wave[0]].body.start;
+        let mut begun: SmallVec<[u16; 8]> = SmallVec::new();
+        for &at in &wave {
+            let unit = &mut self.queue.units[at];
+            let number = shard_of(unit);
+            let shard = cx.usable(number).expect("it was checked");
+            if !begun.contains(&number) {
+                begun.push(number);
+                shard.make_room(lane, bytes);
+            }
+            let item = Item {
+                connection: self.id,
+                unit: at as u32,
+                commands: unit.commands,
+            };
+            shard.add(lane, item, &self.queue.bodies[unit.body.clone()], unit.writes, unit.scripts);
+            (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
+        }
+        self.wait = Wait::Units(count);
+    }
+
+    /// Whether the blocking command that was just queued may be tried together with an identical one. If it finds nothing, neither will that.
+    pub(super) fn may_repeat_try(&self) -> bool {
+        let is_try = |unit: &Unit| unit.kind == Kind::Blocking && matches!(unit.reach, Reach::One(_));
+        !self.parks_at_once && self.wait == Wait::Nothing && self.queue.units.first().is_some_and(is_try)
+    }
+
+    /// Have a blocking command wait at its shard.
+    fn park(&mut self, cx: &mut Context, at: usize) {
+        if self.has_ended() {
+            self.closing = Closing::Now;
+            return;
+        }
+        let unit = &mut self.queue.units[at];
+        let shard = cx.usable(unit.reach.shard()).expect("it was checked");
+        let body = [b"\x91\xa4PARK", &self.queue.bodies[unit.body.clone()]].concat();
+        shard.add(
+            Lane::Parked,
+            Item {
+                connection: self.id,
+                unit: at as u32,
+                commands: 2,
+            },
+            &body,
+            unit.writes,
+            0,
+        );
+        self.wait = Wait::Parked(unit.reach.shard(), shard.send(Lane::Parked));
+        (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
+    }
+
+    /// End the wait of a parked command, unless it is being served. Returns whether there is one.
+    pub fn unpark(&mut self, cx: &mut Context, verdict: Verdict) -> bool {
+        let Wait::Parked(shard, number) = self.wait else {
+            return false;
+        };
+        self.verdict = Some(verdict);
+        if let Some(Some(shard)) = cx.shards.get_mut(shard as usize) {
+            let mut body = Vec::new();
+            write_command("UNPARK", &[itoa::Buffer::new().format(number).as_bytes()], 0, &mut body);
+            shard.add(
+                Lane::Parked,
+                Item {
+                    connection: 0,
+                    unit: 0,
+                    commands: 1,
+                },
+                &body,
+                false,
+                0,
+            );
+            shard.send(Lane::Parked);
+        }
+        true
+    }
+
+    fn hand_over(&mut self, cx: &mut Context, wave: &[usize]) {
+        let blocking = wave.iter().position(|&at| self.queue.units[at].kind == Kind::Blocking);
+        let handed = wave[..blocking.map_or(wave.len(), |at| at + 1)].iter().map(|&at| {
+            let unit = &mut self.queue.units[at];
+            let is_transaction = matches!(unit.kind, Kind::Transaction { .. });
+            let mut commands = Vec::new();
+            let body = &self.queue.bodies[unit.body.clone()];
+            if let Kind::Publish { channel_bytes, .. } = unit.kind {
+                // Only shard channels are ever refused.
+                commands.array(1);
+                write_command(
+                    "SPUBLISH",
+                    &[&body[..channel_bytes], &body[channel_bytes..]],
+                    0,
+                    &mut commands,
+                );
+            } else {
+                commands.array(unit.commands as usize - usize::from(is_transaction));
+                commands.extend_from_slice(&body[if is_transaction { MULTI.len() } else { 0 }..]);
+            }
+            let failure = match std::mem::replace(&mut unit.state, State::Sent) {
+                State::Failed(failure) => failure,
+                _ => Failure::NotExecuted,
+            };
+            Handed {
+                commands,
+                is_transaction,
+                is_blocking: unit.kind == Kind::Blocking,
+                slot: unit.slots.only(),
+                failure,
+            }
+        });
+        cx.shared.tell(Event::Units(self.id, handed.collect()));
+        self.wait = Wait::Handed;
+    }
+
+    /// Python has finished the units that it was handed.
+    pub fn finish(&mut self, cx: &mut Context, outcomes: Vec<Outcome>) {
+        let handed = (0..self.queue.units.len()).filter(|&at| matches!(self.queue.units[at].state, State::Sent));
+        for (at, outcome) in handed.collect::<Vec<_>>().into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Reply(reply) => {
+                    self.doubt_stamps(cx, at);
+                    self.complete(at, |out| out.extend_from_slice(&reply));
+                }
+                Outcome::Results(payload) => {
+                    let mut results = Results(&payload);
+                    if results.array().and_then(|_| self.take_results(cx, at, &mut results)).is_err() {
+                        self.closing = Closing::Now;
+                    }
+                }
+            }
+        }
+        self.wait = Wait::Nothing;
+    }
+
+    /// A WATCH that got no stamp makes EXEC fail.
+    fn doubt_stamps(&mut self, cx: &mut Context, at: usize) {
+        if matches!(self.queue.forms.get(self.queue.units[at].forms.start), Some(Form::Watched(_))) {
+            cx.changes.touch(self.id);
+        }
+    }
+
+    /// Give a unit its reply.
+    pub(super) fn complete(&mut self, at: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        let (unit, replies) = (&mut self.queue.units[at], &mut self.queue.replies);
+        let start = replies.len();
+        write(replies);
+        if unit.is_silent {
+            replies.truncate(start);
+        }
+        unit.state = State::Done(start..replies.len());
+    }
+
+    /// One unit of the wave is no longer in flight.
+    #[inline]
+    pub(super) fn landed(&mut self, cx: &mut Context) {
+        self.wait = match self.wait {
+            Wait::Units(left @ 2..) => Wait::Units(left - 1),
+            _ => {
+                cx.due.push(self.id);
+                Wait::Nothing
+            }
+        };
+    }
+
+    pub(super) fn lose(&mut self, cx: &mut Context, at: usize, failure: Failure) {
+        self.queue.units[at].state = State::Failed(failure);
+        self.landed(cx);
+    }
+
+    /// A shard has answered a unit. `took`: how long its frame was in flight.
+    #[inline]
+    pub(super) fn take_answer(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut results: Results,
+        took: Duration,
+    ) -> Result<(), Malformed> {
+        let is_parked = self.is_parked();
+        if is_parked && results.error().is_none() {
+            results.skip(1)?;
+        }
+        let unit = &mut self.queue.units[at];
+        let is_empty = unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0);
+        if is_parked {
+            self.parks_at_once = took > PARKED_BRIEFLY;
+        }
+        let is_demoted = |message: &str| is_parked && message.starts_with("force unblock");
+        match results.error() {
+            Some(("WIDER", _)) => {
+                unit.reach = Reach::Several(0);
+                unit.state = State::Failed(Failure::NotExecuted);
+                cx.learn(unit, Known::Wide);
+            }
+            Some(("MOVED" | "UNAVAILABLE", _)) => unit.state = State::Failed(Failure::NotExecuted),
+            // Python makes it MOVED. A script may have written before it returned this error.
+            Some(("READONLY", _)) if cx.options.redirects.is_some() && (unit.scripts == 0 || unit.kind != Kind::Command) => {
+                unit.state = State::Failed(Failure::NotExecuted);
+            }
+            Some((WRONG_SET, message)) if cx.options.redirects.is_some() => {
+                unit.state = State::Failed(Failure::refused(WRONG_SET, message))
+            }
+            Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
+            // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
+            _ if is_empty
+                && is_parked
+                && self.verdict.is_some()
+                && matches!(unit.reach, Reach::Several(_))
+                && self.verdict != Some(Verdict::Recalled) =>
+            {
+                (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, false);
+            }
+            _ if is_empty && !is_parked && self.verdict.is_none() => {
+                (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, true);
+            }
+            _ if is_empty && self.verdict == Some(Verdict::Recalled) => self.recall(at),
+            _ if is_empty && self.verdict == Some(Verdict::Unblocked) => {
+                self.complete(at, |out| {
+                    cx.counts
+                        .errors
+                        .write("UNBLOCKED", "client unblocked via CLIENT UNBLOCK", out)
+                });
+            }
+            _ => self.take_results(cx, at, &mut results)?,
+        }
+        if is_parked {
+            self.heard = cx.now;
+        }
+        self.landed(cx);
+        Ok(())
+    }
+
+    /// The last unit is a transaction without any command for the shards.
+    pub(super) fn take_local_exec(&mut self, cx: &mut Context) {
+        self.take_results(cx, self.queue.units.len() - 1, &mut Results(b"\xa2OK"))
+            .expect("that is the result of MULTI");
+    }
+
+    fn recall(&mut self, at: usize) {
+        self.queue.units[at].state = State::Failed(Failure::refused("UNBLOCKED", "the role has changed"));
+    }
+
+    #[inline]
+    fn take_results(&mut self, cx: &mut Context, at: usize, results: &mut Results) -> Result<(), Malformed> {
+        if self.tracking.is_some() && at == self.queue.written && self.queue.is_blocking() {
+            self.tell_served(cx, at);
+        }
+        let unit = &self.queue.units[at];
+        let (forms, is_exec) = (unit.forms.clone(), unit.kind == Kind::Transaction { is_exec: true });
+        let is_reply = |form: &&Form| matches!(form, Form::Reply(..) | Form::Told(_) | Form::Replayed(_));
+        let mut sink = RespSink::behind(std::mem::take(&mut self.queue.replies), self.resp3);
+        let start = sink.out.len();
+        if let (Kind::Transaction { .. }, Some((code, message))) = (unit.kind, results.error()) {
+            // Nothing was done, so the port's own commands in it do not run either.
+            let replies = self.queue.forms[forms].iter().filter(is_reply).count();
+            if code == "ABORTED" {
+                sink.nil_array();
+            } else {
+                is_exec.then(|| sink.array(replies));
+                (0..replies).for_each(|_| cx.counts.errors.write(code, message, &mut sink.out));
+            }
+        } else if unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0) {
+            sink.nil_array();
+        } else {
+            if is_exec {
+                sink.array(self.queue.forms[forms.clone()].iter().filter(is_reply).count());
+            }
+            // `is_in_exec` may be of a later transaction, which was answered first.
+            let (mut from, mut replays) = (start, false);
+            for form in forms {
+                if let Form::Replayed(request) = &mut self.queue.forms[form] {
+                    self.replay
+                        .extend([Step::Reply(sink.out.split_off(from)), Step::Command(std::mem::take(request))]);
+                    (replays, from) = (true, sink.out.len());
+                } else {
+                    self.take_result(cx, form, results, &mut sink)?;
+                }
+            }
+            if replays {
+                (self.is_in_exec, self.is_exec_silent) = (true, self.queue.units[at].is_silent);
+                self.replay.push_back(Step::Reply(sink.out.split_off(from)));
+            }
+        }
+        if self.queue.units[at].is_silent {
+            sink.out.truncate(start);
+        }
+        self.queue.units[at].state = State::Done(start..sink.out.len());
+        self.queue.replies = sink.out;
+        Ok(())
+    }
+
+    #[inline]
+    fn take_result(
+        &mut self,
+        cx: &mut Context,
+        form: usize,
+        results: &mut Results,
+        sink: &mut RespSink,
+    ) -> Result<(), Malformed> {
+        let mut stamp = || {
+            results.value().map(|value| {
+                if let Value::Int(stamp) = value {
+                    Some(stamp as u64)
+                } else {
+                    None
+                }
+            })
+        };
+        let (earlier, later) = self.queue.forms.split_at_mut(form + 1);
+        match &mut earlier[form] {
+            Form::Reply(reply, keys) => {
+                sink.expect(reply);
+                return results.write(*keys, sink, &mut cx.counts.errors);
+            }
+            Form::Watched(key) => match stamp()? {
+                Some(stamp) => self.watched.get_mut(key).into_iter().for_each(|watched| *watched = stamp),
+                None => cx.changes.touch(self.id),
+            },
+            Form::OwnStamp => {
+                let stamp = stamp()?;
+                self.tracking
+                    .iter_mut()
+                    .for_each(|tracking| tracking.own_stamps.extend(stamp));
+            }
+            Form::Told(fresh) => {
+                // A later command may read the same keys.
+                let is_last = later.iter().all(|form| matches!(form, Form::OwnStamp));
+                if results.error().is_none() && results.array()? == 2 && !take_calls(cx, results)? && is_last {
+                    cx.changes.forget(self.id, fresh);
+                }
+                sink.expect(&PLAIN);
+                return results.write(KeysAt::default(), sink, &mut cx.counts.errors);
+            }
+            Form::Ignored | Form::Replayed(_) => results.skip(1)?,
+        }
+        Ok(())
+    }
+}
+
+/// Show monitors what a script has called. Returns whether it has read anything.
+fn take_calls(cx: &mut Context, results: &mut Results) -> Result<bool, Malformed> {
+    let mut has_read = false;
+    for _ in 0..results.array()? {
+        let (mut database, mut words) = (0, Vec::new());
+        for _ in 0..results.array()? {
+            match results.value()? {
+                Value::Int(number) => database = number as u8,
+                Value::Bytes(word) => words.push(shm::databases::bare(word).to_vec()),
+                _ => return Err(Malformed),
+            }
+        }
+        let row = words.first().and_then(|name| rows::find(name));
+        has_read |= row.is_some_and(|row| !row.writes && matches!(row.action, rows::Action::Data(_)));
+        if cx.options.has_monitors {
+            cx.shared.tell(Event::Called(database, words));
+        }
+    }
+    Ok(has_read)
+}

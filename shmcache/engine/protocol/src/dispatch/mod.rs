@@ -1,0 +1,104 @@
+//! How a Python client's requests reach the workers: planned into frames (`units.rs`), sent over lines, and awaited.
+//!
+//! Only the usual case is handled here. Retries, redirects and errors are left to the client's `exchange`.
+
+mod units;
+
+use crate::lines::{header as fields, Gone, Header, Link, Spin};
+use shm::clock::monotonic_coarse_us;
+use std::ops::Range;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub use units::{next_wave, Frame, Kind, Unit};
+
+/// Looks for an answer before other threads may run: some microseconds.
+const LOOKS: u32 = 128;
+
+/// A signal that another thread has taken is noticed after this time.
+const SLEEP_MS: u64 = 1000;
+
+/// The next request id. `exchange` tells the replies of all lines apart by it, and counts its own ids from 1.
+static NUMBERS: AtomicU64 = AtomicU64::new(1 << 63);
+
+/// A request that is out.
+pub struct Asked {
+    pub number: u64,
+    /// Until when it may be executed.
+    until_us: u64,
+    spin: Spin,
+}
+
+/// The fields of a request's header.
+pub struct Request {
+    pub flags: u8,
+    pub slot: u16,
+    /// The instance's epoch, or a plan tag (`protocol/wire/plans.py`).
+    pub epoch: u32,
+    /// Until when it may be executed, by this host's monotonic clock.
+    pub until_us: u64,
+    /// By how much the server's monotonic clock is ahead of this host's, at least.
+    pub ahead_us: i64,
+}
+
+#[inline(always)]
+pub fn ask(line: &mut Link, request: &Request, payload: &[u8]) -> Result<Asked, Gone> {
+    let number = NUMBERS.fetch_add(1, Relaxed);
+    let mut header: Header = [0; size_of::<Header>()];
+    header[0] = fields::VERSION;
+    header[1] = fields::HOST_CLOCK | request.flags;
+    header[2..4].copy_from_slice(&request.slot.to_le_bytes());
+    header[4..8].copy_from_slice(&request.epoch.to_le_bytes());
+    header[8..16].copy_from_slice(&number.to_le_bytes());
+    header[16..].copy_from_slice(&request.until_us.saturating_add_signed(request.ahead_us).max(1).to_le_bytes());
+    line.send(&header, payload)?;
+    Ok(Asked {
+        number,
+        until_us: request.until_us,
+        spin: line.begin(),
+    })
+}
+
+impl Asked {
+    /// Look for the answer without sleeping, some microseconds at most.
+    #[inline]
+    pub fn look(&mut self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {
+        while let Some(place) = line.look(&mut self.spin, LOOKS)? {
+            if self.is_answer(line, &place) {
+                return Ok(Some(place));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Look for the answer as long as that has paid lately, without sleeping.
+    pub fn linger(&self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {
+        Ok(line.linger()?.filter(|place| self.is_answer(line, place)))
+    }
+
+    /// Wait for it as `Link::wait` does. None: something else came, or nothing.
+    pub fn wait(&mut self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {
+        let place = line.wait_on(std::mem::take(&mut self.spin))?;
+        Ok(place.filter(|place| self.is_answer(line, place)))
+    }
+
+    /// The same for an answer that may take long: the end of a line tells that its worker is gone, so nobody has to look.
+    pub fn sleep(&mut self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {
+        let Link::Line(own) = line else { return self.wait(line) };
+        let left_ms = self.until_us.saturating_sub(monotonic_coarse_us()) / 1000;
+        let place = own.listen_for(left_ms.clamp(1, SLEEP_MS) as i32)?;
+        Ok(place.filter(|place| self.is_answer(line, place)))
+    }
+
+    /// Answers to earlier requests, whose callers have given up, may come first.
+    #[inline]
+    fn is_answer(&self, line: &Link, place: &Range<usize>) -> bool {
+        line.frame(place.clone()).0[8..16] == self.number.to_le_bytes()
+    }
+}
+
+/// Whether an answer is a batch's results, of this instance itself.
+#[inline]
+pub fn is_plain(header: &Header) -> bool {
+    header[1] & (fields::ERROR | fields::FORWARDED) == 0
+}

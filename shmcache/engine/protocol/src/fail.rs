@@ -1,0 +1,128 @@
+//! Error replies, and the refusals that become one.
+
+use std::borrow::Cow;
+
+/// A command's error reply.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Fail {
+    /// First word of the reply.
+    pub code: &'static str,
+    pub message: Cow<'static, str>,
+}
+
+impl Fail {
+    pub fn is_for_memory(&self) -> bool {
+        Fail::is_memory_code(self.code)
+    }
+
+    pub fn is_memory_code(code: &str) -> bool {
+        matches!(code, "OOM" | "NOSPACE")
+    }
+
+    pub fn new(code: &'static str, message: impl Into<Cow<'static, str>>) -> Fail {
+        Fail {
+            code,
+            message: message.into(),
+        }
+    }
+
+    pub fn err(message: impl Into<Cow<'static, str>>) -> Fail {
+        Fail::new("ERR", message)
+    }
+
+    pub fn syntax() -> Fail {
+        Fail::err("syntax error")
+    }
+
+    pub fn wrong_type() -> Fail {
+        Fail::new("WRONGTYPE", "Operation against a key holding the wrong kind of value")
+    }
+}
+
+impl From<Refused> for Fail {
+    fn from(refused: Refused) -> Fail {
+        match refused {
+            Refused::OutOfMemory => Fail::new("OOM", "command not allowed when used memory > 'maxmemory'."),
+            Refused::LargerThanMemory => Fail::new(
+                "OOM",
+                "the value is larger than its shard's memory: raise `maxmemory`, or `--memory` at the next start",
+            ),
+            Refused::NoSpace => Fail::new("NOSPACE", "the host has no memory left for the region (/dev/shm is full)"),
+            Refused::NameTooLong => Fail::new(
+                "LIMIT",
+                "a field or member of a large collection can have at most 65522 bytes",
+            ),
+            Refused::KeyTooLong => Fail::new("LIMIT", "the key is longer than 65536 bytes"),
+            Refused::ValueTooLong => Fail::new("LIMIT", "the value is longer than 512 MB"),
+            Refused::Unavailable => Fail::new(
+                "UNAVAILABLE",
+                "another shard that the command needs is busy or starting; not executed",
+            ),
+            Refused::Wider => Fail::new(WIDER, "the command needs more shards than its keys say: ask the first one"),
+            Refused::GroupTooLarge => Fail::new(
+                "LIMIT",
+                "the transaction's writes exceed the write log's limit of 1 GB, not counting large values",
+            ),
+        }
+    }
+}
+
+/// Code of an answer that a reader does not have: the owner does. No client sees it.
+pub const ASK_OWNER: &str = "ASKOWNER";
+
+/// Why a write cannot be done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refused {
+    /// The memory limit is reached and the policy allows no eviction, or nothing is left to evict.
+    OutOfMemory,
+    /// Also an empty shard would have no room for it.
+    LargerThanMemory,
+    /// The system has no memory for the region (/dev/shm or the cgroup is full).
+    NoSpace,
+    KeyTooLong,
+    /// A field or member of a large collection.
+    NameTooLong,
+    ValueTooLong,
+    /// A transaction's records would take more than the log has room for (`log/annex.rs`).
+    GroupTooLarge,
+    /// Another shard that the command needs cannot be held now. Nothing was done.
+    Unavailable,
+    /// The command needs a shard before one that it holds: shards are taken in ascending order. Nothing was done.
+    Wider,
+}
+
+impl Refused {
+    const ALL: [Refused; 9] = [
+        Refused::OutOfMemory,
+        Refused::LargerThanMemory,
+        Refused::NoSpace,
+        Refused::KeyTooLong,
+        Refused::NameTooLong,
+        Refused::ValueTooLong,
+        Refused::GroupTooLarge,
+        Refused::Unavailable,
+        Refused::Wider,
+    ];
+
+    /// As one worker tells another.
+    pub fn number(self) -> u8 {
+        self as u8
+    }
+
+    pub fn from_number(number: u8) -> Refused {
+        Refused::ALL.get(number as usize).copied().unwrap_or(Refused::Unavailable)
+    }
+}
+
+/// Code of the answer to who has to ask the first shard instead.
+pub const WIDER: &str = "WIDER";
+
+/// The error code for a slot that the node does not serve.
+pub const WRONG_SET: &str = "WRONGSET";
+
+#[cold]
+pub fn unserved(slot: u16) -> Fail {
+    let advice = "connect with a shmcache client of the server's release, or with a Redis Cluster client, \
+        and give keys that are used together one {hash tag}";
+    Fail::new(WRONG_SET, format!("slot {slot} belongs to another replica set: {advice}"))
+}

@@ -1,0 +1,27 @@
+//! Facts about commands, and how requests and replies travel: the command table, key positions, ACLs, the planner, RESP,
+//! msgpack batches and the client's side of the transports.
+//!
+//! Not a goal: executing a command.
+
+pub mod acl;
+pub mod calls;
+pub mod decode;
+pub mod dispatch;
+mod fail;
+pub mod hub_wire;
+pub mod keys;
+pub mod lines;
+pub mod number;
+pub mod plan;
+pub mod prefixes;
+pub mod reply;
+pub mod reply_types;
+pub mod requests;
+mod resolve;
+pub mod resp;
+pub mod scores;
+pub mod sockets;
+pub mod table;
+
+pub use fail::{unserved, Fail, Refused, ASK_OWNER, WIDER, WRONG_SET};
+pub use resolve::{resolve, unknown_command, Args};

@@ -1,0 +1,416 @@
+//! Lines: how processes on the host ask an owner something without a message through the kernel.
+//!
+//! A line is one client's, with one shard: two rings in shared memory (`ring.rs`, layout in `layout/line.rs`) and a bell, which is rung only for
+//! a side that sleeps. Both sides look for a while before they sleep, as long as that has paid lately (`patience.rs`): then a request and
+//! its reply cost no system call. The owner serves all its lines in one loop (`serving.rs`).
+
+mod bell;
+pub mod buffers;
+pub mod header;
+mod link;
+pub mod patience;
+pub mod ring;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod wire;
+
+use bell::Heard;
+use buffers::{empty, reserve};
+use ring::{Broken, Place, Reader, Writer};
+use shm::layout::line::{FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT};
+use shm::layout::{line, padded, LAYOUT_VERSION, MAGIC_LINE, WORD};
+use shm::memory::{object_bytes, SharedMap};
+use std::io;
+use std::ops::Range;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::Arc;
+
+pub use bell::Bell;
+pub use link::Link;
+pub use patience::{Patience, Spin};
+pub use wire::Wire;
+
+/// The line has ended: the other side is gone, or does not keep to the protocol.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Gone;
+
+impl From<Broken> for Gone {
+    fn from(_: Broken) -> Gone {
+        Gone
+    }
+}
+
+const PREFIX_BYTES: usize = WORD as usize + FRAME_HEADER_BYTES;
+const _: () = assert!(PREFIX_BYTES.is_multiple_of(WORD as usize));
+/// Rings that are not taken from a bell's descriptor: to take them costs a system call each time, and it holds some hundred.
+const UNHEARD_MAX: u32 = 64;
+
+pub type Header = [u8; FRAME_HEADER_BYTES];
+
+/// One side of a line.
+pub struct Line {
+    pub map: Arc<SharedMap>,
+    bell: Bell,
+    writer: Writer,
+    reader: Reader,
+    /// What was taken from the ring and is not a whole frame yet, or not looked at, from `parsed` on.
+    inbox: Vec<u8>,
+    parsed: usize,
+    /// What had no room in the ring, from `sent` on.
+    outbox: Vec<u8>,
+    sent: usize,
+    frame_bytes_max: usize,
+    patience: Patience,
+    /// Rings that the owner was told of and has not taken from the bell.
+    unheard: u32,
+}
+
+/// Make a new object, all zeros, of a line's size, a line.
+pub fn format(memory: BorrowedFd) -> io::Result<()> {
+    let map = SharedMap::fixed(memory, object_bytes(memory)?)?;
+    map.store(line::LAYOUT_VERSION, LAYOUT_VERSION);
+    map.store(line::HAS_NO_LEASES, 1);
+    map.store(line::TAKES_UNITS, 1);
+    map.store(line::MAGIC, MAGIC_LINE);
+    Ok(())
+}
+
+impl Line {
+    /// The side that asks. `frame_bytes_max`: a longer payload ends the line.
+    pub fn client(memory: BorrowedFd, bell: OwnedFd, frame_bytes_max: usize) -> io::Result<Line> {
+        Line::open(memory, Bell::of_client(bell), frame_bytes_max, REQUESTS, REPLIES)
+    }
+
+    /// The same in a worker, whose descriptors nobody else closes.
+    pub fn peer(memory: BorrowedFd, bell: OwnedFd, frame_bytes_max: usize) -> io::Result<Line> {
+        Line::open(memory, Bell::of_owner(bell), frame_bytes_max, REQUESTS, REPLIES)
+    }
+
+    /// The side that answers.
+    pub fn owner(memory: BorrowedFd, bell: OwnedFd, frame_bytes_max: usize) -> io::Result<Line> {
+        Line::open(memory, Bell::of_owner(bell), frame_bytes_max, REPLIES, REQUESTS)
+    }
+
+    fn open(memory: BorrowedFd, bell: Bell, frame_bytes_max: usize, out: u64, into: u64) -> io::Result<Line> {
+        let wrong = |what| io::Error::new(io::ErrorKind::InvalidData, what);
+        let bytes = object_bytes(memory)?;
+        let Some(ring_bytes) = line::ring_bytes(bytes) else {
+            return Err(wrong("not a line: another size"));
+        };
+        let map = SharedMap::fixed(memory, bytes)?;
+        if (map.load(line::MAGIC), map.load(line::LAYOUT_VERSION)) != (MAGIC_LINE, LAYOUT_VERSION) {
+            return Err(wrong("not a line of this layout"));
+        }
+        let place = |control| Place {
+            control,
+            data: if control == REQUESTS {
+                RINGS_AT
+            } else {
+                RINGS_AT + ring_bytes
+            },
+            bytes: ring_bytes,
+        };
+        Ok(Line {
+            map: Arc::new(map),
+            bell,
+            writer: Writer::new(place(out)),
+            reader: Reader::new(place(into)),
+            inbox: Vec::new(),
+            parsed: 0,
+            outbox: Vec::new(),
+            sent: 0,
+            frame_bytes_max,
+            patience: Patience::default(),
+            unheard: 0,
+        })
+    }
+
+    /// Send a frame, as much of it as there is room for; the rest goes out by `push`.
+    #[inline]
+    pub fn send(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix[..8].copy_from_slice(&(payload.len() as u64).to_le_bytes());
+        prefix[8..].copy_from_slice(header);
+        let room = if self.outbox.is_empty() { self.writer.room(&self.map, PREFIX_BYTES + payload.len())? } else { 0 };
+        if let Some(room) = room.checked_sub(PREFIX_BYTES) {
+            // The room is whole words, so only the end of the payload is padded.
+            let (first, rest) = payload.split_at(payload.len().min(room));
+            self.writer.put(&self.map, &prefix);
+            self.writer.put(&self.map, first);
+            self.publish();
+            if rest.is_empty() {
+                return Ok(());
+            }
+            reserve(&mut self.outbox, rest.len().next_multiple_of(WORD as usize));
+            self.outbox.extend_from_slice(rest);
+        } else {
+            reserve(&mut self.outbox, PREFIX_BYTES + payload.len().next_multiple_of(WORD as usize));
+            self.outbox.extend_from_slice(&prefix);
+            self.outbox.extend_from_slice(payload);
+        }
+        self.outbox.resize(self.outbox.len().next_multiple_of(WORD as usize), 0);
+        self.push()
+    }
+
+    /// Send what had no room, as far as there is some now.
+    #[inline]
+    pub fn push(&mut self) -> Result<(), Gone> {
+        while !self.outbox.is_empty() {
+            let room = self.writer.room(&self.map, self.outbox.len() - self.sent)?;
+            if room == 0 {
+                break;
+            }
+            let end = self.outbox.len().min(self.sent + room);
+            self.writer.put(&self.map, &self.outbox[self.sent..end]);
+            self.sent = end;
+            self.publish();
+            if self.sent == self.outbox.len() {
+                empty(&mut self.outbox);
+                self.sent = 0;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn publish(&self) {
+        if self.writer.publish(&self.map) {
+            self.bell.ring();
+        }
+    }
+
+    /// Position behind all that was sent.
+    pub fn sent(&self) -> u64 {
+        self.writer.head() + (self.outbox.len() - self.sent) as u64
+    }
+
+    /// Position behind what the other side has taken. A frame that ends behind it was never seen whole.
+    pub fn taken(&self) -> u64 {
+        self.writer.taken(&self.map)
+    }
+
+    /// Whether the worker takes MULTI units and PARK in batches.
+    pub fn takes_units(&self) -> bool {
+        self.map.load(line::TAKES_UNITS) == 1
+    }
+
+    /// Whether the PARK frame with this request id may have written. Exact for the newest of them, once the worker is gone.
+    pub fn park_may_have_written(&self, request: u64) -> bool {
+        !self.takes_units() || self.map.load(line::PARK_WROTE) >= request
+    }
+
+    /// Whether closing the line could end a lease.
+    pub fn may_hold_leases(&self) -> bool {
+        self.map.load(line::HAS_NO_LEASES) != 1
+    }
+
+    /// For the owner. It sets this before it sends the reply that grants a lease, which publishes the word, too.
+    pub fn set_may_hold_leases(&self, may_hold: bool) {
+        self.map.store(line::HAS_NO_LEASES, u64::from(!may_hold));
+    }
+
+    /// Whether all that was sent is in the ring.
+    pub fn is_pushed(&self) -> bool {
+        self.outbox.is_empty()
+    }
+
+    /// The next whole frame, if there is one: its payload's place, for `frame`. What is in the ring is taken once, so that nobody who
+    /// sends a long frame keeps this side from others.
+    #[inline]
+    pub fn next_frame(&mut self) -> Result<Option<Range<usize>>, Gone> {
+        if let Some(payload) = self.parse()? {
+            return Ok(Some(payload));
+        }
+        let ready = self.reader.ready(&self.map)?;
+        if ready == 0 {
+            return Ok(None);
+        }
+        reserve(&mut self.inbox, ready as usize);
+        if self.reader.take(&self.map, ready, &mut self.inbox) {
+            self.bell.ring();
+        }
+        self.parse()
+    }
+
+    /// The frames that were found are no longer needed. A side that may now stay idle calls this to free their memory.
+    #[inline]
+    pub fn release_frames(&mut self) {
+        if self.parsed == self.inbox.len() {
+            empty(&mut self.inbox);
+            self.parsed = 0;
+        }
+    }
+
+    fn parse(&mut self) -> Result<Option<Range<usize>>, Gone> {
+        let rest = &self.inbox[self.parsed..];
+        if rest.is_empty() {
+            self.release_frames();
+            return Ok(None);
+        }
+        let Some(bytes) = rest.first_chunk::<8>().map(|word| u64::from_le_bytes(*word)) else {
+            return Err(Gone);
+        };
+        if bytes > self.frame_bytes_max as u64 {
+            return Err(Gone);
+        }
+        let end = PREFIX_BYTES + padded(bytes) as usize;
+        if rest.len() < end {
+            if self.parsed > 0 {
+                // What was looked at makes room for what is to come.
+                self.inbox.drain(..self.parsed);
+                self.parsed = 0;
+            }
+            return Ok(None);
+        }
+        let start = self.parsed + PREFIX_BYTES;
+        self.parsed += end;
+        Ok(Some(start..start + bytes as usize))
+    }
+
+    /// Have `next_frame` find the frame that it has just found once more.
+    pub fn unread(&mut self, payload: Range<usize>) {
+        self.parsed = payload.start - PREFIX_BYTES;
+    }
+
+    /// The buffer that has the frame which `next_frame` has just found, at the same place. Only what follows the frame is copied.
+    pub fn take_buffer(&mut self) -> Vec<u8> {
+        let rest = self.inbox.split_off(std::mem::take(&mut self.parsed));
+        std::mem::replace(&mut self.inbox, rest)
+    }
+
+    /// Header and payload of what `next_frame` found. Good until it is called again.
+    #[inline]
+    pub fn frame(&self, payload: Range<usize>) -> (&Header, &[u8]) {
+        let header = &self.inbox[payload.start - FRAME_HEADER_BYTES..payload.start];
+        (header.try_into().expect("a header's bytes"), &self.inbox[payload])
+    }
+
+    /// Begin to wait, for `look` and `wait_on`.
+    #[inline]
+    pub fn begin(&mut self) -> Spin {
+        self.patience.begin()
+    }
+
+    /// The next frame, if it comes while one looks so many times, or as long as that pays.
+    #[inline]
+    pub fn look(&mut self, spin: &mut Spin, looks: u32) -> Result<Option<Range<usize>>, Gone> {
+        loop {
+            self.push()?;
+            if let Some(payload) = self.next_frame()? {
+                self.patience.end(spin, true);
+                return Ok(Some(payload));
+            }
+            if spin.looks() >= looks || !spin.lasts() {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// The next frame, if it comes as long as it pays to look. Nobody sleeps.
+    pub fn linger(&mut self) -> Result<Option<Range<usize>>, Gone> {
+        let mut spin = self.begin();
+        let found = self.look(&mut spin, u32::MAX)?;
+        if found.is_none() {
+            self.patience.end(&spin, false);
+        }
+        Ok(found)
+    }
+
+    /// Wait for the next frame, as long as the bell's descriptor waits, which may be not at all. Rings that were meant for something else
+    /// end the wait, too.
+    pub fn wait(&mut self) -> Result<Option<Range<usize>>, Gone> {
+        let spin = self.begin();
+        self.wait_on(spin)
+    }
+
+    /// The same after `look`.
+    pub fn wait_on(&mut self, spin: Spin) -> Result<Option<Range<usize>>, Gone> {
+        self.wait_by(spin, Bell::hear)
+    }
+
+    /// As `wait`, for at most so many ms, whatever the bell's descriptor does.
+    pub fn listen_for(&mut self, ms: i32) -> Result<Option<Range<usize>>, Gone> {
+        let spin = self.begin();
+        self.wait_by(spin, |bell| if bell.rest(ms) { bell.hear() } else { Heard::Nothing })
+    }
+
+    fn wait_by(&mut self, mut patience: Spin, hear: impl FnOnce(&Bell) -> Heard) -> Result<Option<Range<usize>>, Gone> {
+        loop {
+            self.push()?;
+            if let Some(payload) = self.next_frame()? {
+                self.patience.end(&patience, true);
+                return Ok(Some(payload));
+            }
+            if patience.lasts() || !self.may_sleep() {
+                continue;
+            }
+            self.patience.end(&patience, false);
+            let heard = hear(&self.bell);
+            self.reader.is_awake(&self.map);
+            self.push()?;
+            let found = self.next_frame()?;
+            return match heard {
+                // What it said before it went away still counts.
+                Heard::Gone if found.is_none() => Err(Gone),
+                _ => Ok(found),
+            };
+        }
+    }
+
+    /// As `wait`, without waiting. None: the other side rings when there is something.
+    pub fn take(&mut self) -> Result<Option<Range<usize>>, Gone> {
+        self.push()?;
+        if let Some(found) = self.next_frame()? {
+            return Ok(Some(found));
+        }
+        let heard = self.bell.hear_now();
+        loop {
+            self.push()?;
+            let found = self.next_frame()?;
+            if found.is_some() || self.may_sleep() {
+                return if found.is_none() && heard == Heard::Gone {
+                    Err(Gone)
+                } else {
+                    Ok(found)
+                };
+            }
+        }
+    }
+
+    /// Announce a sleep: from here on the other side rings. False: there is something to do.
+    #[inline]
+    pub fn may_sleep(&mut self) -> bool {
+        self.reader.may_sleep(&self.map) && (self.outbox.is_empty() || self.writer.may_sleep(&self.map))
+    }
+
+    /// The same for a side that looks at nothing new before all that it has sent is in the ring.
+    #[inline]
+    pub fn may_sleep_answering(&mut self) -> bool {
+        if self.outbox.is_empty() {
+            self.reader.may_sleep(&self.map)
+        } else {
+            self.writer.may_sleep(&self.map)
+        }
+    }
+
+    /// The caller was told of a ring. It is taken from the bell only when there are some: that costs a system call each time, and may tell that the other
+    /// side is gone.
+    pub fn rang(&mut self) -> bool {
+        self.unheard += 1;
+        self.unheard >= UNHEARD_MAX && self.listen() == Heard::Gone
+    }
+
+    /// Take note of all rings. They may be more than `unheard`, since epoll reports rings that come together once, and a full socket wakes nobody.
+    fn listen(&mut self) -> Heard {
+        self.unheard = 0;
+        self.bell.hear_now()
+    }
+
+    /// What to wait with for the other side's ring.
+    pub fn bell(&self) -> &Bell {
+        &self.bell
+    }
+}
+
+#[cfg(test)]
+mod tests;

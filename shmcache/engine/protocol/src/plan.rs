@@ -1,0 +1,203 @@
+//! The planner: which shard gets a unit, and which units of a pipeline may be in flight together.
+//!
+//! A unit is what runs atomically: a command, a script or a transaction. The Redis port and the Python client share this module.
+
+use crate::number::parse_int;
+use crate::table::{Command, Spec};
+use crate::{table, Args};
+use shm::layout::SLOT_COUNT;
+use shm::slots::slot_of;
+
+/// The shards that a unit needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// It has no keys.
+    Any,
+    One(u16),
+    /// The lowest of several, which coordinates the others.
+    Several(u16),
+}
+
+impl Reach {
+    /// The reach of a unit that has both parts.
+    #[inline]
+    pub fn and(self, other: Reach) -> Reach {
+        match (self, other) {
+            (Reach::Any, only) | (only, Reach::Any) => only,
+            (Reach::One(one), Reach::One(other)) if one == other => self,
+            _ => Reach::Several(self.shard().min(other.shard())),
+        }
+    }
+
+    /// The shard that the unit is sent to.
+    #[inline]
+    pub fn shard(self) -> u16 {
+        match self {
+            Reach::Any => 0,
+            Reach::One(shard) | Reach::Several(shard) => shard,
+        }
+    }
+}
+
+/// Which shard owns which slot.
+pub struct SlotMap {
+    shard_of: Vec<u16>,
+    /// By shard: one of its slots, for the header of a frame.
+    slot_in: Vec<u16>,
+}
+
+impl SlotMap {
+    /// `shard_of` has an entry below `shards` for every slot.
+    pub fn new(shard_of: Vec<u16>, shards: usize) -> SlotMap {
+        assert_eq!(shard_of.len(), SLOT_COUNT);
+        let mut slot_in = vec![0; shards];
+        for (slot, &shard) in shard_of.iter().enumerate().rev() {
+            slot_in[shard as usize] = slot as u16;
+        }
+        SlotMap { shard_of, slot_in }
+    }
+
+    #[inline]
+    pub fn shards(&self) -> usize {
+        self.slot_in.len()
+    }
+
+    #[inline]
+    pub fn slot_in(&self, shard: u16) -> u16 {
+        self.slot_in[shard as usize]
+    }
+
+    #[inline]
+    pub fn shard_of(&self, key: &[u8]) -> u16 {
+        match self.shards() {
+            1 => 0,
+            _ => self.shard_of[slot_of(key) as usize],
+        }
+    }
+
+    /// The key's shard, and a slot for the header of its frame: the key's own, unless there is only one shard.
+    #[inline]
+    pub fn place(&self, key: &[u8]) -> (u16, u16) {
+        if self.shards() == 1 {
+            return (0, 0);
+        }
+        let slot = slot_of(key);
+        (self.shard_of[slot as usize], slot)
+    }
+
+    #[inline]
+    pub fn of_slot(&self, slot: u16) -> Reach {
+        Reach::One(self.shard_of[slot as usize])
+    }
+
+    pub fn everywhere(&self) -> Reach {
+        Reach::One(0).and(Reach::One(self.shards() as u16 - 1))
+    }
+
+    #[inline]
+    pub fn of_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Reach {
+        let mut reach = Reach::Any;
+        for key in keys {
+            reach = reach.and(Reach::One(self.shard_of(key)));
+            if reach == Reach::Several(0) {
+                break;
+            }
+        }
+        reach
+    }
+
+    #[inline]
+    pub fn of_command(&self, spec: &Spec, args: &Args) -> Reach {
+        if spec.flags & table::ALL_SHARDS != 0 || spec.named.is_some_and(|named| named.are_in(args)) {
+            return self.everywhere();
+        }
+        self.of_keys(spec.key_positions(args).map(|at| args[at]))
+    }
+}
+
+/// Positions of the keys that EVAL, FCALL and their variants declare.
+#[inline]
+pub fn script_keys(args: &Args) -> std::ops::Range<usize> {
+    let count = args.get(2).and_then(|text| parse_int(text)).unwrap_or(0);
+    let keys = usize::try_from(count)
+        .ok()
+        .filter(|&count| count <= args.len().saturating_sub(3));
+    args.len().min(3)..args.len().min(3) + keys.unwrap_or(0)
+}
+
+/// The first units of a pipeline, which may be in flight together without losing their order. The rest waits for their replies.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Wave {
+    pub units: usize,
+    /// All of them go to this shard in one frame. None: each goes to its own shard.
+    pub joined: Option<u16>,
+}
+
+/// Single-shard units in front of a cross-shard unit join its frame, unless there are more than this.
+const JOINING_MAX: usize = 8;
+
+impl Wave {
+    pub fn of(reaches: impl ExactSizeIterator<Item = Reach> + Clone) -> Wave {
+        let all = reaches.len();
+        match reaches.clone().position(|reach| matches!(reach, Reach::Several(_))) {
+            None => Wave {
+                units: all,
+                joined: None,
+            },
+            Some(units) if units > JOINING_MAX => Wave { units, joined: None },
+            Some(_) => Wave {
+                units: all,
+                joined: Some(reaches.fold(Reach::Any, Reach::and).shard()),
+            },
+        }
+    }
+}
+
+/// Whether a command may be sent again after its reply was lost.
+pub fn is_repeatable(spec: &Spec, args: &Args) -> bool {
+    const CONDITIONS: [&str; 8] = ["NX", "XX", "GET", "IFSTAMP", "IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+    let is_condition = |arg: &&[u8]| CONDITIONS.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()));
+    match spec.command {
+        Command::Set => !args.iter().skip(3).any(is_condition),
+        // FLUSHDB SWEEP with two databases swaps them.
+        Command::Flushdb => args.len() < 4,
+        _ => spec.flags & (table::WRITE | table::IDEMPOTENT) != table::WRITE,
+    }
+}
+
+/// Whether a gateway has to see the command by itself: it may wait, or changes which leases its connection holds.
+#[inline]
+pub fn needs_connection(spec: &Spec, args: &Args) -> bool {
+    match spec.command {
+        Command::Set => args.len() > 5 && args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"wait")),
+        command => matches!(command, Command::Lease | Command::Fill | Command::Leave),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reach::{Any, One, Several};
+    use super::*;
+
+    #[test]
+    fn a_unit_goes_to_its_lowest_shard() {
+        assert_eq!(Any.and(One(2)).and(One(2)), One(2));
+        assert_eq!(One(2).and(One(1)).and(One(3)), Several(1));
+        assert_eq!(Several(2).and(One(2)), Several(2));
+    }
+
+    #[test]
+    fn a_cross_shard_unit_never_overtakes_or_is_overtaken() {
+        let wave = |reaches: &[Reach]| Wave::of(reaches.iter().copied());
+        assert_eq!(wave(&[One(1), One(2)]), Wave { units: 2, joined: None });
+        assert_eq!(
+            wave(&[One(3), Several(2), One(1)]),
+            Wave {
+                units: 3,
+                joined: Some(1)
+            }
+        );
+        let long = [&[One(3); 20][..], &[Several(2)]].concat();
+        assert_eq!(wave(&long), Wave { units: 20, joined: None });
+    }
+}

@@ -1,0 +1,451 @@
+//! `Dispatcher`: a client's command, pipeline or transaction as one native call (`protocol::dispatch`).
+
+use crate::convert::slot_table;
+use crate::errors::Detour;
+use crate::interrupts::keep_interrupt;
+use crate::line_pool::PyLinePool;
+use crate::lines::PyLine;
+use crate::pages::PyPages;
+use crate::reading::reader::PyReader;
+use crate::results::result_of;
+use crate::values::unpacking::Unpacker;
+use protocol::decode::MAX_TRANSACTION_COMMANDS;
+use protocol::dispatch::{ask, is_plain, next_wave, Asked, Frame, Kind, Request, Unit};
+use protocol::lines::header::{OPTIONS, READ_ONLY, TRANSACTION};
+use protocol::lines::Link;
+use protocol::plan::{Reach, SlotMap};
+use protocol::reply::Sink;
+use protocol::reply_types::Reply;
+use protocol::table::{self, Command, Spec};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
+use shm::clock::monotonic_coarse_us;
+use smallvec::{smallvec, SmallVec};
+use std::cell::Cell;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a call waits before its caller checks whether the worker is still there.
+const WAIT: Duration = Duration::from_millis(50);
+
+/// An event loop does not spin for the results of more commands than this.
+const LINGER_COMMANDS_MAX: usize = 64;
+
+/// What a thread keeps for packing; more is given back.
+const SCRATCH_BYTES_MAX: usize = 1 << 20;
+
+thread_local! {
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// A shard's worker: its lines, and what the caller knows it by.
+type Way = (Py<PyLinePool>, Py<PyAny>);
+
+/// The keyword arguments of `Dispatcher`, which `_engine.pyi` describes.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Instance {
+    reader: Option<Py<PyReader>>,
+    ways: Vec<Option<Way>>,
+    guards: Vec<(Py<PyPages>, u64, u64)>,
+    epoch: u32,
+    plan: u32,
+    ahead_us: i64,
+    reaches: bool,
+    frame_bytes: usize,
+    frame_commands: usize,
+    decode: bool,
+    in_loop: bool,
+}
+
+#[pyclass(name = "Dispatcher", module = "shmcache._engine", frozen)]
+struct PyDispatcher {
+    instance: Arc<Instance>,
+    slots: Arc<SlotMap>,
+    /// Packed request options; empty if there are none.
+    for_reads: Vec<u8>,
+    for_writes: Vec<u8>,
+}
+
+/// A frame on its way.
+struct Flight {
+    frame: Frame,
+    slot: u16,
+    /// None once it has ended without taking the request.
+    line: Option<Py<PyLine>>,
+    asked: Option<Asked>,
+    reply: Option<Range<usize>>,
+}
+
+const OK: &[u8] = b"\x91\xa2OK";
+
+/// Nothing was sent.
+fn detour<T>() -> PyResult<T> {
+    Err(Detour::new_err(()))
+}
+
+/// Packs an argument, and returns the length of its text, with which `out` then ends. Raises Detour for one of no plain type.
+#[inline]
+fn put(out: &mut Vec<u8>, object: &Bound<PyAny>) -> PyResult<usize> {
+    let mut data = |data: &[u8]| {
+        out.bytes(data);
+        Ok(data.len())
+    };
+    if let Ok(bytes) = object.cast_exact::<PyBytes>() {
+        data(bytes.as_bytes())
+    } else if let Ok(text) = object.cast_exact::<PyString>() {
+        data(text.to_str().or_else(|_| detour())?.as_bytes())
+    } else if let Ok(number) = object.cast_exact::<PyInt>() {
+        let number: i64 = number.extract().or_else(|_| detour())?;
+        data(itoa::Buffer::new().format(number).as_bytes())
+    } else if let Ok(number) = object.cast_exact::<PyFloat>() {
+        data(number.repr()?.to_str()?.as_bytes())
+    } else {
+        detour()
+    }
+}
+
+/// Packs the map behind a script's arguments, of which this client uses only `{"db": number}`.
+fn put_caller(out: &mut Vec<u8>, caller: &Bound<PyDict>) -> PyResult<()> {
+    let Some(database) = caller.get_item("db")?.filter(|_| caller.len() == 1) else {
+        return detour();
+    };
+    out.extend_from_slice(b"\x81\xa2db");
+    out.int(database.extract()?);
+    Ok(())
+}
+
+#[inline(always)]
+fn kind_of(args: &Bound<PyTuple>) -> PyResult<Kind> {
+    match args.get_borrowed_item(0)?.cast_exact::<PyString>() {
+        Ok(name) => name.to_str().ok().and_then(Kind::of).map_or_else(detour, Ok),
+        Err(_) => detour(),
+    }
+}
+
+/// The timeout, and its end. The coarse clock lags, so a request is never executed later than it may be.
+#[inline]
+fn deadline(timeout: f64) -> PyResult<(Duration, u64)> {
+    match Duration::try_from_secs_f64(timeout) {
+        Ok(timeout) if timeout >= WAIT => Ok((timeout, monotonic_coarse_us() + timeout.as_micros().min(1 << 60) as u64)),
+        _ => detour(),
+    }
+}
+
+impl Flight {
+    /// The payload of its reply, if that holds results.
+    #[inline]
+    fn with_results<T>(&self, py: Python, take: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        let line = self.line.as_ref()?.borrow(py);
+        let (header, payload) = line.line.frame(self.reply.clone()?);
+        is_plain(header).then(|| take(payload))?
+    }
+}
+
+impl PyDispatcher {
+    /// Packs a command. Returns its reach, and its slot if it has one key. `is_raw`: it may end with a caller map.
+    #[inline(always)]
+    fn pack(&self, out: &mut Vec<u8>, kind: Kind, args: &Bound<PyTuple>, is_raw: bool) -> PyResult<(Reach, Option<u16>)> {
+        out.array(args.len());
+        out.status(args.get_borrowed_item(0)?.cast_exact::<PyString>()?.to_str()?);
+        let mut rest = args.iter_borrowed().skip(1);
+        if kind.has_one_key() && args.len() > 1 {
+            let length = put(out, &*args.get_borrowed_item(1)?)?;
+            let (shard, slot) = self.slots.place(&out[out.len() - length..]);
+            rest.skip(1).try_for_each(|arg| put(out, &arg).map(drop))?;
+            return Ok((Reach::One(shard), Some(slot)));
+        }
+        if !self.instance.reaches {
+            return detour();
+        }
+        let mut words: SmallVec<[Range<usize>; 32]> = SmallVec::new();
+        words.push(0..0);
+        rest.try_for_each(|arg| match arg.cast_exact::<PyDict>() {
+            Ok(caller) if is_raw && kind.spec().is_none() => put_caller(out, &caller),
+            _ => put(out, &arg).map(|length| words.push(out.len() - length..out.len())),
+        })?;
+        let words: SmallVec<[&[u8]; 32]> = words.into_iter().map(|word| &out[word]).collect();
+        Ok((kind.reach(&self.slots, &words), None))
+    }
+
+    /// Begins a payload of so many commands. Returns the flags of its header.
+    #[inline]
+    fn begin(&self, out: &mut Vec<u8>, flags: u8, commands: usize) -> u8 {
+        let options = if flags & READ_ONLY == 0 { &self.for_writes } else { &self.for_reads };
+        out.clear();
+        out.extend_from_slice(options);
+        out.array(commands);
+        flags | if options.is_empty() { 0 } else { OPTIONS }
+    }
+
+    /// A flight with an idle line to the frame's worker, if there is one.
+    #[inline(always)]
+    fn flight(&self, frame: Frame, slot: Option<u16>) -> Option<Flight> {
+        let (pool, _) = self.instance.ways[frame.shard as usize].as_ref()?;
+        Some(Flight {
+            line: Some(pool.get().take()?),
+            slot: slot.unwrap_or(self.slots.slot_in(frame.shard)),
+            frame,
+            asked: None,
+            reply: None,
+        })
+    }
+
+    fn way(&self, flight: &Flight) -> &Way {
+        let way = &self.instance.ways[flight.frame.shard as usize];
+        way.as_ref().expect("a flight has its line from a way")
+    }
+
+    #[inline(always)]
+    fn send(&self, py: Python, flight: &mut Flight, epoch: u32, until_us: u64, payload: &[u8]) {
+        let request = Request {
+            flags: flight.frame.flags,
+            slot: flight.slot,
+            epoch,
+            until_us,
+            ahead_us: self.instance.ahead_us,
+        };
+        flight.asked = (flight.line.as_ref()).and_then(|line| ask(&mut line.borrow_mut(py).line, &request, payload).ok());
+        if flight.asked.is_none() {
+            flight.line = None;
+        }
+    }
+
+    /// Waits until all flights have their replies, one line has ended, or `WAIT` is over. A flight that is parked at its worker
+    /// `sleeps` that long instead. An event loop only spins. Raises what a signal handler raises.
+    #[inline(always)]
+    fn wait(&self, py: Python, flights: &mut [Flight], sleeps: Option<Duration>) -> PyResult<()> {
+        let mut began = None;
+        for flight in flights.iter_mut() {
+            let (Some(line), Some(asked)) = (&flight.line, &mut flight.asked) else { break };
+            let mut line = line.borrow_mut(py);
+            let mut found = match self.instance.in_loop {
+                true if line.is_awaited || flight.frame.places.len() > LINGER_COMMANDS_MAX => break,
+                true => asked.linger(&mut line.line),
+                false => asked.look(&mut line.line),
+            };
+            let line = &mut line.line;
+            while found == Ok(None)
+                && !self.instance.in_loop
+                && began.get_or_insert_with(Instant::now).elapsed() < sleeps.unwrap_or(WAIT)
+            {
+                found = py.detach(|| if sleeps.is_some() { asked.sleep(line) } else { asked.wait(line) });
+                // With a reply, the interpreter runs pending signal handlers when this call returns.
+                if found == Ok(None) {
+                    py.check_signals()?;
+                }
+            }
+            let Ok(Some(reply)) = found else { break };
+            flight.reply = Some(reply);
+        }
+        Ok(())
+    }
+
+    /// Returns the lines to their pools. Their next users drop replies that are still due.
+    #[inline(always)]
+    fn release(&self, py: Python, flights: &mut [Flight]) {
+        for flight in flights {
+            let is_reusable = |line: &Py<PyLine>| self.instance.in_loop || flight.asked.is_none() || line.borrow(py).line.is_pushed();
+            if let Some(line) = flight.line.take().filter(is_reusable) {
+                self.way(flight).0.get().give(py, line);
+            }
+        }
+    }
+
+    /// The `Detour` that lets the caller continue these flights, after the commands that are `done`.
+    #[cold]
+    fn hand_over<T>(&self, py: Python, flights: &mut [Flight], done: &[Bound<PyAny>], until_us: u64) -> PyResult<T> {
+        let sent = PyList::empty(py);
+        for flight in flights.iter() {
+            let reply = flight.line.as_ref().zip(flight.reply.clone()).map(|(line, place)| {
+                let line = line.borrow(py);
+                let (header, payload) = line.line.frame(place);
+                (PyBytes::new(py, header), PyBytes::new(py, payload))
+            });
+            let (frame, known) = (&flight.frame, &self.way(flight).1);
+            let number = flight.asked.as_ref().map_or(0, |asked| asked.number);
+            sent.append((frame.shard, flight.slot, &frame.places[..], known, flight.line.as_ref(), number, reply))?;
+        }
+        if self.instance.in_loop {
+            // The tasks of a loop share its lines.
+            self.release(py, flights);
+        }
+        Err(Detour::new_err((PyList::new(py, done)?.unbind(), sent.unbind(), until_us as f64 / 1e6)))
+    }
+
+    fn read<'py>(&self, reader: &PyReader, spec: &Spec, args: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
+        match reader.command(args.py(), args) {
+            Ok(result) => result_of(Some(spec), args, result, self.instance.decode),
+            Err(error) => keep_interrupt(args.py(), error).and_then(|()| detour()),
+        }
+    }
+
+    /// The only result of a reply, as the client's method returns it.
+    #[inline]
+    fn finished<'py>(&self, kind: Kind, args: &Bound<'py, PyTuple>, payload: &[u8]) -> Option<PyResult<Bound<'py, PyAny>>> {
+        let (py, reply) = (args.py(), kind.spec().map_or(&Reply::Plain, |spec| spec.reply));
+        if payload == OK && matches!(reply, Reply::Status("OK")) {
+            return Some(Ok(true.into_pyobject(py).ok()?.to_owned().into_any()));
+        }
+        // Plain data are decoded at once.
+        let is_done = self.instance.decode && matches!(reply, Reply::Plain);
+        let result = Unpacker::new(py, payload, 1, is_done)?.result()?;
+        Some(match is_done {
+            true => Ok(result),
+            false => result_of(kind.spec(), args, result, self.instance.decode),
+        })
+    }
+
+    /// Flights for all frames and their payloads, or for none if one is too large or lacks a line.
+    fn prepare(&self, py: Python, frames: Vec<Frame>, is_mixed: bool, data: &[u8], units: &[Unit]) -> Option<(Vec<Flight>, Vec<Vec<u8>>)> {
+        let fits = |frame: &Frame| frame.places.iter().map(|&at| units[at].bytes.len()).sum::<usize>() <= self.instance.frame_bytes;
+        // A router's shards share one endpoint, and `exchange` continues only one line per endpoint.
+        if !self.is_current() || frames.len() > 1 && self.instance.reader.is_none() || !frames.iter().all(fits) {
+            return None;
+        }
+        let count = frames.len();
+        let mut flights: Vec<Flight> = frames.into_iter().map_while(|frame| self.flight(frame, None)).collect();
+        let takes_units = |line: &Py<PyLine>| matches!(&line.borrow(py).line, Link::Line(line) if line.takes_units());
+        if flights.len() < count || is_mixed && !flights[0].line.as_ref().is_some_and(takes_units) {
+            self.release(py, &mut flights);
+            return None;
+        }
+        let payloads = flights.iter_mut().map(|Flight { frame, .. }| {
+            let mut payload = Vec::new();
+            frame.flags = self.begin(&mut payload, frame.flags, frame.places.len());
+            for &place in &frame.places {
+                payload.extend_from_slice(&data[units[place].bytes.clone()]);
+            }
+            payload
+        });
+        let payloads = payloads.collect();
+        Some((flights, payloads))
+    }
+}
+
+#[pymethods]
+impl PyDispatcher {
+    #[new]
+    #[pyo3(signature = (slots, /, **instance))]
+    fn new<'py>(py: Python<'py>, slots: &[u8], instance: Option<&Bound<'py, PyDict>>) -> PyResult<PyDispatcher> {
+        let instance: Instance = instance.into_pyobject(py)?.extract()?;
+        let shards = instance.ways.len();
+        Ok(PyDispatcher {
+            slots: Arc::new(SlotMap::new(slot_table(slots, shards)?, shards)),
+            instance: Arc::new(instance),
+            for_reads: Vec::new(),
+            for_writes: Vec::new(),
+        })
+    }
+
+    fn with_options(&self, for_reads: &[u8], for_writes: &[u8]) -> PyDispatcher {
+        PyDispatcher {
+            instance: self.instance.clone(),
+            slots: self.slots.clone(),
+            for_reads: for_reads.to_vec(),
+            for_writes: for_writes.to_vec(),
+        }
+    }
+
+    #[getter]
+    #[inline]
+    fn is_current(&self) -> bool {
+        (self.instance.guards.iter()).all(|(pages, at, value)| pages.get().0.word(*at) == *value)
+    }
+
+    #[pyo3(signature = (args, timeout, is_raw = false, /))]
+    fn call<'py>(&self, py: Python<'py>, args: &Bound<'py, PyTuple>, timeout: f64, is_raw: bool) -> PyResult<Bound<'py, PyAny>> {
+        let (instance, kind) = (&*self.instance, kind_of(args)?);
+        if !self.is_current() {
+            return detour();
+        }
+        if let Some((reader, spec)) = (instance.reader.as_ref().zip(kind.spec())).filter(|(_, spec)| spec.flags & table::LOCAL != 0) {
+            // The caller checks a replica's age, and MGET has a reader method of its own.
+            let is_left = is_raw || !self.for_reads.is_empty() || spec.command == Command::Mget;
+            return if is_left { detour() } else { self.read(reader.get(), spec, args) };
+        }
+        let (timeout, until_us) = deadline(timeout)?;
+        let mut payload = SCRATCH.take();
+        let flags = self.begin(&mut payload, kind.flags(), 1);
+        let (reach, slot) = self.pack(&mut payload, kind, args, is_raw)?;
+        let frame = Frame {
+            shard: reach.shard(),
+            flags,
+            places: smallvec![0],
+        };
+        let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(frame, slot)).flatten() else {
+            return detour();
+        };
+        let flights = &mut [flight];
+        let epoch = if slot.is_some() { instance.epoch } else { instance.plan };
+        self.send(py, &mut flights[0], epoch, until_us, &payload);
+        if payload.capacity() <= SCRATCH_BYTES_MAX {
+            SCRATCH.set(payload);
+        }
+        // Thousands of processes may wait for one load.
+        let is_parked = instance.reader.is_some() && kind.spec().is_some_and(|spec| spec.command == Command::Lease);
+        let result = match self.wait(py, flights, is_parked.then_some(timeout)) {
+            Err(interrupt) => Some(Err(interrupt)),
+            Ok(()) if is_raw => flights[0].with_results(py, |payload| Unpacker::new(py, payload, 1, false)?.result().map(Ok)),
+            Ok(()) => flights[0].with_results(py, |payload| self.finished(kind, args, payload)),
+        };
+        let Some(result) = result else {
+            return self.hand_over(py, flights, &[], until_us);
+        };
+        self.release(py, flights);
+        result
+    }
+
+    #[pyo3(signature = (commands, timeout, is_transaction, /))]
+    fn run<'py>(&self, commands: &Bound<'py, PyList>, timeout: f64, is_transaction: bool) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let (py, instance, (_, until_us)) = (commands.py(), &*self.instance, deadline(timeout)?);
+        if is_transaction && (!instance.reaches || commands.len() > MAX_TRANSACTION_COMMANDS) {
+            return detour();
+        }
+        let (mut data, mut units) = (Vec::new(), Vec::with_capacity(commands.len()));
+        for args in commands {
+            let args = args.cast_exact::<PyTuple>().or_else(|_| detour())?;
+            let (kind, start) = (kind_of(args)?, data.len());
+            let (reach, _) = self.pack(&mut data, kind, args, true)?;
+            let (bytes, flags) = (start..data.len(), kind.flags());
+            units.push(Unit { bytes, reach, flags });
+        }
+        let mut results = vec![py.None().into_bound(py); units.len()];
+        let mut done = 0;
+        while done < units.len() {
+            let (frames, is_mixed) = if is_transaction {
+                let reach = units.iter().fold(Reach::Any, |reach, unit| reach.and(unit.reach));
+                let mut frame = Frame::joined(&units, 0..units.len(), reach.shard());
+                frame.flags |= TRANSACTION;
+                (vec![frame], false)
+            } else {
+                next_wave(&units, done..units.len().min(done + instance.frame_commands), self.slots.shards())
+            };
+            let Some((mut flights, payloads)) = self.prepare(py, frames, is_mixed, &data, &units) else {
+                return self.hand_over(py, &mut [], &results[..done], until_us);
+            };
+            for (flight, payload) in flights.iter_mut().zip(payloads) {
+                self.send(py, flight, instance.plan, until_us, &payload);
+            }
+            self.wait(py, &mut flights, None).inspect_err(|_| self.release(py, &mut flights))?;
+            let mut unpack = |flight: &Flight| {
+                flight.with_results(py, |payload| {
+                    let mut unpacker = Unpacker::new(py, payload, flight.frame.places.len(), false)?;
+                    (flight.frame.places.iter()).try_for_each(|&place| unpacker.result().map(|result| results[place] = result))
+                })
+            };
+            if !flights.iter().all(|flight| unpack(flight).is_some()) {
+                return self.hand_over(py, &mut flights, &results[..done], until_us);
+            }
+            self.release(py, &mut flights);
+            done += flights.iter().map(|flight| flight.frame.places.len()).sum::<usize>();
+        }
+        Ok(results)
+    }
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_class::<PyLinePool>()?;
+    module.add_class::<PyDispatcher>()
+}

@@ -1,0 +1,134 @@
+//! The border to Python: the only place where PyO3 appears. `_engine.pyi` is its documentation.
+
+mod acl;
+mod calls;
+mod convert;
+mod dispatcher;
+mod dumps;
+mod errors;
+mod hub;
+mod interrupts;
+mod line_pool;
+mod lines;
+mod log;
+mod owning;
+mod pages;
+mod port;
+mod reading;
+mod regions;
+mod results;
+mod rows;
+mod values;
+
+use convert::bytes_of;
+use errors::EngineError;
+use protocol::decode::{MAX_BATCH_COMMANDS, MAX_TRANSACTION_COMMANDS};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyTuple};
+use shm::events::EVENTS;
+use shm::failpoint::{arm, FAIL_POINTS};
+use shm::layout::policy::Policy;
+use shm::log::frame::MAX_FRAME_BYTES;
+use shm::parts::PREFIX;
+use shm::slots::slot_of;
+use shm::{databases, layout};
+use worker::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
+
+/// Arm, or with an empty name disarm, a fail point.
+#[pyfunction]
+#[pyo3(signature = (name, after = 0))]
+fn arm_fail_point(name: &str, after: u32) -> PyResult<()> {
+    if name.is_empty() {
+        arm(None, 0);
+        return Ok(());
+    }
+    let point = FAIL_POINTS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .ok_or_else(|| EngineError::new_err(format!("no fail point {name:?}")))?;
+    arm(Some(point.1), after);
+    Ok(())
+}
+
+#[pyfunction]
+fn key_slot(key: &Bound<PyAny>) -> PyResult<u16> {
+    bytes_of(key, slot_of)
+}
+
+#[pyfunction]
+fn key_slots(keys: &Bound<PyAny>) -> PyResult<Vec<u16>> {
+    keys.try_iter()?.map(|key| bytes_of(&key?, slot_of)).collect()
+}
+
+/// `so_far`: of what stands before.
+#[pyfunction]
+#[pyo3(name = "crc32c", signature = (data, so_far = 0))]
+fn checksum(data: &[u8], so_far: u32) -> u32 {
+    crc32c::crc32c_append(so_far, data)
+}
+
+// Pins and the readers' serial counters rely on the GIL.
+#[pymodule(gil_used = true)]
+fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
+    let py = module.py();
+    // Now rather than at the first attach: it is free while the process has one thread.
+    shm::grace::register_process();
+    if cfg!(debug_assertions) {
+        let warnings = py.import("warnings")?;
+        warnings.call_method1("warn", ("shmcache._engine is a debug build: slow, not for use",))?;
+    }
+    module.add("DEBUG_BUILD", cfg!(debug_assertions))?;
+    module.add("LAYOUT_VERSION", layout::LAYOUT_VERSION)?;
+    module.add("SHORT_LAYOUT_VERSION", layout::SHORT_LAYOUT_VERSION)?;
+    module.add("LOG_VERSION", layout::LOG_VERSION)?;
+    module.add("SLOT_COUNT", layout::SLOT_COUNT)?;
+    module.add("MAX_KEY_BYTES", layout::MAX_KEY_BYTES)?;
+    module.add("MAX_VALUE_BYTES", layout::MAX_VALUE_BYTES)?;
+    module.add("MAX_BATCH_COMMANDS", MAX_BATCH_COMMANDS)?;
+    module.add("MAX_TRANSACTION_COMMANDS", MAX_TRANSACTION_COMMANDS)?;
+    module.add("MIN_MEMORY_BYTES", layout::MIN_MEMORY_BYTES)?;
+    module.add("MAX_FRAME_BYTES", MAX_FRAME_BYTES)?;
+    module.add("FLAG_TRANSACTION", FLAG_TRANSACTION)?;
+    module.add("FLAG_READ_ONLY", FLAG_READ_ONLY)?;
+    module.add("POLICIES", PyTuple::new(py, Policy::ALL.map(|(name, _)| name))?)?;
+    module.add("FAIL_POINTS", PyTuple::new(py, FAIL_POINTS.iter().map(|(name, _)| *name))?)?;
+    let events = PyDict::new(py);
+    for (letter, name) in EVENTS.iter().filter(|(letter, _)| *letter != ' ') {
+        events.set_item(name, letter)?;
+    }
+    module.add("EVENTS", events)?;
+    let prefixes = (0..databases::COUNT).map(|database| PyBytes::new(py, &databases::prefix(database)));
+    module.add("DATABASE_PREFIXES", PyTuple::new(py, prefixes)?)?;
+    module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
+    module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
+    module.add_function(wrap_pyfunction!(key_slot, module)?)?;
+    module.add_function(wrap_pyfunction!(key_slots, module)?)?;
+    module.add_function(wrap_pyfunction!(checksum, module)?)?;
+    acl::register(module)?;
+    values::envelopes::register(module)?;
+    errors::register(module)?;
+    reading::survey::register(module)?;
+    reading::fetcher::register(module)?;
+    interrupts::register(module)?;
+    owning::decisions::register(module)?;
+    dispatcher::register(module)?;
+    dumps::register(module)?;
+    lines::register(module)?;
+    module.add_class::<hub::PyHubCore>()?;
+    reading::near::register(module)?;
+    owning::owner::register(module)?;
+    port::register(module)?;
+    pages::register(module)?;
+    owning::parked::register(module)?;
+    owning::suspended::register(module)?;
+    reading::reader::register(module)?;
+    results::register(module)?;
+    rows::register(module)?;
+    reading::curve::register(module)?;
+    regions::register(module)?;
+    reading::samples::register(module)?;
+    owning::scripts::register(module)?;
+    values::value_packer::register(module)?;
+    log::register(module)?;
+    Ok(())
+}

@@ -1,0 +1,397 @@
+//! `Line` and `Lines`: both sides of `protocol::lines`.
+
+use crate::convert::{borrow_fd, owned_fd};
+use crate::errors::{EngineError, LineGone};
+use crate::owning::owner::{damaged, PyOwner};
+use crate::owning::suspended::PySuspended;
+use protocol::lines::{self, Bell, Gone, Header, Line, Link, Wire};
+use protocol::sockets::{watch, Events, ENDED};
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use shm::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+use worker::commands::latencies::Latencies;
+use worker::owner::lease_table::SHARED_LINE;
+use worker::owner::ticks::Ticks;
+use worker::owner::Owner;
+use worker::serving::{Lines, Mode, Rule};
+
+pub type Frame<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+
+fn gone(_: Gone) -> PyErr {
+    LineGone::new_err("the peer closed the shared-memory channel")
+}
+
+fn header(bytes: &[u8]) -> PyResult<&Header> {
+    bytes
+        .try_into()
+        .map_err(|_| EngineError::new_err(format!("a header has {} bytes", size_of::<Header>())))
+}
+
+fn io(error: std::io::Error) -> PyErr {
+    EngineError::new_err(error.to_string())
+}
+
+#[pyfunction]
+fn format_line(memory_fd: i32) -> PyResult<()> {
+    lines::format(borrow_fd(memory_fd)?).map_err(io)
+}
+
+/// The `Line` objects of this process. Each has one descriptor.
+static OPEN_LINES: AtomicUsize = AtomicUsize::new(0);
+
+#[pyfunction]
+fn open_lines() -> usize {
+    OPEN_LINES.load(Relaxed)
+}
+
+/// The client's side.
+#[pyclass(name = "Line", module = "shmcache._engine")]
+pub struct PyLine {
+    pub line: Link,
+    /// An event loop waits for a reply on this line, so `Dispatcher` must not read from it.
+    #[pyo3(get, set)]
+    pub is_awaited: bool,
+}
+
+impl Drop for PyLine {
+    fn drop(&mut self) {
+        OPEN_LINES.fetch_sub(1, Relaxed);
+    }
+}
+
+impl PyLine {
+    fn of(line: Link) -> PyLine {
+        OPEN_LINES.fetch_add(1, Relaxed);
+        PyLine { line, is_awaited: false }
+    }
+
+    fn found<'py>(&mut self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {
+        let (header, payload) = self.line.frame(place?);
+        let frame = (PyBytes::new(py, header), PyBytes::new(py, payload));
+        self.line.release_frames();
+        Some(frame)
+    }
+}
+
+#[pymethods]
+impl PyLine {
+    #[new]
+    fn new(memory_fd: i32, bell_fd: i32, frame_bytes_max: usize) -> PyResult<PyLine> {
+        let bell = borrow_fd(bell_fd)?.try_clone_to_owned().map_err(io)?;
+        let line = Line::client(borrow_fd(memory_fd)?, bell, frame_bytes_max).map_err(io)?;
+        Ok(PyLine::of(Link::Line(line)))
+    }
+
+    #[staticmethod]
+    fn of_connection(fd: i32, frame_bytes_max: usize, came: &[u8]) -> PyResult<PyLine> {
+        let connection = borrow_fd(fd)?.try_clone_to_owned().map_err(io)?;
+        Ok(PyLine::of(Link::Wire(Wire::new(connection, frame_bytes_max, came))))
+    }
+
+    fn fileno(&self) -> i32 {
+        self.line.bell().as_raw_fd()
+    }
+
+    #[getter]
+    fn sent(&self) -> u64 {
+        self.line.sent()
+    }
+
+    #[getter]
+    fn taken(&self) -> u64 {
+        self.line.taken()
+    }
+
+    #[getter]
+    fn may_hold_leases(&self) -> bool {
+        self.line.may_hold_leases()
+    }
+
+    fn park_may_have_written(&self, request: u64) -> bool {
+        !matches!(&self.line, Link::Line(line) if !line.park_may_have_written(request))
+    }
+
+    #[getter]
+    fn waits_to_write(&self) -> bool {
+        matches!(&self.line, Link::Wire(wire) if !wire.is_pushed())
+    }
+
+    /// Whether all of it is on its way.
+    fn send(&mut self, header: &[u8], payload: &[u8]) -> PyResult<bool> {
+        self.line.send(self::header(header)?, payload).map_err(gone)?;
+        Ok(self.line.is_pushed())
+    }
+
+    fn wait<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Frame<'py>>> {
+        let line = &mut self.line;
+        let place = py.detach(|| line.wait()).map_err(gone)?;
+        Ok(self.found(py, place))
+    }
+
+    fn linger<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Frame<'py>>> {
+        let place = self.line.linger().map_err(gone)?;
+        Ok(self.found(py, place))
+    }
+
+    fn take<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Frame<'py>>> {
+        let place = self.line.take().map_err(gone)?;
+        Ok(self.found(py, place))
+    }
+}
+
+#[pyclass(name = "SocketGuard", module = "shmcache._engine", frozen)]
+struct PySocketGuard(Bell);
+
+#[pymethods]
+impl PySocketGuard {
+    #[new]
+    fn new(fd: i32) -> PyResult<PySocketGuard> {
+        borrow_fd(fd)?;
+        Ok(PySocketGuard(Bell::of_client(owned_fd(fd))))
+    }
+
+    #[getter]
+    fn is_whole(&self) -> bool {
+        self.0.as_raw_fd() >= 0
+    }
+}
+
+/// All lines of one worker.
+#[pyclass(name = "Lines", module = "shmcache._engine")]
+struct PyLines {
+    lines: Lines,
+    last: u64,
+    /// Bells' descriptors.
+    by_fd: HashMap<i32, u64>,
+    frame_bytes_max: usize,
+    /// When it was looked who rings.
+    listened: Instant,
+    ticks: Ticks,
+    #[pyo3(get, set)]
+    stays_until: Option<String>,
+}
+
+/// How long those who ring may wait while others keep the worker busy without ringing.
+const LOOK: Duration = Duration::from_micros(400);
+/// Unless it stays, `serve` returns so soon after something was answered.
+const BUSY: Duration = Duration::from_millis(20);
+/// Unless it stays, `serve` trusts its caller's mode for this long. After a longer wait it returns before it serves.
+const MODE_LIFE: Duration = Duration::from_millis(100);
+
+const ANSWERS: u8 = 0;
+const HOLDS: u8 = 1;
+const PASSES: u8 = 2;
+const HELD: u8 = 3;
+
+type Passed<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyAny>);
+/// Position of the log, line, header and payload.
+type Overdue<'py> = (u64, u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+
+fn passed(py: Python<'_>, frame: worker::serving::Passed) -> PyResult<Passed<'_>> {
+    let payload = match frame.suspended {
+        Some(job) => PySuspended::object(py, job, frame.payload)?,
+        None => PyBytes::new(py, &frame.payload).into_any(),
+    };
+    Ok((frame.line, PyBytes::new(py, &frame.header), payload))
+}
+
+impl PyLines {
+    /// Returns whether the path `stays_until` has appeared.
+    fn tick(&mut self, owner: &mut Owner, latencies: &Latencies) -> PyResult<bool> {
+        self.ticks.tick(owner, latencies).map_err(damaged)?;
+        Ok(self.stays_until.take_if(|path| Path::new(path).exists()).is_some())
+    }
+
+    /// `others`: descriptors that are none of a line.
+    fn hear(&mut self, fd: i32, events: u32, others: &mut Vec<i32>) {
+        match self.by_fd.get(&fd) {
+            Some(&number) if self.lines.contains(number) => self.lines.wake(number, events & ENDED != 0),
+            _ => others.push(fd),
+        }
+    }
+}
+
+#[pymethods]
+impl PyLines {
+    #[new]
+    #[pyo3(signature = (frame_bytes_max, dormant_pause_ms = 0))]
+    fn new(frame_bytes_max: usize, dormant_pause_ms: u64) -> PyLines {
+        PyLines {
+            lines: Lines::default(),
+            last: 0,
+            by_fd: HashMap::new(),
+            frame_bytes_max,
+            listened: Instant::now(),
+            ticks: Ticks::new(Duration::from_millis(dormant_pause_ms)),
+            stays_until: None,
+        }
+    }
+
+    fn __len__(&self) -> usize {
+        self.lines.count()
+    }
+
+    /// `frame_bytes_max`: another limit for this line, 0: that of all.
+    #[pyo3(signature = (memory_fd, bell_fd, frame_bytes_max = 0, is_shared = false))]
+    fn add(&mut self, memory_fd: i32, bell_fd: i32, frame_bytes_max: usize, is_shared: bool) -> PyResult<i32> {
+        let frame_bytes_max = if frame_bytes_max == 0 {
+            self.frame_bytes_max
+        } else {
+            frame_bytes_max
+        };
+        let bell = borrow_fd(bell_fd)?.try_clone_to_owned().map_err(io)?;
+        let fd = bell.as_raw_fd();
+        let line = Line::owner(borrow_fd(memory_fd)?, bell, frame_bytes_max).map_err(io)?;
+        self.last += 1;
+        let number = self.last | if is_shared { SHARED_LINE } else { 0 };
+        self.lines.add(number, line);
+        // A line that had this descriptor before is gone: its number stays with nobody.
+        self.by_fd.insert(fd, number);
+        Ok(fd)
+    }
+
+    fn reply(&mut self, number: u64, header: &[u8], payload: &[u8]) -> PyResult<()> {
+        self.lines.reply(number, self::header(header)?, payload);
+        Ok(())
+    }
+
+    #[getter]
+    fn held(&self) -> usize {
+        self.lines.held()
+    }
+
+    fn set_waiting(&mut self, sender: (u64, u64), is_waiting: bool) {
+        self.lines.waiting.set(sender, is_waiting);
+    }
+
+    fn hold_behind(&mut self, options: &[u8]) -> usize {
+        self.lines.hold_behind(options)
+    }
+
+    fn release(&mut self, queue: usize, position: u64) {
+        self.lines.release(queue, position);
+    }
+
+    fn take_held<'py>(&mut self, py: Python<'py>, queue: usize, us: u64) -> Vec<Overdue<'py>> {
+        let held = self.lines.take_held(queue, us).into_iter();
+        let told = held.map(|held| {
+            let (header, payload) = (PyBytes::new(py, &held.header), PyBytes::new(py, &held.payload));
+            (held.position, held.line, header, payload)
+        });
+        told.collect()
+    }
+
+    /// Frames that were passed on, number of those that were answered, other descriptors that were heard.
+    #[allow(clippy::too_many_arguments)]
+    fn serve<'py>(
+        &mut self,
+        py: Python<'py>,
+        owner: &Bound<'py, PyOwner>,
+        mode: u8,
+        epoch: u32,
+        durable: u64,
+        epoll_fd: i32,
+        wait_ms: u32,
+    ) -> PyResult<(Vec<Passed<'py>>, u32, Vec<i32>)> {
+        let bells = borrow_fd(epoll_fd)?;
+        let mode = match mode {
+            ANSWERS => Mode::Answers,
+            HOLDS => Mode::Holds,
+            HELD => Mode::Held,
+            _ => Mode::Passes,
+        };
+        let rule = Rule { mode, epoch, durable };
+        let (mut served, mut others) = (0, Vec::new());
+        let is_long = self.stays_until.is_none() && u128::from(wait_ms) > MODE_LIFE.as_millis();
+        let mode_ends = is_long.then(|| Instant::now() + MODE_LIFE);
+        let (mut until, was_holding) = (None, self.lines.held() > 0);
+        loop {
+            let mut owner = owner.borrow_mut();
+            let (owner, latencies) = owner.parts()?;
+            let turn = self.lines.turn(owner, latencies, &rule);
+            served += turn.served;
+            owner.counters.messages += u64::from(turn.served);
+            let mut began = Instant::now();
+            let until = until.get_or_insert(began + Duration::from_millis(wait_ms.into()));
+            let may_tick = mode != Mode::Held && owner.prepared() == 0;
+            if may_tick && self.ticks.due_in(owner, began).is_zero() {
+                let must_return = self.tick(owner, latencies)?;
+                began = Instant::now();
+                if must_return {
+                    *until = began;
+                }
+            }
+            if turn.served > 0 && self.stays_until.is_none() {
+                *until = (*until).min(began + BUSY);
+            }
+            self.lines.end_leases(owner);
+            owner.parked.prepare_sleep(|fd| watch(bells, fd, fd as u64).is_ok());
+            let due_in = owner.leases.due_in().into_iter().chain(owner.parked.due_in()).min();
+            if let Some(due_in) = due_in.filter(|_| mode != Mode::Held) {
+                *until = (*until).min(began + due_in);
+            }
+            // The caller releases held replies, and the first may have nothing to wait for.
+            let begins_to_hold = !was_holding && self.lines.held() > 0;
+            let is_needed = begins_to_hold || !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
+            let mut is_over = is_needed || !(turn.is_idle || self.stays_until.is_some());
+            let mut wait = Duration::ZERO;
+            if turn.is_idle && !is_over {
+                wait = (*until - began).min(if may_tick { self.ticks.due_in(owner, began) } else { Duration::MAX });
+            }
+            if turn.is_idle && !is_over || began - self.listened >= LOOK {
+                let mut events = Events::default();
+                py.detach(|| events.wait(bells, Some(wait)));
+                self.listened = Instant::now();
+                if !wait.is_zero() {
+                    owner.work.wait(self.listened - began);
+                }
+                for (fd, heard) in events.iter() {
+                    if !owner.parked.hear(fd as i32) {
+                        self.hear(fd as i32, heard, &mut others);
+                    }
+                }
+                if may_tick && self.ticks.is_dormant() && !wait.is_zero() {
+                    // Before any request is served: writes may have to wait for the disk by now.
+                    is_over |= self.tick(owner, latencies)?;
+                }
+                self.lines.end_leases(owner);
+                is_over |= !events.is_empty() && mode_ends.is_some_and(|end| self.listened >= end);
+                is_over |= !others.is_empty() || events.is_empty() && self.listened >= *until;
+            }
+            if is_over {
+                let passed = turn.passed.into_iter().map(|frame| passed(py, frame));
+                return Ok((passed.collect::<PyResult<_>>()?, served, others));
+            }
+        }
+    }
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(format_line, module)?)?;
+    module.add_function(wrap_pyfunction!(open_lines, module)?)?;
+    module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
+    module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
+    module.add("LOG_HEAD_STAMP_AT", shm::layout::log::HEAD_STAMP)?;
+    module.add("LEASE_UNTIL_AT", shm::served::LEASE_UNTIL_AT)?;
+    module.add("LEASE_EPOCH_AT", shm::served::LEASE_EPOCH_AT)?;
+    module.add("SERVED_SERIAL_AT", shm::served::SERVED_SERIAL_AT)?;
+    module.add("CUTOVER_AT", shm::served::CUTOVER_AT)?;
+    module.add("SERVED_SLOTS_AT", shm::served::SERVED_SLOTS_AT)?;
+    module.add("LEASE_ENDED", worker::serving::LEASE_ENDED)?;
+    module.add("LINES_ANSWER", ANSWERS)?;
+    module.add("LINES_HOLD", HOLDS)?;
+    module.add("LINES_PASS", PASSES)?;
+    module.add("LINES_HELD", HELD)?;
+    module.add("PEERS_VERSION", worker::cross::peers::VERSION)?;
+    module.add("PEERS_RESTING", worker::cross::RESTING)?;
+    module.add_class::<PyLine>()?;
+    module.add_class::<PySocketGuard>()?;
+    module.add_class::<PyLines>()
+}

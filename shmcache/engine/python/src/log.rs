@@ -1,0 +1,367 @@
+//! `LogTailer`, and what is made of the records that it reads.
+
+use crate::convert::{borrow_fd, slot_table};
+use crate::errors::{self, EngineError};
+use crate::reading::reader::PyReader;
+use pyo3::prelude::*;
+use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList};
+use shm::events::EVENTS;
+use shm::layout::SLOT_COUNT;
+use shm::log::mark::Needs;
+use shm::log::record::{records, Effect};
+use shm::log::{mark, moved, shipped, split, LogTailer};
+use shm::parts::PREFIX;
+use std::io::Write;
+
+#[pyclass(name = "LogFrame", module = "shmcache._engine", frozen, get_all)]
+struct PyLogFrame {
+    from_position: u64,
+    to_position: u64,
+    first_seq: u64,
+    last_seq: u64,
+    last_stamp: u64,
+    count: u64,
+    needs: Needs,
+    records: Py<PyBytes>,
+}
+
+#[pyclass(name = "LogTailer", module = "shmcache._engine")]
+struct PyLogTailer {
+    tailer: Option<LogTailer>,
+    buffer: Vec<u8>,
+}
+
+impl PyLogTailer {
+    fn get(&mut self) -> PyResult<&mut LogTailer> {
+        self.tailer
+            .as_mut()
+            .ok_or_else(|| EngineError::new_err("this tailer is closed"))
+    }
+}
+
+#[pymethods]
+impl PyLogTailer {
+    #[new]
+    #[pyo3(signature = (log_fd, name, position = None))]
+    fn new(log_fd: i32, name: &str, position: Option<u64>) -> PyResult<PyLogTailer> {
+        let tailer = LogTailer::register(borrow_fd(log_fd)?, name, position).map_err(errors::tail)?;
+        Ok(PyLogTailer {
+            tailer: Some(tailer),
+            buffer: Vec::new(),
+        })
+    }
+
+    #[getter]
+    fn position(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.position)
+    }
+
+    #[getter]
+    fn lag_bytes(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.lag_bytes())
+    }
+
+    #[getter]
+    fn ring_bytes(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.ring_bytes())
+    }
+
+    #[getter]
+    fn head_seq(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.head_seq())
+    }
+
+    #[getter]
+    fn first_position(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.first_position())
+    }
+
+    #[pyo3(signature = (max_bytes = 1 << 20))]
+    fn poll<'py>(&mut self, py: Python<'py>, max_bytes: usize) -> PyResult<Bound<'py, PyBytes>> {
+        let tailer = self
+            .tailer
+            .as_mut()
+            .ok_or_else(|| EngineError::new_err("this tailer is closed"))?;
+        self.buffer.clear();
+        tailer.poll(max_bytes, &mut self.buffer).map_err(errors::tail)?;
+        Ok(PyBytes::new(py, &self.buffer))
+    }
+
+    #[pyo3(signature = (max_bytes = 1 << 20, reader = None, shard = 0, whole = false, until = u64::MAX))]
+    fn poll_frame(
+        &mut self,
+        py: Python,
+        max_bytes: usize,
+        reader: Option<&Bound<PyReader>>,
+        shard: usize,
+        whole: bool,
+        until: u64,
+    ) -> PyResult<Option<PyLogFrame>> {
+        let reader = reader.map(|reader| reader.get().shard(shard)).transpose()?;
+        let tailer = self.get()?;
+        let frame = py
+            .detach(|| tailer.poll_frame(max_bytes, reader, whole, until))
+            .map_err(errors::frame)?;
+        Ok(frame.map(|frame| PyLogFrame {
+            from_position: frame.from,
+            to_position: frame.to,
+            first_seq: frame.first_seq,
+            last_seq: frame.last_seq,
+            last_stamp: frame.last_stamp,
+            count: frame.count,
+            needs: frame.needs,
+            records: PyBytes::new(py, &frame.records).unbind(),
+        }))
+    }
+
+    fn prepare_wait(&mut self) -> PyResult<bool> {
+        Ok(self.get()?.prepare_wait())
+    }
+
+    fn cancel_wait(&mut self) -> PyResult<()> {
+        self.get()?.cancel_wait();
+        Ok(())
+    }
+
+    fn resume_at_oldest(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.resume_at_oldest())
+    }
+
+    fn close(&mut self) {
+        self.tailer = None;
+    }
+}
+
+#[pyfunction]
+fn decode_records<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, PyList>> {
+    let row = py.import("shmcache._engine")?.getattr("LogRecord")?;
+    let list = PyList::empty(py);
+    for item in self::records(records) {
+        let (record, _) = item.map_err(damaged)?;
+        let (at, value) = match record.effect {
+            Effect::Set | Effect::Flush => (None, Some(record.value)),
+            Effect::Patch => record.patch().unzip(),
+            _ => (None, None),
+        };
+        let value = value.map(|value| PyBytes::new(py, value));
+        let key = PyBytes::new(py, record.key);
+        let fields = (
+            record.seq,
+            record.stamp,
+            record.epoch,
+            record.node,
+            record.effect.name(),
+            key,
+            value,
+            record.deadline,
+            record.more,
+            record.kind.name_in_log(),
+            EVENTS.get(record.event as usize).map_or("", |event| event.1),
+            record.created,
+        );
+        let row = match at {
+            None => row.call1(fields)?,
+            Some(at) => row.call(fields, Some(&[("at", at)].into_py_dict(py)?))?,
+        };
+        list.append(row)?;
+    }
+    Ok(list)
+}
+
+/// What `decode_changes` says of a record.
+const OTHER: u8 = 0;
+const WRITTEN: u8 = 1;
+const FLUSHED: u8 = 2;
+
+#[pyfunction]
+fn decode_changes<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, PyList>> {
+    let list = PyList::empty(py);
+    for item in self::records(records) {
+        let (record, _) = item.map_err(damaged)?;
+        if record.key.starts_with(&PREFIX) || record.is_move() {
+            continue;
+        }
+        let what = match record.effect {
+            Effect::Set | Effect::SetRef | Effect::Changed | Effect::Patch => WRITTEN,
+            Effect::Flush => FLUSHED,
+            _ => OTHER,
+        };
+        list.append((what, PyBytes::new(py, record.key), record.stamp))?;
+    }
+    Ok(list)
+}
+
+#[pyfunction]
+fn needs_of(records: &[u8]) -> PyResult<Needs> {
+    let mut needs = Needs::new();
+    let mut at = 0;
+    for item in self::records(records) {
+        let (record, end) = item.map_err(damaged)?;
+        mark::note(&records[at..], record.effect as u8, &mut needs);
+        at = end;
+    }
+    Ok(needs)
+}
+
+#[pyfunction]
+fn count_keys(entries: &[u8]) -> usize {
+    moved::count_keys(entries)
+}
+
+#[pyfunction]
+fn dropped_slots<'py>(py: Python<'py>, records: &[u8]) -> Option<Bound<'py, PyBytes>> {
+    moved::dropped_slots(records).map(|slots| PyBytes::new(py, &slots))
+}
+
+fn damaged((at, what): (usize, &'static str)) -> PyErr {
+    EngineError::new_err(format!("the record at byte {at} is damaged: {what}"))
+}
+
+/// Fields of a frame as `unpack_frame` gives them: shard, epoch, history, from and to position, first and last sequence number, largest stamp, moment, records.
+type Fields<'py> = (u16, u32, u64, u64, u64, u64, u64, u64, u64, Bound<'py, PyBytes>);
+
+#[allow(clippy::too_many_arguments)]
+#[pyfunction]
+#[pyo3(signature = (shard, epoch, history, from_position, to_position, first_seq, last_seq, last_stamp, sent_ms, records, uncompressed_bytes = None, is_marked = false))]
+fn pack_frame<'py>(
+    py: Python<'py>,
+    shard: u16,
+    epoch: u32,
+    history: u64,
+    from_position: u64,
+    to_position: u64,
+    first_seq: u64,
+    last_seq: u64,
+    last_stamp: u64,
+    sent_ms: u64,
+    records: &[u8],
+    uncompressed_bytes: Option<u32>,
+    is_marked: bool,
+) -> PyResult<Bound<'py, PyBytes>> {
+    let compressed = if uncompressed_bytes.is_some() {
+        shipped::COMPRESSED
+    } else {
+        0
+    };
+    let head = shipped::head(&shipped::Header {
+        flags: compressed | if is_marked { shipped::MARKED } else { 0 },
+        shard,
+        epoch,
+        history,
+        from: from_position,
+        to: to_position,
+        first_seq,
+        last_seq,
+        last_stamp,
+        sent_ms,
+        size: uncompressed_bytes.unwrap_or(records.len() as u32),
+    });
+    PyBytes::new_with_writer(py, head.len() + records.len(), |out| {
+        out.write_all(&head)?;
+        Ok(out.write_all(records)?)
+    })
+}
+
+/// The fields, the size of the records before compression if they are compressed, and whether there are marks among them.
+#[pyfunction]
+fn unpack_frame<'py>(py: Python<'py>, message: &[u8]) -> PyResult<(Fields<'py>, Option<u32>, bool)> {
+    let (header, records) = shipped::unpack(message).map_err(EngineError::new_err)?;
+    let fields = (
+        header.shard,
+        header.epoch,
+        header.history,
+        header.from,
+        header.to,
+        header.first_seq,
+        header.last_seq,
+        header.last_stamp,
+        header.sent_ms,
+        PyBytes::new(py, records),
+    );
+    let size = (header.flags & shipped::COMPRESSED != 0).then_some(header.size);
+    Ok((fields, size, header.flags & shipped::MARKED != 0))
+}
+
+#[pyfunction]
+fn pack_acks<'py>(py: Python<'py>, replica_id: &str, positions: Vec<(u16, u64)>) -> Bound<'py, PyBytes> {
+    PyBytes::new(py, &shipped::pack_acks(replica_id, &positions))
+}
+
+#[pyfunction]
+fn unpack_acks(data: &[u8]) -> Option<(&str, Vec<(u16, u64)>)> {
+    shipped::unpack_acks(data)
+}
+
+/// Divides records among the shards of a slot table, which is read once: to read it takes as long as to divide a thousand records.
+#[pyclass(name = "RecordSplitter", module = "shmcache._engine", frozen)]
+struct PyRecordSplitter {
+    slots: Vec<u16>,
+    shards: usize,
+}
+
+#[pymethods]
+impl PyRecordSplitter {
+    #[new]
+    fn new(slots: &[u8], shards: usize) -> PyResult<Self> {
+        if shards == 0 || shards > SLOT_COUNT {
+            return Err(EngineError::new_err(format!(
+                "records cannot be divided among {shards} shards"
+            )));
+        }
+        Ok(PyRecordSplitter {
+            slots: slot_table(slots, shards)?,
+            shards,
+        })
+    }
+
+    #[pyo3(signature = (records, drop_node = 0))]
+    fn split<'py>(&self, py: Python<'py>, records: Bound<'py, PyBytes>, drop_node: u16) -> PyResult<Bound<'py, PyList>> {
+        let data = records.as_bytes();
+        if self.shards == 1 && drop_node == 0 {
+            py.detach(|| split::check(data)).map_err(damaged)?;
+            return PyList::new(py, [records]);
+        }
+        let parts = py
+            .detach(|| split::split(data, &self.slots, self.shards, drop_node))
+            .map_err(damaged)?;
+        PyList::new(py, parts.iter().map(|part| PyBytes::new(py, part)))
+    }
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    let namedtuple = module.py().import("collections")?.getattr("namedtuple")?;
+    let record = [
+        "seq",
+        "stamp",
+        "epoch",
+        "node",
+        "kind",
+        "key",
+        "value",
+        "expiry_ms",
+        "more",
+        "type",
+        "event",
+        "created",
+        "at",
+    ]
+    .as_slice();
+    let defaults = PyDict::new(module.py());
+    defaults.set_item("defaults", (module.py().None(),))?;
+    let row = namedtuple.call(("LogRecord", record.to_vec()), Some(&defaults))?;
+    row.setattr("__module__", "shmcache._engine")?;
+    module.add("LogRecord", row)?;
+    module.add_class::<PyLogFrame>()?;
+    module.add_class::<PyLogTailer>()?;
+    module.add_function(wrap_pyfunction!(decode_records, module)?)?;
+    module.add_function(wrap_pyfunction!(decode_changes, module)?)?;
+    module.add_function(wrap_pyfunction!(needs_of, module)?)?;
+    module.add_function(wrap_pyfunction!(count_keys, module)?)?;
+    module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
+    module.add_class::<PyRecordSplitter>()?;
+    module.add_function(wrap_pyfunction!(pack_frame, module)?)?;
+    module.add_function(wrap_pyfunction!(unpack_frame, module)?)?;
+    module.add_function(wrap_pyfunction!(pack_acks, module)?)?;
+    module.add_function(wrap_pyfunction!(unpack_acks, module)?)?;
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! The classes of a worker process.
+
+pub mod decisions;
+pub mod owner;
+pub mod parked;
+pub mod scripts;
+pub mod suspended;
+pub mod workers;

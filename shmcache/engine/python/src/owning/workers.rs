@@ -1,0 +1,30 @@
+//! The other workers of an instance, as Python callbacks describe them to a coordinator.
+
+use crate::convert::owned_fd;
+use protocol::lines::Line;
+use pyo3::prelude::*;
+use std::os::fd::AsFd;
+use worker::cross::Workers;
+
+pub struct PyWorkers {
+    /// Returns the descriptors of a new channel's memory and wake-up socket, or None.
+    pub open: Py<PyAny>,
+    pub is_stopped: Option<Py<PyAny>>,
+    pub frame_bytes_max: usize,
+}
+
+impl Workers for PyWorkers {
+    fn open(&mut self, shard: u16) -> Option<Line> {
+        Python::attach(|py| {
+            let (memory, bell): (i32, i32) = self.open.call1(py, (shard,)).ok()?.extract::<Option<_>>(py).ok()??;
+            // This call owns both descriptors from here on.
+            let (memory, bell) = (owned_fd(memory), owned_fd(bell));
+            Line::peer(memory.as_fd(), bell, self.frame_bytes_max).ok()
+        })
+    }
+
+    fn is_stopped(&mut self, shard: u16) -> bool {
+        let Some(ask) = &self.is_stopped else { return false };
+        Python::attach(|py| ask.call1(py, (shard,)).and_then(|answer| answer.extract(py)).unwrap_or(false))
+    }
+}

@@ -1,0 +1,242 @@
+//! `Fetcher`: a hit of `shmcache.Cache` in one call. It finds the key, checks freshness and tags, and makes the value.
+
+use super::reader::PyReader;
+use super::views::{wrap, Viewers};
+use crate::interrupts::keep_interrupt;
+use crate::values::envelopes::plain_value;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
+use shm::clock::now_ms;
+use shm::envelope::{self, Envelope, Fingerprint};
+use shm::layout::Kind;
+use shm::memory::ReaderMap;
+use shm::reader::{ShardReader, Unread};
+use smallvec::SmallVec;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+
+/// A key behind its cache's prefix.
+type Name = SmallVec<[u8; 128]>;
+/// Values up to this size are copied to the stack first, larger ones into a `bytes` object.
+const SMALL_BYTES: usize = 512;
+
+/// What stays when a cache attaches anew.
+struct Cache {
+    prefix: Vec<u8>,
+    unpack: Py<PyAny>,
+    missing: Py<PyAny>,
+    unsure: Py<PyAny>,
+    hits: AtomicU64,
+}
+
+#[pyclass(name = "Fetcher", module = "shmcache._engine", frozen)]
+pub struct PyFetcher {
+    cache: Arc<Cache>,
+    attached: Option<Attached>,
+}
+
+struct Attached {
+    viewers: Arc<Viewers>,
+    /// Decodes all that is neither bytes, text nor msgpack.
+    decode: Py<PyAny>,
+    table_in: Py<PyAny>,
+}
+
+/// The first eight bytes of a value, which may begin inside a word.
+#[inline]
+fn first_bytes(map: &ReaderMap, at: u64) -> [u8; 8] {
+    let mut bytes = [0; 8];
+    map.read(at, &mut bytes);
+    bytes
+}
+
+/// Whether a value is fresh, and all its tags still have the generations that it names.
+fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
+    for &(key, generation) in &envelope.tags {
+        let is_same = reader.shard_of(key).read(key, |map, glimpse| {
+            glimpse.meta.value_bytes() == 8 && first_bytes(map, glimpse.offset.at() + glimpse.meta.value_at())[..] == generation[..]
+        })?;
+        if is_same != Some(true) {
+            return Ok(false);
+        }
+    }
+    Ok(envelope.fresh_until_ms == 0 || now_ms() < envelope.fresh_until_ms)
+}
+
+impl PyFetcher {
+    /// None for an unusual type: Python knows what to make of it.
+    #[inline]
+    fn name(&self, key: &Bound<PyAny>, name: &mut Name) -> Option<()> {
+        name.extend_from_slice(&self.cache.prefix);
+        if let Ok(text) = key.cast_exact::<PyString>() {
+            name.extend_from_slice(text.to_str().ok()?.as_bytes());
+        } else if let Ok(bytes) = key.cast_exact::<PyBytes>() {
+            name.extend_from_slice(bytes.as_bytes());
+        } else {
+            let number: i64 = key.cast_exact::<PyInt>().ok()?.extract().ok()?;
+            name.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        }
+        Some(())
+    }
+
+    /// None: it is not a plain hit or miss.
+    #[inline(always)]
+    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let (py, mut name) = (key.py(), Name::new());
+        let (Some(Attached { viewers, decode, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
+            return Ok(None);
+        };
+        let (reader, mut small) = (viewers.reader.get(), [0; SMALL_BYTES]);
+        let shard = reader.shard_of(&name);
+        let found = shard.read(&name, |map, glimpse| {
+            let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
+            let copy = |buffer: &mut [u8]| {
+                map.read(at, buffer);
+                Ok(())
+            };
+            let large = match small.get_mut(..length) {
+                Some(buffer) => copy(buffer).map(|()| None),
+                None => PyBytes::new_with(py, length, copy).map(Some),
+            };
+            (glimpse.meta.kind_code() == Kind::String as u8, length, large)
+        });
+        let (length, large) = match found {
+            Ok(Some((true, length, large))) => (length, large?),
+            Ok(None) => {
+                shard.count(false);
+                return Ok(Some(self.cache.missing.bind(py).clone()));
+            }
+            _ => return Ok(None),
+        };
+        let data = large.as_ref().map_or_else(|| &small[..length], |large| large.as_bytes());
+        let value = match Envelope::read(data) {
+            None => plain_value(py, data),
+            Some((envelope, _)) if !envelope::matches(envelope.fingerprint, expected) => return Ok(None),
+            Some((envelope, _)) if is_current(reader, &envelope) != Ok(true) => return Ok(None),
+            Some((envelope, at)) => match (envelope.kind, &large) {
+                (envelope::BYTES, _) => PyBytes::new(py, &data[at..]).into_any(),
+                (envelope::TEXT, _) => PyString::from_bytes(py, &data[at..])?.into_any(),
+                (envelope::MSGPACK, _) => self.cache.unpack.bind(py).call1((&data[at..],))?,
+                (_, Some(large)) => decode.bind(py).call1((&name[..], large))?,
+                (_, None) => decode.bind(py).call1((&name[..], data))?,
+            },
+        };
+        self.count_hit(&shard);
+        Ok(Some(value))
+    }
+
+    /// As `find`, without a copy if the value can be pinned. A value that is not current is missing.
+    fn find_view<'py>(&self, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let (py, mut name) = (key.py(), Name::new());
+        let (Some(Attached { viewers, table_in, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
+            return Ok(None);
+        };
+        let (reader, mut start) = (viewers.reader.get(), [0; envelope::BYTES_MAX]);
+        let shard = reader.shard_of(&name);
+        let found = shard.read(&name, |map, glimpse| {
+            (glimpse.meta.kind_code() == Kind::String as u8).then(|| {
+                let (at, bytes) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes());
+                let claimed = if bytes < 8 { 0 } else { envelope::claimed_bytes(u64::from_le_bytes(first_bytes(map, at))).min(bytes as usize) };
+                map.read(at, &mut start[..claimed]);
+                let copy = |buffer: &mut [u8]| {
+                    map.read(at, buffer);
+                    Ok(())
+                };
+                (claimed, viewers.pin(&shard, map, at, bytes).ok_or_else(|| PyBytes::new_with(py, bytes as usize, copy)))
+            })
+        });
+        let miss = || {
+            shard.count(false);
+            Ok(Some(self.cache.missing.bind(py).clone()))
+        };
+        let (claimed, pinned) = match found {
+            Ok(Some(Some(found))) => found,
+            Ok(None) => return miss(),
+            _ => return Ok(None),
+        };
+        let (envelope, at) = Envelope::read(&start[..claimed]).unwrap_or_default();
+        match is_current(reader, &envelope) {
+            Ok(true) => {}
+            Ok(false) => return miss(),
+            Err(_) => return Ok(None),
+        }
+        let payload = match pinned {
+            Ok(view) => Bound::new(py, view.skip(at))?.into_any(),
+            Err(copy) => PyMemoryView::from(copy?.as_any())?.get_item(PySlice::new(py, at as isize, isize::MAX, 1))?,
+        };
+        let value = match envelope.kind {
+            envelope::ARROW => Some(table_in.bind(py).call1((payload,))?),
+            _ => wrap(&payload, &envelope)?,
+        };
+        Ok(value.inspect(|_| self.count_hit(&shard)))
+    }
+
+    #[inline]
+    fn count_hit(&self, shard: &ShardReader) {
+        shard.count(true);
+        // The interpreter's lock is held: no atomic addition is needed.
+        self.cache.hits.store(self.cache.hits.load(Relaxed) + 1, Relaxed);
+    }
+
+    #[inline]
+    fn or_unsure<'py>(&self, py: Python<'py>, found: PyResult<Option<Bound<'py, PyAny>>>) -> PyResult<Bound<'py, PyAny>> {
+        match found {
+            Ok(Some(value)) => Ok(value),
+            Ok(None) => Ok(self.cache.unsure.bind(py).clone()),
+            // The long way meets a value that cannot be decoded again, and counts it.
+            Err(error) => keep_interrupt(py, error).map(|()| self.cache.unsure.bind(py).clone()),
+        }
+    }
+}
+
+#[pymethods]
+impl PyFetcher {
+    #[new]
+    fn new(prefix: Vec<u8>, unpack: Py<PyAny>, missing: Py<PyAny>, unsure: Py<PyAny>) -> PyFetcher {
+        let cache = Cache {
+            prefix,
+            unpack,
+            missing,
+            unsure,
+            hits: AtomicU64::new(0),
+        };
+        PyFetcher {
+            cache: Arc::new(cache),
+            attached: None,
+        }
+    }
+
+    fn attached(&self, reader: Py<PyReader>, decode: Py<PyAny>, table_in: Py<PyAny>, hints_paths: Vec<PathBuf>) -> PyFetcher {
+        let viewers = Viewers::new(reader, hints_paths);
+        PyFetcher {
+            cache: self.cache.clone(),
+            attached: Some(Attached { viewers, decode, table_in }),
+        }
+    }
+
+    #[pyo3(signature = (key, /))]
+    fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find(key, None))
+    }
+
+    #[pyo3(signature = (key, fingerprint, /))]
+    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?)))
+    }
+
+    #[pyo3(signature = (key, /))]
+    fn view<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find_view(key))
+    }
+
+    #[getter]
+    fn hits(&self) -> u64 {
+        self.cache.hits.load(Relaxed)
+    }
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_class::<PyFetcher>()
+}

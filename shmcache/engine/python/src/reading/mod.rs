@@ -1,0 +1,10 @@
+//! Classes that read shared memory without a lock.
+
+pub mod collections;
+pub mod curve;
+pub mod fetcher;
+pub mod near;
+pub mod reader;
+pub mod samples;
+pub mod survey;
+pub mod views;

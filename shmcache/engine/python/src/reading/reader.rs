@@ -1,0 +1,413 @@
+//! `Reader`: all shards of an instance, lock-free. Its `get` is the hottest path of the project.
+
+use crate::convert::{borrow_fd, bytes_of, served_slots, slot_bitmap, slot_table, to_bytes, value_object, PySink};
+use crate::errors::{self, EngineError};
+use crate::lines::Frame;
+use crate::regions::header_dict;
+use protocol::{resolve, table, Fail, ASK_OWNER};
+use pyo3::exceptions::PyMemoryError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
+use reads::local::{Local, ShardWalk};
+use reads::scan;
+use reads::shards::Shards;
+use reads::view::Busy;
+use shm::layout::{header, Kind};
+use shm::memory::ReaderMap;
+use shm::reader::digest::SlotEntry;
+use shm::reader::moment::{Moment, CHANGES};
+use shm::reader::route::Route;
+use shm::reader::{Glimpse, ShardReader, Unread};
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// How many keys before its turn an entry of MGET is fetched into the processor's cache.
+const ENTRIES_AHEAD: usize = 4;
+#[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref)]
+pub struct PyReader {
+    pub(crate) all: Arc<Shards>,
+    pub(super) decode: bool,
+}
+
+impl Deref for PyReader {
+    type Target = Shards;
+
+    #[inline]
+    fn deref(&self) -> &Shards {
+        &self.all
+    }
+}
+
+/// Key, stamp, node, digest.
+type SlotRow<'py> = (Bound<'py, PyBytes>, u64, u16, u64);
+type TypedKey = (Vec<u8>, &'static str);
+
+impl PyReader {
+    pub fn shard(&self, shard: usize) -> PyResult<&ShardReader> {
+        self.shards
+            .get(shard)
+            .ok_or_else(|| EngineError::new_err(format!("there is no shard {shard}")))
+    }
+
+    #[inline]
+    fn read_value<'py>(&self, py: Python<'py>, key: &[u8]) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let shard = self.shard_of(key);
+        self.read_hashed(py, shard, shard.hash(key), key)
+    }
+
+    #[inline]
+    fn read_hashed<'py>(
+        &self,
+        py: Python<'py>,
+        shard: Route,
+        hash: u64,
+        key: &[u8],
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        match self.find(py, shard, hash, key, Alone)? {
+            None => Ok(None),
+            Some((kind, value)) if kind == Kind::String as u8 => Ok(Some(value)),
+            Some(_) => Err(errors::fail(py, Fail::wrong_type())),
+        }
+    }
+
+    /// A key's value and kind.
+    #[inline]
+    fn find<'a, 'py>(
+        &'a self,
+        py: Python<'py>,
+        shard: Route<'a>,
+        hash: u64,
+        key: &[u8],
+        look: impl Look<'a>,
+    ) -> PyResult<Option<(u8, Bound<'py, PyAny>)>> {
+        let found = if self.decode {
+            let text = look.read(shard, hash, key, |map, glimpse| {
+                (glimpse.meta.kind_code(), copy_value(map, glimpse))
+            });
+            match text.map_err(errors::unread)? {
+                // The bytes of another kind are no text, and the caller discards them.
+                Some((kind, data)) => Some((kind, value_object(py, &data, kind == Kind::String as u8)?)),
+                None => None,
+            }
+        } else {
+            let bytes = look.read(shard, hash, key, |map, glimpse| {
+                let length = glimpse.meta.value_bytes() as usize;
+                let bytes = PyBytes::new_with(py, length, |buffer| {
+                    map.read(glimpse.offset.at() + glimpse.meta.value_at(), buffer);
+                    Ok(())
+                });
+                // A `PyResult` is too large to pass through the lookup in registers.
+                (glimpse.meta.kind_code(), bytes.ok())
+            });
+            match bytes.map_err(errors::unread)? {
+                Some((kind, bytes)) => Some((kind, bytes.ok_or_else(|| PyMemoryError::new_err(()))?.into_any())),
+                None => None,
+            }
+        };
+        shard.count(found.is_some());
+        Ok(found)
+    }
+
+    /// The value of one of several keys; None also for what is no string, as in Redis. `again` as in `Moment::read`.
+    #[inline]
+    fn read_among<'a, 'py>(
+        &'a self,
+        py: Python<'py>,
+        moment: &mut Moment<'a>,
+        key: &Bound<'py, PyAny>,
+        (shard, hash): (Route<'a>, u64),
+        again: Option<usize>,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let found = bytes_of(key, |key| self.find(py, shard, hash, key, Among(moment, again)))??;
+        Ok(found.filter(|(kind, _)| *kind == Kind::String as u8).map(|(_, value)| value))
+    }
+}
+
+/// How a key is looked at.
+trait Look<'a> {
+    fn read<T>(
+        self,
+        shard: Route<'a>,
+        hash: u64,
+        key: &[u8],
+        copy: impl FnMut(&ReaderMap, Glimpse) -> T,
+    ) -> Result<Option<T>, Unread>;
+}
+
+struct Alone;
+
+impl<'a> Look<'a> for Alone {
+    #[inline]
+    fn read<T>(
+        self,
+        shard: Route<'a>,
+        hash: u64,
+        key: &[u8],
+        copy: impl FnMut(&ReaderMap, Glimpse) -> T,
+    ) -> Result<Option<T>, Unread> {
+        shard.read_hashed(hash, key, copy)
+    }
+}
+
+/// Together with others; the second field as in `Moment::read`.
+struct Among<'b, 'a>(&'b mut Moment<'a>, Option<usize>);
+
+impl<'a> Look<'a> for Among<'_, 'a> {
+    #[inline]
+    fn read<T>(
+        self,
+        shard: Route<'a>,
+        hash: u64,
+        key: &[u8],
+        copy: impl FnMut(&ReaderMap, Glimpse) -> T,
+    ) -> Result<Option<T>, Unread> {
+        self.0.read(shard, hash, key, self.1, copy)
+    }
+}
+
+fn copy_value(map: &ReaderMap, glimpse: Glimpse) -> Vec<u8> {
+    let mut data = vec![0; glimpse.meta.value_bytes() as usize];
+    map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut data);
+    data
+}
+
+#[pymethods]
+impl PyReader {
+    #[new]
+    #[pyo3(signature = (shards, slots, decode = false, cluster_fd = None))]
+    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool, cluster_fd: Option<i32>) -> PyResult<PyReader> {
+        let served = cluster_fd.map(served_slots).transpose()?;
+        let open = |pair: PyResult<Bound<PyAny>>| {
+            let (data, hints) = pair?.extract()?;
+            let mut shard = ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)?;
+            served.iter().for_each(|served| shard.set_served(served.clone()));
+            // Commands hold the GIL, except in the threads of the Redis port (`port.rs`).
+            shard.set_serial(true);
+            Ok(shard)
+        };
+        let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;
+        let slots = slot_table(slots, shards.len())?;
+        Ok(PyReader { all: Arc::new(Shards { shards, slots }), decode })
+    }
+
+    #[pyo3(signature = (key, /))]
+    fn get<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        bytes_of(key, |key| self.read_value(py, key))?
+    }
+
+    #[pyo3(signature = (key, field, /))]
+    fn hget<'py>(
+        &self,
+        py: Python<'py>,
+        key: &Bound<'py, PyAny>,
+        field: &Bound<'py, PyAny>,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        self.find_field(py, key, field)
+    }
+
+    #[pyo3(signature = (key, member, /))]
+    fn zscore(&self, py: Python, key: &Bound<PyAny>, member: &Bound<PyAny>) -> PyResult<Option<f64>> {
+        self.find_score(py, key, member)
+    }
+
+    #[pyo3(signature = (key, member, /))]
+    fn sismember<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, member: &Bound<'py, PyAny>) -> PyResult<u8> {
+        Ok(self.find_member(py, key, member)? as u8)
+    }
+
+    #[pyo3(signature = (keys, /))]
+    fn mget<'py>(&self, py: Python<'py>, keys: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyList>> {
+        // The list of references keeps the keys alive whatever runs while values are made.
+        let keys: Vec<Bound<PyAny>> = match keys.cast_exact::<PyList>() {
+            Ok(list) => list.iter().collect(),
+            Err(_) => keys.try_iter()?.collect::<PyResult<_>>()?,
+        };
+        let mut hashed = Vec::with_capacity(keys.len());
+        for key in &keys {
+            hashed.push(bytes_of(key, |key| {
+                let shard = self.shard_of(key);
+                let hash = shard.hash(key);
+                shard.prefetch_bucket(hash);
+                (shard, hash)
+            })?);
+        }
+        let mut moment = Moment::with_capacity(keys.len());
+        let mut values = Vec::with_capacity(keys.len());
+        for index in 0..keys.len() {
+            if let Some((shard, hash)) = hashed.get(index + ENTRIES_AHEAD) {
+                shard.prefetch_entry(*hash);
+            }
+            values.push(self.read_among(py, &mut moment, &keys[index], hashed[index], None)?);
+        }
+        for _ in 0..CHANGES {
+            let changed = moment.changed().map_err(errors::unread)?;
+            if changed.is_empty() {
+                return PyList::new(py, values);
+            }
+            for index in changed {
+                values[index] = self.read_among(py, &mut moment, &keys[index], hashed[index], Some(index))?;
+            }
+        }
+        Err(errors::unread(Unread::Busy))
+    }
+
+    #[pyo3(signature = (key, /))]
+    fn get_stamped<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Option<(Bound<'py, PyAny>, u64)>> {
+        bytes_of(key, |key| {
+            let shard = self.shard_of(key);
+            let found = shard.read(key, |map, glimpse| {
+                (glimpse.meta.kind_code(), map.stamp(glimpse.offset), copy_value(map, glimpse))
+            });
+            let found = found.map_err(errors::unread)?;
+            shard.count(found.is_some());
+            match found {
+                None => Ok(None),
+                Some((kind, stamp, data)) if kind == Kind::String as u8 => {
+                    Ok(Some((value_object(py, &data, self.decode)?, stamp)))
+                }
+                Some(_) => Err(errors::fail(py, Fail::wrong_type())),
+            }
+        })?
+    }
+
+    #[pyo3(signature = (*args))]
+    pub(crate) fn command<'py>(&self, py: Python<'py>, args: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
+        let copies = args.iter().map(|arg| to_bytes(&arg)).collect::<PyResult<Vec<_>>>()?;
+        let args: Vec<&[u8]> = copies.iter().map(Vec::as_slice).collect();
+        let spec = resolve(&args).map_err(|fail| errors::fail(py, fail))?;
+        let mut sink = PySink::new(py, self.decode);
+        let mut local = Local::new(self, Vec::new());
+        let result = if spec.flags & table::LOCAL == 0 {
+            return Err(EngineError::new_err(format!(
+                "{} is not answered from shared memory",
+                spec.name
+            )));
+        } else if spec.has_keys() {
+            local.read(spec, &args, &mut sink)
+        } else {
+            local.over_all_shards(spec.command, &args, &mut sink)
+        };
+        match (local.failed, result) {
+            (Some(unread), _) => Err(errors::unread(unread)),
+            (None, Err(fail)) if fail.code == ASK_OWNER => Err(errors::unread(Unread::Busy)),
+            (None, Err(fail)) => Err(errors::fail(py, fail)),
+            (None, Ok(())) => sink.finish(),
+        }
+    }
+
+    #[pyo3(signature = (header, payload, epoch, /))]
+    fn answer_batch<'py>(&self, py: Python<'py>, header: &[u8], payload: &[u8], epoch: u32) -> PyResult<Option<Frame<'py>>> {
+        let Ok(header) = header.try_into() else { return Ok(None) };
+        let reply = self.reply(header, payload, epoch).map_err(errors::unread)?;
+        Ok(reply.map(|(header, payload)| (PyBytes::new(py, &header), PyBytes::new(py, &payload))))
+    }
+
+    #[pyo3(signature = (shard, cursor, r#match, count, kind))]
+    fn scan<'py>(
+        &self,
+        py: Python<'py>,
+        shard: usize,
+        cursor: u64,
+        r#match: Option<&[u8]>,
+        count: u64,
+        kind: Option<&str>,
+    ) -> PyResult<(u64, Bound<'py, PyList>)> {
+        let reader = self.shard(shard)?;
+        let mut walk = ShardWalk::new(reader);
+        let step = scan::step(&mut walk, cursor, count, |key, code| {
+            scan::is_wanted(key, r#match)
+                && kind.is_none_or(|wanted| Kind::from_code(code).is_some_and(|kind| wanted.eq_ignore_ascii_case(kind.name())))
+        });
+        let (next, keys) = step.map_err(|Busy| errors::unread(walk.failed.unwrap_or(Unread::Busy)))?;
+        let keys = keys
+            .iter()
+            .map(|key| value_object(py, key, self.decode))
+            .collect::<PyResult<Vec<_>>>()?;
+        Ok((next, PyList::new(py, keys)?))
+    }
+
+    /// Whether a shard has more than it may, and evicts nothing, or so little that it would not help.
+    #[getter(is_full)]
+    fn get_is_full(&self) -> bool {
+        self.is_full()
+    }
+
+    /// Whether other databases than 0 may have keys.
+    #[getter(has_databases)]
+    fn get_has_databases(&self) -> bool {
+        self.has_databases()
+    }
+
+    #[pyo3(signature = (shard, cursor, max_bytes, within = None, slots = None))]
+    fn sync_slice<'py>(
+        &self,
+        py: Python<'py>,
+        shard: usize,
+        cursor: u64,
+        max_bytes: usize,
+        within: Option<(u64, u64)>,
+        slots: Option<&[u8]>,
+    ) -> PyResult<(u64, u64, Bound<'py, PyBytes>)> {
+        let scope = slots.map(crate::convert::slot_bitmap).transpose()?.map_or(&[][..], |bitmap| bitmap);
+        let reader = self.shard(shard)?;
+        let slice = py
+            .detach(|| reader.copy_slice(cursor, max_bytes, within, scope))
+            .map_err(errors::unread)?;
+        Ok((slice.next_cursor, slice.applied_position, PyBytes::new(py, &slice.records)))
+    }
+
+    fn flush_records<'py>(&self, py: Python<'py>, shard: usize) -> PyResult<Bound<'py, PyBytes>> {
+        Ok(PyBytes::new(py, &self.shard(shard)?.flush_records()))
+    }
+
+    #[pyo3(signature = (shard, now_ms, keys_only=false))]
+    fn slot_digests<'py>(&self, py: Python<'py>, shard: usize, now_ms: u64, keys_only: bool) -> PyResult<Bound<'py, PyBytes>> {
+        let reader = self.shard(shard)?;
+        let digests = py.detach(|| reader.slot_digests(now_ms, keys_only)).map_err(errors::unread)?;
+        let bytes: Vec<u8> = digests.into_iter().flat_map(u64::to_le_bytes).collect();
+        Ok(PyBytes::new(py, &bytes))
+    }
+
+    fn large_keys(&self, py: Python, shard: usize, cursor: u64, count: usize) -> PyResult<(u64, Vec<TypedKey>)> {
+        let reader = self.shard(shard)?;
+        let (next, keys) = py.detach(|| reader.large_keys(cursor, count)).map_err(errors::unread)?;
+        Ok((next, keys.into_iter().map(|(key, kind)| (key, kind.name())).collect()))
+    }
+
+    #[pyo3(signature = (shard, slots, now_ms, max_entries, keys_only=false))]
+    fn slot_entries<'py>(
+        &self,
+        py: Python<'py>,
+        shard: usize,
+        slots: &[u8],
+        now_ms: u64,
+        max_entries: usize,
+        keys_only: bool,
+    ) -> PyResult<Vec<SlotRow<'py>>> {
+        let reader = self.shard(shard)?;
+        let slots = slot_bitmap(slots)?;
+        let entries = py
+            .detach(|| reader.slot_entries(slots, now_ms, max_entries, keys_only))
+            .map_err(|error| errors::unlisted(error, max_entries))?;
+        let row = |entry: SlotEntry| (PyBytes::new(py, &entry.key), entry.stamp, entry.node, entry.digest);
+        Ok(entries.into_iter().map(row).collect())
+    }
+
+    fn applied_position(&self, shard: usize) -> PyResult<u64> {
+        Ok(self.shard(shard)?.header_acquire(header::APPLIED_POSITION))
+    }
+
+    fn prepared(&self, shard: usize) -> PyResult<u64> {
+        // Who finds none finds in the log what there was (`owner/prepared.rs`).
+        Ok(self.shard(shard)?.header_acquire(header::PREPARED_TOKEN))
+    }
+
+    fn shard_info<'py>(&self, py: Python<'py>, shard: usize) -> PyResult<Bound<'py, PyDict>> {
+        let reader = self.shard(shard)?;
+        header_dict(py, |field| reader.header(field))
+    }
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_class::<PyReader>()
+}

@@ -1,0 +1,106 @@
+//! `View`: a pinned value as a read-only buffer.
+#![allow(unsafe_code)]
+
+use super::reader::PyReader;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyMemoryView, PyTuple};
+use pyo3::{ffi, intern};
+use shm::envelope::{self, Envelope};
+use shm::layout::{header, MAX_SLAB_ENTRY_BYTES};
+use shm::memory::ReaderMap;
+use shm::pins::viewer::Viewer;
+use shm::pins::Pin;
+use shm::reader::ShardReader;
+use std::ffi::c_int;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+/// The mappings of an instance, and a viewer for each shard. Viewers are locked only under the interpreter's lock, and
+/// no Python runs meanwhile: so a fork never meets a locked one.
+pub struct Viewers {
+    pub reader: Py<PyReader>,
+    shards: Vec<Mutex<Viewer>>,
+}
+
+impl Viewers {
+    pub fn new(reader: Py<PyReader>, hints_paths: Vec<PathBuf>) -> Arc<Viewers> {
+        let shards = hints_paths.into_iter().map(Viewer::new).map(Mutex::new).collect();
+        Arc::new(Viewers { reader, shards })
+    }
+
+    /// During a lookup: the view may be read once that is found valid. None: the value has to be copied.
+    pub fn pin(self: &Arc<Self>, reader: &ShardReader, map: &ReaderMap, at: u64, bytes: u64) -> Option<PyView> {
+        let shard = reader.header(header::SHARD) as usize;
+        let viewer = self.shards.get(shard).filter(|_| bytes >= MAX_SLAB_ENTRY_BYTES)?;
+        let place = viewer.lock().ok()?.pin(reader, Pin::of(at, bytes))?;
+        Some(PyView {
+            viewers: self.clone(),
+            shard,
+            place,
+            address: map.address(at, bytes),
+            bytes: bytes as usize,
+        })
+    }
+}
+
+#[pyclass(name = "View", module = "shmcache._engine", frozen)]
+pub struct PyView {
+    viewers: Arc<Viewers>,
+    shard: usize,
+    place: usize,
+    address: usize,
+    bytes: usize,
+}
+
+impl PyView {
+    /// Without its first bytes.
+    pub fn skip(mut self, bytes: usize) -> PyView {
+        assert!(bytes <= self.bytes);
+        self.address += bytes;
+        self.bytes -= bytes;
+        self
+    }
+}
+
+impl Drop for PyView {
+    fn drop(&mut self) {
+        if let Ok(mut viewer) = self.viewers.shards[self.shard].lock() {
+            viewer.unpin(&self.viewers.reader.get().shards[self.shard], self.place);
+        }
+    }
+}
+
+#[pymethods]
+impl PyView {
+    /// SAFETY: called by Python, with a `view` to fill in.
+    unsafe fn __getbuffer__(slf: Bound<Self>, view: *mut ffi::Py_buffer, flags: c_int) -> PyResult<()> {
+        let &PyView { address, bytes, .. } = slf.get();
+        // SAFETY: the buffer holds a reference to `slf`, and with it the mapping and the pin; it is read-only.
+        match unsafe { ffi::PyBuffer_FillInfo(view, slf.as_ptr(), address as *mut _, bytes as isize, 1, flags) } {
+            0 => Ok(()),
+            _ => Err(PyErr::fetch(slf.py())),
+        }
+    }
+}
+
+/// The memoryview or array that uses this payload, as `view_of` in `cache/views.py`. None for other types.
+pub fn wrap<'py>(payload: &Bound<'py, PyAny>, envelope: &Envelope) -> PyResult<Option<Bound<'py, PyAny>>> {
+    static FROMBUFFER: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let py = payload.py();
+    Ok(Some(match (envelope.kind, &envelope.shape) {
+        (0 | envelope::BYTES | envelope::TEXT, _) => PyMemoryView::from(payload)?.into_any(),
+        (envelope::ARRAY, Some(shape)) => {
+            let flat = FROMBUFFER.import(py, "numpy", "frombuffer")?.call1((payload, shape.dtype))?;
+            let (reshape, dimensions) = (intern!(py, "reshape"), shape.dimensions.iter());
+            if shape.dimensions[..] == [flat.len()? as u64] {
+                flat
+            } else if shape.is_fortran {
+                flat.call_method1(reshape, (PyTuple::new(py, dimensions.rev())?,))?.getattr(intern!(py, "T"))?
+            } else {
+                flat.call_method1(reshape, (PyTuple::new(py, dimensions)?,))?
+            }
+        }
+        _ => return Ok(None),
+    }))
+}

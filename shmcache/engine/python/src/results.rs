@@ -1,0 +1,220 @@
+//! Results as Python has them: for the methods of this package's clients. And results that the gateway has as objects, as
+//! Redis clients have them. What each becomes its type says (`reply_types`).
+
+use crate::convert::bytes_of;
+use protocol::reply::Sink;
+use protocol::reply_types::{Reply, Words};
+use protocol::resp::RespSink;
+use protocol::table::{self, Spec};
+use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PySequence, PySet, PyString, PyTuple};
+use smallvec::SmallVec;
+
+/// A command as Python has it: a tuple or a list.
+struct PyWords<'a, 'py>(&'a Bound<'py, PyAny>);
+
+impl Words for PyWords<'_, '_> {
+    fn count(&self) -> usize {
+        self.0.len().unwrap_or(0)
+    }
+
+    fn word<T>(&self, at: usize, take: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        bytes_of(&self.0.get_item(at).ok()?, take).ok()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum For {
+    /// Data stay bytes.
+    Client,
+    /// They become str.
+    DecodingClient,
+}
+
+/// A value of a type.
+fn made<'py>(reply: &Reply, value: Bound<'py, PyAny>, to: For) -> PyResult<Bound<'py, PyAny>> {
+    let py = value.py();
+    match reply {
+        Reply::Plain => return plain(value, to),
+        Reply::Differs(client, _) => return made(client, value, to),
+        Reply::OrEmpty(_) if value.is_none() => return Ok(PyList::empty(py).into_any()),
+        Reply::OrNil(one) | Reply::OrEmpty(one) => return made(one, value, to),
+        Reply::Truth if !value.is_instance_of::<PyException>() => {
+            return Ok(value.is_truthy()?.into_pyobject(py)?.to_owned().into_any())
+        }
+        Reply::Status(done) => {
+            if let Ok(status) = value.cast_exact::<PyString>() {
+                return Ok(if status.to_str()? == *done {
+                    true.into_pyobject(py)?.to_owned().into_any()
+                } else {
+                    value
+                });
+            }
+        }
+        _ => {}
+    }
+    if let Ok(list) = value.cast_exact::<PyList>() {
+        return array(reply, list, to);
+    }
+    if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyString>() {
+        return match reply {
+            Reply::Score | Reply::Place => Ok(py.get_type::<PyFloat>().call1((value,))?),
+            Reply::Int | Reply::Cursor => Ok(py.get_type::<PyInt>().call1((value,))?),
+            Reply::Text => plain(value, For::DecodingClient),
+            _ => plain(value, to),
+        };
+    }
+    Ok(value)
+}
+
+fn array<'py>(reply: &Reply, list: &Bound<'py, PyList>, to: For) -> PyResult<Bound<'py, PyAny>> {
+    let py = list.py();
+    if let Reply::Nth(at) = reply {
+        return plain(list.get_item(*at)?, to);
+    }
+    let mut items = Vec::with_capacity(list.len());
+    for (at, item) in list.iter().enumerate() {
+        let one = match reply {
+            Reply::Fields(_) if at % 2 == 1 => bytes_of(&list.get_item(at - 1)?, |name| reply.element(at, name))?,
+            Reply::Fields(_) => &Reply::Text,
+            _ => reply.element(at, b""),
+        };
+        items.push(made(one, item, to)?);
+    }
+    let pairs = || items.chunks_exact(2).map(|pair| (&pair[0], &pair[1]));
+    let dict = PyDict::new(py);
+    match reply {
+        Reply::Map | Reply::Fields(_) | Reply::Pairs(_) if items.len() % 2 == 1 => {
+            return Err(PyValueError::new_err("a name without a value"));
+        }
+        Reply::Map | Reply::Fields(_) => pairs().try_for_each(|(name, value)| dict.set_item(name, value))?,
+        Reply::Keyed(_) => items
+            .iter()
+            .try_for_each(|row| dict.set_item(row.get_item(0)?, row.get_item(1)?))?,
+        Reply::Record(names) => names
+            .iter()
+            .zip(&items)
+            .try_for_each(|((name, _), value)| dict.set_item(name, value))?,
+        Reply::Set => return Ok(PySet::new(py, &items)?.into_any()),
+        Reply::Pairs(_) => {
+            let pairs = pairs().map(|pair| pair.into_pyobject(py)).collect::<PyResult<Vec<_>>>()?;
+            return Ok(PyList::new(py, pairs)?.into_any());
+        }
+        Reply::Tuple(_) | Reply::Place => return Ok(PyTuple::new(py, items)?.into_any()),
+        _ => return Ok(PyList::new(py, items)?.into_any()),
+    }
+    Ok(dict.into_any())
+}
+
+/// A value of no type of its own; what scripts of this package's clients return may be any.
+fn plain<'py>(value: Bound<'py, PyAny>, to: For) -> PyResult<Bound<'py, PyAny>> {
+    let py = value.py();
+    if to != For::DecodingClient {
+        return Ok(value);
+    }
+    let all = |items: &Bound<'py, PyAny>| items.try_iter()?.map(|item| plain(item?, to)).collect::<PyResult<Vec<_>>>();
+    if let Ok(data) = value.cast_exact::<PyBytes>() {
+        return Ok(PyString::from_bytes(py, data.as_bytes())?.into_any());
+    }
+    if value.is_exact_instance_of::<PyList>() {
+        return Ok(PyList::new(py, all(&value)?)?.into_any());
+    }
+    if let Ok(values) = value.cast_exact::<PyDict>() {
+        let dict = PyDict::new(py);
+        for (name, value) in values {
+            dict.set_item(plain(name, to)?, plain(value, to)?)?;
+        }
+        return Ok(dict.into_any());
+    }
+    Ok(value)
+}
+
+/// A command's result as the client's method gives it.
+#[inline]
+pub fn result_of<'py>(
+    spec: Option<&Spec>,
+    args: &Bound<'py, PyAny>,
+    value: Bound<'py, PyAny>,
+    decode: bool,
+) -> PyResult<Bound<'py, PyAny>> {
+    let to = if decode { For::DecodingClient } else { For::Client };
+    match spec.map_or(&Reply::Plain, |spec| spec.reply_to(&PyWords(args))) {
+        Reply::Plain if !decode => match value.cast_exact::<PyString>() {
+            // A status (TYPE) is data.
+            Ok(status) => Ok(PyBytes::new(value.py(), status.to_str()?.as_bytes()).into_any()),
+            Err(_) => Ok(value),
+        },
+        reply => made(reply, value, to),
+    }
+}
+
+fn spec_of(args: &Bound<PyAny>) -> Option<&'static Spec> {
+    PyWords(args).word(0, table::find).flatten()
+}
+
+#[pyfunction]
+fn finish<'py>(args: &Bound<'py, PyAny>, result: Bound<'py, PyAny>, decode: bool) -> PyResult<Bound<'py, PyAny>> {
+    result_of(spec_of(args), args, result, decode)
+}
+
+#[pyfunction]
+fn finish_all<'py>(commands: &Bound<'py, PyAny>, results: &Bound<'py, PyList>, decode: bool) -> PyResult<Bound<'py, PyList>> {
+    // Most have one of a few names, which are the same objects.
+    let mut known: SmallVec<[(Bound<PyAny>, Option<&Spec>); 4]> = SmallVec::new();
+    let mut finished = Vec::with_capacity(results.len());
+    for (args, result) in commands.try_iter()?.zip(results) {
+        let args = args?;
+        let name = args.get_item(0)?;
+        let spec = match known.iter().find(|(other, _)| other.is(&name)) {
+            Some((_, spec)) => *spec,
+            None => {
+                let spec = spec_of(&args);
+                if known.len() == known.inline_size() {
+                    known.clear();
+                }
+                known.push((name, spec));
+                spec
+            }
+        };
+        finished.push(result_of(spec, &args, result, decode)?);
+    }
+    PyList::new(results.py(), finished)
+}
+
+#[pyfunction]
+fn encode_result<'py>(args: &Bound<'py, PyAny>, result: &Bound<'py, PyAny>, resp3: bool) -> PyResult<Bound<'py, PyBytes>> {
+    let mut sink = RespSink::new(resp3, 0);
+    if let Some(spec) = spec_of(args) {
+        sink.expect(spec.reply_to(&PyWords(args)));
+    }
+    write(result, &mut sink)?;
+    Ok(PyBytes::new(args.py(), &sink.out))
+}
+
+fn write(value: &Bound<PyAny>, out: &mut impl Sink) -> PyResult<()> {
+    if let Ok(data) = value.cast_exact::<PyBytes>() {
+        out.bytes(data.as_bytes());
+    } else if value.is_none() {
+        out.nil();
+    } else if let Ok(number) = value.cast_exact::<PyInt>() {
+        out.int(number.extract()?);
+    } else if let Ok(status) = value.cast_exact::<PyString>() {
+        out.status(status.to_str()?);
+    } else if value.is_exact_instance_of::<PyList>() || value.is_exact_instance_of::<PyTuple>() {
+        let items = value.cast::<PySequence>()?;
+        out.array(items.len()?);
+        for item in items.try_iter()? {
+            write(&item?, out)?;
+        }
+    } else {
+        return Err(PyTypeError::new_err(format!("not a result: {value:?}")));
+    }
+    Ok(())
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(finish, module)?)?;
+    module.add_function(wrap_pyfunction!(finish_all, module)?)?;
+    module.add_function(wrap_pyfunction!(encode_result, module)?)
+}

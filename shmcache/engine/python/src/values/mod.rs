@@ -1,0 +1,5 @@
+//! The encoding of `Cache` values.
+
+pub mod envelopes;
+pub mod unpacking;
+pub mod value_packer;

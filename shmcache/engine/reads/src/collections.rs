@@ -1,0 +1,75 @@
+//! Looking at elements of a collection from anywhere that can look at entries: the owner, or a lock-free reader.
+
+use crate::view::{Busy, Part, View};
+use protocol::Fail;
+use shm::compact::Compact;
+use shm::layout::roots::root_id;
+use shm::layout::Kind;
+use shm::parts::{part_key, MAX_NAME_BYTES};
+use shm::slots::slot_of;
+
+/// A root may be replaced under a concurrent reader's hands this often before it asks the owner.
+pub const TRIES: usize = 8;
+
+/// What a look at the key alone tells.
+enum Root<T> {
+    Answer(T),
+    Large(u64),
+}
+
+/// Look for elements: `small` makes the answer from a compact value (or from none), `large` from the parts of these names (None: no such part),
+/// in their order. Fails with WRONGTYPE.
+pub fn look_for<V: View, T>(
+    view: &mut V,
+    key: &[u8],
+    kind: Kind,
+    names: &[&[u8]],
+    mut small: impl FnMut(Option<Compact>) -> T,
+    mut large: impl FnMut(&[Option<Vec<u8>>]) -> T,
+) -> Result<T, Fail> {
+    for _ in 0..TRIES {
+        let root = view.look(key, Part::All, |seen| match seen {
+            None => Ok(Root::Answer(small(None))),
+            Some(seen) if seen.kind_code != kind as u8 => Err(Fail::wrong_type()),
+            Some(seen) => Ok(match root_id(seen.value) {
+                Some(id) => Root::Large(id),
+                None => Root::Answer(small(Compact::parse(seen.value))),
+            }),
+        })??;
+        let id = match root {
+            Root::Answer(answer) => return Ok(answer),
+            Root::Large(id) => id,
+        };
+        let slot = slot_of(key);
+        let mut found = Vec::with_capacity(names.len());
+        for name in names {
+            found.push(if name.len() > MAX_NAME_BYTES {
+                None
+            } else {
+                view.look(&part_key(slot, id, name), Part::All, |seen| {
+                    seen.map(|seen| seen.value.to_vec())
+                })?
+            });
+        }
+        // The parts are of the collection that the key has only if it still has it.
+        if !V::CONCURRENT || view.look_again(key, |seen| seen.and_then(|seen| root_id(seen.value)))? == Some(id) {
+            return Ok(large(&found));
+        }
+    }
+    Err(Busy.into())
+}
+
+/// The answer that `small` makes of a compact value (or of none); None if the collection is large: then `View::large` comes next. Fails with WRONGTYPE.
+pub fn if_small<V: View, T>(
+    view: &mut V,
+    key: &[u8],
+    kind: Kind,
+    small: impl FnOnce(Option<Compact>) -> T,
+) -> Result<Option<T>, Fail> {
+    view.look(key, Part::All, |seen| match seen {
+        None => Ok(Some(small(None))),
+        Some(seen) if seen.kind_code != kind as u8 => Err(Fail::wrong_type()),
+        Some(seen) if root_id(seen.value).is_some() => Ok(None),
+        Some(seen) => Ok(Some(small(Compact::parse(seen.value)))),
+    })?
+}

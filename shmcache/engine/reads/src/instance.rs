@@ -1,0 +1,46 @@
+//! An instance's shared memory, for threads that answer Redis commands from it.
+
+use crate::local::Local;
+use crate::shards::Shards;
+use protocol::resp::RespSink;
+use protocol::table::Spec;
+use protocol::{Args, Fail, ASK_OWNER};
+use shm::clock::boot_us;
+use shm::memory::Pages;
+use shm::served::LEASE_UNTIL_AT;
+use std::sync::Arc;
+
+pub struct Instance {
+    pub reader: Arc<Shards>,
+    /// Words of shared memory, with the values that they have while nothing has changed.
+    pub guards: Vec<(Arc<Pages>, u64, u64)>,
+    /// The cluster region, at the primary of a cluster.
+    pub lease: Option<Arc<Pages>>,
+}
+
+impl Instance {
+    /// Answer a command flagged LOCAL. None: the shard's worker must.
+    #[inline]
+    pub fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
+        let mut local = Local::new(&self.reader, std::mem::take(scratch));
+        let result = local.read(spec, args, out);
+        *scratch = local.scratch;
+        if scratch.capacity() > 1 << 20 {
+            *scratch = Vec::new();
+        }
+        (local.failed.is_none() && !result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER)).then_some(result)
+    }
+
+    pub fn has_same_users(&self) -> bool {
+        self.guards.first().is_none_or(|(pages, at, value)| pages.word(*at) == *value)
+    }
+
+    /// Whether directory, role and users are unchanged, and a cluster's primary still has its lease.
+    pub fn is_current(&self) -> bool {
+        self.guards.iter().all(|(pages, at, value)| pages.word(*at) == *value)
+            && self
+                .lease
+                .as_ref()
+                .is_none_or(|region| boot_us() < region.word(LEASE_UNTIL_AT))
+    }
+}

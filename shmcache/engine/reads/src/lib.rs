@@ -1,0 +1,42 @@
+//! The commands that a lock-free reader can answer. Each is written once against `View`, which the owner implements too.
+//!
+//! Not goals: writes, and the order of large collections. For those a reader answers `ASK_OWNER`.
+
+pub mod batches;
+pub mod bitfield;
+pub mod bits;
+pub mod collections;
+pub mod geo;
+pub mod geo_search;
+pub mod hashes;
+pub mod hyperloglog;
+pub mod instance;
+pub mod lcs;
+pub mod lists;
+pub mod local;
+pub mod random;
+pub mod scan;
+pub mod sets;
+pub mod shards;
+pub mod strings;
+pub mod view;
+pub mod zset_ranges;
+pub mod zset_view;
+pub mod zsets;
+
+use protocol::reply::Sink;
+use protocol::table::Spec;
+use protocol::{table, Args, Fail};
+use view::View;
+
+/// Run a command flagged LOCAL that has a key.
+#[inline]
+pub fn read_local<V: View, S: Sink>(view: &mut V, spec: &Spec, args: &Args, out: &mut S) -> Result<(), Fail> {
+    match spec.family {
+        table::HASH => hashes::read(view, spec.command, args, out),
+        table::LIST => lists::read(view, spec.command, args, out),
+        table::SET => sets::read(view, spec.command, args, out),
+        table::ZSET => zsets::read(view, spec.command, args, out),
+        _ => strings::run(view, spec.command, args, out),
+    }
+}

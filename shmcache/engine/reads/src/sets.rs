@@ -1,0 +1,53 @@
+//! Commands that read one set.
+
+use crate::collections::{if_small, look_for};
+use crate::random;
+use crate::view::{Elements, View};
+use protocol::reply::Sink;
+use protocol::table::Command;
+use protocol::{Args, Fail};
+use shm::compact::Compact;
+use shm::layout::Kind;
+
+/// Commands that a lock-free reader answers too.
+pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
+    let members = &args[2..];
+    match command {
+        Command::Sismember => {
+            let small = |compact: Option<Compact>| compact.is_some_and(|set| set.has_member(members[0]));
+            let there = look_for(view, args[1], Kind::Set, members, small, |found| found[0].is_some())?;
+            out.flag(there);
+        }
+        Command::Smismember => {
+            let small = |compact: Option<Compact>| {
+                let there = |member: &&[u8]| compact.is_some_and(|set| set.has_member(member));
+                members.iter().map(there).collect::<Vec<bool>>()
+            };
+            let there = look_for(view, args[1], Kind::Set, members, small, |found| {
+                found.iter().map(Option::is_some).collect()
+            })?;
+            out.array(there.len());
+            there.into_iter().for_each(|there| out.flag(there));
+        }
+        Command::Scard => match if_small(view, args[1], Kind::Set, |compact| compact.map_or(0, |set| set.count))? {
+            Some(count) => out.int(count as i64),
+            None => out.int(view.large(args[1], Kind::Set)?.count() as i64),
+        },
+        Command::Smembers => {
+            let small = if_small(view, args[1], Kind::Set, |compact| {
+                let members: Vec<&[u8]> = compact.iter().flat_map(|set| set.strings()).collect();
+                out.array(members.len());
+                members.into_iter().for_each(|member| out.bytes(member));
+            })?;
+            if small.is_none() {
+                let large = view.large(args[1], Kind::Set)?;
+                let members = large.pairs();
+                out.array(members.len());
+                members.for_each(|(member, _)| out.bytes(member));
+            }
+        }
+        Command::Srandmember => random::random_members(view, args, out)?,
+        other => unreachable!("{other:?} is flagged LOCAL and has no reader"),
+    }
+    Ok(())
+}

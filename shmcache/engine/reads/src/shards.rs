@@ -1,0 +1,44 @@
+//! The lock-free readers of all shards of an instance.
+
+use shm::layout::header;
+use shm::layout::policy::Policy;
+use shm::reader::route::Route;
+use shm::reader::ShardReader;
+use shm::slots::slot_of;
+
+pub struct Shards {
+    pub shards: Vec<ShardReader>,
+    /// For each slot, its place in `shards`.
+    pub slots: Vec<u16>,
+}
+
+impl Shards {
+    pub fn has_databases(&self) -> bool {
+        self.shards.iter().any(|shard| shard.header(header::DATABASES) & 1 != 0)
+    }
+
+    #[inline]
+    pub fn shard_of(&self, key: &[u8]) -> Route<'_> {
+        // One shard needs no hash slot.
+        match self.shards.as_slice() {
+            [only] => only.route(),
+            shards => {
+                let slot = slot_of(key);
+                Route {
+                    shard: &shards[self.slots[slot as usize] as usize],
+                    slot: Some(slot),
+                }
+            }
+        }
+    }
+
+    /// Whether all shards are over their memory limits and have nothing to evict.
+    pub fn is_full(&self) -> bool {
+        self.shards.iter().all(|shard| {
+            let limit = shard.header(header::MEMORY_BYTES);
+            let evicts = Policy::stored(|field| shard.header(field)) != Policy::NoEviction;
+            shard.header(header::USED_BYTES) > limit
+                && (!evicts || shard.header(header::KEYS) == 0 || shard.index_bytes() > limit)
+        })
+    }
+}

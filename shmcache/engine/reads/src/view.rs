@@ -1,0 +1,159 @@
+//! What a reading command can see: the entries of a shard, and at the owner also the order of large collections.
+
+use crate::hashes::Pair;
+use crate::random::{Dice, Wanted};
+use crate::zset_view::Scored;
+use protocol::{Fail, ASK_OWNER};
+use shm::layout::Kind;
+use std::convert::Infallible;
+use std::iter::empty;
+use std::ops::Range;
+
+/// The reader's retries ran out, or its region is retired: the reader knows which.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Busy;
+
+/// Which part of the value is wanted.
+#[derive(Clone, Copy)]
+pub enum Part {
+    Nothing,
+    All,
+    /// First and last byte, as GETRANGE has them.
+    Range(i64, i64),
+}
+
+impl Part {
+    /// Start and length within a value of `total` bytes.
+    pub fn of(self, total: u64) -> (u64, u64) {
+        match self {
+            Part::Nothing => (0, 0),
+            Part::All => (0, total),
+            Part::Range(first, last) => {
+                let total = total as i64;
+                // As Redis: both from the end and in the wrong order is nothing, even where clamping would make them meet.
+                if first < 0 && last < 0 && first > last {
+                    return (0, 0);
+                }
+                let clamp = |end: i64| if end < 0 { (total + end).max(0) } else { end };
+                let (first, last) = (clamp(first), clamp(last).min(total - 1));
+                if total == 0 || first > last {
+                    (0, 0)
+                } else {
+                    (first as u64, (last - first + 1) as u64)
+                }
+            }
+        }
+    }
+}
+
+/// A live entry, consistent in itself.
+pub struct Seen<'a> {
+    pub stamp: u64,
+    /// Unix ms; 0 = none.
+    pub deadline: u64,
+    pub kind_code: u8,
+    /// Bytes of the whole value.
+    pub total: u64,
+    /// The part that was asked for.
+    pub value: &'a [u8],
+}
+
+pub trait View {
+    /// Somebody else may change what is looked at between two looks.
+    const CONCURRENT: bool;
+    type Large<'a>: Elements
+    where
+        Self: 'a;
+    fn time_ms(&mut self) -> u64;
+    /// Look at a key's live entry; it counts as an access.
+    fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
+
+    /// As `look`, without the value, and no use of the key for eviction. Redis calls it LOOKUP_NOTOUCH.
+    fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
+
+    /// As `look`, at a key that the command has looked at before.
+    fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
+        self.look(key, Part::All, visit)
+    }
+    /// Say that these keys come next.
+    fn prefetch(&self, key: &[u8]);
+
+    /// The large collection that `if_small` has just seen at this key. A reader answers `Busy`.
+    fn large(&mut self, _key: &[u8], _kind: Kind) -> Result<Self::Large<'_>, Fail> {
+        Err(Busy.into())
+    }
+
+    /// A member's rank and score in such a sorted set, and the size of the set.
+    fn large_rank(&mut self, _key: &[u8], _member: &[u8]) -> Result<Option<(usize, f64, usize)>, Fail> {
+        Err(Busy.into())
+    }
+
+    /// Something random.
+    fn draw(&mut self) -> u64;
+
+    /// Whether all that was looked at was there at one moment. A command with several keys is asked so at its end; who computes for long asks before.
+    fn meet(&mut self) -> Result<(), Busy> {
+        Ok(())
+    }
+}
+
+/// The value of a string, or the part that was asked for; None without a key.
+pub fn string_of<'a>(seen: Option<Seen<'a>>) -> Result<Option<&'a [u8]>, Fail> {
+    match seen {
+        Some(seen) => expect_string(seen.kind_code).map(|()| Some(seen.value)),
+        None => Ok(None),
+    }
+}
+
+impl From<Busy> for Fail {
+    fn from(_: Busy) -> Fail {
+        Fail::new(ASK_OWNER, "the bucket is being changed, or only the owner knows")
+    }
+}
+
+/// The only kind that string commands accept.
+#[inline]
+pub fn expect_string(kind_code: u8) -> Result<(), Fail> {
+    if kind_code == Kind::String as u8 {
+        Ok(())
+    } else {
+        Err(Fail::wrong_type())
+    }
+}
+
+/// The elements of a large collection in their order, which only the owner knows. Ranks must exist.
+pub trait Elements {
+    fn count(&self) -> usize;
+    /// Of a hash or set: those that have not expired.
+    fn pairs(&self) -> impl ExactSizeIterator<Item = Pair<'_>>;
+    /// Of a hash, set or sorted set.
+    fn random(&self, wanted: Wanted, dice: &mut Dice) -> impl ExactSizeIterator<Item = Pair<'_>>;
+    /// Of a list.
+    fn values<'a>(&'a self, ranks: Range<usize>, visit: impl FnMut(&'a [u8]));
+    /// Of a sorted set, as are the next two.
+    fn scored<'a>(&'a self, ranks: Range<usize>, backward: bool, visit: impl FnMut(Scored<'a>));
+    /// The rank of the first member whose score is not `before`.
+    fn scores_before(&self, before: impl Fn(f64) -> bool) -> usize;
+    fn members_before(&self, before: impl Fn(&[u8]) -> bool) -> usize;
+}
+
+/// A reader never gets a large collection.
+impl Elements for Infallible {
+    fn count(&self) -> usize {
+        0
+    }
+    fn pairs(&self) -> impl ExactSizeIterator<Item = Pair<'_>> {
+        empty()
+    }
+    fn random(&self, _: Wanted, _: &mut Dice) -> impl ExactSizeIterator<Item = Pair<'_>> {
+        empty()
+    }
+    fn values<'a>(&'a self, _: Range<usize>, _: impl FnMut(&'a [u8])) {}
+    fn scored<'a>(&'a self, _: Range<usize>, _: bool, _: impl FnMut(Scored<'a>)) {}
+    fn scores_before(&self, _: impl Fn(f64) -> bool) -> usize {
+        0
+    }
+    fn members_before(&self, _: impl Fn(&[u8]) -> bool) -> usize {
+        0
+    }
+}

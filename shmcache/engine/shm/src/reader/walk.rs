@@ -1,0 +1,236 @@
+//! Walking a shard without its owner: every entry, tombstones and expired ones too, while the index changes and grows.
+//!
+//! The cursor is SCAN's (`scan.rs`): a split moves nothing out of the interval that a cursor has still to cover, so an entry that is there
+//! throughout is met at least once. Each bucket is read consistently under its ticket; only its large values are read afterwards, each
+//! under a ticket of its own, because a change of any other key of the bucket would void a copy that takes long. Such a value is
+//! then that of the same moment or newer; its key may be gone, which is newer too.
+
+use super::lookup::{Lookup, Reading};
+use super::{Glimpse, ShardReader, Unread, SPINS, YIELDS};
+use crate::layout::*;
+use crate::memory::ReaderMap;
+
+/// Values above this are read one by one.
+const LARGE_VALUE_BYTES: u64 = 64 << 10;
+
+/// Buckets whose line is fetched into the processor's cache ahead of the walk.
+const BUCKETS_AHEAD: u32 = 4;
+
+/// An entry in the middle of a visit: nothing is certain yet, but that it lies inside the heap.
+pub struct Sight<'a> {
+    map: &'a ReaderMap,
+    glimpse: Glimpse,
+    pub deadline: u64,
+    /// The place of its index word; 0 for a large value that is read by itself.
+    word_at: u64,
+    shard: &'a ShardReader,
+}
+
+impl Sight<'_> {
+    pub fn meta(&self) -> Meta {
+        self.glimpse.meta
+    }
+
+    pub fn stamp(&self) -> u64 {
+        self.map.stamp(self.glimpse.offset)
+    }
+
+    /// Its access mark; 0 for a large value that is read by itself.
+    pub fn mark(&self) -> u8 {
+        if self.word_at == 0 {
+            return 0;
+        }
+        self.shard.hints.mark(self.shard.map.mark_at(self.word_at))
+    }
+
+    pub fn is_tombstone(&self) -> bool {
+        self.glimpse.meta.kind_code() == TOMBSTONE_CODE
+    }
+
+    /// Copy the key into `key`.
+    #[inline]
+    pub fn key<'k>(&self, key: &'k mut KeyBuffer) -> &'k [u8] {
+        let room = &mut key.0[..self.glimpse.meta.key_bytes() as usize];
+        self.map.read(self.glimpse.offset.at() + self.glimpse.meta.key_at(), room);
+        room
+    }
+
+    /// Copy value bytes from `start` on.
+    #[inline]
+    pub fn value(&self, start: u64, out: &mut [u8]) {
+        let at = self.glimpse.offset.at() + self.glimpse.meta.value_at();
+        self.map.read(at + start, out)
+    }
+}
+
+/// Room for any key.
+pub struct KeyBuffer(Box<[u8]>);
+
+impl Default for KeyBuffer {
+    fn default() -> KeyBuffer {
+        KeyBuffer(vec![0; MAX_KEY_BYTES].into())
+    }
+}
+
+/// What is made of the entries. A bucket may be visited several times until it was seen in peace.
+pub trait Visitor {
+    /// How much has been collected.
+    fn mark(&self) -> usize;
+    /// Forget what was collected after that mark.
+    fn rewind(&mut self, mark: usize);
+    fn visit(&mut self, sight: &Sight);
+    /// A bucket is complete and certain. False: stop behind it.
+    fn go_on(&mut self) -> bool;
+    /// If not, entries with large values are visited with their bucket.
+    fn copies_values(&self) -> bool {
+        true
+    }
+    /// Of a region that nobody writes to any more: only the entries that begin between these two places. The region may be
+    /// retired, and large values are read like all others.
+    fn within(&self) -> Option<(u64, u64)> {
+        None
+    }
+}
+
+impl ShardReader {
+    /// Walk from `cursor` (0: the start) until the visitor stops it. Returns the next cursor, 0 when the walk is through. If a bucket cannot be read the
+    /// walk ends before it, and that is an error only if it was the first.
+    pub fn walk(&self, mut cursor: u64, visitor: &mut impl Visitor) -> Result<u64, Unread> {
+        let mut first = true;
+        let mut large = Vec::new();
+        loop {
+            let mark = visitor.mark();
+            let bits = match self.visit_bucket(cursor, visitor, &mut large) {
+                Ok(bits) => bits,
+                Err(unread) => {
+                    visitor.rewind(mark);
+                    if first || unread == Unread::Retired {
+                        return Err(unread);
+                    }
+                    return Ok(cursor);
+                }
+            };
+            first = false;
+            cursor = next_cursor(cursor, bits);
+            if !visitor.go_on() || cursor == 0 {
+                return Ok(cursor);
+            }
+        }
+    }
+
+    /// Visit the bucket at `cursor`; how many low hash bits its keys share.
+    fn visit_bucket(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut Vec<Vec<u8>>) -> Result<u32, Unread> {
+        let mark = visitor.mark();
+        let bits = self.visit_small(cursor, visitor, large, mark)?;
+        for key in large.drain(..) {
+            let mark = visitor.mark();
+            let found = self.read_raw(&key, |map, glimpse| {
+                visitor.rewind(mark);
+                visitor.visit(&self.sight(map, glimpse, 0));
+            })?;
+            if found.is_none() {
+                // It may have been there in an attempt that did not count.
+                visitor.rewind(mark);
+            }
+        }
+        Ok(bits)
+    }
+
+    fn visit_small(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut Vec<Vec<u8>>, mark: usize) -> Result<u32, Unread> {
+        let lookup = self.enter();
+        for attempt in 0..SPINS + YIELDS {
+            if attempt > 0 {
+                self.wait(attempt);
+            }
+            if self.is_retired() && visitor.within().is_none() {
+                return Err(Unread::Retired);
+            }
+            visitor.rewind(mark);
+            large.clear();
+            let state = self.state();
+            let bucket = state.bucket_of(cursor);
+            self.prefetch_ahead(&lookup, state, cursor, state.local_level(bucket));
+            let Some(reading) = lookup.begin_reading(state, bucket) else {
+                continue;
+            };
+            // Where a bucket was merged the walk is in the middle of the new interval: what lies before has been visited.
+            let from = if bucket == cursor { None } else { Some(cursor) };
+            if self.visit_chain(&lookup, reading, from, visitor, large).is_err() || !reading.is_unchanged() {
+                continue;
+            }
+            // The bucket may have been split between the two looks: then its interval is another.
+            let after = self.state();
+            let same_interval = after.bucket_of(cursor) == bucket && after.local_level(bucket) == state.local_level(bucket);
+            if after.flush_epoch() == state.flush_epoch() && same_interval {
+                return Ok(state.local_level(bucket));
+            }
+        }
+        Err(Unread::Busy)
+    }
+
+    fn visit_chain(
+        &self,
+        map: &ReaderMap,
+        reading: Reading,
+        from: Option<u64>,
+        visitor: &mut impl Visitor,
+        large: &mut Vec<Vec<u8>>,
+    ) -> Result<(), ()> {
+        let within = visitor.within();
+        reading.visit_all(
+            |word| within.is_none_or(|(start, end)| (start..end).contains(&word.offset().at())),
+            |glimpse, word_at| {
+                if from.is_some_and(|cursor| is_behind(cursor, self.hash(&glimpse.key(map)))) {
+                    return;
+                }
+                if glimpse.meta.value_bytes() > LARGE_VALUE_BYTES && visitor.copies_values() && within.is_none() {
+                    large.push(glimpse.key(map));
+                } else {
+                    visitor.visit(&self.sight(map, glimpse, word_at));
+                }
+            },
+        )
+    }
+
+    #[inline]
+    fn sight<'a>(&'a self, map: &'a ReaderMap, glimpse: Glimpse, word_at: u64) -> Sight<'a> {
+        Sight {
+            map,
+            glimpse,
+            deadline: glimpse.deadline(map),
+            word_at,
+            shard: self,
+        }
+    }
+
+    /// The cursor jumps about in memory: fetch the lines of a bucket some steps ahead, and the entries of one a step or two ahead.
+    #[inline]
+    fn prefetch_ahead(&self, lookup: &Lookup, state: IndexState, cursor: u64, bits: u32) {
+        let mut ahead = cursor;
+        for step in 1..=BUCKETS_AHEAD {
+            ahead = next_cursor(ahead, bits);
+            let at = self.map.bucket_at(state.bucket_of(ahead));
+            if step == 2 {
+                for place in 1..=PLACES as u64 {
+                    let word = IndexWord(lookup.load(at + place * WORD));
+                    self.map.prefetch(word.offset().at());
+                    self.map.prefetch(word.offset().at() + BUCKET_BYTES);
+                }
+            }
+        }
+        self.map.prefetch(self.map.bucket_at(state.bucket_of(ahead)));
+    }
+}
+
+/// The cursor after the bucket of `bits` low hash bits that `cursor` lies in; 0 when that was the last.
+pub fn next_cursor(cursor: u64, bits: u32) -> u64 {
+    let mask = (1u64 << bits) - 1;
+    let mut next = cursor | !mask;
+    next = next.reverse_bits().wrapping_add(1).reverse_bits();
+    next & mask
+}
+
+/// Whether a walk that is at this cursor has passed the keys of this hash.
+pub fn is_behind(cursor: u64, hash: u64) -> bool {
+    hash.reverse_bits() < cursor.reverse_bits()
+}

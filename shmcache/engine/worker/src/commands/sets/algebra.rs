@@ -1,0 +1,158 @@
+//! Intersection, union and difference of sets.
+
+use crate::commands::zsets::algebra::Operation;
+use crate::owner::collections::sort_of;
+use crate::owner::large::{Element, Opened};
+use crate::owner::Owner;
+use protocol::number::parse_int;
+use protocol::reply::Sink;
+use protocol::table::Command;
+use protocol::{Args, Fail};
+use shm::events::event;
+use shm::layout::Kind;
+use shm::name_sets::NameSet;
+
+const DEL: u8 = event("del");
+
+/// The operation, its sources, and the limit of SINTERCARD.
+type Request<'a> = (Operation, &'a Args<'a>, Option<usize>);
+
+pub fn parse<'a>(command: Command, args: &'a Args<'a>) -> Result<Request<'a>, Fail> {
+    Ok(match command {
+        Command::Sintercard => card_args(args).map(|(keys, limit)| (Operation::Intersection, keys, Some(limit)))?,
+        Command::Sinter => (Operation::Intersection, &args[1..], None),
+        Command::Sinterstore => (Operation::Intersection, &args[2..], None),
+        Command::Sunion => (Operation::Union, &args[1..], None),
+        Command::Sunionstore => (Operation::Union, &args[2..], None),
+        Command::Sdiff => (Operation::Difference, &args[1..], None),
+        Command::Sdiffstore => (Operation::Difference, &args[2..], None),
+        other => unreachable!("{other:?} is no set command"),
+    })
+}
+
+pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let (operation, keys, limit) = parse(command, args)?;
+    let sets = open_all(owner, keys)?;
+    let members = match operation {
+        Operation::Intersection => intersection(owner, &sets, limit.unwrap_or(usize::MAX)),
+        Operation::Union => union(owner, &sets),
+        Operation::Difference => difference(owner, &sets),
+    };
+    if limit.is_some() {
+        out.int(members.len() as i64);
+        return Ok(());
+    }
+    let stores = matches!(command, Command::Sinterstore | Command::Sunionstore | Command::Sdiffstore);
+    if !stores {
+        out.array(members.len());
+        members.into_iter().for_each(|member| out.bytes(member));
+        return Ok(());
+    }
+    // Each is there once.
+    let elements: Vec<Element> = members.into_iter().map(Element::of_set).collect();
+    if elements.is_empty() {
+        owner.event = DEL;
+    }
+    owner.store(args[1], Kind::Set, &elements, 0)?;
+    out.int(elements.len() as i64);
+    Ok(())
+}
+
+/// Keys and limit of SINTERCARD numkeys key ... [LIMIT n].
+fn card_args<'a, 'b>(args: &'b Args<'a>) -> Result<(&'b [&'a [u8]], usize), Fail> {
+    let count = parse_int(args[1]).filter(|&count| count > 0);
+    let count = count.ok_or_else(|| Fail::err("numkeys should be greater than 0"))?;
+    if count > args.len() as i64 - 2 {
+        return Err(Fail::err("Number of keys can't be greater than number of args"));
+    }
+    let (keys, rest) = args[2..].split_at(count as usize);
+    let mut limit = 0;
+    for option in rest.chunks(2) {
+        match option {
+            [word, number] if word.eq_ignore_ascii_case(b"limit") => {
+                limit = parse_int(number)
+                    .filter(|&limit| limit >= 0)
+                    .ok_or_else(|| Fail::err("LIMIT can't be negative"))?;
+            }
+            _ => return Err(Fail::syntax()),
+        }
+    }
+    Ok((keys, if limit == 0 { usize::MAX } else { limit as usize }))
+}
+
+/// The sets, all looked at before any is read: what has expired goes now, and no entry moves later.
+fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Opened>, Fail> {
+    for key in keys {
+        owner.lookup(key);
+    }
+    let mut sets = Vec::with_capacity(keys.len());
+    for key in keys {
+        let set = owner.open(key, Kind::Set)?;
+        if let Opened::Large(large) = &set {
+            owner.order(large);
+        }
+        sets.push(set);
+    }
+    Ok(sets)
+}
+
+fn size(owner: &Owner, set: &Opened) -> usize {
+    match set {
+        Opened::Missing => 0,
+        Opened::Compact(entry) => owner.small(entry).count,
+        Opened::Large(large) => owner.known_order(large).len(),
+    }
+}
+
+fn has(owner: &Owner, set: &Opened, member: &[u8]) -> bool {
+    match set {
+        Opened::Missing => false,
+        Opened::Compact(entry) => owner.small(entry).has_member(member),
+        Opened::Large(large) => {
+            let sort = sort_of(Kind::SetPart as u8, member, &[]);
+            owner.find_in_order(large, sort, member).1
+        }
+    }
+}
+
+fn members<'a>(owner: &'a Owner, set: &'a Opened) -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
+    match set {
+        Opened::Missing => Box::new(std::iter::empty()),
+        Opened::Compact(entry) => Box::new(owner.small(entry).strings()),
+        Opened::Large(large) => {
+            let items = owner.each_item(large);
+            Box::new(items.map(|item| owner.item_name(item)))
+        }
+    }
+}
+
+/// The smallest's members that all others have, up to `limit`.
+fn intersection<'a>(owner: &'a Owner, sets: &'a [Opened], limit: usize) -> Vec<&'a [u8]> {
+    let mut by_size: Vec<&Opened> = sets.iter().collect();
+    by_size.sort_by_key(|set| size(owner, set));
+    let Some((smallest, others)) = by_size.split_first() else {
+        return Vec::new();
+    };
+    members(owner, smallest)
+        .filter(|member| others.iter().all(|set| has(owner, set, member)))
+        .take(limit)
+        .collect()
+}
+
+fn union<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
+    let largest = sets.iter().map(|set| size(owner, set)).max().unwrap_or(0);
+    let mut seen = NameSet::with_capacity_and_hasher(largest, Default::default());
+    sets.iter()
+        .flat_map(|set| members(owner, set))
+        .filter(|member| seen.insert(*member))
+        .collect()
+}
+
+/// The first's members that no other has. Smaller sets are read and larger ones searched, so each costs at most its own size.
+fn difference<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
+    let (read, searched): (Vec<&Opened>, Vec<&Opened>) = sets[1..].iter().partition(|set| size(owner, set) < size(owner, &sets[0]));
+    let gone: NameSet = read.into_iter().flat_map(|set| members(owner, set)).collect();
+    members(owner, &sets[0])
+        .filter(|member| !gone.contains(member) && !searched.iter().any(|set| has(owner, set, member)))
+        .collect()
+}

@@ -1,0 +1,223 @@
+//! Commands that change one set. Commands on several are in `algebra`, SSCAN in `picks`, the other reads in `reads::sets`.
+
+pub(crate) mod algebra;
+
+use super::hashes::remove_parts;
+use super::picks::{self, different_items};
+use crate::index::EXPECTED;
+use crate::owner::large::{Element, Large, Opened};
+use crate::owner::{Entry, Owner};
+use protocol::number::parse_int;
+use protocol::reply::Sink;
+use protocol::table::Command;
+use protocol::{Args, Fail};
+use reads::random::{different, Dice};
+use shm::compact::Builder;
+use shm::events::event;
+use shm::layout::Kind;
+use shm::name_sets::NameSet;
+use std::collections::HashSet;
+
+const SADD: u8 = event("sadd");
+const SREM: u8 = event("srem");
+
+pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    match command {
+        Command::Sadd => {
+            let new = add(owner, args[1], &args[2..])?;
+            out.int(new as i64);
+        }
+        Command::Srem => {
+            let gone = remove(owner, args[1], &args[2..])?;
+            out.int(gone as i64);
+        }
+        Command::Smove => {
+            let moved = move_member(owner, args[1], args[2], args[3])?;
+            out.flag(moved);
+        }
+        Command::Spop if args.len() == 2 => match pop(owner, args[1], 1)?.first() {
+            Some(member) => out.bytes(member),
+            None => out.nil(),
+        },
+        Command::Spop if args.len() == 3 => {
+            let count = parse_int(args[2]).filter(|&count| count >= 0);
+            let count = count.ok_or_else(|| Fail::err("value is out of range, must be positive"))?;
+            let members = pop(owner, args[1], count as usize)?;
+            out.array(members.len());
+            members.iter().for_each(|member| out.bytes(member));
+        }
+        Command::Spop => return Err(Fail::syntax()),
+        Command::Sscan => picks::scan(owner, Kind::Set, args, out)?,
+        _ => algebra::run(owner, command, args, out)?,
+    }
+    Ok(())
+}
+
+/// A set of these members, each once.
+pub(super) fn elements_of<'a>(members: impl Iterator<Item = &'a [u8]>) -> Vec<Element> {
+    let mut seen = NameSet::default();
+    members.filter(|member| seen.insert(*member)).map(Element::of_set).collect()
+}
+
+/// Add members; how many are new.
+fn add(owner: &mut Owner, key: &[u8], members: &[&[u8]]) -> Result<usize, Fail> {
+    let limit = owner.compact_limits.set;
+    let fits = members.iter().all(|member| member.len() <= limit.element_bytes);
+    match owner.open(key, Kind::Set)? {
+        Opened::Large(large) => add_parts(owner, key, &large, members),
+        Opened::Compact(entry) => match extended(owner, &entry, members, limit.elements, fits) {
+            Extended::Same => Ok(0),
+            Extended::Small(value, new) => {
+                let deadline = owner.deadline(&entry);
+                owner.put(key, Kind::Set, &value, deadline)?;
+                Ok(new)
+            }
+            Extended::TooLarge => owner.within(|owner| {
+                let large = owner.enlarge(key, Kind::Set, &entry)?;
+                add_parts(owner, key, &large, members)
+            }),
+        },
+        Opened::Missing => {
+            let elements = elements_of(members.iter().copied());
+            owner.store(key, Kind::Set, &elements, 0)?;
+            Ok(elements.len())
+        }
+    }
+}
+
+/// What a compact set is with some members more.
+enum Extended {
+    Same,
+    Small(Vec<u8>, usize),
+    TooLarge,
+}
+
+fn extended(owner: &Owner, entry: &Entry, members: &[&[u8]], most: usize, fits: bool) -> Extended {
+    let old = owner.small(entry);
+    let mut new: Vec<&[u8]> = Vec::new();
+    for member in members {
+        if !old.has_member(member) && !new.contains(member) {
+            new.push(member);
+        }
+        if old.count + new.len() > most && !new.is_empty() {
+            return Extended::TooLarge;
+        }
+    }
+    if new.is_empty() {
+        return Extended::Same;
+    }
+    if !fits {
+        return Extended::TooLarge;
+    }
+    let room = owner.value(entry).len() + new.iter().map(|member| member.len() + 2).sum::<usize>();
+    let mut builder = Builder::with_room(room);
+    old.strings().for_each(|member| builder.string(member));
+    new.iter().for_each(|member| builder.string(member));
+    Extended::Small(builder.finish(), new.len())
+}
+
+fn add_parts(owner: &mut Owner, key: &[u8], large: &Large, members: &[&[u8]]) -> Result<usize, Fail> {
+    owner.expect_parts(large, members.iter().map(|member| (*member, 0)))?;
+    owner.several(members.len(), |owner| {
+        let mut new = 0;
+        for some in members.chunks(EXPECTED) {
+            owner.prefetch_parts(large, some.iter().copied());
+            for member in some {
+                if owner.part(large, member).is_none() {
+                    owner.put_part(large, member, &[], 0)?;
+                    new += 1;
+                }
+            }
+        }
+        if new > 0 {
+            owner.put_root(key, large)?;
+        }
+        Ok(new)
+    })
+}
+
+/// Remove members; how many there were. Without a member the key goes.
+fn remove(owner: &mut Owner, key: &[u8], members: &[&[u8]]) -> Result<usize, Fail> {
+    match owner.open(key, Kind::Set)? {
+        Opened::Missing => Ok(0),
+        Opened::Compact(entry) => keep(owner, key, &entry, |member, _| !members.contains(&member)),
+        Opened::Large(large) => remove_parts(owner, key, &large, members),
+    }
+}
+
+/// Keep some of a compact set's members, by name and position; how many are gone.
+fn keep(owner: &mut Owner, key: &[u8], entry: &Entry, mut keeps: impl FnMut(&[u8], usize) -> bool) -> Result<usize, Fail> {
+    let old = owner.small(entry);
+    let mut builder = Builder::with_room(owner.value(entry).len());
+    for (place, member) in old.strings().enumerate() {
+        if keeps(member, place) {
+            builder.string(member);
+        }
+    }
+    let gone = old.count - builder.count();
+    if builder.count() == 0 {
+        owner.remove(key);
+    } else if gone > 0 {
+        let deadline = owner.deadline(entry);
+        owner.put(key, Kind::Set, &builder.finish(), deadline)?;
+    }
+    Ok(gone)
+}
+
+fn has(owner: &mut Owner, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
+    Ok(match owner.open(key, Kind::Set)? {
+        Opened::Missing => false,
+        Opened::Compact(entry) => owner.small(&entry).has_member(member),
+        Opened::Large(large) => owner.part(&large, member).is_some(),
+    })
+}
+
+fn move_member(owner: &mut Owner, from: &[u8], to: &[u8], member: &[u8]) -> Result<bool, Fail> {
+    if owner.use_key(from).is_none() {
+        return Ok(false);
+    }
+    owner.open(to, Kind::Set)?;
+    if !has(owner, from, member)? {
+        return Ok(false);
+    }
+    if from != to {
+        owner.grouped(|owner| {
+            owner.event = SREM;
+            remove(owner, from, &[member])?;
+            owner.event = SADD;
+            add(owner, to, &[member]).map(|_| ())
+        })?;
+    }
+    Ok(true)
+}
+
+/// Take random members away.
+fn pop(owner: &mut Owner, key: &[u8], count: usize) -> Result<Vec<Vec<u8>>, Fail> {
+    let mut dice = Dice(owner.random());
+    match owner.open(key, Kind::Set)? {
+        Opened::Missing => Ok(Vec::new()),
+        Opened::Compact(entry) => {
+            let chosen: HashSet<usize> = different(count, owner.small(&entry).count, &mut dice).into_iter().collect();
+            let mut members = Vec::with_capacity(chosen.len());
+            keep(owner, key, &entry, |member, place| {
+                let goes = chosen.contains(&place);
+                if goes {
+                    members.push(member.to_vec());
+                }
+                !goes
+            })?;
+            Ok(members)
+        }
+        Opened::Large(large) => {
+            let items = different_items(owner.order(&large), count, &mut dice);
+            let members: Vec<Vec<u8>> = items.into_iter().map(|item| owner.item_name(item).to_vec()).collect();
+            if members.len() == owner.length(&large) {
+                // Its parts are freed in slices, between commands.
+                owner.remove(key);
+            } else {
+                remove_parts(owner, key, &large, &members)?;
+            }
+            Ok(members)
+        }
+    }
+}

@@ -1,0 +1,474 @@
+//! Consumer groups: XGROUP, XREADGROUP, XACK, XPENDING.
+//!
+//! What is delivered, claimed or acknowledged leaves the key as it is, for WATCH and for those who wait for entries: its root is not written. It is when
+//! groups and consumers come and go, as there are messages about that.
+
+use super::args::{count_arg, end_arg, id_arg, ids_arg, start_arg};
+use super::progress::Extent;
+use super::{stream, write_fields, write_id, Reads};
+use crate::commands::subcommand::{subcommand, Form};
+use crate::owner::large::Large;
+use crate::owner::stream::{Consumer, Group, Pending, StreamId};
+use crate::owner::Owner;
+use protocol::number::int_arg;
+use protocol::reply::Sink;
+use protocol::table::Command;
+use protocol::{Args, Fail, Refused};
+use shm::databases::bare;
+use shm::events;
+use std::collections::BTreeMap;
+
+const FORMS: &[Form] = &[
+    ("create", 5..=usize::MAX),
+    ("setid", 5..=usize::MAX),
+    ("destroy", 4..=4),
+    ("createconsumer", 5..=5),
+    ("delconsumer", 5..=5),
+];
+
+pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    match command {
+        Command::Xreadgroup => read(owner, args, out),
+        Command::Xack => acknowledge(owner, args, out),
+        Command::Xpending => pending(owner, args, out),
+        _ => manage(owner, args, out),
+    }
+}
+
+pub(super) fn no_group(key: &[u8], group: &[u8], whence: &str) -> Fail {
+    let (key, group) = (String::from_utf8_lossy(bare(key)), String::from_utf8_lossy(group));
+    Fail::new("NOGROUP", format!("No such key '{key}' or consumer group '{group}'{whence}"))
+}
+
+pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> Fail {
+    let (key, group) = (String::from_utf8_lossy(bare(key)), String::from_utf8_lossy(group));
+    Fail::new("NOGROUP", format!("No such consumer group '{group}' for key name '{key}'"))
+}
+
+/// Of a subcommand that is known, with arguments that are not.
+pub(super) fn misused(args: &Args) -> Fail {
+    let (name, word) = (
+        String::from_utf8_lossy(args[0]).to_uppercase(),
+        String::from_utf8_lossy(args[1]),
+    );
+    Fail::err(format!(
+        "unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP."
+    ))
+}
+
+/// Stream and group at a key; an error if one of them is not there.
+pub(super) fn group_at(owner: &mut Owner, key: &[u8], name: &[u8]) -> Result<(Large, Group), Fail> {
+    let large = stream(owner, key)?;
+    let found = large.and_then(|large| Some((large, owner.group(&large, name)?)));
+    found.ok_or_else(|| no_group(key, name, ""))
+}
+
+/// Note that a consumer has asked, making it if there is none, of which the key's event tells; `is_given`: it also gets something.
+pub(super) fn meet(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], name: &[u8], is_given: bool) -> Result<(), Fail> {
+    let (now, known) = (owner.now_ms, owner.consumer(large, group, name));
+    if known.is_none() {
+        owner.event = events::event("xgroup-createconsumer");
+        owner.put_root(key, large)?;
+        owner.event = 0;
+    }
+    let active_ms = if is_given {
+        now
+    } else {
+        known.map_or(u64::MAX, |known| known.active_ms)
+    };
+    owner.put_consumer(large, group, name, Consumer { seen_ms: now, active_ms })?;
+    Ok(())
+}
+
+// ---------------------------------------------------------------- XGROUP
+
+fn manage(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let Some(word) = subcommand("XGROUP", FORMS, args, out)? else {
+        return Ok(());
+    };
+    let (key, name) = (args[2], args[3]);
+    let creates = word == "create";
+    let (makes_stream, read) = if creates || word == "setid" {
+        group_options(args, creates)?
+    } else {
+        (false, None)
+    };
+    let found = stream(owner, key)?;
+    if found.is_none() && !makes_stream {
+        return Err(Fail::err(
+            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
+        ));
+    }
+    let known = found.and_then(|large| owner.group(&large, name));
+    if creates {
+        if known.is_some() {
+            // An id that is none is told first.
+            id_or_last(owner, found.as_ref(), args[4])?;
+            return Err(Fail::new("BUSYGROUP", "Consumer Group name already exists"));
+        }
+        return create(owner, args, found, read, out);
+    }
+    let large = found.expect("only CREATE goes on without one");
+    if word == "destroy" {
+        out.flag(known.is_some());
+        return match known {
+            Some(_) => {
+                let pending = owner.pending_ranks(&large, name, StreamId::default(), StreamId::MAX).len();
+                let count = pending + owner.consumers(&large, name).len() + 1;
+                change(owner, key, &large, "xgroup-destroy", count, |owner| {
+                    owner.remove_group(&large, name);
+                    Ok(())
+                })
+            }
+            None => Ok(()),
+        };
+    }
+    if known.is_none() {
+        return Err(no_group_of(key, name));
+    }
+    match word {
+        "setid" => {
+            let last = match args[4] {
+                b"-" | b"+" => start_arg(args[4])?,
+                id => id_or_last(owner, Some(&large), id)?,
+            };
+            change(owner, key, &large, "xgroup-setid", 1, |owner| {
+                Ok(owner.put_group(&large, name, Group { last, read })?)
+            })?;
+            out.ok();
+        }
+        "createconsumer" => {
+            let is_new = owner.consumer(&large, name, args[4]).is_none();
+            if is_new {
+                owner.several(2, |owner| meet(owner, key, &large, name, args[4], false))?;
+            }
+            out.flag(is_new);
+        }
+        _ => {
+            let gone = delete_consumer(owner, key, &large, name, args[4])?;
+            out.int(gone as i64);
+        }
+    }
+    Ok(())
+}
+
+/// A change of so many parts, of which the key's event tells.
+fn change(
+    owner: &mut Owner,
+    key: &[u8],
+    large: &Large,
+    event: &'static str,
+    count: usize,
+    mut make: impl FnMut(&mut Owner) -> Result<(), Fail>,
+) -> Result<(), Fail> {
+    let event = events::event(event);
+    owner.several(count + 1, |owner| {
+        make(owner)?;
+        owner.event = event;
+        owner.put_root(key, large)?;
+        Ok(())
+    })
+}
+
+/// Whether CREATE may make the stream, and how many entries the group is said to have read.
+fn group_options(args: &Args, creates: bool) -> Result<(bool, Option<u64>), Fail> {
+    let (mut makes_stream, mut read) = (false, None);
+    let mut options = args[5..].iter();
+    while let Some(word) = options.next() {
+        if creates && word.eq_ignore_ascii_case(b"mkstream") {
+            makes_stream = true;
+        } else if let (true, Some(count)) = (word.eq_ignore_ascii_case(b"entriesread"), options.next()) {
+            read = match int_arg(count)? {
+                -1 => None,
+                count => Some(u64::try_from(count).map_err(|_| Fail::err("value for ENTRIESREAD must be positive or -1"))?),
+            };
+        } else {
+            return Err(misused(args));
+        }
+    }
+    Ok((makes_stream, read))
+}
+
+fn id_or_last(owner: &Owner, large: Option<&Large>, text: &[u8]) -> Result<StreamId, Fail> {
+    match text {
+        b"$" => Ok(large.map_or(StreamId::default(), |large| owner.stream_state(large).last)),
+        _ => id_arg(text, 0),
+    }
+}
+
+fn create(owner: &mut Owner, args: &Args, found: Option<Large>, read: Option<u64>, out: &mut impl Sink) -> Result<(), Fail> {
+    let (key, name) = (args[2], args[3]);
+    let last = id_or_last(owner, found.as_ref(), args[4])?;
+    owner.grouped(|owner| {
+        let large = match found {
+            Some(large) => large,
+            None => owner.new_stream(key)?,
+        };
+        change(owner, key, &large, "xgroup-create", 1, |owner| {
+            Ok(owner.put_group(&large, name, Group { last, read })?)
+        })
+    })?;
+    out.ok();
+    Ok(())
+}
+
+/// How many entries were pending for it.
+fn delete_consumer(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], name: &[u8]) -> Result<usize, Fail> {
+    if owner.consumer(large, group, name).is_none() {
+        return Ok(0);
+    }
+    let ranks = owner.pending_ranks(large, group, StreamId::default(), StreamId::MAX);
+    let of_it = owner.pendings(large, ranks).filter(|pending| pending.consumer == name);
+    let ids: Vec<StreamId> = of_it.map(|pending| pending.id).collect();
+    change(owner, key, large, "xgroup-delconsumer", ids.len() + 1, |owner| {
+        for &id in &ids {
+            owner.remove_pending(large, group, id);
+        }
+        owner.remove_consumer(large, group, name);
+        Ok(())
+    })?;
+    Ok(ids.len())
+}
+
+// ---------------------------------------------------------------- XREADGROUP
+
+fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let reads = Reads::parse(args, true)?;
+    let (group, _) = reads.group.expect("it was asked for");
+    // All of it is looked at before anything is done.
+    let mut wanted = Vec::new();
+    for (&key, &id) in reads.keys.iter().zip(reads.ids) {
+        let large = stream(owner, key)?.filter(|large| owner.group(large, group).is_some());
+        let large = large.ok_or_else(|| no_group(key, group, " in XREADGROUP with GROUP option"))?;
+        let after = match id {
+            b">" => None,
+            b"$" => {
+                return Err(Fail::err(
+                    "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
+                ))
+            }
+            _ => Some(id_arg(id, 0)?),
+        };
+        wanted.push((key, large, after));
+    }
+    let mut answers = Vec::new();
+    for (key, large, after) in wanted {
+        let entries = match after {
+            Some(after) => Some(history(owner, key, &large, &reads, after)?.into_iter().map(|id| (id, None)).collect()),
+            None => match claim_and_deliver(owner, key, &large, &reads) {
+                // What the streams before it have delivered must reach the consumer.
+                Err(fail) if fail.is_for_memory() && !answers.is_empty() => None,
+                delivered => Some(delivered?).filter(|entries| !entries.is_empty()),
+            },
+        };
+        // Who gets nothing is not noted: that would be a write for each question, and wake those who wait for one.
+        answers.extend(entries.map(|entries| (key, large, entries)));
+    }
+    if answers.is_empty() {
+        out.nil();
+        return Ok(());
+    }
+    out.array(answers.len());
+    for (key, large, entries) in answers {
+        out.array(2);
+        out.bytes(key);
+        out.array(entries.len());
+        for (id, figures) in entries {
+            out.array(if figures.is_some() { 4 } else { 2 });
+            write_id(id, out);
+            match owner.stream_entry(&large, id) {
+                Some(value) => write_fields(value, out),
+                // It was deleted after it had been delivered.
+                None => out.nil(),
+            }
+            figures.into_iter().flatten().for_each(|figure| out.int(figure as i64));
+        }
+    }
+    Ok(())
+}
+
+/// An entry; with CLAIM also its idle time in ms and the number of its earlier deliveries.
+type Delivered = (StreamId, Option<[u64; 2]>);
+
+/// The entries for the id `>`: with CLAIM the idle ones, longest idle first, and then the new ones.
+fn claim_and_deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads) -> Result<Vec<Delivered>, Fail> {
+    let (name, consumer) = reads.group.expect("it was asked for");
+    let now = owner.now_ms;
+    let idle_ms = |pending: &Pending| now.saturating_sub(pending.delivered_ms);
+    let mut idle: Vec<Pending> = Vec::new();
+    if let Some(least_ms) = reads.claim_ms {
+        let ranks = owner.pending_ranks(large, name, StreamId::default(), StreamId::MAX);
+        let is_due = |pending: &Pending| idle_ms(pending) >= least_ms && owner.stream_entry(large, pending.id).is_some();
+        idle.extend(owner.pendings(large, ranks).filter(is_due));
+        idle.sort_by_key(|pending| pending.delivered_ms);
+        idle.truncate(reads.most);
+    }
+    if !idle.is_empty() {
+        owner.several(idle.len() + 2, |owner| {
+            meet(owner, key, large, name, consumer, true)?;
+            for pending in &idle {
+                let claimed = Pending {
+                    id: pending.id,
+                    consumer: consumer.to_vec(),
+                    delivered_ms: now,
+                    count: pending.count + 1,
+                };
+                owner.put_pending(large, name, &claimed)?;
+            }
+            Ok::<_, Fail>(())
+        })?;
+    }
+    let new = match deliver(owner, key, large, reads, reads.most - idle.len()) {
+        Err(fail) if fail.is_for_memory() && !idle.is_empty() => None,
+        delivered => delivered?,
+    };
+    let claimed = idle.iter().map(|pending| (pending.id, Some([idle_ms(pending), pending.count])));
+    Ok(claimed.chain(new.into_iter().flatten().map(|id| (id, reads.claim_ms.map(|_| [0, 0])))).collect())
+}
+
+/// What a pending entry stores in addition to the names of group and consumer: id, delivery time, count.
+const PENDING_BYTES: usize = 32;
+
+/// Give a consumer what its group has not read yet; None if that is nothing.
+fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: usize) -> Result<Option<Vec<StreamId>>, Fail> {
+    let (name, consumer) = reads.group.expect("it was asked for");
+    let mut group = owner.group(large, name).expect("it was seen");
+    let Some(first) = group.last.next() else { return Ok(None) };
+    let ranks = owner.entry_ranks(large, first, StreamId::MAX);
+    let items = owner.known_order(large).range(ranks).take(most);
+    let mut ids: Vec<StreamId> = items.map(|item| owner.entry_id(item)).collect();
+    if ids.is_empty() {
+        return Ok(None);
+    }
+    if !reads.no_ack {
+        // Pending entries are new data: a full shard delivers fewer, until the consumer acknowledges some.
+        ids.truncate(owner.parts_that_fit(ids.len(), name.len() + consumer.len() + PENDING_BYTES));
+    }
+    let &last = ids.last().ok_or(Refused::OutOfMemory)?;
+    let extent = Extent::of(owner, large);
+    group.read = ids.iter().fold(group.read, |read, &id| extent.read(read, id));
+    group.last = last;
+    let now = owner.now_ms;
+    owner.several(ids.len() + 2, |owner| {
+        meet(owner, key, large, name, consumer, true)?;
+        for &id in ids.iter().filter(|_| !reads.no_ack) {
+            let pending = Pending {
+                id,
+                consumer: consumer.to_vec(),
+                delivered_ms: now,
+                count: 1,
+            };
+            owner.put_pending(large, name, &pending)?;
+        }
+        // Last: of many entries whatever ends this half way has some delivered again, and none lost.
+        owner.put_group(large, name, group)?;
+        Ok::<_, Fail>(())
+    })?;
+    Ok(Some(ids))
+}
+
+/// What was given to a consumer before, and is not acknowledged.
+fn history(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, after: StreamId) -> Result<Vec<StreamId>, Fail> {
+    let (name, consumer) = reads.group.expect("it was asked for");
+    let found: Vec<Pending> = match after.next() {
+        Some(first) => {
+            let ranks = owner.pending_ranks(large, name, first, StreamId::MAX);
+            let of_it = owner.pendings(large, ranks).filter(|pending| pending.consumer == consumer);
+            of_it.take(reads.most).collect()
+        }
+        None => Vec::new(),
+    };
+    let now = owner.now_ms;
+    owner.several(found.len() + 1, |owner| {
+        meet(owner, key, large, name, consumer, !found.is_empty())?;
+        for pending in &found {
+            if owner.stream_entry(large, pending.id).is_some() {
+                let again = Pending {
+                    delivered_ms: now,
+                    count: pending.count + 1,
+                    ..pending.clone()
+                };
+                owner.put_pending(large, name, &again)?;
+            }
+        }
+        Ok::<_, Fail>(())
+    })?;
+    Ok(found.into_iter().map(|pending| pending.id).collect())
+}
+
+// ---------------------------------------------------------------- XACK, XPENDING
+
+fn acknowledge(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let name = args[2];
+    let found = stream(owner, args[1])?.filter(|large| owner.group(large, name).is_some());
+    let Some(large) = found else {
+        out.int(0);
+        return Ok(());
+    };
+    let ids = ids_arg(&args[3..])?;
+    let gone = owner.several(ids.len(), |owner| {
+        Ok::<_, Fail>(ids.iter().filter(|&&id| owner.remove_pending(&large, name, id)).count())
+    })?;
+    out.int(gone as i64);
+    Ok(())
+}
+
+fn pending(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let (key, name) = (args[1], args[2]);
+    if args.len() == 3 {
+        let (large, _) = group_at(owner, key, name)?;
+        return summary(owner, &large, name, out);
+    }
+    let has_idle = args[3].eq_ignore_ascii_case(b"idle");
+    let at = if has_idle { 5 } else { 3 };
+    if !(at + 3..=9).contains(&args.len()) {
+        return Err(Fail::syntax());
+    }
+    let least_idle = if has_idle { int_arg(args[4])? } else { 0 };
+    let most = count_arg(args[at + 2])?;
+    let (first, last) = (start_arg(args[at])?, end_arg(args[at + 1])?);
+    let (large, _) = group_at(owner, key, name)?;
+    let ranks = owner.pending_ranks(&large, name, first, last);
+    let now = owner.now_ms;
+    let idle = |pending: &Pending| now.saturating_sub(pending.delivered_ms) as i64;
+    let found: Vec<Pending> = owner
+        .pendings(&large, ranks)
+        .filter(|pending| args.get(at + 3).is_none_or(|&consumer| consumer == pending.consumer))
+        .filter(|pending| idle(pending) >= least_idle)
+        .take(most)
+        .collect();
+    out.array(found.len());
+    for pending in found {
+        out.array(4);
+        write_id(pending.id, out);
+        out.bytes(&pending.consumer);
+        out.int(idle(&pending));
+        out.int(pending.count as i64);
+    }
+    Ok(())
+}
+
+/// How many there are, the first and the last, and how many each consumer has.
+fn summary(owner: &mut Owner, large: &Large, name: &[u8], out: &mut impl Sink) -> Result<(), Fail> {
+    let ranks = owner.pending_ranks(large, name, StreamId::default(), StreamId::MAX);
+    let (mut ends, mut of_each) = (None, BTreeMap::<Vec<u8>, usize>::new());
+    for pending in owner.pendings(large, ranks.clone()) {
+        ends = Some((ends.map_or(pending.id, |(first, _)| first), pending.id));
+        *of_each.entry(pending.consumer).or_default() += 1;
+    }
+    out.array(4);
+    out.int(ranks.len() as i64);
+    let Some((first, last)) = ends else {
+        (0..3).for_each(|_| out.nil());
+        return Ok(());
+    };
+    write_id(first, out);
+    write_id(last, out);
+    out.array(of_each.len());
+    for (consumer, count) in of_each {
+        out.array(2);
+        out.bytes(&consumer);
+        out.bytes(count.to_string().as_bytes());
+    }
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! XINFO: what is known of a stream, its groups and their consumers. Answers are names and values in turn.
+
+use super::args::count_arg;
+use super::groups::{misused, no_group_of};
+use super::progress::Extent;
+use super::{stream, write_entries, write_id};
+use crate::commands::subcommand::{subcommand, Form};
+use crate::owner::large::Large;
+use crate::owner::stream::{Group, Pending, StreamId};
+use crate::owner::Owner;
+use protocol::reply::Sink;
+use protocol::{Args, Fail};
+use std::collections::HashMap;
+
+const FORMS: &[Form] = &[("consumers", 4..=4), ("groups", 3..=3), ("stream", 3..=usize::MAX)];
+/// Entries, and pending ones of each group and consumer, that FULL shows unless told otherwise.
+const FULL_COUNT: usize = 10;
+
+pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let Some(word) = subcommand("XINFO", FORMS, args, out)? else {
+        return Ok(());
+    };
+    let large = stream(owner, args[2])?.ok_or_else(|| Fail::err("no such key"))?;
+    match word {
+        "groups" => {
+            let names = owner.groups(&large);
+            out.array(names.len());
+            for name in names {
+                out.array(12);
+                let pending = owner.pending_ranks(&large, &name, StreamId::default(), StreamId::MAX).len();
+                let consumers = owner.consumers(&large, &name).len();
+                field("name", out).bytes(&name);
+                field("consumers", out).int(consumers as i64);
+                field("pending", out).int(pending as i64);
+                write_progress(owner, &large, &name, out);
+            }
+        }
+        "consumers" => write_consumers(owner, args, &large, out)?,
+        _ => write_stream(owner, args, &large, out)?,
+    }
+    Ok(())
+}
+
+/// The name of what is written next.
+fn field<'a, S: Sink>(name: &str, out: &'a mut S) -> &'a mut S {
+    out.bytes(name.as_bytes());
+    out
+}
+
+fn write_number(value: Option<i64>, out: &mut impl Sink) {
+    match value {
+        Some(value) => out.int(value),
+        None => out.nil(),
+    }
+}
+
+/// How far a group has come: three fields.
+fn write_progress(owner: &mut Owner, large: &Large, name: &[u8], out: &mut impl Sink) {
+    let unknown = Group {
+        last: StreamId::default(),
+        read: None,
+    };
+    let group = owner.group(large, name).unwrap_or(unknown);
+    write_id(group.last, field("last-delivered-id", out));
+    write_number(group.read.map(|read| read as i64), field("entries-read", out));
+    write_number(Extent::of(owner, large).lag(&group), field("lag", out));
+}
+
+fn idle(owner: &Owner, since_ms: u64) -> i64 {
+    if since_ms == u64::MAX {
+        return -1;
+    }
+    owner.now_ms.saturating_sub(since_ms) as i64
+}
+
+fn write_consumers(owner: &mut Owner, args: &Args, large: &Large, out: &mut impl Sink) -> Result<(), Fail> {
+    let group = args[3];
+    if owner.group(large, group).is_none() {
+        return Err(no_group_of(args[2], group));
+    }
+    let ranks = owner.pending_ranks(large, group, StreamId::default(), StreamId::MAX);
+    let mut of_each: HashMap<Vec<u8>, i64> = HashMap::new();
+    for pending in owner.pendings(large, ranks) {
+        *of_each.entry(pending.consumer).or_default() += 1;
+    }
+    let names = owner.consumers(large, group);
+    out.array(names.len());
+    for name in names {
+        let Some(consumer) = owner.consumer(large, group, &name) else {
+            continue;
+        };
+        out.array(8);
+        field("name", out).bytes(&name);
+        field("pending", out).int(of_each.get(&name).copied().unwrap_or(0));
+        field("idle", out).int(idle(owner, consumer.seen_ms));
+        field("inactive", out).int(idle(owner, consumer.active_ms));
+    }
+    Ok(())
+}
+
+fn write_stream(owner: &mut Owner, args: &Args, large: &Large, out: &mut impl Sink) -> Result<(), Fail> {
+    let full = match &args[3..] {
+        [] => None,
+        [word, rest @ ..] if word.eq_ignore_ascii_case(b"full") => match rest {
+            [] => Some(FULL_COUNT),
+            // 0 is all of them.
+            [word, count] if word.eq_ignore_ascii_case(b"count") => {
+                Some(count_arg(count)?).map(|count| if count == 0 { usize::MAX } else { count })
+            }
+            _ => return Err(misused(args)),
+        },
+        _ => return Err(misused(args)),
+    };
+    let (state, count) = (owner.stream_state(large), owner.entry_count(large));
+    let first = owner.entry_at(large, 0).filter(|_| count > 0);
+    out.array(if full.is_some() { 18 } else { 20 });
+    field("length", out).int(count as i64);
+    // What a tree of Redis' making would have.
+    let nodes = count.div_ceil(owner.compact_limits.stream_node());
+    field("radix-tree-keys", out).int(nodes as i64);
+    field("radix-tree-nodes", out).int(nodes as i64 + 1);
+    write_id(state.last, field("last-generated-id", out));
+    write_id(state.max_deleted, field("max-deleted-entry-id", out));
+    field("entries-added", out).int(state.added as i64);
+    write_id(first.unwrap_or_default(), field("recorded-first-entry-id", out));
+    let groups = owner.groups(large);
+    let Some(most) = full else {
+        field("groups", out).int(groups.len() as i64);
+        for (name, rank) in [("first-entry", 0), ("last-entry", count.saturating_sub(1))] {
+            let out = field(name, out);
+            match owner.known_order(large).range(rank..rank + 1).next().filter(|_| count > 0) {
+                Some(item) => super::write_entry(owner.entry_id(item), owner.item_value(item), out),
+                None => out.nil(),
+            }
+        }
+        return Ok(());
+    };
+    write_entries(owner, large, 0..count.min(most), field("entries", out));
+    field("groups", out).array(groups.len());
+    for group in groups {
+        write_group(owner, large, &group, most, out);
+    }
+    Ok(())
+}
+
+/// A group with all that FULL tells of it.
+fn write_group(owner: &mut Owner, large: &Large, group: &[u8], most: usize, out: &mut impl Sink) {
+    let ranks = owner.pending_ranks(large, group, StreamId::default(), StreamId::MAX);
+    let pendings: Vec<Pending> = owner.pendings(large, ranks).collect();
+    let mut of_each: HashMap<&[u8], Vec<&Pending>> = HashMap::new();
+    for pending in &pendings {
+        of_each.entry(&pending.consumer).or_default().push(pending);
+    }
+    out.array(14);
+    field("name", out).bytes(group);
+    write_progress(owner, large, group, out);
+    field("pel-count", out).int(pendings.len() as i64);
+    field("pending", out).array(pendings.len().min(most));
+    for pending in pendings.iter().take(most) {
+        out.array(4);
+        write_id(pending.id, out);
+        out.bytes(&pending.consumer);
+        out.int(pending.delivered_ms as i64);
+        out.int(pending.count as i64);
+    }
+    let names = owner.consumers(large, group);
+    field("consumers", out).array(names.len());
+    for name in names {
+        let seen = owner.consumer(large, group, &name);
+        let of_it = of_each.get(&name[..]).map_or(&[][..], |pendings| pendings);
+        out.array(10);
+        field("name", out).bytes(&name);
+        field("seen-time", out).int(seen.map_or(0, |consumer| consumer.seen_ms as i64));
+        field("active-time", out).int(seen.map_or(-1, |consumer| consumer.active_ms as i64));
+        field("pel-count", out).int(of_it.len() as i64);
+        field("pending", out).array(of_it.len().min(most));
+        for pending in of_it.iter().take(most) {
+            out.array(3);
+            write_id(pending.id, out);
+            out.int(pending.delivered_ms as i64);
+            out.int(pending.count as i64);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! PFADD and PFMERGE. The format is in `reads::hyperloglog`.
+
+use crate::commands::write::{patch_changed, replace, string_entry};
+use crate::owner::Owner;
+use protocol::reply::Sink;
+use protocol::table::Command;
+use protocol::{Args, Fail};
+use reads::hyperloglog::{pack, Family, Sketch, Unions, REGISTERS};
+
+pub fn write(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    match command {
+        Command::Pfadd => add(owner, args, out),
+        Command::Pfmerge => merge(owner, args, out),
+        other => unreachable!("{other:?} writes no HyperLogLog"),
+    }
+}
+
+/// Writes only if a register rises (or there is no key yet).
+pub(crate) fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let entry = string_entry(owner, args[1])?;
+    let old = entry.as_ref().map(|entry| Sketch::open(owner.value(entry))).transpose()?;
+    let family = old.map_or(Family::Redis, |old| old.family);
+    let places: Vec<(usize, u8)> = args[2..].iter().map(|element| family.place(element)).collect();
+    let mut risen = None;
+    if old.map_or(Ok(true), |old| old.is_below(&places))? {
+        let mut ranks = old.map_or_else(|| Ok(Box::new([0; REGISTERS])), |old| old.ranks())?;
+        places
+            .iter()
+            .for_each(|&(register, rank)| ranks[register] = ranks[register].max(rank));
+        risen = Some(pack(family, &ranks));
+    }
+    if let Some(value) = &risen {
+        // A dense sketch has 12 KB, and changes in one place.
+        if entry.is_some_and(|entry| owner.value(&entry).len() > value.len()) {
+            replace(owner, args[1], entry, value)?;
+        } else {
+            patch_changed(owner, args[1], entry, 0, value)?;
+        }
+    }
+    out.flag(risen.is_some());
+    Ok(())
+}
+
+fn merge(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let mut unions = Unions::default();
+    for key in &args[1..] {
+        if let Some(entry) = string_entry(owner, key)? {
+            unions.add(owner.value(&entry))?;
+        }
+    }
+    let (family, union) = match (unions.redis.is_empty, unions.former.is_empty) {
+        (false, false) => return Err(Fail::err(
+            "a HyperLogLog of an older release cannot be merged with a newer one, as they hash differently: PFCOUNT adds them",
+        )),
+        (true, false) => (Family::Former, unions.former),
+        _ => (Family::Redis, unions.redis),
+    };
+    let entry = string_entry(owner, args[1])?;
+    let old = entry
+        .as_ref()
+        .map(|entry| Sketch::open(owner.value(entry))?.ranks())
+        .transpose()?;
+    if old.as_ref() != Some(&union.ranks) {
+        replace(owner, args[1], entry, &pack(family, &union.ranks))?;
+    }
+    out.ok();
+    Ok(())
+}

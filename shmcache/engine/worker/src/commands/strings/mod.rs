@@ -1,0 +1,7 @@
+//! SET and its conditions, and writes to bitmaps, bit fields and HyperLogLogs.
+
+pub(crate) mod assign;
+pub mod bitfield;
+pub mod bits;
+pub(crate) mod conditions;
+pub mod hyperloglog;

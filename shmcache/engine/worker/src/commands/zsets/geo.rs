@@ -1,0 +1,87 @@
+//! GEOADD, and the geospatial searches that can store their result.
+
+use super::changes::{element_of, set_scores, sort, Rules};
+use crate::commands::sort::check_target;
+use crate::owner::large::Element;
+use crate::owner::Owner;
+use protocol::reply::Sink;
+use protocol::table::Command;
+use protocol::{Args, Fail};
+use reads::geo::Point;
+use reads::geo_search::{find, write, Found, Query};
+use reads::zset_view::Scored;
+use shm::events::event;
+use shm::layout::Kind;
+
+/// GEOADD.
+pub fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let mut rules = Rules::default();
+    let mut count_changed = false;
+    let mut at = 2;
+    while let Some(word) = args.get(at) {
+        match word.to_ascii_lowercase().as_slice() {
+            b"nx" => rules.only_new = true,
+            b"xx" => rules.only_existing = true,
+            b"ch" => count_changed = true,
+            _ => break,
+        }
+        at += 1;
+    }
+    let triples = &args[at..];
+    if !triples.len().is_multiple_of(3) || (rules.only_new && rules.only_existing) {
+        return Err(Fail::syntax());
+    }
+    let mut pairs: Vec<Scored> = Vec::with_capacity(triples.len() / 3);
+    for triple in triples.chunks_exact(3) {
+        pairs.push((Point::parse(triple[0], triple[1])?.score(), triple[2]));
+    }
+    if pairs.is_empty() {
+        return Err(Fail::syntax());
+    }
+    let outcome = set_scores(owner, args[1], &pairs, rules)?;
+    out.int((outcome.added + if count_changed { outcome.updated } else { 0 }) as i64);
+    Ok(())
+}
+
+pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    match command {
+        Command::Geosearchstore => {
+            let query = Query::parse(owner, command, args, 2)?;
+            let found = find(owner, args[2], &query)?;
+            store(owner, args[1], &query, found, out)
+        }
+        _ => {
+            let query = Query::parse(owner, command, args, 1)?;
+            let found = find(owner, args[1], &query)?;
+            match query.target {
+                Some(target) => {
+                    check_target(owner, target)?;
+                    store(owner, target, &query, found, out)
+                }
+                None => {
+                    write(&query, &found, out);
+                    Ok(())
+                }
+            }
+        }
+    }
+}
+
+fn store(owner: &mut Owner, target: &[u8], query: &Query, found: Vec<Found>, out: &mut impl Sink) -> Result<(), Fail> {
+    let score = |one: &Found| {
+        if query.by_distance {
+            one.distance / query.unit
+        } else {
+            one.score
+        }
+    };
+    let mut all: Vec<Scored> = found.iter().map(|one| (score(one), one.member.as_slice())).collect();
+    sort(&mut all);
+    let elements: Vec<Element> = all.into_iter().map(element_of).collect();
+    if elements.is_empty() {
+        owner.event = event("del");
+    }
+    owner.store(target, Kind::Zset, &elements, 0)?;
+    out.int(elements.len() as i64);
+    Ok(())
+}

@@ -1,0 +1,549 @@
+//! A worker's lines to the other workers of its instance, and the shards that it holds by them.
+//!
+//! ```text
+//! coordinator                                       another worker
+//! ASK token, commands          ───────────────────► opens a group, runs them in it; from here on it serves nobody else
+//!                              ◄─────────────────── their results
+//! ASK ...                      ◄──────────────────► as often as it takes
+//! PREPARE mark                 ───────────────────► its group can be committed whatever happens (owner/prepared.rs)
+//! decides: its own log's head moves
+//! COMMIT, or DROP at any time  ───────────────────► done; it serves others again
+//! ```
+//! Shards are held in ascending order, and the coordinator owns the lowest of them: who waits for a shard holds lower ones only, so nobody waits in a circle.
+//!
+//! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
+//! they lock any other, so that healthy shards do not wait for it again and again.
+
+use super::forecast::Forecast;
+pub use super::message::VERSION;
+use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RUN};
+use super::outbox::Outbox;
+use super::Workers;
+use crate::owner::admission::Reserve;
+use protocol::lines::{Gone, Line};
+use protocol::reply::Sink;
+use protocol::Refused;
+use shm::failpoint::{pass, FailPoint};
+use shm::log::mark::Mark;
+use shm::slots::slot_of;
+use std::time::{Duration, Instant};
+
+/// So long a shard is waited for that serves others; then nothing is done, and whoever asked may ask again.
+const HOLD_TIME: Duration = Duration::from_millis(200);
+const SUCCESSOR_TIME: Duration = Duration::from_secs(5);
+/// No killed worker has a successor that serves within this time.
+const SUCCESSOR_TIME_MIN: Duration = Duration::from_millis(1);
+const BUSY_PAUSE: Duration = Duration::from_micros(200);
+const GONE_PAUSE: Duration = Duration::from_millis(5);
+/// So long a shard that is held may take for what it is asked.
+const ANSWER_TIME: Duration = Duration::from_secs(30);
+/// A shard is locked first if its batch is larger: the transfer must not count against HOLD_TIME.
+const LOCKING_BYTES_MAX: usize = 256 << 10;
+/// Longest sleep before the line is looked at again.
+const LOOK_MS: i32 = 100;
+
+struct Held {
+    shard: u16,
+    writes: bool,
+    is_prepared: bool,
+    asked_at: Instant,
+}
+
+/// A request whose answer is outstanding.
+struct Posted {
+    shard: u16,
+    prepares: bool,
+    at: Instant,
+}
+
+pub struct Peers {
+    own: u16,
+    /// Slot -> shard.
+    slots: Vec<u16>,
+    lines: Vec<Option<Line>>,
+    pub(super) workers: Box<dyn Workers>,
+    /// By shard. An unresponsive one has no line.
+    is_unresponsive: Vec<bool>,
+    /// By shard, the own one included.
+    pub(super) outboxes: Vec<Outbox>,
+    pub(super) forecast: Forecast,
+    /// The number of the running unit in its round, from 1; 0 outside of rounds.
+    pub(super) unit: u32,
+    /// The transaction has deferred a command or a lock.
+    pub(super) has_deferred: bool,
+    /// Ascending.
+    posted: Vec<Posted>,
+    /// For the next requests, as in `Message`.
+    pub reserve: Reserve,
+    pub event: u8,
+    flushes_scripts: bool,
+    /// By the transaction under way, in ascending order.
+    held: Vec<Held>,
+    /// Of the transaction under way, or the last one.
+    token: u64,
+    /// The own region says that it is not decided yet.
+    pub is_announced: bool,
+    /// Its time, unix us.
+    pub now_us: u64,
+    /// If the next requests also prepare the written shards: their mark, None if there is one part. Its stamp is a guess, for not all shards have answered.
+    pub guess: Option<Option<Mark>>,
+    /// The largest that another worker has told.
+    pub last_stamp: u64,
+    /// Why nothing of the transaction under way can be done any more.
+    pub failed: Option<Refused>,
+    /// Other shards on whose logs rests what was done since somebody took them.
+    pub rests: Vec<u16>,
+}
+
+impl Peers {
+    /// `slots`: the shard of each slot.
+    pub fn new(own: u16, slots: Vec<u16>, workers: Box<dyn Workers>) -> Peers {
+        let shards = slots.iter().max().map_or(1, |&last| last as usize + 1).max(own as usize + 1);
+        Peers {
+            own,
+            slots,
+            lines: (0..shards).map(|_| None).collect(),
+            workers,
+            is_unresponsive: vec![false; shards],
+            outboxes: (0..shards).map(|_| Outbox::new(size_of::<u64>() + shards * size_of::<u16>())).collect(),
+            forecast: Forecast::default(),
+            unit: 0,
+            has_deferred: false,
+            posted: Vec::new(),
+            reserve: Reserve::None,
+            event: 0,
+            flushes_scripts: false,
+            held: Vec::new(),
+            token: own as u64,
+            is_announced: false,
+            now_us: 0,
+            guess: None,
+            last_stamp: 0,
+            failed: None,
+            rests: Vec::new(),
+        }
+    }
+
+    #[inline]
+    pub fn own(&self) -> u16 {
+        self.own
+    }
+
+    #[inline]
+    pub fn shards(&self) -> u16 {
+        self.lines.len() as u16
+    }
+
+    #[inline]
+    pub fn shard_of(&self, key: &[u8]) -> u16 {
+        self.slots[slot_of(key) as usize]
+    }
+
+    /// Whether a transaction is under way.
+    pub fn holds(&self) -> bool {
+        !self.held.is_empty() || self.failed.is_some() || self.unit != 0 || self.has_deferred
+    }
+
+    /// Whether commands with predicted results are yet to be sent.
+    pub fn has_predicted(&self) -> bool {
+        self.has_deferred && self.outboxes.iter().any(|outbox| !outbox.predicted.is_empty())
+    }
+
+    pub fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Shards that the transaction under way has written in.
+    pub fn written(&self) -> Vec<u64> {
+        let written = self.held.iter().filter(|held| held.writes);
+        written.map(|held| held.shard as u64).collect()
+    }
+
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Another transaction begins.
+    pub fn renew_token(&mut self) -> u64 {
+        // Never the same twice, also by a successor; the low byte is the shard's own.
+        let now = shm::clock::now_us() << 8 | self.own as u64 & 255;
+        self.token = (self.token + 256).max(now);
+        self.token
+    }
+
+    /// Lock these shards, as far as they are not locked yet.
+    pub fn hold(&mut self, shards: impl Iterator<Item = u16>) -> Result<(), Refused> {
+        for shard in shards {
+            self.outboxes[shard as usize].is_due |= shard != self.own && !self.is_held(shard);
+        }
+        self.post_due();
+        self.collect()
+    }
+
+    /// Whether these shards may be locked: they lie behind this one, and are not known to be unresponsive.
+    #[inline]
+    pub fn may_lock(&self, shards: &[u16]) -> bool {
+        shards.iter().all(|&shard| shard >= self.own && !self.is_unresponsive[shard as usize])
+    }
+
+    /// Whether a command that runs here at once is the first of its unit.
+    #[inline]
+    pub fn enters_own(&mut self) -> bool {
+        self.outboxes[self.own as usize].enter(self.unit)
+    }
+
+    /// Whether the transaction has written in a shard, or will with the next flush.
+    pub fn writes_in(&self, shard: u16) -> bool {
+        self.outboxes[shard as usize].writes || self.held.iter().any(|held| held.shard == shard && held.writes)
+    }
+
+    /// Whether there is a line to the shard. A worker that accepts one is responsive.
+    fn connect(&mut self, shard: u16) -> bool {
+        let place = &mut self.lines[shard as usize];
+        if place.is_none() {
+            *place = self.workers.open(shard);
+            self.is_unresponsive[shard as usize] &= place.is_none();
+        }
+        place.is_some()
+    }
+
+    /// Without its line the worker knows that its shard is not locked any more, and looks up the decision on a prepared part.
+    fn mark_unresponsive(&mut self, shard: u16) {
+        self.lines[shard as usize] = None;
+        self.is_unresponsive[shard as usize] = true;
+    }
+
+    /// Tell the workers of all locked shards to forget their scripts.
+    pub fn flush_scripts(&mut self) -> Result<(), Refused> {
+        self.flushes_scripts = true;
+        let told = self.ask_again(|_| true);
+        self.flushes_scripts = false;
+        told
+    }
+
+    /// Send some of the locked shards a request, even without commands.
+    fn ask_again(&mut self, is_asked: impl Fn(&Held) -> bool) -> Result<(), Refused> {
+        for held in self.held.iter().filter(|held| is_asked(held)) {
+            self.outboxes[held.shard as usize].is_due = true;
+        }
+        self.hold(std::iter::empty())
+    }
+
+    fn is_held(&self, shard: u16) -> bool {
+        self.held.iter().any(|held| held.shard == shard)
+    }
+
+    fn next_due(&self, from: u16) -> Option<u16> {
+        (from..self.shards()).find(|&shard| shard != self.own && self.outboxes[shard as usize].is_due)
+    }
+
+    /// Send the due outboxes of the locked shards, and that of the first other one. `collect` must follow.
+    pub fn post_due(&mut self) {
+        let highest = self.held.last().map_or(self.own, |held| held.shard);
+        let mut next = self.next_due(0);
+        while let Some(shard) = next.filter(|_| self.failed.is_none()) {
+            if shard < highest && !self.is_held(shard) {
+                self.failed = Some(Refused::Wider);
+            } else if self.is_unresponsive[shard as usize] && !self.connect(shard) {
+                self.failed = Some(Refused::Unavailable);
+            }
+            next = self.next_due(shard + 1);
+        }
+        let mut next = self.next_due(0);
+        while let Some(shard) = next.filter(|_| self.failed.is_none()) {
+            self.post(shard);
+            next = self.next_due(shard + 1).filter(|_| shard <= highest);
+        }
+    }
+
+    /// Take the answers to `post_due`, and ask the other due shards in ascending order. The results are in the outboxes.
+    pub fn collect(&mut self) -> Result<(), Refused> {
+        loop {
+            // Also after a failure: a shard that answers is locked, and has to be released.
+            while !self.posted.is_empty() {
+                let posted = self.posted.remove(0);
+                if let Err(refused) = self.receive(posted) {
+                    self.failed.get_or_insert(refused);
+                }
+            }
+            match (self.failed, self.next_due(0)) {
+                (Some(refused), _) => return Err(refused),
+                (None, Some(shard)) => self.post(shard),
+                (None, None) => return Ok(()),
+            }
+        }
+    }
+
+    /// Whether the next request to a shard only locks it.
+    fn locks_first(&self, shard: u16) -> bool {
+        self.outboxes[shard as usize].bytes() > LOCKING_BYTES_MAX && !self.is_held(shard)
+    }
+
+    fn post(&mut self, shard: u16) {
+        if self.held.is_empty() && !self.is_announced {
+            self.renew_token();
+        }
+        let prepares = self.guess.is_some() && !self.locks_first(shard) && self.writes_in(shard);
+        let posted = Posted { shard, prepares, at: Instant::now() };
+        self.send_outbox(&posted);
+        self.posted.push(posted);
+    }
+
+    /// A failure shows when the answer is awaited.
+    fn send_outbox(&mut self, &Posted { shard, prepares, .. }: &Posted) {
+        if !self.is_held(shard) {
+            self.connect(shard);
+        }
+        let mark = told(self.guess.as_ref().filter(|_| prepares).and_then(Option::as_ref));
+        let only_locks = self.locks_first(shard);
+        let mut outbox = std::mem::take(&mut self.outboxes[shard as usize]);
+        let payload = if only_locks { b"\x90" } else { outbox.payload(&mark) };
+        self.send_marked(shard, if prepares { ASK_AND_PREPARE } else { ASK }, mark.len(), payload);
+        self.outboxes[shard as usize] = outbox;
+    }
+
+    /// Await the answer to an outbox. Once a shard has answered it is locked.
+    fn receive(&mut self, posted: Posted) -> Result<(), Refused> {
+        let (shard, is_first, only_locks) = (posted.shard, !self.is_held(posted.shard), self.locks_first(posted.shard));
+        let until = Instant::now() + if is_first { HOLD_TIME } else { ANSWER_TIME };
+        let (done, results) = loop {
+            let mut answer = self.answer(shard, until.saturating_duration_since(Instant::now()));
+            let is_taken = |line: &Line| line.taken() >= line.sent();
+            if is_first && matches!(answer, Ok(None)) && self.lines[shard as usize].as_ref().is_some_and(is_taken) {
+                // The worker is executing the batch, which may take long.
+                answer = self.answer(shard, ANSWER_TIME);
+            }
+            match answer {
+                Ok(Some((done @ (DONE | RUN), _, results))) => break (done, results),
+                Ok(Some((BUSY, ..))) if is_first => std::thread::sleep(BUSY_PAUSE),
+                Ok(Some((refused, ..))) => {
+                    if is_first {
+                        self.send(shard, DROP, &[]);
+                    }
+                    return Err(Refused::from_number(refused - 1));
+                }
+                Err(Gone) if is_first => {
+                    self.mark_unresponsive(shard);
+                    std::thread::sleep(GONE_PAUSE);
+                }
+                // A late worker may come to the request yet, and then finds the line closed.
+                Ok(None) | Err(Gone) => {
+                    self.mark_unresponsive(shard);
+                    return Err(Refused::Unavailable);
+                }
+            }
+            if Instant::now() >= until {
+                return Err(Refused::Unavailable);
+            }
+            self.send_outbox(&posted);
+        };
+        if is_first {
+            self.held.push(Held { shard, writes: false, is_prepared: false, asked_at: posted.at });
+        }
+        if only_locks {
+            return Ok(());
+        }
+        let held = self.held.iter_mut().find(|held| held.shard == shard).expect("it is held");
+        let outbox = &mut self.outboxes[shard as usize];
+        held.writes |= outbox.writes;
+        held.is_prepared = posted.prepares && done == DONE;
+        outbox.answered(results).then_some(()).ok_or(Refused::Unavailable)
+    }
+
+    /// Await the answer of a locked shard to a request without commands.
+    fn confirmed(&mut self, shard: u16) -> Result<(), Refused> {
+        match self.answer(shard, ANSWER_TIME) {
+            Ok(Some((DONE, ..))) => Ok(()),
+            Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
+            Ok(None) | Err(Gone) => {
+                self.mark_unresponsive(shard);
+                Err(Refused::Unavailable)
+            }
+        }
+    }
+
+    fn send(&mut self, shard: u16, kind: u8, payload: &[u8]) {
+        self.send_marked(shard, kind, 0, payload);
+    }
+
+    /// By the line that there is: another one would be to a worker that knows nothing of the transaction. `mark_bytes`: with what the payload begins.
+    fn send_marked(&mut self, shard: u16, kind: u8, mark_bytes: usize, payload: &[u8]) {
+        let message = Message {
+            kind,
+            event: self.event,
+            reserve: self.reserve,
+            flushes_scripts: self.flushes_scripts,
+            decider: self.own,
+            mark_bytes: mark_bytes as u16,
+            token: self.token,
+            moment: self.now_us,
+        };
+        self.lines[shard as usize].take_if(|line| line.send(&message.header(), payload).is_err());
+    }
+
+    /// The next answer to this transaction: what it says, a stamp, the payload. None if it is too late, or the worker is stopped.
+    fn answer(&mut self, shard: u16, time: Duration) -> Result<Option<(u8, u64, Vec<u8>)>, Gone> {
+        let line = self.lines[shard as usize].as_mut().ok_or(Gone)?;
+        let until = Instant::now() + time;
+        while Instant::now() < until {
+            let Some(place) = line.listen_for(LOOK_MS)? else {
+                if self.workers.is_stopped(shard) {
+                    break;
+                }
+                continue;
+            };
+            let (header, payload) = line.frame(place);
+            if header[0] != VERSION {
+                // A worker of an earlier release says that it does not know such frames.
+                return Ok(Some((BUSY, 0, Vec::new())));
+            }
+            let message = Message::read(header);
+            // Others belong to what was given up.
+            if message.token == self.token {
+                self.last_stamp = self.last_stamp.max(message.moment);
+                let payload = payload.to_vec();
+                line.release_frames();
+                return Ok(Some((message.kind, message.moment, payload)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Check that the shards that were only read are still held. The successor of a killed worker serves others, so what was read there may be stale.
+    pub fn confirm_reads(&mut self) -> Result<(), Refused> {
+        self.ask_again(|held| !held.writes && held.asked_at.elapsed() >= SUCCESSOR_TIME_MIN)
+    }
+
+    /// Whether all that were written in are prepared already.
+    pub fn are_prepared(&self) -> bool {
+        self.held.iter().all(|held| held.is_prepared || !held.writes)
+    }
+
+    /// See that all that were written in can commit, those that are prepared once more. `mark`: that of their parts, None if there is but one.
+    pub fn prepare(&mut self, mark: Option<&Mark>) -> Result<(), Refused> {
+        let mark = told(mark);
+        let written: Vec<u16> = self.written().into_iter().map(|shard| shard as u16).collect();
+        written.iter().for_each(|&shard| self.send_marked(shard, PREPARE, mark.len(), &mark));
+        // Every answer is taken, also after a refusal.
+        written.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
+    }
+
+    /// Tell all that it is decided.
+    pub fn tell_decision(&mut self) {
+        self.is_announced = false;
+        for at in 0..self.held.len() {
+            self.send(self.held[at].shard, if self.held[at].writes { COMMIT } else { DROP }, &[]);
+            pass(FailPoint::SomeOthersTold);
+        }
+    }
+
+    /// Await the commits; the largest stamp of theirs. A worker that is gone meanwhile has a successor, which finds the decision.
+    pub fn await_commits(&mut self) -> u64 {
+        let held = std::mem::take(&mut self.held);
+        self.drop_all();
+        let (mut last, mut gone) = (0, Vec::new());
+        for held in held.iter().filter(|held| held.writes) {
+            match self.answer(held.shard, ANSWER_TIME) {
+                Ok(Some((_, stamp, _))) => last = last.max(stamp),
+                // Its part is prepared, and intents keep readers off its keys until it continues and commits.
+                Ok(None) if self.workers.is_stopped(held.shard) => {
+                    self.mark_unresponsive(held.shard);
+                    last = last.max(self.last_stamp);
+                }
+                _ => gone.push(held.shard),
+            }
+            if !self.rests.contains(&held.shard) {
+                self.rests.push(held.shard);
+            }
+        }
+        // After all others have answered: this is another transaction.
+        for shard in gone {
+            self.wait_for_successor(shard);
+        }
+        last
+    }
+
+    /// Have each held shard take a step.
+    pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
+        (0..self.held.len()).try_for_each(|at| {
+            self.send(self.held[at].shard, kind, &[]);
+            self.confirmed(self.held[at].shard)
+        })
+    }
+
+    /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
+    pub fn tell_all(&mut self, kind: u8, payload: &[u8]) -> Vec<u16> {
+        let told: Vec<u16> = self.held.drain(..).map(|held| held.shard).collect();
+        told.iter().for_each(|&shard| self.send(shard, kind, payload));
+        told
+    }
+
+    /// The answers to `tell_all`, None for a worker that is gone or late. The reply rests on the logs of the others.
+    pub fn last_answers(&mut self, told: Vec<u16>) -> Vec<Option<Vec<u8>>> {
+        let mut answers = Vec::new();
+        for shard in told {
+            // A sweep cannot be aborted, so a stopped worker gets the full time, too.
+            let until = Instant::now() + ANSWER_TIME;
+            let answer = loop {
+                match self.answer(shard, until.saturating_duration_since(Instant::now())) {
+                    Ok(None) if Instant::now() < until => {}
+                    answer => break answer.ok().flatten(),
+                }
+            };
+            if answer.is_none() {
+                self.mark_unresponsive(shard);
+            } else if !self.rests.contains(&shard) {
+                self.rests.push(shard);
+            }
+            answers.push(answer.map(|(_, _, results)| results));
+        }
+        answers
+    }
+
+    /// A worker is gone that had its part prepared. Its successor serves nobody before it has done what was decided.
+    fn wait_for_successor(&mut self, shard: u16) {
+        self.lines[shard as usize] = None;
+        let until = Instant::now() + SUCCESSOR_TIME;
+        loop {
+            self.outboxes[shard as usize].is_due = true;
+            self.post(shard);
+            let is_back = self.collect().is_ok();
+            self.drop_all();
+            if is_back || Instant::now() >= until {
+                return;
+            }
+        }
+    }
+
+    /// End the transaction: give all that is held back as it was.
+    pub fn drop_all(&mut self) {
+        (self.failed, self.guess, self.unit, self.has_deferred) = (None, None, 0, false);
+        let kept_bytes = protocol::lines::buffers::kept_per_shard(self.outboxes.len());
+        self.outboxes.iter_mut().for_each(|outbox| outbox.reset(kept_bytes));
+        self.forecast.clear();
+        for held in std::mem::take(&mut self.held) {
+            self.send(held.shard, DROP, &[]);
+        }
+    }
+}
+
+/// A mark as other workers are told it: its stamp, the shards.
+fn told(mark: Option<&Mark>) -> Vec<u8> {
+    mark.map_or(Vec::new(), |mark| [&mark.stamp.to_le_bytes(), &mark.value[..]].concat())
+}
+
+/// Commands as a batch.
+pub fn batch(commands: &[&[&[u8]]]) -> Vec<u8> {
+    let bytes = commands
+        .iter()
+        .flat_map(|args| args.iter())
+        .map(|arg| arg.len() + 5)
+        .sum::<usize>();
+    let mut out = Vec::with_capacity(bytes + 8);
+    out.array(commands.len());
+    for args in commands {
+        out.array(args.len());
+        args.iter().for_each(|arg| out.bytes(arg));
+    }
+    out
+}

@@ -1,0 +1,519 @@
+//! Rounds: consecutive units of one or several batches in one group, under one prepare and one decision (docs/internals/transactions.md).
+//!
+//! Commands that `split.rs` can defer collect in the shards' outboxes, and travel together. Any other command first has the outboxes flushed, and
+//! then asks step by step. A round that cannot commit leaves nothing, and its units run again one by one.
+
+use super::failure_in;
+use super::split::{is_one_shard, is_separable};
+use crate::commands::batch::{error_code, is_check, Job, Unit, FLAG_READ_ONLY, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use crate::commands::leases::changes_leases;
+use crate::commands::timing::Watch;
+use crate::owner::Owner;
+use crate::scripting::Entry;
+use protocol::plan::script_keys;
+use protocol::reply::Sink;
+use protocol::table::{Command, Spec, ALL_SHARDS, WRITE};
+use protocol::{resolve, table, Args, Fail, Refused, WIDER, WRONG_SET};
+use shm::databases;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+/// A round takes no further unit once a shard has so many written keys: readers wait on the 512 intent bits.
+const ROUND_KEYS_MAX: usize = 256;
+/// The same for the number of commands, and for the estimated size of the records.
+const ROUND_COMMANDS_MAX: usize = 1024;
+const ROUND_BYTES_MAX: usize = 256 << 10;
+const RECORD_BYTES: usize = 64;
+/// The same for the time that commands take which are not deferred.
+const ROUND_TIME: Duration = Duration::from_micros(500);
+
+#[derive(Clone, Copy)]
+enum Way {
+    /// The result of MULTI.
+    Multi,
+    /// CHECKSTAMP at the head of a transaction. It also writes the result of MULTI.
+    Check,
+    Deferred(&'static Spec),
+    Direct,
+}
+
+struct Step {
+    job: usize,
+    /// Of the command in its batch.
+    number: usize,
+    way: Way,
+    /// In `Round::key_shards`.
+    keys: Range<usize>,
+    in_transaction: bool,
+    has_failed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Round {
+    /// Each with its job, and the end of its steps.
+    units: Vec<(usize, Unit, usize)>,
+    steps: Vec<Step>,
+    /// The shard of each key.
+    key_shards: Vec<u16>,
+    locks_all: bool,
+    /// It may have an FCALL, which must not see a guessed result (`history.rs`).
+    has_function: bool,
+    /// Whether it is known to need other shards.
+    is_remote: bool,
+    /// Shards are yet to be locked or prepared, or steps are deferred.
+    must_flush: bool,
+    /// The steps before this one have their results.
+    settled: usize,
+    /// The time spent on the deferred steps.
+    deferred_ns: u64,
+    /// Its only unit has a key that the node does not serve, and no steps.
+    refusal: Option<Fail>,
+}
+
+/// What one unit adds to a round.
+#[derive(Default)]
+struct Needs {
+    bytes: usize,
+    /// It has effects that an abort would not undo, is much slower in a group, or is about to be refused.
+    runs_alone: bool,
+}
+
+fn is_script(name: &[u8]) -> bool {
+    Entry::of(name).is_some_and(Entry::runs_script)
+}
+
+/// Check the keys that the commands of a unit declare.
+#[inline(never)]
+fn check_unit(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
+    unit.commands.clone().try_for_each(|number| {
+        let args = job.batch.args(number);
+        match table::find(args[0]) {
+            Some(spec) if spec.arity_fits(args.len()) => owner.check_command(spec, &args),
+            None if is_script(args[0]) => owner.check_served(args[script_keys(&args)].iter().copied()),
+            _ => Ok(()),
+        }
+    })
+}
+
+impl Round {
+    /// Add the steps of a unit. `written`: by shard, the keys that the round writes.
+    fn add(&mut self, owner: &Owner, at: usize, job: &Job, unit: Unit, written: &mut [usize]) -> Needs {
+        let (mut needs, own, reaches) = (Needs::default(), owner.own_shard(), owner.reaches());
+        if let Some(Err(fail)) = owner.is_sharded().then(|| check_unit(owner, job, &unit)) {
+            // Behind other units it ends the round, and begins the next one.
+            self.refusal = self.units.is_empty().then_some(fail);
+            self.units.push((at, unit, self.steps.len()));
+            needs.runs_alone = true;
+            return needs;
+        }
+        let has_check = unit.is_transaction && !unit.commands.is_empty() && is_check(&[job.batch.arg(unit.commands.start, 0)]);
+        for number in if has_check {
+            unit.commands.clone()
+        } else {
+            unit.results.clone()
+        } {
+            let first_key = self.key_shards.len();
+            let mut way = Way::Direct;
+            if number < unit.commands.start {
+                way = Way::Multi;
+            } else if reaches {
+                let args = job.batch.args(number);
+                let (spec, writes) = self.add_keys(owner, &args, unit.is_transaction, &mut needs);
+                let shards = &self.key_shards[first_key..];
+                self.is_remote |= shards.iter().any(|&shard| shard != own);
+                needs.runs_alone |= !owner.may_lock(shards);
+                if writes && !written.is_empty() {
+                    shards.iter().for_each(|&shard| written[shard as usize] += 1);
+                }
+                needs.bytes += RECORD_BYTES * shards.len() + args.iter().map(|arg| arg.len()).sum::<usize>();
+                // `run_command` words the refusals.
+                let is_refused =
+                    writes && (job.flags & FLAG_READ_ONLY != 0 || owner.is_replica()) || job.batch.requester(number).is_some();
+                let may_defer = |spec: &&Spec| {
+                    !shards.is_empty() && spec.named.is_none() && (is_one_shard(shards) || is_separable(spec, &args))
+                };
+                way = spec
+                    .filter(may_defer)
+                    .filter(|_| !is_refused)
+                    .map_or(Way::Direct, Way::Deferred);
+            }
+            if has_check && number == unit.commands.start {
+                way = Way::Check;
+            }
+            let keys = first_key..self.key_shards.len();
+            self.steps.push(Step {
+                job: at,
+                number,
+                way,
+                keys,
+                in_transaction: unit.is_transaction,
+                has_failed: false,
+            });
+        }
+        self.units.push((at, unit, self.steps.len()));
+        needs
+    }
+
+    /// Note the shards of a command's keys. Returns its row, if the engine's table has one, and whether it may write.
+    fn add_keys(&mut self, owner: &Owner, args: &Args, in_transaction: bool, needs: &mut Needs) -> (Option<&'static Spec>, bool) {
+        use Command::*;
+        if let Some(entry) = Entry::of(args[0]).filter(|entry| entry.runs_script()) {
+            self.has_function |= entry.is_function();
+            self.key_shards
+                .extend(args[script_keys(args)].iter().map(|key| owner.shard_of(key)));
+            return (None, true);
+        }
+        let Ok(spec) = resolve(args) else {
+            needs.runs_alone = true;
+            return (None, false);
+        };
+        self.key_shards
+            .extend(spec.key_positions(args).map(|at| owner.shard_of(args[at])));
+        if spec.flags & ALL_SHARDS != 0 || spec.named.is_some_and(|named| named.are_in(args)) {
+            // Outside of transactions, such a command locks what it needs by itself.
+            needs.runs_alone = true;
+            self.locks_all |= in_transaction;
+            self.is_remote |= in_transaction && owner.has_peers();
+        }
+        needs.runs_alone |= changes_leases(spec) || matches!(spec.command, Append | Setrange | Setbit | Bitfield);
+        (Some(spec), spec.flags & WRITE != 0)
+    }
+
+    /// A round of one unit.
+    pub fn of(owner: &Owner, job: &Job, unit: Unit) -> Round {
+        let mut round = Round::default();
+        round.add(owner, 0, job, unit, &mut []);
+        round
+    }
+
+    /// A round of the next units of these jobs.
+    fn plan(owner: &Owner, jobs: &[Job]) -> Round {
+        let (mut round, mut bytes) = (Round::default(), 0);
+        let mut written = vec![0; owner.shard().1 as usize];
+        let bytes_max = ROUND_BYTES_MAX.min(owner.group_bytes_max() as usize / 2);
+        for (at, job) in jobs.iter().enumerate() {
+            let mut next = job.next;
+            while next < job.batch.count() {
+                let unit = job.unit_at(next);
+                next = unit.results.end;
+                let before = (round.steps.len(), round.key_shards.len(), round.locks_all, round.is_remote);
+                let needs = round.add(owner, at, job, unit, &mut written);
+                bytes += needs.bytes;
+                let is_full = bytes > bytes_max
+                    || round.steps.len() > ROUND_COMMANDS_MAX
+                    || written.iter().any(|&keys| keys > ROUND_KEYS_MAX);
+                if needs.runs_alone || is_full || next <= job.alone_until {
+                    if round.units.len() > 1 {
+                        round.units.pop();
+                        round.steps.truncate(before.0);
+                        round.key_shards.truncate(before.1);
+                        (round.locks_all, round.is_remote) = (before.2, before.3);
+                    }
+                    return round;
+                }
+            }
+        }
+        round
+    }
+
+    pub fn is_remote(&self) -> bool {
+        self.is_remote
+    }
+}
+
+impl Owner {
+    /// Whether a command of a batch declares a key of another shard. A command with one key is not looked at before the batch is known to be mixed.
+    #[inline]
+    pub(crate) fn needs_round(&self, job: &Job) -> bool {
+        let name = job.batch.arg(job.next, 0);
+        let spec = table::find(name);
+        if !job.is_mixed && spec.is_some_and(|spec| spec.keys.1 == 1 && spec.numkeys == 0) {
+            return false;
+        }
+        let args = job.batch.args(job.next);
+        let is_foreign = |at: usize| self.shard_of(args[at]) != self.own_shard();
+        match spec {
+            Some(spec) => {
+                (job.is_mixed || args.len() > 2) && spec.arity_fits(args.len()) && spec.key_positions(&args).any(is_foreign)
+            }
+            None => is_script(name) && script_keys(&args).any(is_foreign),
+        }
+    }
+
+    /// Run one round, which begins with the next unit of the first job.
+    pub(crate) fn run_round(&mut self, jobs: &mut [Job], watch: &mut Watch) {
+        let mut round = Round::plan(self, jobs);
+        let (_, unit, _) = &round.units[0];
+        if round.units.len() == 1 {
+            let is_lower = round.key_shards.iter().any(|&shard| shard < self.own_shard());
+            if unit.is_transaction || round.refusal.is_some() || matches!(round.steps[0].way, Way::Deferred(_)) && !is_lower {
+                return self.run_alone(&mut jobs[0], round, watch, Owner::commit_group);
+            }
+            // A script, or a command that asks step by step, opens its own group.
+            let (before, job) = (jobs[0].out.len(), &mut jobs[0]);
+            self.run_command(job, unit.results.end, watch);
+            self.time_up_to(job, watch);
+            return job.keep_order(before);
+        }
+        let involved = &mut jobs[..=round.units[round.units.len() - 1].0];
+        let before: Vec<(usize, usize)> = involved.iter().map(|job| (job.next, job.out.len())).collect();
+        let ended = self.try_round(involved, &mut round, watch, &Owner::commit_group);
+        // A unit waits for room only when it runs alone.
+        self.shortages.end_unit();
+        if ended.is_err() {
+            for (job, (next, bytes)) in involved.iter_mut().zip(before) {
+                job.next = next;
+                job.out.truncate(bytes);
+            }
+            round
+                .units
+                .iter()
+                .for_each(|(at, unit, _)| involved[*at].alone_until = unit.results.end);
+        }
+    }
+
+    /// Run a round of one unit, whose group `end` commits or prepares. If that fails, every result of the unit is the error.
+    pub(crate) fn run_alone(
+        &mut self,
+        job: &mut Job,
+        mut round: Round,
+        watch: &mut Watch,
+        end: impl Fn(&mut Owner) -> Result<(), Refused>,
+    ) {
+        let (results, before) = (round.units[0].1.results.clone(), job.out.len());
+        if let Some(fail) = round.refusal {
+            self.counters.errors += 1;
+            return job.fail_up_to(results.end, &fail);
+        }
+        while let Err(fail) = self.try_round(std::slice::from_mut(job), &mut round, watch, &end) {
+            job.out.truncate(before);
+            job.next = results.start;
+            if self.waits_instead(&fail, true) {
+                return;
+            }
+            if fail.code != WIDER || self.own_shard() != 0 || !self.reaches() || std::mem::replace(&mut round.locks_all, true) {
+                self.counters.out_of_memory += u64::from(fail.is_for_memory());
+                if let [Step {
+                    way: Way::Deferred(spec),
+                    ..
+                }] = round.steps[..]
+                {
+                    self.counters.errors += 1;
+                    watch.latencies.record(spec, 1, round.deferred_ns, 1);
+                } else if round.is_remote || self.is_asked {
+                    self.counters.errors += u64::from(fail.is_for_memory());
+                }
+                job.fail_up_to(results.end, &if round.is_remote { fail } else { self.explained(fail) });
+                return job.keep_order(before);
+            }
+        }
+    }
+
+    fn try_round(
+        &mut self,
+        jobs: &mut [Job],
+        round: &mut Round,
+        watch: &mut Watch,
+        end: &impl Fn(&mut Owner) -> Result<(), Refused>,
+    ) -> Result<(), Fail> {
+        self.open_group();
+        round.settled = 0;
+        // An earlier command of a transaction must not evict the key of a later one.
+        for (job, unit, _) in &round.units {
+            if unit.commands.len() > 1 && self.evicts() {
+                jobs[*job].each_key(unit, |key| self.note_operand(key));
+            }
+        }
+        if round.is_remote || round.locks_all {
+            round.is_remote = true;
+            let peers = self.peers();
+            round
+                .key_shards
+                .iter()
+                .for_each(|&shard| peers.outboxes[shard as usize].is_due = true);
+            peers.outboxes.iter_mut().for_each(|outbox| outbox.is_due |= round.locks_all);
+            peers.forecast.is_repeatable = round.units.len() > 1 && !round.has_function;
+        }
+        round.must_flush = round.is_remote;
+        if round.units.len() > 1 {
+            self.peek_for_scripts(jobs, round);
+        }
+        let ran = self.run_units(jobs, round, watch);
+        if ran.is_err() {
+            self.abandon_group();
+        }
+        let ended = ran.and_then(|()| Ok(end(self)?));
+        round.deferred_ns += watch.lap();
+        if ended.is_ok() && round.is_remote {
+            self.time_deferred(jobs, round, watch);
+        }
+        ended
+    }
+
+    fn peek_for_scripts(&mut self, jobs: &[Job], round: &Round) {
+        for step in round.steps.iter().filter(|step| matches!(step.way, Way::Direct)) {
+            let batch = &jobs[step.job].batch;
+            let args = batch.args(step.number);
+            let keys = if is_script(args[0]) { &args[script_keys(&args)] } else { &[] };
+            let database = batch
+                .requester(step.number)
+                .and_then(Result::ok)
+                .map_or(0, |requester| requester.database);
+            for (&key, &shard) in keys.iter().zip(&round.key_shards[step.keys.clone()]) {
+                match database {
+                    _ if shard == self.own_shard() => {}
+                    0 => self.peek_at(shard, key),
+                    _ => self.peek_at(shard, &[&databases::prefix(database as u8), key].concat()),
+                }
+            }
+        }
+    }
+
+    /// After an error the group must be abandoned.
+    fn run_units(&mut self, jobs: &mut [Job], round: &mut Round, watch: &mut Watch) -> Result<(), Fail> {
+        let (mut at, mut direct_since) = (0, None);
+        for number in 0..round.units.len() {
+            let (job, unit, end) = round.units[number].clone();
+            if round.is_remote {
+                self.peers().unit = number as u32 + 1;
+            }
+            watch.latencies.slow.request = jobs[job].request;
+            let mut is_timed = false;
+            while at < end {
+                let step = &round.steps[at];
+                at += 1;
+                match step.way {
+                    Way::Multi => {}
+                    Way::Deferred(spec) if round.is_remote => {
+                        self.time_up_to(&jobs[job], watch);
+                        let (args, shards) = (jobs[job].batch.args(step.number), &round.key_shards[step.keys.clone()]);
+                        self.forget_forecast(spec, &args);
+                        self.peers().defer(spec, &args, shards);
+                        drop(args);
+                        round.must_flush = true;
+                        if at < end && self.peers().outboxes[shards[0] as usize].is_full() {
+                            self.settle(jobs, round, at, watch)?;
+                        }
+                    }
+                    way => {
+                        self.settle(jobs, round, at - 1, watch)?;
+                        round.settled = at;
+                        is_timed = round.units.len() > 1;
+                        if is_timed {
+                            direct_since.get_or_insert_with(Instant::now);
+                        }
+                        if !self.run_direct(&mut jobs[job], &unit, matches!(way, Way::Check), watch)? {
+                            (at, round.settled) = (end, end);
+                            round.steps[..end]
+                                .iter_mut()
+                                .rev()
+                                .take(unit.commands.len())
+                                .for_each(|step| step.way = Way::Direct);
+                        }
+                    }
+                }
+            }
+            self.time_up_to(&jobs[job], watch);
+            if is_timed && direct_since.is_some_and(|since| since.elapsed() > ROUND_TIME) {
+                break;
+            }
+        }
+        if round.is_remote {
+            self.prepare_with_flush();
+            round.must_flush = true;
+        }
+        self.settle(jobs, round, at, watch)
+    }
+
+    /// Run a command that is not deferred. False if it is a check that has failed: then its unit is answered.
+    fn run_direct(&mut self, job: &mut Job, unit: &Unit, is_check: bool, watch: &mut Watch) -> Result<bool, Fail> {
+        if self.peers.as_mut().is_some_and(|peers| peers.enters_own()) {
+            self.next_unit();
+        }
+        if unit.is_transaction {
+            self.note_transaction();
+        }
+        let before = job.out.len();
+        let mut checked = Ok(());
+        if is_check {
+            (unit.results.start..unit.commands.start).for_each(|_| job.out.ok());
+            let args = job.batch.args(unit.commands.start);
+            checked = resolve(&args).and_then(|spec| self.carry_out(spec, &args, &mut job.out));
+            self.unpin();
+        } else {
+            self.run_command(job, unit.commands.end, watch);
+        }
+        let refused = self.peers.as_ref().and_then(|peers| peers.failed);
+        // A script abandons the group at its time limit. A lone command that fails after a write must leave nothing, unless it is a script.
+        let is_half = || !unit.is_transaction && self.has_written() && !is_script(job.batch.arg(unit.commands.start, 0));
+        // A pattern of SORT has led to another replica set. A script can return any code.
+        let is_foreign = |code: &str| code == WRONG_SET && !is_script(job.batch.arg(job.next - 1, 0));
+        if refused.is_some()
+            || !self.in_group()
+            || error_code(&job.out[before..]).is_some_and(|code| is_half() || is_foreign(code))
+        {
+            self.time_up_to(job, watch);
+            return Err(refused.map_or_else(|| failure_in(&job.out[before..]), Fail::from));
+        }
+        self.counters.errors += u64::from(checked.is_err());
+        match checked {
+            Ok(()) if is_check => job.next = unit.commands.start + 1,
+            Ok(()) => {}
+            // A prepared part must not stay open.
+            Err(fail) if self.is_asked => return Err(fail),
+            Err(fail) => {
+                job.out.truncate(before);
+                job.fail_up_to(unit.results.end, &fail);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Lock the round's shards, and give the steps before `end` their results.
+    fn settle(&mut self, jobs: &mut [Job], round: &mut Round, end: usize, watch: &mut Watch) -> Result<(), Fail> {
+        let steps = &mut round.steps[std::mem::replace(&mut round.settled, end)..end];
+        if std::mem::take(&mut round.must_flush) {
+            self.flush_outboxes(0)?;
+            self.take_peeked();
+            round.deferred_ns += watch.lap();
+        }
+        for step in steps {
+            let job = &mut jobs[step.job];
+            job.next = step.number + 1;
+            let Way::Deferred(spec) = step.way else {
+                job.out.ok();
+                continue;
+            };
+            let merged = self.peers().merge(spec, &round.key_shards[step.keys.clone()], &mut job.out);
+            step.has_failed = merged.is_err();
+            match merged {
+                Ok(()) if job.out.len() > MAX_REPLY_BYTES => return Err(Fail::err(REPLY_TOO_LARGE)),
+                Ok(()) => {}
+                Err(failed) if failed.is_partial || step.in_transaction && failed.fail.is_for_memory() => return Err(failed.fail),
+                Err(failed) if self.waits_instead(&failed.fail, true) => return Err(failed.fail),
+                Err(failed) => {
+                    if failed.fail.is_for_memory() {
+                        self.count_refusal(&failed.fail);
+                    }
+                    job.out.error(failed.fail.code, &failed.fail.message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The deferred commands share their time evenly.
+    fn time_deferred(&mut self, jobs: &[Job], round: &Round, watch: &mut Watch) {
+        let deferred = round.steps[..round.settled].iter().filter_map(|step| match step.way {
+            Way::Deferred(spec) => Some((spec, step)),
+            _ => None,
+        });
+        let ns = round.deferred_ns / deferred.clone().count().max(1) as u64;
+        for (spec, step) in deferred {
+            let job = &jobs[step.job];
+            watch.latencies.slow.request = job.request;
+            self.counters.slow += watch.record(spec, ns, step.has_failed, step.number, &job.batch);
+        }
+    }
+}

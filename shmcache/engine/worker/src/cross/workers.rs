@@ -1,0 +1,12 @@
+//! What a coordinator needs to know about the other worker processes. The engine itself knows no processes.
+
+use protocol::lines::Line;
+
+pub trait Workers: Send + Sync {
+    /// A new channel to a shard's worker; None if the worker has not accepted it yet. Only the first call for a
+    /// channel waits.
+    fn open(&mut self, shard: u16) -> Option<Line>;
+
+    /// Whether the shard's worker is stopped, by a signal or a debugger.
+    fn is_stopped(&mut self, shard: u16) -> bool;
+}

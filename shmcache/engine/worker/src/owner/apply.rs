@@ -1,0 +1,395 @@
+//! Replay: applying the effect records of another host, each only if it is newer than what is here. They keep their origin, in the entry
+//! and in this shard's own log. A group takes effect as a group.
+
+use super::admission::Reserve;
+use super::collection_tombstones::deleted_collection;
+use super::{Entry, Owner};
+use crate::index::{Found, EXPECTED};
+use protocol::Refused;
+use shm::layout::*;
+use shm::log::mark::Mark;
+use shm::log::record::{records, Effect, Record};
+use smallvec::SmallVec;
+
+/// Why replayed records were not all applied.
+#[derive(Debug)]
+pub enum ApplyError {
+    /// Damaged at this byte of the input.
+    Corrupt(usize, &'static str),
+    Refused(Refused),
+    /// The value stands only in the sender's region.
+    Reference,
+}
+
+impl std::fmt::Display for ApplyError {
+    fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
+        match self {
+            ApplyError::Corrupt(at, what) => write!(out, "the record at byte {at} is corrupt: {what}"),
+            ApplyError::Refused(refused) => write!(out, "a record cannot be applied: {refused:?}"),
+            ApplyError::Reference => write!(out, "a set_ref record has no value: fetch it from its region first"),
+        }
+    }
+}
+
+impl From<Refused> for ApplyError {
+    fn from(refused: Refused) -> ApplyError {
+        ApplyError::Refused(refused)
+    }
+}
+
+impl Owner {
+    /// Replay records; each takes effect only if it is newer than the entry, and goes to this shard's log then. Returns how many did.
+    pub fn apply(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
+        self.set_time();
+        self.refresh_served();
+        // The records were admitted where they were written, perhaps into the reserve.
+        let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
+        self.begin_loading();
+        let effective = self.replay_all(data);
+        self.end_admission(outer);
+        self.end_loading();
+        self.event = 0;
+        self.publish_gauges();
+        effective
+    }
+
+    fn replay_all(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
+        let mut effective = 0;
+        let mut group: Vec<Record> = Vec::new();
+        let mut start = 0;
+        self.replay_each(records(data), |owner, record, end| {
+            owner.admit_loaded();
+            let single = !record.more && group.is_empty();
+            check(&record, std::mem::replace(&mut start, end), single)?;
+            if single {
+                effective += owner.replay(&record)? as u64;
+                return Ok(());
+            }
+            group.push(record);
+            if !record.more {
+                effective += owner.replay_group(&group)?;
+                group.clear();
+            }
+            Ok(())
+        })?;
+        if !group.is_empty() {
+            return Err(ApplyError::Corrupt(start, "the records end in the middle of a group"));
+        }
+        Ok(effective)
+    }
+
+    /// Give `replay` each record and the position behind it. The keys of several are prefetched together.
+    #[inline]
+    pub(super) fn replay_each<'a>(
+        &mut self,
+        mut items: impl Iterator<Item = Result<(Record<'a>, usize), (usize, &'static str)>>,
+        mut replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        loop {
+            let next: SmallVec<[_; EXPECTED]> = items.by_ref().take(EXPECTED).collect();
+            if next.is_empty() {
+                return Ok(());
+            }
+            self.expect_keys(next.iter().flatten().map(|(record, _)| record.key));
+            for item in next {
+                let (record, end) = item.map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
+                replay(self, record, end)?;
+            }
+        }
+    }
+
+    /// Stamps made here are larger than all that were seen.
+    #[inline]
+    fn see_stamp(&mut self, stamp: u64) {
+        if stamp > self.last_stamp {
+            self.last_stamp = stamp;
+            self.map.store(header::LAST_STAMP, stamp);
+        }
+    }
+
+    pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
+        if self.is_dropped_root(record) {
+            return Ok(self.replay_group(&[*record])? > 0);
+        }
+        let result = self.replay_alone(record);
+        self.operands.end_group();
+        result
+    }
+
+    #[inline]
+    fn replay_alone(&mut self, record: &Record) -> Result<bool, ApplyError> {
+        self.event = record.event;
+        let newest = self.last_stamp;
+        self.see_stamp(record.stamp);
+        if record.effect == Effect::Flush {
+            return Ok(self.replay_flush(record, newest));
+        }
+        if record.is_mark() {
+            // A part that changed nothing.
+            self.open_group();
+            self.replay_mark(record);
+            self.commit_group()?;
+            return Ok(false);
+        }
+        let origin = record.origin();
+        if self.comes_too_late(record) {
+            return Ok(false);
+        }
+        if let Some(collection) = deleted_collection(record) {
+            return Ok(self.replay_collection_tombstone(collection, origin));
+        }
+        self.prepare_for_root(record);
+        let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
+        if let Some(found) = &found {
+            if self.confirms(found, record) {
+                self.clear_stale(found);
+                return Ok(false);
+            }
+            if !self.gives_way(found, record) {
+                return Ok(false);
+            }
+        }
+        match record.effect {
+            Effect::Set => {
+                if found.is_some_and(|found| self.replay_over(&found.into(), record)) {
+                    return Ok(true);
+                }
+                let overruled = found.is_some_and(|found| self.overrules(&found, origin));
+                // Older than the record, for whoever reads this log.
+                let before = Origin {
+                    stamp: origin.stamp.saturating_sub(1),
+                    ..origin
+                };
+                let offset = self.new_entry(
+                    record.key,
+                    record.kind,
+                    record.value,
+                    record.deadline,
+                    origin,
+                    Some(Some(before)),
+                )?;
+                self.map.set_stamp(offset, record.stamp);
+                if overruled {
+                    let origin = self.next_origin();
+                    self.stage_delete(record.key, Effect::Delete, origin, false);
+                    self.log.commit();
+                }
+                self.hold_slot(record.key);
+                self.put_entry(record.key, record.value, offset, origin, record.deadline)?;
+            }
+            Effect::Delete | Effect::Expired | Effect::Evicted => match found {
+                Some(found) if self.overrules(&found, origin) => self.erase(&found, record.effect),
+                Some(found) => self.erase_as(&found, record.effect, origin, self.buries()),
+                None => {
+                    self.tell_leases(record.key, record.effect);
+                    return Ok(self.buries() && self.bury_unknown(record));
+                }
+            },
+            Effect::Deadline => match found {
+                Some(found) if found.meta.has_deadline() && !found.meta.is_tombstone() => {
+                    if !self.map.can_restamp(found.offset, origin) {
+                        let value = self.value(&found.into()).to_vec();
+                        return self.replay(&Record {
+                            effect: Effect::Set,
+                            kind: Kind::String,
+                            value: &value,
+                            ..*record
+                        });
+                    }
+                    self.change_deadline(record.key, found.place, found.offset, record.deadline, origin);
+                }
+                _ => return Ok(false),
+            },
+            Effect::Patch => match found {
+                Some(found) if found.meta.kind_code() == Kind::String as u8 => {
+                    if found.meta.is_short() || !self.replay_patch(found, record)? {
+                        // As a whole value the new one may take the old one's memory.
+                        let (value, deadline) = self.value_with(found, record);
+                        return self.replay(&Record {
+                            effect: Effect::Set,
+                            kind: Kind::String,
+                            deadline,
+                            value: &value,
+                            ..*record
+                        });
+                    }
+                }
+                _ => return Ok(false),
+            },
+            Effect::Changed => match found {
+                Some(found) if self.is_large_root(&found) => self.change_root(record.key, &found, origin),
+                _ => return Ok(false),
+            },
+            Effect::Flush | Effect::SetRef | Effect::Group => unreachable!("handled above, or refused by `check`"),
+        }
+        Ok(true)
+    }
+
+    /// True if the key's slot was flushed, or its collection deleted, after the record was made, or if this shard has dropped that collection.
+    #[inline]
+    fn comes_too_late(&self, record: &Record) -> bool {
+        self.node != 0 && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
+            || self.is_for_dropped_subkey(record)
+    }
+
+    /// True if an entry yields to a record of its key: it is older, or stale and thereby worth nothing.
+    #[inline]
+    pub(super) fn gives_way(&self, found: &Found, record: &Record) -> bool {
+        if found.meta.is_stale() {
+            !record.effect.keeps_value()
+        } else {
+            let origin = self.origin_of(found);
+            origin < record.origin() || origin == record.origin() && self.follows_hiding(found, record)
+        }
+    }
+
+    /// True if a stale entry is what the sync says the key has. The stamp alone does not say so: two primaries, of which one was replaced and did
+    /// not know it, may have given the same one to different values.
+    #[inline]
+    fn confirms(&self, found: &Found, record: &Record) -> bool {
+        if !found.meta.is_stale() || record.effect != Effect::Set || self.origin_of(found) != record.origin() {
+            return false;
+        }
+        let entry = Entry {
+            offset: found.offset,
+            meta: found.meta,
+            place: None,
+        };
+        entry.meta.kind_code() == record.kind as u8
+            && self.value(&entry) == record.value
+            && self.deadline(&entry) == record.deadline
+    }
+
+    /// A stale entry loses also to an older record. To readers of the own log an older record says nothing, so they are told of a new deletion first.
+    /// (Not where there are several writers: there it would take other nodes' newer writes with it.)
+    fn overrules(&self, found: &Found, origin: Origin) -> bool {
+        self.node == 0 && found.meta.is_stale() && self.origin_of(found) >= origin
+    }
+
+    // ------------------------------------------------------------ groups
+
+    /// Replay a group whole, in one group of the own log; record by record if that log is too small for it.
+    fn replay_group(&mut self, group: &[Record]) -> Result<u64, ApplyError> {
+        group.iter().for_each(|record| self.prepare_for_root(record));
+        self.open_group();
+        let mut effective = 0;
+        for record in group {
+            match self.replay_in_group(record) {
+                Ok(done) => effective += done as u64,
+                Err(error) => {
+                    self.abandon_group();
+                    return Err(error);
+                }
+            }
+        }
+        match self.commit_group() {
+            Ok(()) => Ok(effective),
+            Err(Refused::GroupTooLarge) => self.together(group.iter().map(|record| record.key), |owner| {
+                group.iter().try_fold(0, |sum, record| Ok(sum + owner.replay(record)? as u64))
+            }),
+            Err(refused) => Err(refused.into()),
+        }
+    }
+
+    /// Who takes the log of a replica keeps the parts together as it does with the primary's.
+    fn replay_mark(&mut self, record: &Record) {
+        if let (true, Some(group)) = (self.replica, &mut self.group) {
+            group.mark = Some(Mark {
+                stamp: record.stamp,
+                node: record.node,
+                value: record.value.to_vec(),
+            });
+        }
+    }
+
+    fn replay_in_group(&mut self, record: &Record) -> Result<bool, ApplyError> {
+        self.event = record.event;
+        self.see_stamp(record.stamp);
+        if record.is_mark() {
+            self.replay_mark(record);
+            return Ok(false);
+        }
+        let origin = record.origin();
+        if self.comes_too_late(record) {
+            return Ok(false);
+        }
+        // A round has a record for each unit that wrote the key, and this log keeps them all.
+        self.next_unit();
+        let hash = self.index.hash(record.key);
+        let (pending, found) = (self.pending_write(hash, record.key), self.index.find(&self.map, hash, record.key));
+        match (&pending, &found) {
+            (Some(pending), _) if pending.origin >= origin => return Ok(false),
+            (None, Some(found)) if self.confirms(found, record) => {
+                self.clear_stale(found);
+                return Ok(false);
+            }
+            (None, Some(found)) if !self.gives_way(found, record) => return Ok(false),
+            (None, Some(found)) if self.overrules(found, origin) => self.erase(found, Effect::Delete),
+            _ => {}
+        }
+        match record.effect {
+            Effect::Set if self.is_dropped_root(record) => {
+                // The peer that wrote the root may have freed subkeys for this shard's eviction, so it has to evict the key too.
+                let origin = if self.is_loading() { origin } else { self.next_origin() };
+                self.hold_slot(record.key);
+                self.pend(record.key, None, origin, Effect::Evicted);
+            }
+            Effect::Set => {
+                let offset = self.new_entry(record.key, record.kind, record.value, record.deadline, origin, None)?;
+                self.map.set_stamp(offset, record.stamp);
+                self.hold_slot(record.key);
+                self.pend(record.key, Some(offset), origin, Effect::Set);
+            }
+            Effect::Delete | Effect::Expired | Effect::Evicted => {
+                self.tell_leases(record.key, record.effect);
+                let there = pending.map_or(found.is_some(), |pending| pending.offset.is_some());
+                if self.buries() {
+                    self.hold_slot(record.key);
+                }
+                self.pend(record.key, None, origin, record.effect);
+                return Ok(there || self.buries());
+            }
+            Effect::Deadline | Effect::Changed => {
+                let offset = match pending {
+                    Some(pending) => pending.offset,
+                    None => found.filter(|found| !found.meta.is_tombstone()).map(|found| found.offset),
+                };
+                let Some(offset) = offset else { return Ok(false) };
+                let entry = Entry {
+                    offset,
+                    meta: self.map.meta(offset),
+                    place: None,
+                };
+                self.note_operand(record.key);
+                let kind = entry.meta.kind();
+                let value = self.value(&entry).to_vec();
+                let deadline = match record.effect {
+                    Effect::Changed => self.deadline(&entry),
+                    _ => record.deadline,
+                };
+                let offset = self.new_entry(record.key, kind, &value, deadline, origin, None)?;
+                self.map.set_stamp(offset, record.stamp);
+                self.pend(record.key, Some(offset), origin, Effect::Set);
+            }
+            Effect::Flush | Effect::SetRef | Effect::Group | Effect::Patch => unreachable!("refused by `check`"),
+        }
+        Ok(true)
+    }
+}
+
+/// What no owner writes, and what cannot be applied.
+#[inline]
+pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), ApplyError> {
+    if record.kind == Kind::Tombstone {
+        return Err(ApplyError::Corrupt(at, "its value is a tombstone"));
+    }
+    match record.effect {
+        Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
+        Effect::Patch if !single || record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
+        Effect::Flush if !single => Err(ApplyError::Corrupt(at, "a flush cannot be part of a group")),
+        Effect::Flush if !matches!(record.value.len(), 0 | shm::slots::SlotSet::BYTES) => {
+            Err(ApplyError::Corrupt(at, "the scope of its flush is no slot bitmap"))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,635 @@
+//! Groups: several writes that take effect together, also through a kill.
+//!
+//! While a group is open its writes go to an overlay that only the owner's own lookups see: entries are written in the heap
+//! but no index word points at them. Commit publishes all records in one store and then links; a kill before that leaves nothing, a kill
+//! after it is redone from the log.
+
+use super::admission::GroupAdmission;
+use super::collections::rooted_at;
+use super::overlay::{Overlay, Pending};
+use super::prepared::Written;
+use super::Owner;
+use crate::index::{Found, Place, EXPECTED};
+use protocol::Refused;
+use shm::databases;
+use shm::failpoint::{pass, FailPoint};
+use shm::intents::Intents;
+use shm::layout::*;
+use shm::log::mark::Mark;
+use shm::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
+use shm::log::{mark, Effect, Record};
+use shm::memory::OwnerMap;
+use shm::parts::is_part_key;
+use smallvec::SmallVec;
+use std::collections::HashSet;
+
+/// Writes of one command above this are not made one group.
+pub(super) const MANY: usize = 1000;
+
+/// A later unit of the group replaces the record of a larger value, instead of adding one.
+const KEPT_VALUE_BYTES_MAX: u64 = 16 << 10;
+
+fn is_large(map: &OwnerMap, pending: &Pending, most: u64) -> bool {
+    pending.offset.is_some_and(|offset| map.meta(offset).value_bytes() > most)
+}
+
+/// Whether a write ends the large collection whose root is pending. That root is logged too, because every host
+/// frees the subkeys when it sees the root go.
+fn removes_root(map: &OwnerMap, before: &Pending, next: Option<Offset>) -> bool {
+    let id_at = |offset: Option<Offset>| rooted_at(map, offset?.0);
+    id_at(before.offset).is_some_and(|id| id_at(next) != Some(id))
+}
+
+/// The position of each write, and what it replaced.
+type Undo = SmallVec<[(usize, Option<Pending>); 8]>;
+
+#[derive(Default)]
+pub struct Group {
+    pub(super) overlay: Overlay,
+    /// While a command of several writes runs inside the group.
+    undo: Option<Undo>,
+    /// The positions of the writes that the log gets, in the order of their stamps (`stage_group`).
+    listed: Vec<usize>,
+    /// If it is a part of a transaction over several shards.
+    pub(super) mark: Option<Mark>,
+    /// Its records lie behind the log's head (`prepared.rs`).
+    pub(super) written: Option<Written>,
+    pub(super) admission: GroupAdmission,
+    /// By database: the keys that it adds, less those that it deletes. Kept from the first DBSIZE on.
+    added: Option<Box<[i64; databases::COUNT as usize]>>,
+}
+
+impl Group {
+    pub(super) fn listed(&self) -> Vec<(&[u8], Pending)> {
+        let overlay = &self.overlay;
+        self.listed.iter().map(|&at| (overlay.key(at), overlay.writes[at].pending)).collect()
+    }
+
+    pub(super) fn intents(&self) -> Intents {
+        let mut intents = Intents::default();
+        let of_keys = self.listed.iter().filter(|&&at| !is_part_key(self.overlay.key(at)));
+        of_keys.for_each(|&at| intents.add(self.overlay.writes[at].hash));
+        intents
+    }
+}
+
+impl Owner {
+    pub fn in_group(&self) -> bool {
+        self.group.is_some()
+    }
+
+    /// Whether the open group has done anything.
+    pub fn has_writes(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty())
+    }
+
+    pub fn open_group(&mut self) {
+        debug_assert!(self.group.is_none());
+        // A unit that starts over may succeed.
+        self.shortages.must_wait = false;
+        let overlay = std::mem::take(&mut self.spare_overlay);
+        self.group = Some(Group { overlay, ..Group::default() });
+    }
+
+    /// Another unit begins within the open group.
+    pub fn next_unit(&mut self) {
+        if let Some(group) = &mut self.group {
+            group.overlay.unit_start = group.overlay.writes.len();
+            group.admission.next_unit();
+        }
+    }
+
+    /// The bytes of records that fit into the log's ring as one group.
+    pub fn group_bytes_max(&self) -> u64 {
+        self.log.max_group_bytes()
+    }
+
+    /// The open group's latest write of a key.
+    #[inline]
+    pub(super) fn pending_write(&self, hash: u64, key: &[u8]) -> Option<Pending> {
+        let overlay = &self.group.as_ref()?.overlay;
+        overlay.find(hash, key).map(|at| overlay.writes[at].pending)
+    }
+
+    /// The key's pending entry is to be changed in place. False if it must not be, because an undo or an earlier unit needs it.
+    pub(super) fn renew_pending(&mut self, key: &[u8], origin: Origin) -> bool {
+        let Some(Group { overlay, undo: None, .. }) = &mut self.group else { return false };
+        let may_change = |&at: &usize| at >= overlay.unit_start || is_large(&self.map, &overlay.writes[at].pending, KEPT_VALUE_BYTES_MAX);
+        let at = overlay.find(self.index.hash(key), key).filter(may_change);
+        let Some(pending) = at.map(|at| &mut overlay.writes[at].pending) else { return false };
+        (pending.origin, pending.event) = (origin, self.event);
+        true
+    }
+
+    /// Run `writes` as one group (or as part of the one that is open). If it fails nothing of it is done.
+    pub fn grouped<T, E: From<Refused>>(&mut self, writes: impl FnOnce(&mut Owner) -> Result<T, E>) -> Result<T, E> {
+        if self.in_group() {
+            return self.nested(writes);
+        }
+        self.open_group();
+        match writes(self) {
+            Ok(value) => {
+                self.commit_group()?;
+                Ok(value)
+            }
+            Err(error) => {
+                self.abandon_group();
+                Err(error)
+            }
+        }
+    }
+
+    /// `count` writes to one collection, as one group if the log has room for it (else a kill may leave some of them). `writes` may be run twice.
+    pub fn several<T, E: From<Refused>>(
+        &mut self,
+        count: usize,
+        mut writes: impl FnMut(&mut Owner) -> Result<T, E>,
+    ) -> Result<T, E> {
+        if self.in_group() {
+            return self.nested(writes);
+        }
+        if count > MANY {
+            self.must_complete();
+        }
+        if count <= 1 || count > MANY {
+            return writes(self);
+        }
+        self.open_group();
+        match writes(self) {
+            Err(error) => {
+                self.abandon_group();
+                Err(error)
+            }
+            Ok(value) => match self.commit_group() {
+                Ok(()) => Ok(value),
+                Err(Refused::GroupTooLarge) => writes(self),
+                Err(refused) => Err(refused.into()),
+            },
+        }
+    }
+
+    /// `writes` that are no group by themselves: in an open group all of them are done or none.
+    pub fn within<T, E>(&mut self, writes: impl FnOnce(&mut Owner) -> Result<T, E>) -> Result<T, E> {
+        if self.in_group() {
+            self.nested(writes)
+        } else {
+            writes(self)
+        }
+    }
+
+    /// `writes` inside the open group: if they fail the group is as it was before them. Inside others of this kind they are part of those, which
+    /// must fail with them.
+    fn nested<T, E>(&mut self, writes: impl FnOnce(&mut Owner) -> Result<T, E>) -> Result<T, E> {
+        let group = self.group.as_mut().expect("a group is open");
+        if group.undo.is_some() {
+            return writes(self);
+        }
+        group.undo = Some(SmallVec::new());
+        let result = writes(self);
+        let Some(mut group) = self.group.take() else { return result };
+        for (at, before) in group.undo.take().into_iter().flatten().rev() {
+            if result.is_ok() {
+                self.free_pending(before);
+                continue;
+            }
+            group.added = None;
+            let overlay = &mut group.overlay;
+            let (key, undone) = (SmallVec::<[u8; 64]>::from_slice(overlay.key(at)), overlay.writes[at].pending);
+            match before {
+                Some(before) => overlay.writes[at].pending = before,
+                None => overlay.pop(),
+            }
+            let restored = overlay.find(self.index.hash(&key), &key).map(|at| overlay.writes[at].pending);
+            self.reorder_back(&key, undone, restored);
+            self.free_pending(Some(undone));
+        }
+        self.group = Some(group);
+        result
+    }
+
+    /// Give each key its string, all or none. Nothing is looked up in between, so an open group's overlay is needed only inside one.
+    pub fn put_strings<'a>(&mut self, mut pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Result<(), Refused> {
+        if self.in_group() {
+            return self.nested(|owner| pairs.try_for_each(|(key, value)| owner.put(key, Kind::String, value, 0).map(drop)));
+        }
+        let pairs: SmallVec<[(&[u8], &[u8]); EXPECTED]> = pairs.collect();
+        if self.overwrite_all(&pairs) {
+            return Ok(());
+        }
+        pairs.iter().for_each(|(key, _)| self.expire_if_due(key));
+        self.expect_room(pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum())?;
+        let mut entries: Vec<(&[u8], Offset)> = Vec::with_capacity(pairs.len());
+        let written = pairs.iter().try_for_each(|(key, value)| {
+            entries.push((key, self.new_entry(key, Kind::String, value, 0, self.coming_origin(), None)?));
+            Ok(())
+        });
+        let bytes = |owner: &Owner| {
+            let bytes = |(key, offset): &(&[u8], Offset)| record_bytes(key.len(), owner.logged_bytes(*offset));
+            entries.iter().map(bytes).sum()
+        };
+        if let Err(refused) = written.and_then(|()| self.reserve(entries.len(), bytes)) {
+            entries.iter().for_each(|(_, offset)| self.free_entry(*offset));
+            self.release_buckets();
+            return Err(refused);
+        }
+        // Their stamps are larger than those of what was evicted for them.
+        let writes: Vec<(&[u8], Pending)> = entries
+            .into_iter()
+            .map(|(key, offset)| {
+                let origin = self.next_origin();
+                self.map.set_stamp(offset, origin.stamp);
+                let event = self.event;
+                let pending = Pending {
+                    offset: Some(offset),
+                    origin,
+                    effect: Effect::Set,
+                    event,
+                    existed: None,
+                };
+                (key, pending)
+            })
+            .collect();
+        self.commit_writes(&writes);
+        Ok(())
+    }
+
+    /// Delete keys, as one group if the log has room for it; how many there were.
+    pub fn remove_all(&mut self, keys: &[&[u8]]) -> usize {
+        let bytes: u64 = keys.iter().map(|key| record_bytes(key.len(), 0)).sum();
+        if keys.len() == 1 || self.in_group() || self.buries() || bytes > self.log.max_group_bytes() {
+            return self.together(keys.iter().copied(), |owner| {
+                keys.iter().filter(|key| owner.remove(key)).count()
+            });
+        }
+        let mut named = HashSet::with_capacity(keys.len());
+        let mut writes: Vec<(&[u8], Pending)> = Vec::with_capacity(keys.len());
+        for &key in keys {
+            self.tell_leases(key, Effect::Delete);
+            if self.lookup(key).is_some() && named.insert(key) {
+                let pending = Pending {
+                    offset: None,
+                    origin: self.next_origin(),
+                    effect: Effect::Delete,
+                    event: self.event,
+                    existed: None,
+                };
+                writes.push((key, pending));
+            }
+        }
+        if !writes.is_empty() {
+            self.commit_writes(&writes);
+        }
+        writes.len()
+    }
+
+    fn free_pending(&mut self, pending: Option<Pending>) {
+        if let Some(Pending {
+            offset: Some(offset), ..
+        }) = pending
+        {
+            self.free_entry(offset);
+        }
+    }
+
+    pub(super) fn pend(&mut self, key: &[u8], offset: Option<Offset>, origin: Origin, effect: Effect) {
+        if is_part_key(key) {
+            // A walk that is still under way would find again what the group deletes.
+            let _ = self.find_parts();
+            let seen = self.visible(key);
+            self.collections
+                .reorder(&self.map, seen.map(|at| at.0), offset.map(|at| at.0), self.now_ms);
+        }
+        let hash = self.index.hash(key);
+        self.index.prefetch(&self.map, hash);
+        let is_counted = self.group.as_ref().is_some_and(|group| group.added.is_some()) && !is_part_key(key);
+        let existed = is_counted.then(|| self.pending_write(hash, key).map_or_else(|| self.is_stored(hash, key), |write| write.offset.is_some()));
+        let group = self.group.as_mut().expect("a group is open");
+        if let (Some(added), Some(existed)) = (&mut group.added, existed) {
+            added[databases::number_of(key)] += i64::from(offset.is_some()) - i64::from(existed);
+        }
+        let overlay = &mut group.overlay;
+        let mut pending = Pending { offset, origin, effect, event: self.event, existed: None };
+        let latest = overlay.find(hash, key);
+        let (at, before) = match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
+            Some((at, before))
+                if (at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX)) && !removes_root(&self.map, before, offset) =>
+            {
+                pending.existed = before.existed;
+                (at, Some(std::mem::replace(before, pending)))
+            }
+            earlier => {
+                pending.existed = earlier.map(|(_, earlier)| earlier.offset.is_some());
+                overlay.push(hash, key, pending);
+                (overlay.writes.len() - 1, None)
+            }
+        };
+        match &mut group.undo {
+            Some(undo) => undo.push((at, before)),
+            None => self.free_pending(before),
+        }
+    }
+
+    /// The entry of a key as the group sees it.
+    pub(super) fn visible(&self, key: &[u8]) -> Option<Offset> {
+        let pending = self.pending_write(self.index.hash(key), key);
+        pending.map_or_else(|| self.linked(key), |pending| pending.offset)
+    }
+
+    /// Whether the open group has done something to the key.
+    #[inline]
+    pub fn is_waiting(&self, key: &[u8]) -> bool {
+        self.in_group() && self.pending_write(self.index.hash(key), key).is_some()
+    }
+
+    /// Keys that the open group has written, with their kinds.
+    pub fn waiting_keys(&self) -> Vec<(Vec<u8>, u8)> {
+        let Some(group) = &self.group else { return Vec::new() };
+        let live = group.overlay.latest().filter_map(|(key, write)| {
+            let offset = write.pending.offset?;
+            let meta = self.map.meta(offset);
+            let deadline = self.map.deadline(offset, meta);
+            (!meta.is_part() && (deadline == 0 || deadline > self.now_ms)).then(|| (key.to_vec(), meta.kind_code()))
+        });
+        live.collect()
+    }
+
+    fn is_stored(&self, hash: u64, key: &[u8]) -> bool {
+        let found = self.index.find(&self.map, hash, key);
+        found.is_some_and(|found| !(found.meta.has_deadline() && found.meta.is_tombstone()))
+    }
+
+    fn added_keys(&self) -> [i64; databases::COUNT as usize] {
+        let mut added = [0; databases::COUNT as usize];
+        let Some(group) = &self.group else { return added };
+        if let Some(known) = &group.added {
+            return **known;
+        }
+        for (key, write) in group.overlay.latest().filter(|(key, _)| !is_part_key(key)) {
+            added[databases::number_of(key)] += i64::from(write.pending.offset.is_some()) - i64::from(self.is_stored(write.hash, key));
+        }
+        added
+    }
+
+    /// How many keys there are, as the open group sees it.
+    pub fn visible_keys(&self) -> u64 {
+        self.keys().saturating_add_signed(self.added_keys().iter().sum())
+    }
+
+    /// The same for one database. None while the counts are rebuilt after an attach.
+    pub fn visible_keys_in(&mut self, database: usize) -> Option<u64> {
+        let added = self.added_keys();
+        self.group.iter_mut().for_each(|group| group.added = Some(Box::new(added)));
+        let stored = match self.has_databases() {
+            false if database == 0 => self.keys(),
+            _ => self.walk.is_none().then(|| self.served_databases()[database][0])?,
+        };
+        Some(stored.saturating_add_signed(added[database]))
+    }
+
+    fn linked(&self, key: &[u8]) -> Option<Offset> {
+        self.index
+            .find(&self.map, self.index.hash(key), key)
+            .map(|found| found.offset)
+    }
+
+    /// Take a write of a part out of its collection's order. `restored`: the group's write before it.
+    fn reorder_back(&mut self, key: &[u8], undone: Pending, restored: Option<Pending>) {
+        if is_part_key(key) {
+            let to = restored.map_or_else(|| self.linked(key), |pending| pending.offset);
+            self.collections.reorder(&self.map, undone.offset.map(|at| at.0), to.map(|at| at.0), self.now_ms);
+        }
+    }
+
+    pub fn abandon_group(&mut self) {
+        self.end_script_effects(false);
+        self.drop_others();
+        self.unwrite_group();
+        let Some(Group { overlay, .. }) = self.group.take() else { return };
+        self.operands.end_group();
+        self.release_buckets();
+        overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
+        overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
+        self.spare_overlay = overlay.recycled();
+    }
+
+    /// Make the open group's writes real, all or none.
+    pub fn commit_group(&mut self) -> Result<(), Refused> {
+        self.check_admitted()?;
+        if self.holds_others() {
+            return self.commit_with_others();
+        }
+        self.check_group()?;
+        let Some(mut group) = self.group.take() else { return Ok(()) };
+        if self.stage_group(&mut group) {
+            self.log.commit();
+            pass(FailPoint::GroupLogged);
+            let writes = group.listed();
+            self.link_writes(&writes);
+        }
+        self.close_group(group);
+        Ok(())
+    }
+
+    /// The end of a committed group: free the entries that it has not linked.
+    pub(super) fn close_group(&mut self, mut group: Group) {
+        self.end_script_effects(true);
+        self.operands.end_group();
+        self.release_buckets();
+        group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
+        group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
+        self.spare_overlay = group.overlay.recycled();
+    }
+
+    fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
+        self.stage_writes(writes);
+        self.log.commit();
+        pass(FailPoint::GroupLogged);
+        self.link_writes(writes);
+        self.release_buckets();
+    }
+
+    /// See that nothing can refuse the open group's commit any more; else it is abandoned.
+    pub(super) fn check_group(&mut self) -> Result<(), Refused> {
+        self.reserve_for_group().inspect_err(|&refused| {
+            self.note_shortage(&refused.into());
+            self.abandon_group();
+        })
+    }
+
+    pub(super) fn reserve_for_group(&mut self) -> Result<(), Refused> {
+        self.unwrite_group();
+        // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
+        let writes = self.group.as_ref().map_or(&[][..], |group| &group.overlay.writes);
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.reserve(writes.iter().filter(|write| write.pending.offset.is_some()).count(), Owner::group_bytes)
+    }
+
+    /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
+    pub(super) fn stage_group(&mut self, group: &mut Group) -> bool {
+        let overlay = &group.overlay;
+        for coming in overlay.writes.chunks(EXPECTED).filter(|coming| coming.len() > 1) {
+            self.expect(coming.iter().map(|write| write.hash).collect());
+        }
+        let changes = |&at: &usize| {
+            let (key, write) = (overlay.key(at), &overlay.writes[at]);
+            if is_large(&self.map, &write.pending, self.log.max_value_bytes() as u64) {
+                // The record would be a reference, which must not point to an entry that the group itself frees.
+                return overlay.find(write.hash, key) == Some(at);
+            }
+            write.pending.offset.is_some() || self.buries() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
+        };
+        group.listed = (0..overlay.writes.len()).filter(changes).collect();
+        group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
+        self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
+        self.stage_writes(&group.listed());
+        group.mark.is_some() || !group.listed.is_empty()
+    }
+
+    /// The first record of a group that has one.
+    fn stage_mark(&mut self, mark: Option<&Mark>, more: bool) {
+        if let Some(mark) = mark {
+            self.note_stamp(mark.stamp);
+            self.log.stage(Record {
+                seq: 0,
+                stamp: mark.stamp,
+                epoch: self.epoch,
+                node: mark.node,
+                effect: Effect::Delete,
+                kind: Kind::String,
+                event: 0,
+                more,
+                created: false,
+                deadline: 0,
+                key: &mark::KEY,
+                value: &mark.value,
+            });
+        }
+    }
+
+    /// Encode the records of a group.
+    fn stage_writes(&mut self, writes: &[(&[u8], Pending)]) {
+        if self.slots.is_none() {
+            writes.iter().for_each(|(key, _)| self.hold_slot(key));
+        }
+        let event = self.event;
+        for (index, (key, pending)) in writes.iter().enumerate() {
+            let more = index + 1 < writes.len();
+            self.event = pending.event;
+            match pending.offset {
+                Some(offset) => {
+                    let meta = self.map.meta(offset);
+                    let deadline = self.map.deadline(offset, meta);
+                    // The slice borrows the map only, but the method takes all of self: copy.
+                    let value = SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
+                    let is_linked = || self.is_there(self.index.find(&self.map, self.index.hash(key), key).as_ref());
+                    let existed = meta.is_part() || pending.existed.unwrap_or_else(is_linked);
+                    let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
+                    self.stage_set(key, &value, offset, pending.origin, deadline, flags);
+                }
+                None => self.stage_delete(key, pending.effect, pending.origin, more),
+            }
+        }
+        self.event = event;
+    }
+
+    /// Link what the log has.
+    fn link_writes(&mut self, writes: &[(&[u8], Pending)]) {
+        self.together(writes.iter().map(|(key, _)| *key), |owner| owner.link_all(writes));
+        self.applied();
+    }
+
+    pub(super) fn link_all(&mut self, writes: &[(&[u8], Pending)]) {
+        self.committing = true;
+        for (key, pending) in writes {
+            match pending.offset {
+                Some(offset) => {
+                    let place = self.reserved_place_for(key);
+                    if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, offset)) {
+                        self.link(place, key, offset);
+                    }
+                }
+                None => {
+                    if let Some(found) = self.index.find(&self.map, self.index.hash(key), key) {
+                        self.unlink(&found);
+                    }
+                    if self.buries() {
+                        self.bury(key, pending.origin);
+                    }
+                }
+            }
+            pass(FailPoint::GroupHalfApplied);
+        }
+        self.committing = false;
+    }
+
+    /// As `place_for`, without making room.
+    #[inline]
+    fn reserved_place_for(&mut self, key: &[u8]) -> (Place, Option<Found>) {
+        self.heap.reserved_buckets = self.heap.reserved_buckets.saturating_sub(1);
+        let hash = self.index.hash(key);
+        if let Some(found) = self.index.find(&self.map, hash, key) {
+            return (found.place, Some(found));
+        }
+        let place = self.index.empty_place(&mut self.map, &mut self.heap, &mut self.hints, hash).unwrap_or_else(|_| {
+            let overflow = self.spare_buckets.pop().expect("`reserve` has an overflow bucket for each key");
+            self.index.place_in(&mut self.map, &self.hints, hash, overflow)
+        });
+        (place, None)
+    }
+
+    /// The group has ended: it needs no overflow buckets any more.
+    #[inline]
+    fn release_buckets(&mut self) {
+        self.heap.reserved_buckets = 0;
+        while let Some(overflow) = self.spare_buckets.pop() {
+            self.heap.free_bucket(&mut self.map, overflow);
+        }
+    }
+
+    /// What the open group takes in the log.
+    fn group_bytes(&self) -> u64 {
+        let marks = self.group.iter().flat_map(|group| &group.mark);
+        let writes = self.group.iter().flat_map(|group| &group.overlay.writes);
+        writes
+            .map(|write| record_bytes(write.key.len(), write.pending.offset.map_or(0, |offset| self.logged_bytes(offset))))
+            .chain(marks.map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
+            .sum()
+    }
+
+    fn logged_bytes(&self, offset: Offset) -> usize {
+        let value = self.map.meta(offset).value_bytes() as usize;
+        if value <= self.log.max_value_bytes() {
+            value
+        } else {
+            16
+        }
+    }
+
+    /// Room for the overflow buckets that new keys may need, and for the records, which take `bytes`: nothing may fail once the log has a group.
+    fn reserve(&mut self, count: usize, bytes: impl Fn(&Owner) -> u64) -> Result<(), Refused> {
+        self.heap.reserved_buckets = count as u64;
+        while let Err(full) = self.heap.reserve_buckets(&mut self.map, count as u64) {
+            self.make_way(full)?;
+        }
+        // On a full /dev/shm, only the free buckets that have marks already can be used. The group takes them now.
+        let taken = if self.commit_bucket_marks() { 0 } else { count };
+        while self.spare_buckets.len() < taken {
+            match self.index.empty_overflow(&mut self.map, &mut self.heap, &mut self.hints) {
+                Ok(overflow) => self.spare_buckets.push(overflow),
+                Err(_) if self.evict_one() => {}
+                Err(_) => return Err(Refused::NoSpace),
+            }
+        }
+        if bytes(self) <= self.log.max_group_bytes() {
+            return Ok(());
+        }
+        self.log.expect_large(true);
+        let reserved = self.log.reserve(bytes(self));
+        if !matches!(reserved, Some(Ok(()))) {
+            self.log.expect_large(false);
+        }
+        reserved.ok_or(Refused::GroupTooLarge)?.map_err(|_| Refused::NoSpace)
+    }
+}

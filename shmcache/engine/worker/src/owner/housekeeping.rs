@@ -1,0 +1,186 @@
+//! What the owner does between batches, in bounded slices: heartbeat, expiry, eviction, compaction, release of memory, decay of counters.
+
+use super::{Entry, Owner};
+use shm::layout::*;
+use std::time::{Duration, Instant};
+
+/// Evictions between two looks at the clock.
+const EXCESS_VICTIMS: usize = 8;
+
+impl Owner {
+    /// Work for at most about `budget`. True if there is more to do at once. An error says how the region contradicts itself.
+    pub fn tick(&mut self, budget: Duration) -> Result<bool, String> {
+        let begun = Instant::now();
+        self.set_time();
+        self.refresh_served();
+        self.map.store(header::HEARTBEAT_MS, self.now_ms);
+        self.review_pins();
+        self.operands.expire(self.now_ms);
+        self.review_sampling(begun);
+        let mut more = false;
+        while self.walk_slice(super::rebuild::SLICE_BUCKETS)? {
+            if begun.elapsed() > budget {
+                more = true;
+                break;
+            }
+        }
+        self.lease_epoch();
+        // Each kind of work gets at least one slice.
+        let mut repeat = |owner: &mut Owner, slice: fn(&mut Owner) -> bool| {
+            while slice(owner) {
+                if begun.elapsed() > budget {
+                    more = true;
+                    break;
+                }
+            }
+        };
+        repeat(self, Owner::expire_some);
+        repeat(self, Owner::approach_goal);
+        repeat(self, Owner::evict_excess);
+        repeat(self, |owner| owner.review_collection() || owner.free_dying() || owner.drop_some());
+        repeat(self, |owner| owner.shrink_index(64) || (0..EXCESS_VICTIMS).all(|_| owner.evict_ahead()));
+        self.review_release();
+        repeat(self, Owner::tidy_heap);
+        self.find_rootless();
+        self.review_ghosts();
+        self.review_private_memory();
+        self.log.tidy();
+        self.publish_figures();
+        self.publish_limit();
+        self.review_shortage();
+        Ok(more | self.decay_counters(4096))
+    }
+
+    /// One slice of eviction down to a lowered limit. False if there is nothing to do.
+    fn evict_excess(&mut self) -> bool {
+        if !self.evictor.shrinks || !self.replica && !self.removes_keys() {
+            return false;
+        }
+        self.evictor.shrinks = (0..EXCESS_VICTIMS).all(|_| self.has_excess() && self.evict_one());
+        let is_above = self.evictor.shrinks || self.evicts() && self.tolerated_excess_bytes() > 0;
+        self.ceiling_bytes = if is_above { self.used_bytes() } else { 0 };
+        self.limit_pages();
+        self.evictor.shrinks
+    }
+
+    pub fn publish_gauges(&mut self) {
+        self.map.store(header::KEYS, self.keys);
+        self.map.store(header::TOMBSTONES, self.tombstones);
+        self.map.store(header::PARTS, self.parts);
+        let used = self.used_bytes();
+        self.map.store(header::USED_BYTES, used);
+    }
+
+    /// Order-free digest of all live entries: the sum of each one's hash.
+    pub fn digest(&mut self) -> u64 {
+        self.set_time();
+        let mut sum = 0u64;
+        for bucket in 0..self.index.state.buckets() {
+            self.live_entries(bucket, |entry| sum = sum.wrapping_add(self.entry_digest(&entry)));
+        }
+        sum
+    }
+
+    fn entry_digest(&self, entry: &Entry) -> u64 {
+        let key = xxhash_rust::xxh3::xxh3_64(self.key_at(entry.offset));
+        let value = xxhash_rust::xxh3::xxh3_64_with_seed(self.value(entry), key);
+        let rest = [
+            value,
+            self.stamp(entry),
+            self.deadline(entry),
+            entry.meta.kind_code() as u64 | (entry.meta.node() as u64) << 8,
+        ]
+        .map(u64::to_le_bytes)
+        .concat();
+        xxhash_rust::xxh3::xxh3_64(&rest)
+    }
+
+    /// Walk everything and check that the accounts add up.
+    pub fn verify(&mut self) -> Result<u64, String> {
+        self.finish_walk()?;
+        let (mut keys, mut tombstones, mut parts, mut expires) = (0, 0, 0, 0);
+        let (mut bytes, mut foreign) = (self.heap.aside_bytes(), 0);
+        let (mut error, mut databases) = (None, shm::databases::Counts::default());
+        let marks_parts = self.map.load(header::PARTS_MARKED) != 0;
+        for bucket in 0..self.index.state.buckets() {
+            if self.map.load(self.index.bucket_at(bucket)) & 1 == 1 {
+                return Err(format!("bucket {bucket} is marked as being changed"));
+            }
+            self.index.for_each(&self.map, bucket, |_, word| {
+                let offset = word.offset();
+                let meta = self.map.meta(offset);
+                if word.is_tombstone() {
+                    tombstones += 1;
+                } else if meta.is_part() {
+                    parts += 1;
+                } else {
+                    keys += 1;
+                    expires += meta.has_deadline() as u64;
+                    super::rebuild::count(self.home_at(offset).database, meta, 1, &mut databases);
+                }
+                foreign += u64::from(!self.serves_slot(self.home_at(offset).slot));
+                bytes += self.heap.taken(offset, meta.entry_bytes());
+                let hash = self.index.hash_of(&self.map, offset);
+                if self.index.state.bucket_of(hash) != bucket || tag_of(hash) != word.tag() {
+                    error = Some(format!(
+                        "the entry at {} is in bucket {bucket}, where it does not belong",
+                        offset.at()
+                    ));
+                } else if meta.has_deadline() != word.has_deadline() {
+                    error = Some(format!(
+                        "the entry at {} and its index word disagree about a deadline",
+                        offset.at()
+                    ));
+                } else if meta.is_tombstone() != word.is_tombstone() {
+                    error = Some(format!(
+                        "the entry at {} and its index word disagree about a tombstone",
+                        offset.at()
+                    ));
+                } else if marks_parts && meta.is_part() != word.is_part() {
+                    error = Some(format!(
+                        "the entry at {} and its index word disagree about being a part",
+                        offset.at()
+                    ));
+                } else if self
+                    .index
+                    .find(&self.map, hash, self.key_at(offset))
+                    .map(|found| found.offset)
+                    != Some(offset)
+                {
+                    error = Some(format!("the entry at {} is hidden by another of its key", offset.at()));
+                }
+            });
+        }
+        if let Some(error) = error {
+            return Err(error);
+        }
+        if (keys, tombstones, parts) != (self.keys, self.tombstones, self.parts) {
+            return Err(format!(
+                "{keys} keys, {tombstones} tombstones and {parts} parts in the index, {}, {} and {} by count",
+                self.keys, self.tombstones, self.parts
+            ));
+        }
+        if expires != self.expires {
+            return Err(format!("{expires} keys have a deadline, {} by count", self.expires));
+        }
+        if databases != self.databases {
+            return Err(format!("the databases have {databases:?}, {:?} by count", self.databases));
+        }
+        if self.census().is_some_and(|census| (census.total_entries(), census.foreign_entries) != (keys + tombstones + parts, foreign)) {
+            return Err(format!("the count by slots does not add up to the index, which has {foreign} foreign entries"));
+        }
+        self.verify_collections()?;
+        let chains: u64 = self
+            .heap
+            .used_bytes()
+            .checked_sub(bytes)
+            .ok_or_else(|| format!("entries take {bytes} bytes, by count {}", self.heap.used_bytes()))?;
+        let overflow = (0..self.index.state.buckets()).flat_map(|bucket| self.index.overflow_buckets(&self.map, bucket));
+        let linked: u64 = overflow.map(Offset::bucket_bytes).sum();
+        if chains != linked {
+            return Err(format!("{chains} bytes belong to no entry; linked overflow buckets take {linked}"));
+        }
+        self.heap.verify()?;
+        Ok(keys)
+    }
+}

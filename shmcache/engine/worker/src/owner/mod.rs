@@ -1,0 +1,465 @@
+//! The owner: the only writer of a shard.
+//!
+//! Every mutation goes the same way, and a kill between any two steps loses nothing that was acknowledged:
+//! 1. memory for the new entry (evicting if need be), entry written, a place in the index found: nobody sees any of it;
+//! 2. the effect record is published in the log;
+//! 3. the index word is swung to the new entry, the old entry freed;
+//! 4. the journal word APPLIED_POSITION moves behind the record.
+//!
+//! After a kill before 2 there is garbage that the rebuild of the heap reclaims; after 2 recovery redoes the records behind
+//! APPLIED_POSITION. A group of records (a transaction) is published by one store, so it is redone whole or never was.
+//! (`overwrite.rs` is the short way for a value of the same size.)
+
+pub mod admission;
+mod apply;
+mod aside;
+mod census;
+#[cfg(test)]
+mod chain_tests;
+mod chunk;
+pub mod clearance;
+mod collection_table;
+mod collection_tombstones;
+pub mod collections;
+#[cfg(test)]
+pub(crate) mod crash_tests;
+#[cfg(test)]
+mod crash_tests_nodes;
+mod create;
+mod dropped;
+mod evict;
+pub mod expecting;
+mod expiry;
+pub mod fencing;
+pub mod flush;
+mod group;
+#[cfg(test)]
+mod group_tests;
+#[cfg(test)]
+mod hash_tests;
+mod head;
+pub mod hidden_roots;
+mod housekeeping;
+pub mod large;
+pub mod lease_table;
+mod leases;
+pub mod list;
+#[cfg(test)]
+mod list_tests;
+pub mod limit;
+pub mod marks;
+mod moving;
+mod operands;
+pub mod order;
+mod overlay;
+mod overwrite;
+mod patch;
+mod positions;
+mod prepared;
+mod private_memory;
+#[cfg(test)]
+mod reader_tests;
+mod rebuild;
+mod recover;
+mod redo;
+mod release;
+#[cfg(test)]
+mod release_tests;
+mod replica;
+mod room;
+#[cfg(test)]
+mod room_tests;
+pub mod scan_places;
+mod sampling;
+pub(crate) mod serving;
+mod short_headers;
+pub mod shortage;
+mod stale;
+mod stats;
+#[cfg(test)]
+mod stories;
+pub mod stream;
+#[cfg(test)]
+mod stream_tests;
+#[cfg(test)]
+pub mod testing;
+pub mod ticks;
+mod together;
+mod tombstone;
+mod transfer;
+mod views;
+mod write;
+#[cfg(test)]
+mod zset_tests;
+
+pub use apply::ApplyError;
+pub use create::{Options, MIN_CAPACITY_BYTES};
+pub use prepared::Decisions;
+pub use recover::Recovery;
+pub use release::taken_bytes_max;
+pub use stats::figures_in;
+
+use crate::cross::Peers;
+use crate::deadlines::Deadlines;
+use crate::heap::Heap;
+use crate::index::{Found, Index, Place};
+use collections::Collections;
+use evict::Evictor;
+use group::Group;
+use large::CompactLimits;
+use marks::FlushMarks;
+use prepared::Prepared;
+use rebuild::Walk;
+use shm::clock::Clock;
+use shm::hints::Hints;
+use shm::intents::Intents;
+use shm::layout::*;
+use shm::log::{Effect, LogWriter};
+use shm::memory::OwnerMap;
+use shm::parts::CollectionId;
+use shm::slots::SlotSet;
+use smallvec::SmallVec;
+use stats::{Counters, Work};
+use std::time::Instant;
+
+/// An entry as commands see it: valid until the next write.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry {
+    pub offset: Offset,
+    pub meta: Meta,
+    /// None for one that only the open group sees.
+    place: Option<Place>,
+}
+
+impl From<Found> for Entry {
+    fn from(found: Found) -> Entry {
+        Entry {
+            offset: found.offset,
+            meta: found.meta,
+            place: Some(found.place),
+        }
+    }
+}
+
+pub struct Owner {
+    map: OwnerMap,
+    heap: Heap,
+    index: Index,
+    hints: Hints,
+    log: LogWriter,
+    /// End of the log when sleeping tailers were woken last.
+    told_up_to: u64,
+    deadlines: Deadlines,
+    evictor: Evictor,
+    sampling: sampling::Sampling,
+    group: Option<Group>,
+    /// The buffers for the next group.
+    spare_overlay: overlay::Overlay,
+    prepared: Option<Prepared>,
+    /// As in the header (`together.rs`).
+    intents: Intents,
+    /// The other shards, if there are any.
+    pub(crate) peers: Option<Box<Peers>>,
+    /// The open group is part of another worker's transaction.
+    pub is_asked: bool,
+    /// Commands come from a script, which gets sets in an order that does not change.
+    pub(crate) in_script: bool,
+    /// How many transactions of other workers have flushed the script cache.
+    pub script_flushes: u64,
+    /// None outside workers, and while a script runs.
+    pub scripts: Option<Box<crate::scripting::Scripts>>,
+    /// The open group has copies of other shards' keys.
+    pub(crate) gathers: bool,
+    /// The walk of the index after an attach; None when it is through. `keys` and the heap's used bytes are estimates until then.
+    walk: Option<Walk>,
+    clock: Clock,
+    /// Unix ms, read once per batch: all commands of a batch see one time.
+    pub now_ms: u64,
+    /// The same in microseconds, for TIME.
+    pub now_us: u64,
+    last_stamp: u64,
+    /// Living keys: tombstones are not among them.
+    keys: u64,
+    /// Of them, with a deadline.
+    expires: u64,
+    /// During the walk after an attach, only the buckets that it has passed count.
+    databases: shm::databases::Counts,
+    tombstones: u64,
+    /// Parts of large collections: neither keys nor tombstones.
+    parts: u64,
+    collections: Collections,
+    /// Random bits in the id of each collection that this owner creates.
+    id_salt: u64,
+    removed: collection_tombstones::RemovedRoots,
+    hidden: hidden_roots::HiddenRoots,
+    /// Large collections that the command under way works on: they must not be evicted from under it.
+    pinned: SmallVec<[CollectionId; 4]>,
+    /// Keys that the command under way needs: not to be evicted.
+    kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
+    operands: operands::Operands,
+    dropped: dropped::Dropped,
+    /// Overflow buckets that are set aside for the open group's commit: see `Owner::reserve`.
+    spare_buckets: Vec<Offset>,
+    lately: expecting::Lately,
+    pub leases: lease_table::LeaseTable,
+    pub parked: crate::parked::Parked,
+    pub compact_limits: CompactLimits,
+    pub scan_places: scan_places::ScanPlaces,
+    /// What the changes of the command under way are called in the log.
+    pub event: u8,
+    /// A group is being made real: the orders of collections have its changes already.
+    committing: bool,
+    tombstone_life_ms: u64,
+    /// Where the search for tombstones to drop goes on.
+    tombstone_bucket: u64,
+    flush_marks: FlushMarks,
+    /// The limit in force. See `limit.rs`.
+    memory_bytes: u64,
+    lending: limit::Lending,
+    /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
+    ceiling_bytes: u64,
+    pub(crate) admission: admission::Admission,
+    pub shortages: shortage::Shortages,
+    release: release::Release,
+    /// See `private_memory.rs`.
+    has_loaded_data: bool,
+    /// Until then a walk over the buckets in several steps may be under way, unix ms.
+    walked_until_ms: u64,
+    pins_reviewed_ms: u64,
+    epoch: u32,
+    /// Own number among several writers; 0 = there is one.
+    node: u16,
+    generation: u64,
+    /// See `replica.rs`.
+    replica: bool,
+    fence: fencing::Fence,
+    /// Address of the primary, for refusals.
+    primary: String,
+    /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
+    stale_to: u64,
+    /// The slots of this shard; None = all.
+    slots: Option<SlotSet>,
+    cluster: Option<Box<serving::Cluster>>,
+    /// The slots that the node serves, as of the running unit; None unless it is sharded.
+    served: Option<SlotSet>,
+    view_number: u64,
+    /// As in the header.
+    held_slots: u64,
+    pub counters: Counters,
+    pub work: Work,
+    pub recovery: Recovery,
+    /// What a former owner had prepared: its token, and whether it was committed.
+    pub resolved: Option<(u64, bool)>,
+}
+
+impl Owner {
+    /// Read the clock: to be called at the start of each batch.
+    #[inline]
+    pub fn set_time(&mut self) {
+        self.clock.read();
+        self.now_us = self.clock.wall_us;
+        self.now_ms = self.now_us / 1000;
+    }
+
+    /// The moment of the last `set_time`.
+    #[inline]
+    pub fn time(&self) -> Instant {
+        self.clock.at
+    }
+
+    #[inline]
+    pub fn owns_slot(&self, slot: u16) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.has(slot))
+    }
+
+    /// Position behind the last record of the log.
+    pub fn log_position(&self) -> u64 {
+        self.log.head()
+    }
+
+    /// The largest stamp that was given or seen here.
+    pub fn last_stamp(&self) -> u64 {
+        self.last_stamp
+    }
+
+    /// Those that the node serves.
+    pub fn keys(&self) -> u64 {
+        self.served_keys()[0]
+    }
+
+    pub fn epoch(&self) -> u32 {
+        self.epoch
+    }
+
+    pub fn node(&self) -> u16 {
+        self.node
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub fn shard(&self) -> (u64, u64) {
+        (self.map.load(header::SHARD), self.map.load(header::SHARDS))
+    }
+
+    /// What counts against the memory limit: entries, overflow buckets, buckets, marks, ghosts, and the orders of large collections.
+    #[inline]
+    pub fn used_bytes(&self) -> u64 {
+        let private = self.evictor.charged_bytes() + self.order_bytes();
+        self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD) + private
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    /// The live entry of a key. An expired one is deleted on the way (but see `replica.rs`).
+    #[inline]
+    pub fn lookup(&mut self, key: &[u8]) -> Option<Entry> {
+        let hash = self.index.hash(key);
+        if let Some(pending) = self.pending_write(hash, key) {
+            let offset = pending.offset?;
+            let entry = Entry { offset, meta: self.map.meta(offset), place: None };
+            return (!self.is_expired(&entry)).then_some(entry);
+        }
+        let found = self.index.find(&self.map, hash, key)?;
+        let entry = Entry::from(found);
+        if found.meta.has_deadline() && found.meta.is_tombstone() {
+            return None;
+        }
+        if found.meta.has_deadline() && self.is_expired(&entry) {
+            // A replica deletes when its primary says so.
+            if self.removes_keys() && !self.is_foreign(found.offset) {
+                self.erase(&found, Effect::Expired);
+            }
+            return None;
+        }
+        Some(entry)
+    }
+
+    /// Delete a key that has expired before a write replaces it, so that the log records the expiry.
+    #[inline]
+    pub fn expire_if_due(&mut self, key: &[u8]) {
+        // Until the walk after an attach ends, the count is an estimate.
+        if self.expires != 0 || self.walk.is_some() {
+            self.lookup(key);
+        }
+    }
+
+    /// The key's hash in this shard.
+    pub fn hash_key(&self, key: &[u8]) -> u64 {
+        self.index.hash(key)
+    }
+
+    #[inline]
+    pub fn prefetch(&self, key: &[u8]) {
+        self.index.prefetch(&self.map, self.index.hash(key));
+    }
+
+    /// As `lookup`, and a use of the key for eviction, whether or not the command changes it.
+    #[inline]
+    pub fn use_key(&mut self, key: &[u8]) -> Option<Entry> {
+        let entry = self.lookup(key);
+        if let Some(Entry { place: Some(place), meta, .. }) = entry {
+            if !meta.is_part() {
+                self.evictor.touch_once(&self.hints, self.index.mark_at(place.at));
+            }
+        }
+        entry
+    }
+
+    /// As `use_key`, counted as a hit or a miss.
+    #[inline]
+    pub fn access(&mut self, key: &[u8]) -> Option<Entry> {
+        let entry = self.use_key(key);
+        self.count_read(key, entry.as_ref());
+        entry
+    }
+
+    #[inline]
+    pub fn count_read(&mut self, key: &[u8], entry: Option<&Entry>) {
+        match entry {
+            Some(_) => self.counters.hits += 1,
+            None => self.counters.misses += 1,
+        }
+        self.sample_read(key, entry);
+    }
+
+    #[inline]
+    pub fn value(&self, entry: &Entry) -> &[u8] {
+        self.map
+            .slice(entry.offset.at() + entry.meta.value_at(), entry.meta.value_bytes())
+    }
+
+    #[inline]
+    pub fn key_at(&self, offset: Offset) -> &[u8] {
+        let meta = self.map.meta(offset);
+        self.map.slice(offset.at() + meta.key_at(), meta.key_bytes())
+    }
+
+    #[inline]
+    pub fn stamp(&self, entry: &Entry) -> u64 {
+        self.map.stamp(entry.offset)
+    }
+
+    /// Unix ms; 0 = none.
+    #[inline]
+    pub fn deadline(&self, entry: &Entry) -> u64 {
+        self.map.deadline(entry.offset, entry.meta)
+    }
+
+    #[inline]
+    fn is_expired(&self, entry: &Entry) -> bool {
+        let deadline = self.deadline(entry);
+        deadline != 0 && deadline <= self.now_ms
+    }
+
+    pub fn index_state(&self) -> IndexState {
+        self.index.state
+    }
+
+    /// Keys' entries of one bucket, without expired and foreign ones.
+    pub fn bucket_entries(&self, bucket: u64, mut visit: impl FnMut(Entry)) {
+        self.live_entries(bucket, |entry| {
+            if !entry.meta.is_part() && !self.is_foreign(entry.offset) {
+                visit(entry);
+            }
+        });
+    }
+
+    /// All of one bucket but tombstones and what expired.
+    fn live_entries(&self, bucket: u64, mut visit: impl FnMut(Entry)) {
+        self.index.for_each(&self.map, bucket, |place, word| {
+            let entry = Entry {
+                offset: word.offset(),
+                meta: self.map.meta(word.offset()),
+                place: Some(place),
+            };
+            if !word.is_tombstone() && !self.is_expired(&entry) {
+                visit(entry);
+            }
+        });
+    }
+
+    /// The entry that this word of the bucket's chain points at, if it still stands there.
+    fn found_word(&self, bucket: u64, word: IndexWord) -> Option<Found> {
+        let mut at = None;
+        self.index.for_each(&self.map, bucket, |place, other| {
+            if other == word {
+                at = Some(place);
+            }
+        });
+        let offset = word.offset();
+        at.map(|place| Found {
+            place,
+            word,
+            offset,
+            meta: self.map.meta(offset),
+        })
+    }
+
+    pub fn random(&mut self) -> u64 {
+        self.evictor.random()
+    }
+}

@@ -1,0 +1,105 @@
+//! The writes of an open group, found by key. Keys lie in one arena, and the buffers serve one group after the other.
+//!
+//! A unit keeps only its last write of a key. The writes of earlier units stay, so that the log has a record for each unit and key.
+
+use shm::layout::{Offset, Origin};
+use shm::log::Effect;
+use shm::name_sets::IdHasher;
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::ops::Range;
+
+/// The buffers of a larger group are freed.
+const KEPT_WRITES_MAX: usize = 1024;
+const KEPT_KEY_BYTES_MAX: usize = 64 << 10;
+
+/// A write that waits for its group's commit.
+#[derive(Clone, Copy)]
+pub struct Pending {
+    /// None: the key is deleted.
+    pub offset: Option<Offset>,
+    pub origin: Origin,
+    /// What the log will call it.
+    pub effect: Effect,
+    pub event: u8,
+    /// Whether the key exists before this write, if an earlier write of the group decides that.
+    pub existed: Option<bool>,
+}
+
+pub struct Write {
+    /// In the arena.
+    pub key: Range<usize>,
+    /// The key's hash in the index.
+    pub hash: u64,
+    /// The previous write with this hash.
+    earlier: Option<usize>,
+    pub pending: Pending,
+}
+
+#[derive(Default)]
+pub struct Overlay {
+    keys: Vec<u8>,
+    pub writes: Vec<Write>,
+    /// By hash: the latest write.
+    latest: HashMap<u64, usize, BuildHasherDefault<IdHasher>>,
+    /// The writes before this one belong to earlier units.
+    pub unit_start: usize,
+}
+
+impl Overlay {
+    #[inline]
+    pub fn key(&self, at: usize) -> &[u8] {
+        &self.keys[self.writes[at].key.clone()]
+    }
+
+    /// The position of the key's latest write.
+    #[inline]
+    pub fn find(&self, hash: u64, key: &[u8]) -> Option<usize> {
+        let mut at = *self.latest.get(&hash)?;
+        while self.key(at) != key {
+            at = self.writes[at].earlier?;
+        }
+        Some(at)
+    }
+
+    #[inline]
+    pub fn push(&mut self, hash: u64, key: &[u8], pending: Pending) {
+        let earlier = self.latest.insert(hash, self.writes.len());
+        self.keys.extend_from_slice(key);
+        let key = self.keys.len() - key.len()..self.keys.len();
+        self.writes.push(Write {
+            key,
+            hash,
+            earlier,
+            pending,
+        });
+    }
+
+    /// Undo the last `push`.
+    pub fn pop(&mut self) {
+        let write = self.writes.pop().expect("a write was pushed");
+        self.keys.truncate(write.key.start);
+        match write.earlier {
+            Some(earlier) => self.latest.insert(write.hash, earlier),
+            None => self.latest.remove(&write.hash),
+        };
+    }
+
+    /// Each key with its latest write.
+    pub fn latest(&self) -> impl Iterator<Item = (&[u8], &Write)> {
+        let all = self.writes.iter().enumerate();
+        all.filter(|(at, write)| self.find(write.hash, self.key(*at)) == Some(*at))
+            .map(|(at, write)| (self.key(at), write))
+    }
+
+    /// An empty overlay with these buffers.
+    pub fn recycled(mut self) -> Overlay {
+        if self.writes.capacity() > KEPT_WRITES_MAX || self.keys.capacity() > KEPT_KEY_BYTES_MAX {
+            return Overlay::default();
+        }
+        self.keys.clear();
+        self.writes.clear();
+        self.latest.clear();
+        Overlay { unit_start: 0, ..self }
+    }
+}

@@ -1,0 +1,392 @@
+//! A long string that changes in one place, or grows, stays where it is: only what changes is written, and only that is logged.
+//!
+//! The steps are those of `overwrite.rs`. A value that has no room to grow moves, and gets more room than it needs: so it moves the more seldom, the longer
+//! it is. How much room there is only the owner knows (`heap`); to the next one the pages behind the value are free. So the record says which entry has the
+//! change: who redoes it after a kill needs no memory, and finds either the old entry with its room, or the new one whole.
+//!
+//! Who copies a long value begins again when it changes meanwhile, and changes of some bytes could go on for ever. Whom that befalls asks for time
+//! (`Hints::ask_for_time`): then the value moves a few times, and the one that is linked stays as it is while its copy is made.
+
+use super::{Entry, Owner};
+use crate::index::{Found, Place};
+use protocol::Refused;
+use shm::failpoint::{pass, FailPoint};
+use shm::hints::SLOW_TO_READ_BYTES;
+use shm::layout::*;
+use shm::log::record::FLAG_CREATED;
+use shm::log::{Effect, Record};
+use smallvec::SmallVec;
+
+/// Shorter values are written whole, and so are those of which more than half changes.
+const WHOLE_BYTES: usize = 1024;
+const _: () = assert!(WHOLE_BYTES as u64 > SHORT_ENTRY_BYTES_MAX, "a short entry cannot change its length");
+
+/// A value with `bytes` in it at `at`, and zeros before them if it was shorter.
+fn patched(old: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(old.len().max(at + bytes.len()));
+    value.extend_from_slice(old);
+    value.resize(old.len().max(at + bytes.len()), 0);
+    value[at..at + bytes.len()].copy_from_slice(bytes);
+    value
+}
+
+impl Owner {
+    /// Write `bytes` into a string at `at`, behind zeros if it is shorter; its deadline stays. Returns its length.
+    pub fn patch(&mut self, key: &[u8], old: Option<&Entry>, at: usize, bytes: &[u8]) -> Result<usize, Refused> {
+        let old_bytes = old.map_or(0, |old| old.meta.value_bytes() as usize);
+        let length = old_bytes.max(at + bytes.len());
+        self.expect_value(length as u64)?;
+        // Among several writers a change travels with its value: another node may have an older or newer one. (See also `set_deadline`.)
+        let short =
+            old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.node == 0 && !old.meta.is_stale());
+        let is_done = match short {
+            Some(old) if self.in_group() => self.patch_pending(key, old, at, bytes).map(|()| true)?,
+            // A full shard takes no writes, whatever their size: the usual way makes room, or refuses.
+            Some(old) if self.used_bytes() <= self.memory_limit() => {
+                match self.patch_linked(key, old, at, bytes, None) {
+                    // The usual way needs less, for the old value goes first.
+                    Err(Refused::OutOfMemory | Refused::LargerThanMemory | Refused::NoSpace) if !self.shortages.is_deferred() => false,
+                    result => result.map(|()| true)?,
+                }
+            }
+            _ => false,
+        };
+        if !is_done {
+            let old = self.lookup(key);
+            let (value, deadline) = match &old {
+                Some(old) => (patched(self.value(old), at, bytes), self.deadline(old)),
+                None => (patched(&[], at, bytes), 0),
+            };
+            self.put_over(old.as_ref(), key, Kind::String, &value, deadline)?;
+        }
+        Ok(length)
+    }
+
+    /// The same for a record of another host that is newer than the entry. False: there is no room for both values.
+    pub(super) fn replay_patch(&mut self, found: Found, record: &Record) -> Result<bool, Refused> {
+        let (at, bytes) = record.patch().expect("it was checked");
+        match self.patch_linked(record.key, &found.into(), at, bytes, Some(record.origin())) {
+            Err(Refused::OutOfMemory | Refused::LargerThanMemory | Refused::NoSpace) => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    /// The value that a record of another host makes of an entry.
+    pub(super) fn value_with(&self, found: Found, record: &Record) -> (Vec<u8>, u64) {
+        let (at, bytes) = record.patch().expect("it was checked");
+        let old = Entry::from(found);
+        (patched(self.value(&old), at, bytes), self.deadline(&old))
+    }
+
+    /// The same for a record that our own log has already.
+    pub(super) fn redo_patch(&mut self, found: Found, record: &Record) -> Result<(), Refused> {
+        let (at, bytes) = record.patch().expect("an owner wrote it");
+        let offset = Offset(record.patched_entry().expect("an owner wrote it"));
+        if offset == found.offset {
+            self.write_patch(&found.into(), found.place, at, bytes, record.origin());
+            return Ok(());
+        }
+        // It was written whole before its record was, and is linked by nothing yet.
+        let meta = self.map.meta(offset);
+        self.heap.adopt(offset, meta.entry_bytes());
+        let place = self.place_for(record.key)?;
+        self.link(place, record.key, offset);
+        Ok(())
+    }
+
+    /// `origin` None: of a write that is made here.
+    fn patch_linked(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8], origin: Option<Origin>) -> Result<(), Refused> {
+        let deadline = self.deadline(old);
+        let goes_alone = bytes.len() <= self.log.max_value_bytes() && self.log.takes_patches();
+        let place = old.place.filter(|_| goes_alone && self.may_reach(old, at + bytes.len()));
+        let place = place.filter(|place| !self.must_leave(old, *place));
+        // No view reaches beyond the value's end.
+        let appends = at as u64 >= old.meta.value_bytes();
+        if let Some(place) = place.filter(|place| appends || self.shut_out_views(place.bucket, old.offset, old.meta)) {
+            let origin = origin.unwrap_or_else(|| self.next_origin());
+            self.stage_patch(key, at, bytes, old.offset, deadline, origin);
+            self.log.commit();
+            pass(FailPoint::LogPublished);
+            self.write_patch(old, place, at, bytes, origin);
+            self.applied();
+            return Ok(());
+        }
+        let offset = self.roomy_entry(key, old, at, bytes)?;
+        // Its stamp is larger than those of what was evicted for it.
+        let origin = origin.unwrap_or_else(|| self.next_origin());
+        self.set_origin(offset, origin);
+        let place = match self.place_for(key) {
+            Ok(place) => place,
+            Err(refused) => {
+                self.free_entry(offset);
+                return Err(refused);
+            }
+        };
+        // The old value may have been evicted for the new one: then the log has nothing that a patch could change.
+        if goes_alone && place.1.is_some_and(|found| found.offset == old.offset) {
+            self.stage_patch(key, at, bytes, offset, deadline, origin);
+        } else {
+            let flags = if self.is_there(place.1.as_ref()) { 0 } else { FLAG_CREATED };
+            let meta = self.map.meta(offset);
+            let value = self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()).to_vec();
+            self.stage_set(key, &value, offset, origin, deadline, flags);
+        }
+        self.log.commit();
+        pass(FailPoint::LogPublished);
+        self.link(place, key, offset);
+        self.applied();
+        Ok(())
+    }
+
+    /// In an open group: what it has written already nobody else sees, and the log gets it whole in the end.
+    fn patch_pending(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8]) -> Result<(), Refused> {
+        let origin = self.next_origin();
+        let is_ours = old.place.is_none() && self.may_reach(old, at + bytes.len());
+        if is_ours && self.renew_pending(key, origin) {
+            self.write_bytes(old, at, bytes);
+            self.set_origin(old.offset, origin);
+            return Ok(());
+        }
+        let offset = self.roomy_entry(key, old, at, bytes)?;
+        let origin = self.next_origin();
+        self.set_origin(offset, origin);
+        self.pend(key, Some(offset), origin, Effect::Set);
+        Ok(())
+    }
+
+    /// True if the value can have bytes up to `end` where it is.
+    fn may_reach(&self, old: &Entry, end: usize) -> bool {
+        let length = old.meta.value_bytes().max(end as u64);
+        let needed = old.meta.with_value_bytes(length).entry_bytes();
+        self.heap.fits(old.offset, old.meta.entry_bytes(), needed)
+    }
+
+    /// True if somebody copies the value and must have it unchanged for a while.
+    fn must_leave(&self, old: &Entry, place: Place) -> bool {
+        old.meta.value_bytes() >= SLOW_TO_READ_BYTES && self.hints.gives_time(place.bucket)
+    }
+
+    /// A copy of the entry with the change in it, and with room to grow; its stamp is missing.
+    fn roomy_entry(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8]) -> Result<Offset, Refused> {
+        let (value, deadline) = (patched(self.value(old), at, bytes), self.deadline(old));
+        let meta = old.meta.with_value_bytes(value.len() as u64);
+        let (needed, room) = (meta.entry_bytes(), meta.entry_bytes() / 32 * 8);
+        // The old one must not go for the new one: if there is no room for both, another way is found.
+        let kept = self.kept.len();
+        self.keep(key);
+        let offset = if needed <= MAX_SLAB_ENTRY_BYTES {
+            self.allocate(needed, None)
+        } else {
+            // It begins where all of it does: the room is behind it.
+            match self.allocate(needed + room, None) {
+                Err(_) if !self.shortages.is_deferred() => self.allocate(needed, None),
+                roomy => roomy,
+            }
+        };
+        self.kept.truncate(kept);
+        let offset = offset?;
+        self.fill_entry(offset, meta, key, &value, deadline);
+        Ok(offset)
+    }
+
+    fn set_origin(&mut self, offset: Offset, origin: Origin) {
+        self.map.set_node(offset, origin.node);
+        self.map.set_stamp(offset, origin.stamp);
+    }
+
+    fn stage_patch(&mut self, key: &[u8], at: usize, bytes: &[u8], entry: Offset, deadline: u64, origin: Origin) {
+        self.tell_leases(key, Effect::Patch);
+        let mut value = SmallVec::<[u8; 256]>::from_slice(&(at as u64).to_le_bytes());
+        value.extend_from_slice(&entry.0.to_le_bytes());
+        value.extend_from_slice(bytes);
+        self.log.stage_patch(Record {
+            seq: 0,
+            stamp: origin.stamp,
+            epoch: self.epoch,
+            node: origin.node,
+            effect: Effect::Patch,
+            kind: Kind::String,
+            event: self.event,
+            more: false,
+            created: false,
+            deadline,
+            key,
+            value: &value,
+        });
+    }
+
+    /// Step 3.
+    fn write_patch(&mut self, old: &Entry, place: Place, at: usize, bytes: &[u8], origin: Origin) {
+        self.index.begin_change(&mut self.map, place.bucket);
+        self.write_bytes(old, at, bytes);
+        pass(FailPoint::ValueOverwritten);
+        self.store_stamp(place, old.offset, None, origin);
+        self.evictor.touch(&self.hints, self.index.mark_at(place.at));
+        self.turn_clock(bytes.len() as u64, 0);
+    }
+
+    /// Put the bytes into an entry that has room for them, zeros before them, and give it its new length.
+    fn write_bytes(&mut self, old: &Entry, at: usize, bytes: &[u8]) {
+        let (old_bytes, end) = (old.meta.value_bytes() as usize, at + bytes.len());
+        // Whole words: their rest is what was there, or zeros behind the value's end.
+        let start = at.min(old_bytes) & !7;
+        let mut words = vec![0; end.next_multiple_of(8).saturating_sub(start)];
+        let value_at = old.offset.at() + old.meta.value_at();
+        let kept = old_bytes.saturating_sub(start).min(words.len());
+        words[..kept].copy_from_slice(self.map.slice(value_at + start as u64, kept as u64));
+        words[at - start..end - start].copy_from_slice(bytes);
+        self.map.write(value_at + start as u64, &words);
+        self.map.set_value_bytes(old.offset, old_bytes.max(end) as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::crash_tests::take_turn;
+    use super::super::testing::{run, Regions};
+    use super::super::Owner;
+    use shm::failpoint::{arm, FailPoint};
+    use shm::layout::policy::Policy;
+    use shm::log::tailer::read_groups;
+    use shm::testing::Random;
+    use std::panic::{catch_unwind, AssertUnwindSafe};
+
+    fn value(owner: &mut Owner, key: &[u8]) -> Vec<u8> {
+        let entry = owner.lookup(key).unwrap();
+        owner.value(&entry).to_vec()
+    }
+
+    #[test]
+    fn a_growing_value_costs_what_it_grows_by() {
+        let _turn = take_turn();
+        let regions = Regions::new();
+        let mut owner = regions.create(64 << 20, 16 << 20, Policy::NoEviction);
+        let mut moves = 0;
+        let mut last = 0;
+        let mut model = Vec::new();
+        for number in 0..60_000u32 {
+            let text = [number as u8; 100];
+            run(&mut owner, &[b"APPEND", b"k", &text]);
+            model.extend_from_slice(&text);
+            let offset = owner.lookup(b"k").unwrap().offset.0;
+            moves += (offset != last) as u32;
+            last = offset;
+        }
+        assert!(value(&mut owner, b"k") == model);
+        assert!(moves < 130, "{moves}");
+        assert!(owner.log_position() < 60_000 * 200, "{}", owner.log_position());
+        assert!(owner.used_bytes() < 2 * 6_000_000);
+        owner.verify().unwrap();
+        run(&mut owner, &[b"DEL", b"k"]);
+        assert!(owner.used_bytes() < 100_000, "its room is free, too");
+        owner.verify().unwrap();
+    }
+
+    #[test]
+    fn a_group_changes_its_own_copy() {
+        let _turn = take_turn();
+        let regions = Regions::new();
+        let mut owner = regions.create(64 << 20, 1 << 20, Policy::NoEviction);
+        run(&mut owner, &[b"SET", b"k", &[1; 50_000]]);
+        for commits in [false, true] {
+            owner.open_group();
+            for _ in 0..1000 {
+                run(&mut owner, &[b"APPEND", b"k", b"0123456789"]);
+            }
+            run(&mut owner, &[b"SETRANGE", b"k", b"0", b"ab"]);
+            if commits {
+                owner.commit_group().unwrap();
+            } else {
+                owner.abandon_group();
+                assert!(value(&mut owner, b"k") == [1; 50_000]);
+            }
+            owner.verify().unwrap();
+        }
+        let now = value(&mut owner, b"k");
+        assert_eq!((now.len(), &now[..3], &now[59_999..]), (60_000, &b"ab\x01"[..], &b"9"[..]));
+    }
+
+    #[test]
+    fn a_kill_leaves_the_old_value_or_the_new_one() {
+        let _turn = take_turn();
+        let points = [
+            (FailPoint::EntryWritten, false),
+            (FailPoint::LogWritten, false),
+            (FailPoint::LogPublished, true),
+            (FailPoint::BucketOdd, true),
+            (FailPoint::ValueOverwritten, true),
+            (FailPoint::NodeStored, true),
+            (FailPoint::StampStored, true),
+            (FailPoint::WordSwung, true),
+            (FailPoint::BucketEven, true),
+            (FailPoint::EntryFreed, true),
+            (FailPoint::Applied, true),
+        ];
+        let mut random = Random(5);
+        let mut crashes = 0;
+        for (point, is_done) in points {
+            for size in [1500, 16_000, 70_000] {
+                for (at, bytes) in [
+                    (3, 700),
+                    (size, 9),
+                    (size - 5, 400),
+                    (size + 3, 90),
+                    (size + 20_000, 1),
+                    (size, size / 2),
+                ] {
+                    let regions = Regions::new();
+                    let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
+                    let old: Vec<u8> = (0..size).map(|_| random.number() as u8).collect();
+                    run(&mut owner, &[b"SET", b"k", &old, b"EX", b"1000"]);
+                    let start = owner.log_position();
+                    let bytes = vec![7; bytes];
+                    arm(Some(point), 0);
+                    let write = |owner: &mut Owner| run(owner, &[b"SETRANGE", b"k", at.to_string().as_bytes(), &bytes]);
+                    let crashed = catch_unwind(AssertUnwindSafe(|| write(&mut owner))).is_err();
+                    arm(None, 0);
+                    crashes += crashed as u32;
+                    drop(owner);
+                    let mut owner = regions.attach().unwrap();
+                    let new = super::patched(&old, at, &bytes);
+                    let found = value(&mut owner, b"k");
+                    // The bucket of a large value is closed to views before the record is written.
+                    let is_done = is_done && !(point == FailPoint::BucketOdd && size == 70_000 && at + bytes.len() <= size);
+                    assert!(found == if is_done || !crashed { new } else { old }, "{point:?} {size} {at}");
+                    let entry = owner.lookup(b"k").unwrap();
+                    assert!(owner.deadline(&entry) != 0);
+                    owner.verify().unwrap();
+                    let mut log = Vec::new();
+                    read_groups(owner.log.map(), start, usize::MAX, &mut log).unwrap();
+                    assert!(log.len() < bytes.len() + 150, "only what changed is logged");
+                }
+            }
+        }
+        assert!(crashes > 100, "{crashes}");
+    }
+
+    #[test]
+    fn a_kill_in_a_full_region_is_mended_without_memory() {
+        let _turn = take_turn();
+        for point in [FailPoint::LogPublished, FailPoint::ValueOverwritten, FailPoint::BucketEven] {
+            let regions = Regions::new();
+            let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
+            run(&mut owner, &[b"SET", b"k", &vec![1; 5 << 20]]);
+            // It moves, and has room from now on. The rest of the memory goes to others.
+            run(&mut owner, &[b"APPEND", b"k", &[2; 5000]]);
+            for number in 0..12u8 {
+                run(&mut owner, &[b"SET", &[number], &vec![number; 1 << 20]]);
+            }
+            assert!(owner.used_bytes() > 14 << 20);
+            arm(Some(point), 0);
+            let append = catch_unwind(AssertUnwindSafe(|| run(&mut owner, &[b"APPEND", b"k", &[7; 5000]])));
+            arm(None, 0);
+            assert!(append.is_err());
+            drop(owner);
+            let mut owner = regions.attach().unwrap();
+            let found = value(&mut owner, b"k");
+            assert!(found.len() == (5 << 20) + 10_000 && found.ends_with(&[7; 5000]));
+            assert!(value(&mut owner, &[3]) == vec![3; 1 << 20]);
+            owner.verify().unwrap();
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Databases in scripts and transactions. Commands about a whole database are composed of commands on its keys, so that they
+//! belong to the open group in all shards.
+
+use super::calls::Session;
+use super::is;
+use crate::cross::Answer;
+use protocol::number::parse_int;
+use protocol::prefixes::in_database;
+use protocol::reply::Sink;
+use protocol::table::{Command, Spec};
+use protocol::{Args, Fail, Refused};
+use shm::databases::{self, bare, prefix};
+use shm::slots::slot_of;
+use std::collections::HashSet;
+
+const DELETED_AT_ONCE: usize = 1_000;
+
+pub fn is_whole(name: &[u8]) -> bool {
+    ["DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL", "SWAPDB"]
+        .iter()
+        .any(|known| is(name, known))
+}
+
+pub fn database_of(text: &[u8], problem: &'static str) -> Result<u8, Fail> {
+    let number = u8::try_from(parse_int(text).ok_or(Fail::err(problem))?).ok();
+    number
+        .filter(|&number| number < databases::COUNT)
+        .ok_or(Fail::err("DB index is out of range"))
+}
+
+/// The stored names of the keys that start with a pattern.
+fn keys(session: &mut Session, start: &[u8]) -> Result<Vec<Vec<u8>>, Fail> {
+    let Answer::Array(keys) = session.ask(&[b"KEYS", &[start, b"*"].concat()])? else {
+        return Ok(Vec::new());
+    };
+    Ok(keys
+        .into_iter()
+        .filter_map(|key| if let Answer::Bytes(key) = key { Some(key) } else { None })
+        .collect())
+}
+
+/// Runs a command for which `is_whole` is true.
+pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), Fail> {
+    let (name, own) = (args[0], prefix(session.database));
+    if is(name, "DBSIZE") || is(name, "RANDOMKEY") {
+        // In a group, the engine counts database 0 alone.
+        let is_direct = own.is_empty() && (!session.owner.has_databases() || is(name, "DBSIZE") && session.owner.in_group());
+        if is_direct || args.len() > 1 {
+            return session.run(args, out);
+        }
+        let is_counted = is(name, "DBSIZE") && !session.owner.has_peers();
+        if let Some(count) = is_counted
+            .then(|| session.owner.visible_keys_in(session.database.into()))
+            .flatten()
+        {
+            out.int(count as i64);
+            return Ok(());
+        }
+        match keys(session, &own)? {
+            keys if is(name, "DBSIZE") => out.int(keys.len() as i64),
+            keys if keys.is_empty() => out.nil(),
+            keys => out.bytes(bare(&keys[session.owner.random() as usize % keys.len()])),
+        }
+        return Ok(());
+    }
+    if args.get(1) == Some(&&b"SWEEP"[..]) && !session.owner.in_group() {
+        return session.run(args, out);
+    }
+    session.check_may_write()?;
+    // This refusal undoes what the script or transaction has written so far.
+    session.owner.check_sweep().map_err(|_| Refused::Unavailable)?;
+    match args[1..] {
+        [first, second] if is(name, "SWAPDB") => {
+            swap(
+                session,
+                database_of(first, "invalid first DB index")?,
+                database_of(second, "invalid second DB index")?,
+            )?;
+        }
+        _ if is(name, "SWAPDB") => return Err(Fail::err("wrong number of arguments for 'swapdb' command")),
+        [_, _, ..] => return Err(Fail::syntax()),
+        [mode] if !is(mode, "SYNC") && !is(mode, "ASYNC") => return Err(Fail::syntax()),
+        _ if is(name, "FLUSHDB") => delete(session, &own)?,
+        _ => [b"", databases::ANY_OTHER]
+            .iter()
+            .try_for_each(|start| delete(session, start))?,
+    }
+    out.ok();
+    Ok(())
+}
+
+fn delete(session: &mut Session, start: &[u8]) -> Result<(), Fail> {
+    for keys in keys(session, start)?.chunks(DELETED_AT_ONCE) {
+        session.ask(
+            &[&b"DEL"[..]]
+                .into_iter()
+                .chain(keys.iter().map(Vec::as_slice))
+                .collect::<Vec<_>>(),
+        )?;
+    }
+    Ok(())
+}
+
+fn swap(session: &mut Session, first: u8, second: u8) -> Result<(), Fail> {
+    if first == second {
+        return Ok(());
+    }
+    let prefixes = [prefix(first), prefix(second)];
+    let stored = [keys(session, &prefixes[0])?, keys(session, &prefixes[1])?];
+    if stored.iter().all(Vec::is_empty) {
+        // The node may serve no slot for the spare name.
+        return Ok(());
+    }
+    let names = stored
+        .each_ref()
+        .map(|keys| keys.iter().map(|key| bare(key)).collect::<HashSet<_>>());
+    let is_free = |name: &Vec<u8>| names.iter().all(|names| !names.contains(&name[..]));
+    let is_own = |name: &Vec<u8>| session.owner.serves_slot(slot_of(name));
+    let spare = (0..)
+        .map(|number| format!("SWAPDB {number}").into_bytes())
+        .find(|name| is_free(name) && is_own(name))
+        .unwrap_or_default();
+    let spare = [&prefixes[0][..], &spare].concat();
+    for &name in names[0].union(&names[1]) {
+        let [one, other] = prefixes.each_ref().map(|prefix| [prefix, name].concat());
+        let moves: &[_] = match names.each_ref().map(|names| names.contains(name)) {
+            [true, true] => &[(&one, &spare), (&other, &one), (&spare, &other)],
+            [true, false] => &[(&one, &other)],
+            [false, _] => &[(&other, &one)],
+        };
+        moves
+            .iter()
+            .try_for_each(|(from, to)| session.ask(&[b"RENAME", from, to]).map(drop))?;
+    }
+    Ok(())
+}
+
+/// Runs a command in a database other than 0: adds the prefix to its keys and patterns, and removes it from the reply.
+pub fn run_in_database(session: &mut Session, spec: &Spec, args: &Args, out: &mut Vec<u8>) -> Result<(), Fail> {
+    use Command::*;
+    let database = session.database;
+    // The way to the keys in the reply: an element's position, or None for all elements.
+    let path: &[Option<usize>] = match spec.command {
+        Keys => &[None],
+        Scan => &[Some(1), None],
+        Xread | Xreadgroup => &[None, Some(0)],
+        Blpop | Brpop | Bzpopmin | Bzpopmax | Lmpop | Blmpop | Zmpop | Bzmpop => &[Some(0)],
+        _ => return in_database(database, spec, args, |args| session.run(args, out)),
+    };
+    let mut answer = in_database(database, spec, args, |args| session.ask(args))?;
+    remove_prefixes(&mut answer, path);
+    answer.write(out);
+    Ok(())
+}
+
+fn remove_prefixes(answer: &mut Answer, path: &[Option<usize>]) {
+    match (answer, path) {
+        (Answer::Bytes(key), []) => *key = bare(key).to_vec(),
+        (Answer::Array(elements), [None, rest @ ..]) => elements.iter_mut().for_each(|element| remove_prefixes(element, rest)),
+        (Answer::Array(elements), [Some(at), rest @ ..]) if *at < elements.len() => remove_prefixes(&mut elements[*at], rest),
+        _ => {}
+    }
+}

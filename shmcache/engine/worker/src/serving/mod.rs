@@ -1,0 +1,570 @@
+//! All lines of one owner: plain batches, and what a relay brings, are executed right here, everything else is passed on to who knows more.
+//!
+//! A line is *awake* while the owner looks at it by itself. When nothing has come for a while it is told to ring, and is left alone until its
+//! bell does (the caller waits for all bells at once).
+
+mod held;
+mod parked_replies;
+mod relayed;
+pub mod senders;
+#[cfg(test)]
+mod tests;
+
+pub use held::Held;
+pub use parked_replies::SERVED;
+
+use crate::commands::batch::{Job, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
+use crate::commands::latencies::Latencies;
+use crate::commands::suspended::Suspended;
+use crate::owner::lease_table::{Caller, TICKET_LATER};
+use crate::owner::Owner;
+use crate::{cross, parked};
+use held::HeldReplies;
+use protocol::decode::Unfit;
+use protocol::lines::patience::Patience;
+use protocol::lines::{header, Gone, Header, Line};
+use protocol::reply::{is_refused, Sink};
+use senders::{sender_of, Sender, WaitingSenders};
+use shm::clock::{is_to_come, monotonic_us};
+use shm::name_sets::IdHasher;
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::time::{Duration, Instant};
+
+/// How long frames are answered before the caller gets its turn.
+const TURN_TIME: Duration = Duration::from_micros(500);
+
+/// So many frames wait for common rounds at most.
+const QUEUED_MAX: usize = 256;
+/// The same for their arguments, which then take about half a millisecond. Single-shard frames wait meanwhile.
+const QUEUED_ARGUMENTS_MAX: usize = 1024;
+
+pub const LEASE_ENDED: &str = "the primary lease ended during the write; it may be lost in a failover";
+
+/// What the engine does with plain batches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Answers,
+    /// It executes them, and holds the replies of writes (`Lines::release`).
+    Holds,
+    /// Nothing: they may have to be refused, or to wait for replicas.
+    Passes,
+    /// The same, while an older client's transaction holds the shard: other workers' are told so.
+    Held,
+}
+
+/// How to go about a turn.
+pub struct Rule {
+    pub mode: Mode,
+    /// For replies.
+    pub epoch: u32,
+    /// Position of the log up to which nothing has to wait: it is on the disk.
+    pub durable: u64,
+}
+
+/// A frame that the caller answers, by `Lines::reply`.
+pub struct Passed {
+    pub line: u64,
+    pub header: Header,
+    /// Of a suspended frame, only its options.
+    pub payload: Vec<u8>,
+    pub suspended: Option<Box<Suspended>>,
+}
+
+impl Passed {
+    pub(super) fn new(line: u64, header: Header, payload: Vec<u8>) -> Passed {
+        Passed { line, header, payload, suspended: None }
+    }
+}
+
+/// What a turn came to.
+#[derive(Default)]
+pub struct Turn {
+    pub served: u32,
+    pub passed: Vec<Passed>,
+    /// No line is awake: the caller may wait for the bells.
+    pub is_idle: bool,
+}
+
+#[derive(Default)]
+pub struct Lines {
+    lines: HashMap<u64, Line, BuildHasherDefault<IdHasher>>,
+    awake: Vec<u64>,
+    /// Lines whose leases are yet to be ended.
+    ended: Vec<u64>,
+    /// Lines that are marked as holding leases because their last reply came by `reply`.
+    unchecked: Vec<u64>,
+    /// Lines that `owner.parked` does not know yet.
+    pub(super) added: Vec<(u64, std::sync::Arc<shm::memory::SharedMap>)>,
+    pub(super) held: HeldReplies,
+    pub waiting: WaitingSenders,
+    patience: Patience,
+    /// Empty between two looks.
+    queue: Queue,
+}
+
+/// A frame that the engine executes.
+struct Admitted {
+    line: u64,
+    header: Header,
+    /// The queue of `HeldReplies` in which its reply waits if it has to.
+    queue: usize,
+    /// The epoch of the primary lease, if it may write.
+    lease: Option<u64>,
+    /// The log's position before it.
+    before: u64,
+    /// Its reply says that its scripts are confined.
+    is_confined: bool,
+}
+
+impl Admitted {
+    fn sender(&self) -> Sender {
+        sender_of(self.line, request_id(&self.header))
+    }
+}
+
+/// Frames that have come to a unit that needs other shards, and later frames of their lines.
+#[derive(Default)]
+struct Queue {
+    frames: Vec<Admitted>,
+    jobs: Vec<Job<'static>>,
+    /// Other shards that the frames have written in so far.
+    rests: Vec<u16>,
+}
+
+impl Queue {
+    fn is_full(&self) -> bool {
+        self.jobs.len() >= QUEUED_MAX || self.jobs.iter().map(|job| job.batch.words()).sum::<usize>() >= QUEUED_ARGUMENTS_MAX
+    }
+
+    fn rest_on(&mut self, owner: &mut Owner) {
+        self.rests.append(&mut owner.take_rests());
+        self.rests.sort_unstable();
+        self.rests.dedup();
+    }
+}
+
+impl Lines {
+    /// Execute batches behind these options, too; their replies wait in a queue of their own, whose number is returned.
+    pub fn hold_behind(&mut self, options: &[u8]) -> usize {
+        self.held.add_queue(options)
+    }
+
+    /// Send the replies of a queue that rest on nothing behind `position`.
+    pub fn release(&mut self, queue: usize, position: u64) {
+        while let Some(held) = self.held.next_up_to(queue, position) {
+            self.reply(held.line, &held.header, &held.payload);
+        }
+    }
+
+    /// Replies of a queue that have waited since `us` or longer, for the caller to deal with.
+    pub fn take_held(&mut self, queue: usize, us: u64) -> Vec<Held> {
+        self.held.take_overdue(queue, us)
+    }
+
+    /// How many replies wait.
+    pub fn held(&self) -> usize {
+        self.held.count()
+    }
+
+    /// Take up a line under a number that was never used before.
+    pub fn add(&mut self, number: u64, line: Line) {
+        self.added.push((number, line.map.clone()));
+        self.lines.insert(number, line);
+        self.awake.push(number);
+    }
+
+    /// Its bell rang, of which the caller is told once for each ring; or its client `is_gone`.
+    pub fn wake(&mut self, number: u64, is_gone: bool) {
+        let Some(line) = self.lines.get_mut(&number) else { return };
+        if is_gone || line.rang() {
+            // Nobody is left to read an answer.
+            self.remove(number);
+        } else if !self.awake.contains(&number) {
+            self.awake.push(number);
+        }
+    }
+
+    pub fn remove(&mut self, number: u64) {
+        self.lines.remove(&number);
+        self.ended.push(number);
+        self.awake.retain(|&other| other != number);
+    }
+
+    /// End the leases and waits of the lines that have ended, and tell the other lines when they have no lease left.
+    #[inline]
+    pub fn end_leases(&mut self, owner: &mut Owner) {
+        while let Some(number) = self.ended.pop() {
+            owner.leases.end_line(number);
+            owner.parked.end_line(number);
+        }
+        while let Some(number) = self.unchecked.pop().or_else(|| owner.leases.next_released_line()) {
+            if let Some(line) = self.lines.get(&number) {
+                line.set_may_hold_leases(owner.leases.has_line(number));
+            }
+        }
+    }
+
+    pub fn contains(&self, number: u64) -> bool {
+        self.lines.contains_key(&number)
+    }
+
+    pub fn count(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Answer a frame that was passed on. Nothing happens if its line has ended since.
+    pub fn reply(&mut self, number: u64, header: &Header, payload: &[u8]) {
+        let Some(line) = self.lines.get_mut(&number) else {
+            // The frame may have got a lease after the end of its line.
+            return self.ended.push(number);
+        };
+        line.set_may_hold_leases(true);
+        self.unchecked.push(number);
+        if line.send(header, payload).is_err() {
+            self.remove(number);
+        } else if !line.is_pushed() && !self.awake.contains(&number) {
+            self.awake.push(number);
+        }
+    }
+
+    /// Answer one frame of each line that is awake and has any. Frames that need other shards run last, together.
+    pub fn look(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule, turn: &mut Turn) {
+        for at in 0..self.awake.len() {
+            let number = self.awake[at];
+            while let Some(line) = self.lines.get_mut(&number) {
+                match answer(number, line, owner, latencies, rule, (&self.held, &self.waiting), &mut self.queue) {
+                    Ok(Answered::Queued) if !self.queue.is_full() => continue,
+                    Ok(Answered::Queued) => self.run_queue(owner, latencies, rule, turn),
+                    Ok(Answered::Blocked) => {
+                        self.run_queue(owner, latencies, rule, turn);
+                        continue;
+                    }
+                    Ok(Answered::Orphaned(header, payload)) => {
+                        // Nothing may run beside a prepared part: the caller ends it before all else.
+                        return turn.passed.insert(0, Passed::new(number, header, payload));
+                    }
+                    Ok(Answered::Suspended(suspended)) => self.suspend(&suspended.0, suspended.1, owner.take_rests(), turn),
+                    Ok(Answered::Nothing) => {}
+                    Ok(Answered::Done) => turn.served += 1,
+                    answered => self.note(number, answered, owner, turn),
+                }
+                break;
+            }
+        }
+        if !self.queue.jobs.is_empty() {
+            self.run_queue(owner, latencies, rule, turn);
+        }
+    }
+
+    /// Run the queued frames, and answer each as soon as it is done.
+    fn run_queue(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule, turn: &mut Turn) {
+        let mut queue = std::mem::take(&mut self.queue);
+        let mut first = 0;
+        while first < queue.jobs.len() {
+            let done = first..first + owner.resume(&mut queue.jobs[first..], latencies);
+            queue.rest_on(owner);
+            first = done.end;
+            for (frame, job) in queue.frames[done.clone()].iter().zip(&mut queue.jobs[done]) {
+                let Some(line) = self.lines.get_mut(&frame.line) else {
+                    // The frame may have got a lease after the end of its line.
+                    self.ended.push(frame.line);
+                    continue;
+                };
+                let answered = conclude(frame, std::mem::take(&mut job.out), &queue.rests, line, owner, rule);
+                self.note(frame.line, answered, owner, turn);
+            }
+            if queue.jobs.get(first).is_some_and(|job| job.lack.is_some()) {
+                // Later frames of its sender have not begun, and wait behind it.
+                let sender = queue.frames[first].sender();
+                for (frame, job) in queue.frames.split_off(first).into_iter().zip(queue.jobs.split_off(first)) {
+                    if frame.sender() == sender {
+                        self.suspend(&frame, job, queue.rests.clone(), turn);
+                    } else {
+                        queue.frames.push(frame);
+                        queue.jobs.push(job);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Pass on a frame that waits for room. Its sender's later frames are passed on, too, until the caller ends that.
+    #[cold]
+    fn suspend(&mut self, frame: &Admitted, job: Job<'static>, rests: Vec<u16>, turn: &mut Turn) {
+        self.waiting.set(frame.sender(), true);
+        let suspended = Some(Suspended::new(job, frame.lease.unwrap_or(0), rests));
+        turn.passed.push(Passed { line: frame.line, header: frame.header, payload: self.held.options(frame.queue).to_vec(), suspended });
+    }
+
+    #[inline]
+    fn note(&mut self, line: u64, answered: Result<Answered, Gone>, owner: &Owner, turn: &mut Turn) {
+        match answered {
+            Ok(Answered::Done) => turn.served += 1,
+            Ok(Answered::Held(queue, header, payload)) => {
+                turn.served += 1;
+                let held = Held { position: owner.log_position(), since_us: monotonic_us(), line, header, payload };
+                self.held.push(queue, held);
+            }
+            Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed::new(line, header, payload)),
+            Ok(_) => {}
+            Err(Gone) => {
+                self.lines.remove(&line);
+                self.ended.push(line);
+            }
+        }
+    }
+
+    /// Answer what has come, until there is nothing or the caller is needed.
+    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule) -> Turn {
+        let mut turn = Turn::default();
+        let mut until = None;
+        let mut spin = self.patience.begin();
+        latencies.begun = None;
+        owner.lease_epoch();
+        self.serve_parked(owner, rule, &mut turn);
+        while !self.awake.is_empty() {
+            let before = turn.served;
+            self.look(owner, latencies, rule, &mut turn);
+            self.serve_parked(owner, rule, &mut turn);
+            if let (Some(began), Some(came)) = (spin.waited_from(), latencies.begun.take()) {
+                owner.work.wait(came - began);
+            }
+            if !turn.passed.is_empty() {
+                return turn;
+            }
+            if turn.served > before {
+                // Whoever reads the log sleeps until the caller wakes it.
+                let now = latencies.ended;
+                if now >= *until.get_or_insert(now + TURN_TIME) || owner.wakes_tailers() {
+                    self.patience.end(&spin, true);
+                    return turn;
+                }
+                self.patience.end(&spin, true);
+                spin = self.patience.begin();
+            } else if !spin.lasts() {
+                let lines = &mut self.lines;
+                self.awake
+                    .retain(|number| lines.get_mut(number).is_some_and(|line| !line.may_sleep_answering()));
+                // Something is coming, in pieces: the caller has others to look after.
+                if !self.awake.is_empty() && Instant::now() >= *until.get_or_insert_with(|| Instant::now() + TURN_TIME) {
+                    return turn;
+                }
+            }
+        }
+        if let Some(began) = spin.waited_from() {
+            owner.work.wait(began.elapsed());
+        }
+        self.patience.end(&spin, false);
+        turn.is_idle = true;
+        turn
+    }
+}
+
+enum Answered {
+    Nothing,
+    Done,
+    /// In the queue of this number.
+    Held(usize, Header, Vec<u8>),
+    Passed(Header, Vec<u8>),
+    /// A coordinator is gone, and has left this shard's part prepared.
+    Orphaned(Header, Vec<u8>),
+    Queued,
+    Suspended(Box<(Admitted, Job<'static>)>),
+    /// The frame is still unread: the queue has to run first.
+    Blocked,
+}
+
+fn answer(
+    number: u64,
+    line: &mut Line,
+    owner: &mut Owner,
+    latencies: &mut Latencies,
+    rule: &Rule,
+    (held, waiting): (&HeldReplies, &WaitingSenders),
+    queued: &mut Queue,
+) -> Result<Answered, Gone> {
+    line.push()?;
+    // A client that does not take its answers is not answered more: so what waits for room has a bound.
+    if !line.is_pushed() {
+        return Ok(Answered::Nothing);
+    }
+    let Some(place) = line.next_frame()? else {
+        return Ok(Answered::Nothing);
+    };
+    let (header, payload) = line.frame(place.clone());
+    let is_peer = header[0] == cross::peers::VERSION;
+    let is_behind = waiting.has(number, request_id(header));
+    let admitted = if is_behind { None } else { admit(number, header, payload, owner, rule, held) };
+    if queued.frames.last().is_some_and(|last| last.line == number || is_peer) {
+        // No frame overtakes an earlier one of its line, and no queued frame may be left when another worker locks this shard.
+        let batch = admitted.filter(|(_, batch)| parked::command_of(batch).is_none());
+        let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch, owner).ok()?, frame)));
+        let Some((job, frame)) = job.filter(|(job, _)| !job.may_wait()) else {
+            line.unread(place);
+            return Ok(Answered::Blocked);
+        };
+        queued.jobs.push(job.into_owned());
+        queued.frames.push(frame);
+        return Ok(Answered::Queued);
+    }
+    if is_peer {
+        let (header, payload) = (*header, payload.to_vec());
+        let answered = asked(line, owner, &header, &payload, rule.mode);
+        latencies.ended = Instant::now();
+        return answered;
+    }
+    if let Some((mut frame, batch)) = admitted {
+        // What is malformed changes nothing, and is passed on to who can say what is wrong with it.
+        // So is a command that has to wait.
+        let reply = if let Some(command) = parked::command_of(batch) {
+            latencies.slow.request = request_id(header);
+            let origin = parked::Origin::new(number, header, &payload[..payload.len() - batch.len()]);
+            let Some(executed) = owner.park(origin, command, latencies).transpose() else {
+                return Ok(Answered::Done);
+            };
+            executed.ok()
+        } else {
+            // A job is large, so it is not moved unless it has to wait.
+            let mut job = job_of(&frame, batch, owner);
+            match job.as_mut().map(|job| (owner.start(job, latencies), job)) {
+                Ok((Ok(true), job)) => {
+                    frame.is_confined = job.is_confined && header[1] & header::ASKS_CONFINED != 0;
+                    Some(std::mem::take(&mut job.out))
+                }
+                Ok((Ok(false), stopped)) if stopped.lack.is_some() => {
+                    // A large value is not copied.
+                    let (start, mut job) = (place.end - batch.len(), job.map(Job::detached).expect("it has begun"));
+                    job.batch.adopt(line.take_buffer(), start);
+                    return Ok(Answered::Suspended(Box::new((frame, job))));
+                }
+                Ok((Ok(false), _)) => {
+                    queued.jobs.extend(job.map(Job::into_owned));
+                    queued.frames.push(frame);
+                    queued.rest_on(owner);
+                    return Ok(Answered::Queued);
+                }
+                _ => None,
+            }
+        };
+        if let Some(reply) = reply {
+            return conclude(&frame, reply, &owner.take_rests(), line, owner, rule);
+        }
+    } else if header[..2] == [header::VERSION, header::CONTROL] && !is_behind && !matches!(rule.mode, Mode::Passes | Mode::Held) {
+        latencies.begun.get_or_insert_with(Instant::now);
+        let applied = relayed::apply(payload, owner);
+        latencies.ended = Instant::now();
+        if let Some(reply) = applied {
+            let answer = reply_header(header, owner, rule);
+            line.send(&answer, &reply)?;
+            return Ok(Answered::Done);
+        }
+    }
+    Ok(Answered::Passed(*header, payload.to_vec()))
+}
+
+fn request_id(header: &Header) -> u64 {
+    u64::from_le_bytes(header[8..16].try_into().expect("eight bytes"))
+}
+
+/// A frame that the engine may execute now, and its batch.
+#[inline]
+fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, rule: &Rule, held: &HeldReplies) -> Option<(Admitted, &'a [u8])> {
+    let (queue, batch) = plain(header, payload, rule.mode, held).filter(|_| matches!(rule.mode, Mode::Answers | Mode::Holds))?;
+    let lease = (header[1] & header::READ_ONLY == 0 && !owner.is_replica()).then(|| owner.recent_lease_epoch());
+    let frame = Admitted { line, header: *header, queue, lease, before: owner.log_position(), is_confined: false };
+    (lease != Some(0)).then_some((frame, batch))
+}
+
+#[inline(always)]
+fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a>, Unfit> {
+    let flag = |bit: u8, flag: u32| if frame.header[1] & bit != 0 { flag } else { 0 };
+    let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS))?;
+    if job.has_function_command() {
+        // In a cluster, Python holds the reply until the standby has the libraries.
+        return Err(Unfit::Malformed("FUNCTION is passed on"));
+    }
+    job.allow_waits(owner);
+    job.request = request_id(&frame.header);
+    job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
+    Ok(job)
+}
+
+/// Send the reply to an executed frame, unless it has to wait. `rests`: other shards that it may have written in.
+#[inline]
+fn conclude(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, owner: &mut Owner, rule: &Rule) -> Result<Answered, Gone> {
+    let mut answer = reply_header(&frame.header, owner, rule);
+    answer[1] = if frame.is_confined { header::SCRIPTS } else { 0 };
+    if frame.lease.is_some_and(|epoch| owner.lease_epoch() != epoch) {
+        let (answer, reply) = outcome_unknown(answer);
+        line.send(&answer, &reply)?;
+        return Ok(Answered::Done);
+    }
+    let may_wait = frame.header[1] & header::READ_ONLY == 0 && (frame.queue != 0 || rule.mode == Mode::Holds);
+    // Other shards' logs count also when this one is durable.
+    if may_wait && !rests.is_empty() {
+        return Ok(Answered::Passed(cross::resting(&answer), cross::rests_on(frame.queue as u16, rests, &reply)));
+    }
+    // Also a write that found nothing to do: why there was nothing to do may still be on its way. A refusal promises nothing.
+    let position = owner.log_position();
+    if may_wait && (frame.queue != 0 || position > rule.durable) && (position != frame.before || !is_refused(&reply)) {
+        return Ok(Answered::Held(frame.queue, answer, reply));
+    }
+    if owner.leases.has_line(frame.line) {
+        line.set_may_hold_leases(true);
+    }
+    line.send(&answer, &reply)?;
+    Ok(Answered::Done)
+}
+
+/// Another worker's transaction takes this shard.
+fn asked(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8], mode: Mode) -> Result<Answered, Gone> {
+    if mode == Mode::Held {
+        cross::refuse(line, owner, header)?;
+        return Ok(Answered::Done);
+    }
+    owner.admit_part();
+    Ok(match cross::serve(line, owner, header, payload)? {
+        cross::Ended::Done => Answered::Done,
+        cross::Ended::Orphaned { token, decider } => {
+            Answered::Orphaned(*header, [token.to_le_bytes(), decider.to_le_bytes()].concat())
+        }
+    })
+}
+
+/// In place of the reply with this header: the primary lease has ended since its write was admitted.
+#[cold]
+pub fn outcome_unknown(mut answer: Header) -> (Header, Vec<u8>) {
+    answer[1] = header::ERROR;
+    let mut reply = Vec::new();
+    reply.error("OUTCOMEUNKNOWN", LEASE_ENDED);
+    (answer, reply)
+}
+
+pub fn reply_header(request: &Header, owner: &Owner, rule: &Rule) -> Header {
+    let mut answer = *request;
+    answer[1] = 0;
+    answer[4..8].copy_from_slice(&rule.epoch.to_le_bytes());
+    answer[16..].copy_from_slice(&owner.last_stamp().to_le_bytes());
+    answer
+}
+
+/// The batch of a frame that needs nothing but the engine and is not late, and the queue in which its reply waits if it has to.
+#[inline]
+fn plain<'a>(header: &Header, payload: &'a [u8], mode: Mode, held: &HeldReplies) -> Option<(usize, &'a [u8])> {
+    let slot = u16::from_le_bytes([header[2], header[3]]);
+    let deadline_us = header::deadline_us(header);
+    let is_plain = header[0] == header::VERSION
+        && header[1] & !header::PLAIN == 0
+        && slot <= header::SLOT_MAX
+        && (deadline_us == 0 || header[1] & header::HOST_CLOCK != 0 && is_to_come(deadline_us));
+    let has_options = header[1] & header::OPTIONS != 0;
+    if !is_plain || (has_options || mode == Mode::Holds) && held.is_full() {
+        return None;
+    }
+    if has_options {
+        held.split(payload)
+    } else {
+        Some((0, payload))
+    }
+}
