@@ -1,21 +1,32 @@
 """Control calls to the other processes of the instance, and requests to its supervisor."""
 
 import asyncio
-import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Protocol
 
 from ...client.exchange import Deadline, Patience, Request, Target, exchange
+from ...client.hub import calling
 from ...errors import CommandFailed, ConfigError, InstanceNotFound, ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
 from ...protocol.wire import frames
 from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results, encode_control
+from ..common.administration import Administration
 from ..common.paths import ipc_endpoint
+from ..common.settings import GatewaySettings
 from ..common.supervisor_requests import ask_supervisor
+from .topology import GatewayRoute
 
-_START_S_MAX: Final = 10.0
-_START_LOOK_S: Final = 0.01
+
+class Asker(Protocol):
+    """What these calls need of the gateway."""
+
+    settings: GatewaySettings
+    route: GatewayRoute
+
+    def attachment(self) -> object: ...
+    async def run(self, steps: Any) -> Any: ...
+    async def ask_hub(self, request: Request) -> list[Any]: ...
 
 
 class _ProcessRoute:
@@ -66,16 +77,16 @@ def _result(request: Request) -> Any:
     return result
 
 
-def is_there(gateway: Any, part: str) -> bool:
+def is_there(gateway: Asker, part: str) -> bool:
     """Whether the instance has a relay, or a keeper."""
     return _socket_of(gateway, part).exists()
 
 
-def _socket_of(gateway: Any, part: str) -> Path:
-    return Path(ipc_endpoint(Path(gateway.settings.folder), gateway.instance, part).removeprefix("ipc://"))
+def _socket_of(gateway: Asker, part: str) -> Path:
+    return Path(ipc_endpoint(Path(gateway.settings.folder), gateway.settings.instance, part).removeprefix("ipc://"))
 
 
-async def call_process(gateway: Any, part: str, call: str, timeout: float = RESP_TIMEOUT_S, **arguments: Any) -> Any:
+async def call_process(gateway: Asker, part: str, call: str, timeout: float = RESP_TIMEOUT_S, **arguments: Any) -> Any:
     """Result of a control call to the relay or keeper. Raises ShmcacheError."""
     socket = _socket_of(gateway, part)
     if not socket.exists():
@@ -85,7 +96,7 @@ async def call_process(gateway: Any, part: str, call: str, timeout: float = RESP
     return _result(request)
 
 
-async def call_workers(gateway: Any, call: str, per_shard: list[dict[str, Any]] | None = None, **arguments: Any) -> list[Any]:
+async def call_workers(gateway: Asker, call: str, per_shard: list[dict[str, Any]] | None = None, **arguments: Any) -> list[Any]:
     """Results of a control call to every worker. Raises ShmcacheError."""
     gateway.attachment()
     route = gateway.route
@@ -97,19 +108,38 @@ async def call_workers(gateway: Any, call: str, per_shard: list[dict[str, Any]] 
     return [_result(request) for request in requests]
 
 
-async def start(gateway: Any, role: str, **settings: Any) -> None:
-    """Have a process that the instance may have done without so far; `settings` are what CONFIG SET has changed of its own. Raises CommandFailed."""
-    until = time.monotonic() + _START_S_MAX
-    while not (await call_supervisor(gateway, "start", role=role, settings=settings))["ready"]:
-        if time.monotonic() > until:
-            raise CommandFailed("ERR", f"the {role} does not start: see the server's log")
-        await asyncio.sleep(_START_LOOK_S)
+class GatewayAdministration(Administration):
+    """Reaches the other processes from the gateway's event loop."""
 
+    def __init__(self, gateway: Asker) -> None:
+        super().__init__(gateway.settings.memory_bytes, RESP_TIMEOUT_S)
+        self._gateway = gateway
 
-async def call_supervisor(gateway: Any, call: str, **arguments: Any) -> dict[str, Any]:
-    """The supervisor's answer. Raises CommandFailed."""
-    folder, instance = gateway.settings.folder, gateway.instance
-    try:
-        return await asyncio.to_thread(ask_supervisor, folder, instance, call, **arguments)
-    except (ConfigError, InstanceNotFound) as error:
-        raise CommandFailed("ERR", str(error)) from None
+    async def call_workers(self, call: str, per_shard: list[dict[str, Any]] | None, /, **same: Any) -> list[Any]:
+        return await call_workers(self._gateway, call, per_shard, **same)
+
+    async def call_hub(self, call: str, **arguments: Any) -> Any:
+        return (await self._gateway.ask_hub(calling(call, **arguments)))[0]
+
+    async def call_keeper(self, call: str, timeout_s: float, **arguments: Any) -> Any:
+        return await call_process(self._gateway, "keeper", call, timeout_s, **arguments)
+
+    async def call_supervisor(self, call: str, **arguments: Any) -> dict[str, Any]:
+        settings = self._gateway.settings
+        try:
+            return await asyncio.to_thread(ask_supervisor, settings.folder, settings.instance, call, **arguments)
+        except (ConfigError, InstanceNotFound) as error:
+            raise CommandFailed("ERR", str(error)) from None
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def has_keeper(self) -> bool:
+        return is_there(self._gateway, "keeper")
+
+    async def keeper_status_or_empty(self) -> dict[str, Any]:
+        """Also empty if the keeper does not answer: INFO and CONFIG GET must not fail for that."""
+        try:
+            return await self.keeper_status()
+        except ShmcacheError:
+            return {}

@@ -35,6 +35,7 @@ from ..common.settings import GatewaySettings
 from . import calls, leasing, monitoring, units, unsent
 from .acl.guard import PROTECTED, Guard
 from .arguments import address
+from .asking import GatewayAdministration, call_workers
 from .busy import Busy
 from .connection import Connection, State
 from .diagnostics.call_stats import CallStats
@@ -97,6 +98,7 @@ class Gateway:
         self.is_unlimited = False
         """`maxmemory` was set to 0: there is a limit all the same, that of the start."""
         self.started = time.time()
+        self.administration = GatewayAdministration(self)
         self.commands = self.connections = self.rejected = self.bytes_in = self.bytes_out = 0
         self.frames = self.frame_commands = 0
         self.waited_s = 0.0
@@ -205,8 +207,6 @@ class Gateway:
 
     async def totals(self) -> dict[str, int]:
         """Counters of all workers, added up."""
-        from .asking import call_workers
-
         shards = await call_workers(self, "stats")
         return {name: sum(shard.get(name, 0) for shard in shards) for name in ("hits", "misses", "expired", "evicted")}
 

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from ....errors import CommandFailed, ConfigError, ProtocolError
+from ....errors import CommandFailed, ConfigError
 from ....limits import (
     ACL_LOG_ENTRIES_MAX,
     RESP_QUERY_LIMIT_BYTES_MIN,
@@ -10,17 +10,17 @@ from ....limits import (
 )
 from ....protocol.databases import COUNT
 from ....protocol.numbers import real
-from ....protocol.wire.channels import compile_glob
 from ...common import live_options
+from ...common.administration import matching, parse_options, set_failed
 from ...common.live_options import number, up_to, yes_or_no
-from .. import asking, busy, unsent
+from .. import busy, unsent
 from ..acl.users import DEFAULT
 from ..arguments import syntax, word
 from ..commands.acl_commands import set_user
 from ..connection import Connection
 from ..diagnostics.info_commands import shown_percentile
 from ..rows import answers
-from . import keeping, needed_replicas, notifications
+from . import needed_replicas
 from .redis_options import ACCEPTED, FIXED, HIDDEN
 
 _PERCENTILES: Final = "latency-tracking-info-percentiles"
@@ -56,14 +56,14 @@ def _fixed(client: Connection) -> dict[str, str]:
 
 
 async def _live(client: Connection) -> dict[str, str]:
-    """What is asked of the workers, and the gateway's own."""
-    gateway = client.gateway
-    shards = await asking.call_workers(gateway, "configure")
-    total = sum(shard["memory_bytes"] for shard in shards)
+    """The options of the other processes, and the gateway's own."""
+    gateway, administration = client.gateway, client.gateway.administration
+    shared = await administration.options(await administration.keeper_status_or_empty())
+    # A client that has set it to 0 reads 0, until the limit is changed again.
+    if gateway.is_unlimited and int(shared["maxmemory"]) == administration.start_bytes(gateway.route.slots.shards):
+        shared["maxmemory"] = "0"
     return {
-        **live_options.shown_by_workers(shards),
-        # Who set it to 0 reads 0, as long as nobody set anything else.
-        **({"maxmemory": "0"} if gateway.is_unlimited and total == _of_start(gateway) else {}),
+        **shared,
         "maxclients": str(gateway.clients_max),
         "requirepass": "" if gateway.guard.default.is_open else _HIDDEN,
         "acllog-max-len": str(gateway.guard.journal.length_max),
@@ -75,8 +75,6 @@ async def _live(client: Connection) -> dict[str, str]:
         "latency-tracking": "yes" if gateway.calls.is_shown else "no",
         _PERCENTILES: " ".join(map(shown_percentile, gateway.calls.percentiles)),
         "tracking-table-max-keys": str(gateway.tracked_keys_max),
-        live_options.NOTIFY: live_options.shown_by_hub(await notifications.current(gateway)),
-        **await keeping.options(gateway),
         **needed_replicas.current(gateway),
     }
 
@@ -102,6 +100,7 @@ def _percentiles(text: str) -> tuple[float, ...]:
 
 
 _SETTABLE: Final[dict[str, live_options.Check]] = {
+    **dict.fromkeys(ACCEPTED | HIDDEN, str),
     **live_options.CHECKS,
     "maxclients": number(1, 2**32 - 1),
     "requirepass": str,
@@ -138,70 +137,32 @@ async def config(client: Connection, args: list[bytes]) -> Any:
 
 async def _get(client: Connection, patterns: list[bytes]) -> dict[bytes, bytes]:
     known = ACCEPTED | HIDDEN | client.gateway.options | _fixed(client) | await _live(client)
-    encoded = {name.encode("utf-8", "surrogateescape"): value.encode("utf-8", "surrogateescape") for name, value in known.items()}
-    hidden = {name.encode() for name in HIDDEN}
-    found: dict[bytes, bytes] = {}
-    for pattern in map(bytes.lower, patterns):
-        match = compile_glob(pattern).fullmatch
-        found |= {name: value for name, value in encoded.items() if match(name) and (name == pattern or name not in hidden)}
-    return found
-
-
-def _failed(name: str, reason: str) -> CommandFailed:
-    return CommandFailed("ERR", f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+    found = matching(known, patterns, HIDDEN)
+    return {name.encode(): value.encode("utf-8", "surrogateescape") for name, value in found.items()}
 
 
 async def _set(client: Connection, words: list[bytes]) -> Any:
-    texts = [part.decode("utf-8", "surrogateescape") for part in words]
-    wanted: dict[str, Any] = {}
     fixed = _fixed(client)
-    for name, value in zip(texts[::2], texts[1::2], strict=True):
-        lower = name.lower()
-        if lower in wanted:
-            raise _failed(name, "duplicate parameter")
-        if lower in _SETTABLE:
-            try:
-                wanted[lower] = _SETTABLE[lower](value)
-            except ConfigError as error:
-                raise _failed(name, str(error)) from None
-        elif lower in ACCEPTED or lower in HIDDEN:
-            wanted[lower] = value
-        elif lower in fixed:
-            if value != fixed[lower]:
-                raise _failed(name, "can't set immutable config")
-        else:
+
+    def other(name: str, value: str) -> None:
+        if name.lower() not in fixed:
             raise CommandFailed("ERR", f"Unknown option or number of arguments for CONFIG SET - '{name}'")
-    await _apply(client, wanted)
+        if value != fixed[name.lower()]:
+            raise set_failed(name, "can't set immutable config")
+
+    texts = [part.decode("utf-8", "surrogateescape") for part in words]
+    await _apply(client, parse_options(texts, _SETTABLE, other))
     return "OK"
-
-
-def _of_start(gateway: Any) -> int:
-    """Bytes that all shards together may take unless CONFIG SET says otherwise."""
-    shards: int = gateway.route.slots.shards
-    return gateway.settings.memory_bytes // shards * shards  # type: ignore[no-any-return]
-
-
-async def _configure(gateway: Any, wanted: dict[str, Any]) -> None:
-    """Change the workers' options, all of them in one message. Raises CommandFailed if a shard cannot have as much memory; then nothing is changed."""
-    if "maxmemory" in wanted:
-        gateway.is_unlimited = not wanted["maxmemory"]
-    per_shard = live_options.for_workers(wanted, gateway.route.slots.shards, _of_start(gateway))
-    try:
-        await asking.call_workers(gateway, "configure", per_shard)
-    except ProtocolError as error:
-        raise _failed("maxmemory", str(error)) from None
 
 
 async def _apply(client: Connection, wanted: dict[str, Any]) -> None:
     gateway = client.gateway
     if wanted.get("maxclients", 0) > gateway.clients_possible:
         text = f"The operating system is not able to handle the specified number of clients, try with {gateway.clients_possible}"
-        raise _failed("maxclients", text)
-    of_workers = {name: value for name, value in wanted.items() if name in live_options.OF_WORKERS}
-    if of_workers:
-        await _configure(gateway, of_workers)
-    if of_keeper := {name: value for name, value in wanted.items() if name in live_options.OF_KEEPER}:
-        await keeping.change(gateway, of_keeper)
+        raise set_failed("maxclients", text)
+    if "maxmemory" in wanted:
+        gateway.is_unlimited = not wanted["maxmemory"]
+    await gateway.administration.set_options(wanted)
     if of_relay := {name: value for name, value in wanted.items() if name in needed_replicas.OPTIONS}:
         await needed_replicas.change(gateway, of_relay)
     for name, value in wanted.items():
@@ -232,9 +193,7 @@ async def _apply(client: Connection, wanted: dict[str, Any]) -> None:
                 gateway.slowlog.length_max = value
             case "tracking-table-max-keys":
                 gateway.tracked_keys_max = value
-            case live_options.NOTIFY:
-                await notifications.change(gateway, value)
-            case _ if name in of_workers or name in of_keeper or name in of_relay:
+            case _ if name in live_options.CHECKS or name in of_relay:
                 pass
             case _:
                 gateway.options[name] = value

@@ -36,5 +36,5 @@ async def change(gateway: Any, wanted: dict[str, int]) -> None:
         return
     silence_ms = lag_s * 1000
     # Its successors are to know it, too.
-    await asking.start(gateway, "relay", min_replicas=count, min_replicas_silence_ms=silence_ms)
+    await gateway.administration.start("relay", min_replicas=count, min_replicas_silence_ms=silence_ms)
     await asking.call_process(gateway, "relay", "need_replicas", replicas=count, silence_ms=silence_ms)

@@ -13,7 +13,6 @@ from ..commands.sentinel_commands import refuse_in_cluster
 from ..connection import Connection
 from ..replies import NO_REPLY
 from ..rows import answers
-from . import keeping
 
 
 async def replication_state(gateway: Any) -> dict[str, Any]:
@@ -88,7 +87,7 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
     port = integer(args[2], "Invalid master port")
     if not 0 < port < 65536:
         raise CommandFailed("ERR", "Invalid master port")
-    await asking.start(gateway, "relay")
+    await gateway.administration.start("relay")
     try:
         await asking.call_process(gateway, "relay", "replicate", primary=f"tcp://{args[1].decode('latin-1')}:{port}")
     except ShmcacheError as error:
@@ -143,8 +142,8 @@ async def shutdown(client: Connection, args: list[bytes]) -> Any:
     if "ABORT" in options:
         raise CommandFailed("ERR", "No shutdown in progress.")
     if "SAVE" in options:
-        await keeping.make_snapshot(client.gateway)
-    await asking.call_supervisor(client.gateway, "stop")
+        await client.gateway.administration.save(wait=True)
+    await client.gateway.administration.call_supervisor("stop")
     return NO_REPLY
 
 

@@ -7,34 +7,29 @@ from ....client.local import read
 from ....errors import CommandFailed, ResponseError, ShmcacheError
 from ....limits import RESP_DEBUG_SLEEP_S_MAX
 from ....protocol.subcommands import help_text
+from ...common.administration import slowlog_count
 from ...common.versions import REDIS_VERSION
 from .. import asking
-from ..arguments import integer, real, word
+from ..arguments import real, word
 from ..connection import Connection
 from ..replies import NIL_ARRAY, Attributed, BigNumber, Members, Push, Verbatim
 from ..rows import ROWS, answers, unknown_subcommand, wrong_form
 from .latency_commands import note_spike
 from .memory_figures import MemoryFigures
-from .slowlog import SlowLog
 
 
 @answers("SLOWLOG GET", "SLOWLOG LEN", "SLOWLOG RESET")
 async def slowlog(client: Connection, args: list[bytes]) -> Any:
     try:
-        return await _slowlog(client.gateway, args)
+        return await _slowlog(client, args)
     finally:
         # Afterwards, so that RESET is in the log that it leaves.
         client.gateway.slowlog.note(0.0, args, client.peer, client.name)
 
 
-async def _slowlog(gateway: Any, args: list[bytes]) -> Any:
-    log: SlowLog = gateway.slowlog
-
-    gateway.hear()
-
-    async def told(*, clear: bool = False) -> list[Any]:
-        return [entry for shard in await asking.call_workers(gateway, "slow_log", clear=clear) for entry in shard]
-
+async def _slowlog(client: Connection, args: list[bytes]) -> Any:
+    log, told = client.gateway.slowlog, client.gateway.administration.slow_entries
+    client.gateway.hear()
     match word(args[1]):
         case "LEN":
             return len(log.newest(await told()))
@@ -44,10 +39,8 @@ async def _slowlog(gateway: Any, args: list[bytes]) -> Any:
             return "OK"
     if len(args) > 3:
         raise wrong_form(args)
-    most = integer(args[2], "count should be greater than or equal to -1") if len(args) == 3 else 10
-    if most < -1:
-        raise CommandFailed("ERR", "count should be greater than or equal to -1")
-    return log.newest(await told(), most)
+    count = slowlog_count(args[2:])
+    return log.newest(await told(), count)
 
 
 @answers("MEMORY DOCTOR", "MEMORY MALLOC-STATS", "MEMORY PURGE", "MEMORY STATS", "MEMORY USAGE")

@@ -13,7 +13,6 @@ from ....protocol import databases
 from ....protocol.info import parse_info
 from ...common.versions import OWN_VERSION, REDIS_VERSION, run_id
 from .. import asking
-from ..administration import keeping
 from ..arguments import word
 from ..connection import Connection
 from ..replies import Verbatim
@@ -137,7 +136,7 @@ def _memory(client: Connection, shards: list[Any]) -> dict[str, Any]:
 
 
 async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    status = await keeping.status(client.gateway)
+    status = await client.gateway.administration.keeper_status_or_empty()
     last, aof, making = status.get("last_snapshot") or {}, status.get("aof") or {}, status.get("making") or {}
     is_basing = aof.get("state") == "basing"
     making_s = int(making.get("seconds", -1))

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from ...._engine import slow_words
 from ....limits import RESP_SLOWLOG_ENTRIES_MAX, RESP_SLOWLOG_SENDERS_MAX
+from ...common.administration import newest
 
 _CLOCK_US: Final = 100_000
 """By how much the clock may have stepped between two looks at it."""
@@ -66,8 +67,7 @@ class SlowLog:
         for at_us, took_us, request, place, words in told:
             peer, name = self._sender(at_us, request, place)
             found.append([at_us, at_us // 1_000_000, took_us, words, peer.encode(), name])
-        found.sort(key=lambda entry: -entry[0])
-        return found[: self.length_max if most < 0 else min(most, self.length_max)]
+        return newest(found, most, self.length_max)
 
     def _sender(self, at_us: int, request: int, place: int) -> tuple[str, bytes]:
         """Other processes number their messages in the same way, but at other times."""
