@@ -146,7 +146,7 @@ class Limit:
             report(self._settings, memory="short")
 
     def _warn_of_excess(self) -> None:
-        """Loaded data may exceed the limit by the size of their orders (engine: owner/private_memory.rs)."""
+        """Loaded data may exceed the limit by the size of their orders (engine: private_memory.rs)."""
         used, limit, share = self._owner.memory
         if self._has_warned or used <= limit or not self._owner.stats()["tolerated_bytes"]:
             return

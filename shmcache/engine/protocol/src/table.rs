@@ -9,7 +9,7 @@ use shm::events::{event, same};
 pub const WRITE: u32 = 1;
 pub const READONLY: u32 = 2;
 pub const FAST: u32 = 4;
-/// Refused at the memory limit, as in Redis; other commands may use the reserve (`owner/admission.rs`).
+/// Refused at the memory limit, as in Redis; other commands may use the reserve (`owner/budget/admission.rs`).
 pub const DENYOOM: u32 = 8;
 /// Doing it again leaves the same state: a client may repeat it when the answer was lost.
 pub const IDEMPOTENT: u32 = 16;

@@ -7,7 +7,7 @@ use pyo3::types::{PyBytes, PyDict, PyList};
 use shm::compact::Compact;
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
-use worker::owner::stream::{entry_value, Consumer, Group, Part, Pending, State, StreamId};
+use worker::owner::collections::stream::{entry_value, Consumer, Group, Part, Pending, State, StreamId};
 use worker::rdb::file::{DumpFile, Found};
 use worker::rdb::streams::Besides;
 use worker::rdb::writing::{string_payload, Writing};

@@ -12,7 +12,8 @@ use shm::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE
 use shm::memory::{object_bytes, OwnerMap, ReaderMap};
 use shm::pins::table::Pinned;
 use std::os::unix::fs::FileExt;
-use worker::owner::{figures_in, limit, MIN_CAPACITY_BYTES};
+use worker::owner::budget::limit;
+use worker::owner::{figures_in, MIN_CAPACITY_BYTES};
 
 #[pyfunction]
 fn retire_region(data_fd: i32) -> PyResult<()> {

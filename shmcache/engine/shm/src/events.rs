@@ -65,7 +65,7 @@ pub const EVENTS: &[(char, &str)] = &[
     ('g', "move"),
     ('h', "hsetex"),
     ('h', "hexpired"),
-    // Of slot moves (`owner/transfer.rs`). They cause no notification.
+    // Of slot moves (`owner/slots/transfer.rs`). They cause no notification.
     (' ', "imported"),
     (' ', "dropping"),
     (' ', "dropped"),

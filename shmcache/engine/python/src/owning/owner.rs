@@ -19,8 +19,8 @@ use worker::commands::slow::{shortened, MAX_ENTRIES};
 use worker::commands::spikes::{Spikes, EVENTS};
 use worker::commands::suspended::Outcome;
 use worker::cross::Peers;
+use worker::owner::budget::limit::Goal;
 use worker::owner::lease_table::Caller;
-use worker::owner::limit::Goal;
 use worker::owner::{Options, Owner};
 
 const DEFAULT_LOG_BYTES: u64 = 16 << 20;

@@ -8,7 +8,7 @@ use pyo3::types::PyBytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use worker::commands::suspended::Suspended;
-use worker::owner::clearance::Progress;
+use worker::owner::budget::clearance::Progress;
 use worker::serving::senders::{self, Sender};
 
 #[pyclass(name = "Suspended", module = "shmcache._engine")]

@@ -40,7 +40,7 @@ pub const LAST_STAMP: u64 = 200;
 pub const CHANGING_BUCKET: u64 = 208;
 /// 1 after a clean stop, 0 while owned.
 pub const CLEAN: u64 = 216;
-/// Bucket that was closed last while other buckets changed, plus one (`owner/room.rs`); 0 = none yet.
+/// Bucket that was closed last while other buckets changed, plus one (`owner/budget/room.rs`); 0 = none yet.
 pub const CLOSED_BUCKET: u64 = 232;
 
 // Line 4 (256): identity of the owner, written at attach and at each tick.
@@ -100,7 +100,7 @@ pub const PREPARED_TOKEN: u64 = 1536;
 pub const PREPARED_DECIDER: u64 = 1544;
 pub const PREPARED_FROM: u64 = 1552;
 pub const PREPARED_TO: u64 = 1560;
-/// The limit in force minus MEMORY_BYTES, signed; and the lower limit that the owner works towards, 0 = none (`owner/limit.rs`).
+/// The limit in force minus MEMORY_BYTES, signed; and the lower limit that the owner works towards, 0 = none (`owner/budget/limit.rs`).
 pub const LOAN_BYTES: u64 = 1568;
 pub const GOAL_BYTES: u64 = 1584;
 /// Bytes that views have pinned.

@@ -6,7 +6,7 @@ use super::timing::Watch;
 use crate::cross::forecast::PEEK;
 use crate::cross::round::Round;
 use crate::index::EXPECTED;
-use crate::owner::admission::Reserve;
+use crate::owner::budget::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};

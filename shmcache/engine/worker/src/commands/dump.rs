@@ -3,10 +3,10 @@
 //! An import of ours may bring a collection in several payloads: RESTORE ... APPEND adds the elements of one to what is there.
 
 use super::write::invalid_expire;
+use crate::owner::collections::large::{bytes_within, decode, Element, Large, Opened};
+use crate::owner::collections::list::End;
 use crate::owner::collections::score_sort;
-use crate::owner::large::{bytes_within, decode, Element, Large, Opened};
-use crate::owner::list::End;
-use crate::owner::stream::{State, STATE};
+use crate::owner::collections::stream::{State, STATE};
 use crate::owner::Owner;
 use crate::rdb::source::{Read, Trouble};
 use crate::rdb::writing::{string_payload, Writing};

@@ -1,8 +1,8 @@
 //! MEMORY USAGE: what a key takes.
 
-use crate::owner::large::Opened;
-use crate::owner::order::{Item, Order};
-use crate::owner::stream::STATE;
+use crate::owner::collections::large::Opened;
+use crate::owner::collections::order::{Item, Order};
+use crate::owner::collections::stream::STATE;
 use crate::owner::Owner;
 use protocol::number::int_arg;
 use protocol::reply::Sink;

@@ -29,7 +29,7 @@ mod write;
 pub mod zsets;
 
 use crate::cross;
-use crate::owner::large::WrongKind;
+use crate::owner::collections::large::WrongKind;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec};

@@ -1,6 +1,6 @@
 //! Commands that give a key another name, or another database: RENAME, RENAMENX, COPY, MOVE.
 
-use crate::owner::large::Opened;
+use crate::owner::collections::large::Opened;
 use crate::owner::{Entry, Owner};
 use protocol::number::int_arg;
 use protocol::reply::Sink;

@@ -1,7 +1,7 @@
 //! OBJECT: what is known of a key beside its value. It is no access: the key gets no younger by it.
 
 use super::subcommand::{subcommand, Form};
-use crate::owner::large::Opened;
+use crate::owner::collections::large::Opened;
 use crate::owner::{Entry, Owner};
 use protocol::number::parse_int;
 use protocol::reply::Sink;

@@ -4,8 +4,8 @@
 //! step to the last is given once or more, whatever comes and goes meanwhile. A compact one is given at once.
 
 use super::hashes::live_items;
-use crate::owner::large::{Large, Opened};
-use crate::owner::order::{Item, Order};
+use crate::owner::collections::large::{Large, Opened};
+use crate::owner::collections::order::{Item, Order};
 use crate::owner::Owner;
 use protocol::number::int_arg;
 use protocol::reply::Sink;
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn items_of_an_order_are_different_and_even() {
         let name = |at: u64| -> &'static [u8] { Box::leak(at.to_be_bytes().to_vec().into_boxed_slice()) };
-        let mut orders = crate::owner::order::Orders::new(1);
+        let mut orders = crate::owner::collections::order::Orders::new(1);
         // More blocks than are counted through.
         let total = 60_000u64;
         for sort in 0..total {

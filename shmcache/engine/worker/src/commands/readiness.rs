@@ -4,8 +4,8 @@
 
 use super::streams::args::id_arg;
 use super::streams::stream;
+use crate::owner::collections::stream::StreamId;
 use crate::owner::lease_table::{Claim, Want};
-use crate::owner::stream::StreamId;
 use crate::owner::Owner;
 use protocol::Fail;
 

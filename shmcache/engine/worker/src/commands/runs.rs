@@ -6,9 +6,9 @@
 use super::lists::changes::pop;
 use super::lists::moves::check_timeout;
 use super::streams::{add_all, write_id};
-use crate::owner::large::{Large, Opened};
-use crate::owner::list::End;
-use crate::owner::stream::entry_value;
+use crate::owner::collections::large::{Large, Opened};
+use crate::owner::collections::list::End;
+use crate::owner::collections::stream::entry_value;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec, BLOCKING};

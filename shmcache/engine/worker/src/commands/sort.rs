@@ -2,7 +2,7 @@
 //!
 //! The keys that patterns name may lie in other shards: then the command is carried out over all of them (`cross`).
 
-use crate::owner::large::{Element, Opened};
+use crate::owner::collections::large::{Element, Opened};
 use crate::owner::Owner;
 use protocol::number::int_arg;
 use protocol::reply::Sink;

@@ -1,10 +1,10 @@
-//! Jobs that stop before a unit which lacks memory (`owner/shortage.rs`), and go on when the worker has made room.
+//! Jobs that stop before a unit which lacks memory (`owner/budget/shortage.rs`), and go on when the worker has made room.
 
 use super::batch::{Job, Unit};
 use super::latencies::Latencies;
-use crate::owner::clearance::{Clearance, Progress};
+use crate::owner::budget::clearance::{Clearance, Progress};
+use crate::owner::budget::shortage::{MayWait, LARGE_WRITE_BYTES};
 use crate::owner::lease_table::Caller;
-use crate::owner::shortage::{MayWait, LARGE_WRITE_BYTES};
 use crate::owner::Owner;
 use crate::scripting::Entry;
 use protocol::decode::Unfit;

@@ -2,9 +2,9 @@
 
 use super::hashes::live_items;
 use super::picks::random_items;
+use crate::owner::collections::large::{Large, Opened};
+use crate::owner::collections::order::{Item, Order};
 use crate::owner::collections::{score_sort, sort_score};
-use crate::owner::large::{Large, Opened};
-use crate::owner::order::{Item, Order};
 use crate::owner::{Entry, Owner};
 use protocol::Fail;
 use reads::hashes::Pair;

@@ -1,6 +1,6 @@
 //! The headers of the frames between workers (`peers.rs` shows their order).
 
-use crate::owner::admission::Reserve;
+use crate::owner::budget::admission::Reserve;
 use protocol::lines::Header;
 
 /// Of the headers' first byte: all other frames have the version of docs/internals/protocol.md.

@@ -26,7 +26,7 @@ pub use asked::{refuse, serve, Ended};
 pub use peers::Peers;
 pub use workers::Workers;
 
-use crate::owner::admission::Reserve;
+use crate::owner::budget::admission::Reserve;
 use crate::owner::Owner;
 use protocol::lines::Header;
 use protocol::reply::Sink;

@@ -19,7 +19,7 @@ pub use super::message::VERSION;
 use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RUN};
 use super::outbox::Outbox;
 use super::Workers;
-use crate::owner::admission::Reserve;
+use crate::owner::budget::admission::Reserve;
 use protocol::lines::{Gone, Line};
 use protocol::reply::Sink;
 use protocol::Refused;

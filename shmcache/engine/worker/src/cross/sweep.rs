@@ -7,7 +7,7 @@
 use super::message::{CLOSE, SWEEP};
 use super::{moved, Answer};
 use crate::commands::sweep::Sweep;
-use crate::owner::admission::Reserve;
+use crate::owner::budget::admission::Reserve;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::{Fail, Refused};

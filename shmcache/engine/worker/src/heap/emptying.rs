@@ -1,5 +1,5 @@
 //! Pages that are being emptied: a slab, an extent, or a stretch for a large entry. New entries stay out of them while the owner
-//! moves theirs elsewhere, a slice at a time (`owner/moving.rs`). Nothing of this is stored, so a kill needs no repair.
+//! moves theirs elsewhere, a slice at a time (`owner/budget/moving.rs`). Nothing of this is stored, so a kill needs no repair.
 
 use super::Heap;
 use shm::layout::*;

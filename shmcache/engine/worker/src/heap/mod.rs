@@ -69,7 +69,7 @@ pub struct Heap {
     base: u64,
     /// The heap never takes more pages than this.
     pub page_limit: u64,
-    /// The pages that it should take at most (`owner/release.rs`). Beyond them it takes only what one allocation needs.
+    /// The pages that it should take at most (`owner/budget/release.rs`). Beyond them it takes only what one allocation needs.
     pub page_bound: u64,
     pub pool: Pool,
     slabs: Slabs,

@@ -1,8 +1,8 @@
 //! Replay: applying the effect records of another host, each only if it is newer than what is here. They keep their origin, in the entry
 //! and in this shard's own log. A group takes effect as a group.
 
-use super::admission::Reserve;
-use super::collection_tombstones::deleted_collection;
+use super::budget::admission::Reserve;
+use super::collections::collection_tombstones::deleted_collection;
 use super::{Entry, Owner};
 use crate::index::{Found, EXPECTED};
 use protocol::Refused;

@@ -1,10 +1,10 @@
 //! Making a shard's regions, opening those that are there, and changing settings live.
 
+use super::collections::large::CompactLimits;
 use super::collections::Collections;
 use super::evict::Evictor;
-use super::expecting::Lately;
+use super::execution::expecting::Lately;
 use super::group::Group;
-use super::large::CompactLimits;
 use super::marks::FlushMarks;
 use super::stats::{Counters, Work};
 use super::together::intents_in;
@@ -203,7 +203,7 @@ impl Owner {
             },
             tombstone_bucket: 0,
             flush_marks: FlushMarks::load(&map),
-            memory_bytes: super::limit::limit_in(|at| map.load(at)),
+            memory_bytes: super::budget::limit::limit_in(|at| map.load(at)),
             lending: Default::default(),
             ceiling_bytes: 0,
             admission: Default::default(),
@@ -233,7 +233,7 @@ impl Owner {
         owner.flush_marks.dropped = owner.counters.flush_marks_dropped;
         if owner.replica || owner.node != 0 {
             // A full sync may have begun under a former owner.
-            owner.walked_until_ms = owner.now_ms + super::stale::STEP_WAIT_MS;
+            owner.walked_until_ms = owner.now_ms + super::role::stale::STEP_WAIT_MS;
         }
         owner.hints.place_heap_marks(owner.index.mark_at(owner.map.load(header::HEAP_BASE)));
         owner.limit_pages();

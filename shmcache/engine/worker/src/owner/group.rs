@@ -4,7 +4,7 @@
 //! but no index word points at them. Commit publishes all records in one store and then links; a kill before that leaves nothing, a kill
 //! after it is redone from the log.
 
-use super::admission::GroupAdmission;
+use super::budget::admission::GroupAdmission;
 use super::collections::rooted_at;
 use super::overlay::{Overlay, Pending};
 use super::prepared::Written;

@@ -18,7 +18,7 @@ impl Owner {
         self.operands.expire(self.now_ms);
         self.review_sampling(begun);
         let mut more = false;
-        while self.walk_slice(super::rebuild::SLICE_BUCKETS)? {
+        while self.walk_slice(super::recovery::rebuild::SLICE_BUCKETS)? {
             if begun.elapsed() > budget {
                 more = true;
                 break;
@@ -116,7 +116,7 @@ impl Owner {
                 } else {
                     keys += 1;
                     expires += meta.has_deadline() as u64;
-                    super::rebuild::count(self.home_at(offset).database, meta, 1, &mut databases);
+                    super::recovery::rebuild::count(self.home_at(offset).database, meta, 1, &mut databases);
                 }
                 foreign += u64::from(!self.serves_slot(self.home_at(offset).slot));
                 bytes += self.heap.taken(offset, meta.entry_bytes());

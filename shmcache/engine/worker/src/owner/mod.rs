@@ -10,106 +10,57 @@
 //! APPLIED_POSITION. A group of records (a transaction) is published by one store, so it is redone whole or never was.
 //! (`overwrite.rs` is the short way for a value of the same size.)
 
-pub mod admission;
 mod apply;
-mod aside;
-mod census;
-#[cfg(test)]
-mod chain_tests;
-mod chunk;
-pub mod clearance;
-mod collection_table;
-mod collection_tombstones;
+pub mod budget;
 pub mod collections;
-#[cfg(test)]
-pub(crate) mod crash_tests;
-#[cfg(test)]
-mod crash_tests_nodes;
 mod create;
-mod dropped;
 mod evict;
-pub mod expecting;
+pub mod execution;
 mod expiry;
-pub mod fencing;
 pub mod flush;
 mod group;
-#[cfg(test)]
-mod group_tests;
-#[cfg(test)]
-mod hash_tests;
 mod head;
-pub mod hidden_roots;
 mod housekeeping;
-pub mod large;
 pub mod lease_table;
 mod leases;
-pub mod list;
-#[cfg(test)]
-mod list_tests;
-pub mod limit;
 pub mod marks;
-mod moving;
-mod operands;
-pub mod order;
 mod overlay;
 mod overwrite;
 mod patch;
-mod positions;
 mod prepared;
-mod private_memory;
-#[cfg(test)]
-mod reader_tests;
-mod rebuild;
-mod recover;
-mod redo;
-mod release;
-#[cfg(test)]
-mod release_tests;
-mod replica;
-mod room;
-#[cfg(test)]
-mod room_tests;
-pub mod scan_places;
+mod recovery;
+pub mod role;
 mod sampling;
-pub(crate) mod serving;
-mod short_headers;
-pub mod shortage;
-mod stale;
+pub(crate) mod slots;
 mod stats;
 #[cfg(test)]
-mod stories;
-pub mod stream;
-#[cfg(test)]
-mod stream_tests;
-#[cfg(test)]
 pub mod testing;
+#[cfg(test)]
+pub(crate) mod tests;
 pub mod ticks;
 mod together;
 mod tombstone;
-mod transfer;
 mod views;
 mod write;
-#[cfg(test)]
-mod zset_tests;
 
 pub use apply::ApplyError;
+pub use budget::release::taken_bytes_max;
 pub use create::{Options, MIN_CAPACITY_BYTES};
 pub use prepared::Decisions;
-pub use recover::Recovery;
-pub use release::taken_bytes_max;
+pub use recovery::Recovery;
 pub use stats::figures_in;
 
 use crate::cross::Peers;
 use crate::deadlines::Deadlines;
 use crate::heap::Heap;
 use crate::index::{Found, Index, Place};
+use collections::large::CompactLimits;
 use collections::Collections;
 use evict::Evictor;
 use group::Group;
-use large::CompactLimits;
 use marks::FlushMarks;
 use prepared::Prepared;
-use rebuild::Walk;
+use recovery::rebuild::Walk;
 use shm::clock::Clock;
 use shm::hints::Hints;
 use shm::intents::Intents;
@@ -190,21 +141,21 @@ pub struct Owner {
     collections: Collections,
     /// Random bits in the id of each collection that this owner creates.
     id_salt: u64,
-    removed: collection_tombstones::RemovedRoots,
-    hidden: hidden_roots::HiddenRoots,
+    removed: collections::collection_tombstones::RemovedRoots,
+    hidden: collections::hidden_roots::HiddenRoots,
     /// Large collections that the command under way works on: they must not be evicted from under it.
     pinned: SmallVec<[CollectionId; 4]>,
     /// Keys that the command under way needs: not to be evicted.
     kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
-    operands: operands::Operands,
-    dropped: dropped::Dropped,
+    operands: execution::operands::Operands,
+    dropped: collections::dropped::Dropped,
     /// Overflow buckets that are set aside for the open group's commit: see `Owner::reserve`.
     spare_buckets: Vec<Offset>,
-    lately: expecting::Lately,
+    lately: execution::expecting::Lately,
     pub leases: lease_table::LeaseTable,
     pub parked: crate::parked::Parked,
     pub compact_limits: CompactLimits,
-    pub scan_places: scan_places::ScanPlaces,
+    pub scan_places: collections::scan_places::ScanPlaces,
     /// What the changes of the command under way are called in the log.
     pub event: u8,
     /// A group is being made real: the orders of collections have its changes already.
@@ -215,12 +166,12 @@ pub struct Owner {
     flush_marks: FlushMarks,
     /// The limit in force. See `limit.rs`.
     memory_bytes: u64,
-    lending: limit::Lending,
+    lending: budget::limit::Lending,
     /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
     ceiling_bytes: u64,
-    pub(crate) admission: admission::Admission,
-    pub shortages: shortage::Shortages,
-    release: release::Release,
+    pub(crate) admission: budget::admission::Admission,
+    pub shortages: budget::shortage::Shortages,
+    release: budget::release::Release,
     /// See `private_memory.rs`.
     has_loaded_data: bool,
     /// Until then a walk over the buckets in several steps may be under way, unix ms.
@@ -232,14 +183,14 @@ pub struct Owner {
     generation: u64,
     /// See `replica.rs`.
     replica: bool,
-    fence: fencing::Fence,
+    fence: role::fencing::Fence,
     /// Address of the primary, for refusals.
     primary: String,
     /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
     stale_to: u64,
     /// The slots of this shard; None = all.
     slots: Option<SlotSet>,
-    cluster: Option<Box<serving::Cluster>>,
+    cluster: Option<Box<slots::serving::Cluster>>,
     /// The slots that the node serves, as of the running unit; None unless it is sharded.
     served: Option<SlotSet>,
     view_number: u64,

@@ -151,9 +151,9 @@ pub(super) fn may_be_torn(map: &OwnerMap, index: &Index, bucket: u64, redo: &[u8
 
 #[cfg(test)]
 mod tests {
-    use super::super::crash_tests::take_turn;
     use super::super::testing::{run, set_record, Regions};
     use super::super::Owner;
+    use crate::owner::tests::crash::take_turn;
     use shm::failpoint::{arm, FailPoint};
     use shm::layout::policy::Policy;
     use shm::reader::{ShardReader, Unread};

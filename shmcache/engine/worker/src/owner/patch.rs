@@ -242,9 +242,9 @@ impl Owner {
 
 #[cfg(test)]
 mod tests {
-    use super::super::crash_tests::take_turn;
     use super::super::testing::{run, Regions};
     use super::super::Owner;
+    use crate::owner::tests::crash::take_turn;
     use shm::failpoint::{arm, FailPoint};
     use shm::layout::policy::Policy;
     use shm::log::tailer::read_groups;

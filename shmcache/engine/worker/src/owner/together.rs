@@ -59,10 +59,10 @@ impl Owner {
 
 #[cfg(test)]
 mod tests {
-    use super::super::crash_tests::take_turn;
     use super::super::testing::{run, Regions};
     use super::*;
     use crate::commands::latencies::Latencies;
+    use crate::owner::tests::crash::take_turn;
     use shm::layout::policy::Policy;
     use shm::reader::moment::Moment;
     use shm::reader::{ShardReader, Unread};

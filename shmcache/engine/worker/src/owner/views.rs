@@ -55,9 +55,9 @@ impl Owner {
 
 #[cfg(test)]
 mod tests {
-    use super::super::crash_tests::{crash_once, take_turn};
     use super::super::testing::{run, Regions};
     use super::*;
+    use crate::owner::tests::crash::{crash_once, take_turn};
     use shm::failpoint::{FailPoint, FAIL_POINTS};
     use shm::layout::policy::Policy;
     use shm::pins::viewer::Viewer;

@@ -1,6 +1,6 @@
 //! Writing: the four steps of every mutation (see the top of `owner`), and making room for them.
 
-use super::room::Replaced;
+use super::budget::room::Replaced;
 use super::{Entry, Owner};
 use crate::deadlines::Deadlines;
 use crate::index::{Found, Place};
@@ -503,7 +503,7 @@ impl Owner {
         self.keys = 0;
         self.expires = 0;
         self.databases = Default::default();
-        self.cluster.iter_mut().for_each(|cluster| cluster.census = super::census::Census::new());
+        self.cluster.iter_mut().for_each(|cluster| cluster.census = super::slots::census::Census::new());
         self.tombstones = 0;
         self.parts = 0;
         self.publish_databases(false);

@@ -4,7 +4,7 @@ use crate::commands::lists::moves::{check_timeout, keys_by_number};
 use crate::commands::readiness::Condition;
 use crate::commands::streams::args::id_arg;
 use crate::commands::streams::Reads;
-use crate::owner::stream::StreamId;
+use crate::owner::collections::stream::StreamId;
 use crate::owner::Owner;
 use protocol::table::{Command, Spec};
 use protocol::{resolve, table, Args, Fail};

@@ -4,13 +4,13 @@
 //! | version (1) | kind (1) | body | CRC-32C of all before it (4, little-endian) |
 //!
 //! string: its bytes    hash: field, value, deadline …    list: element …    set: member …    sorted set: score (8, little-endian), member …
-//! stream: name and value of each part (owner/stream.rs) …
+//! stream: name and value of each part (owner/collections/stream.rs) …
 //! ```
 //! A string in a body is its length as a LEB128 number, then its bytes; a deadline is unix ms as a LEB128 number, 0 = none.
 
 use super::source::{Read, Source, Trouble};
 use super::Visit;
-use crate::owner::stream::Part;
+use crate::owner::collections::stream::Part;
 use shm::layout::Kind;
 
 const VERSION: u8 = 1;

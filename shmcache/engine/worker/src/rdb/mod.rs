@@ -4,7 +4,7 @@
 //! | type (1) | value | version (2, little-endian) | CRC-64 of all before it (8, little-endian) |
 //! ```
 //! All types of Redis up to 8.8 and of Valkey 9 are read, but modules'. What is written has the plainest form of each type (`writing.rs`). Whoever
-//! takes a value gets its elements one after the other, named as the owner names them (owner/large.rs), so that a payload takes no memory but its own.
+//! takes a value gets its elements one after the other, named as the owner names them (owner/collections/large.rs), so that a payload takes no memory but its own.
 
 pub mod crc64;
 pub mod file;

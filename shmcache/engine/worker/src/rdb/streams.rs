@@ -10,7 +10,7 @@ use super::packs::{Builder, Form, Pack};
 use super::source::{Read, Source, Trouble};
 use super::writing::{put_number, put_string};
 use super::Visit;
-use crate::owner::stream::{entry_value, Consumer, Group, Part, Pending, State, StreamId};
+use crate::owner::collections::stream::{entry_value, Consumer, Group, Part, Pending, State, StreamId};
 use shm::compact::Compact;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};

@@ -44,7 +44,7 @@ pub fn string_payload(value: &[u8]) -> Vec<u8> {
 /// Bytes of a length that is written as 32 bits.
 const COUNT_BYTES: usize = 5;
 
-/// A collection that is being written, element by element, as the owner names them (owner/large.rs).
+/// A collection that is being written, element by element, as the owner names them (owner/collections/large.rs).
 pub struct Writing {
     kind: Kind,
     code: u8,

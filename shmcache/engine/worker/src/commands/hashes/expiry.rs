@@ -4,7 +4,7 @@
 
 use super::{delete_fields, pairs_of, set_fields, Lasting};
 use crate::commands::write::invalid_expire;
-use crate::owner::large::{decode, Large, Opened};
+use crate::owner::collections::large::{decode, Large, Opened};
 use crate::owner::Owner;
 use protocol::number::{int_arg, parse_int};
 use protocol::reply::Sink;

@@ -1,7 +1,7 @@
-//! What changes a list. Small ones are written anew here, large ones a part at a time by the owner (`owner/list.rs`).
+//! What changes a list. Small ones are written anew here, large ones a part at a time by the owner (`owner/collections/list.rs`).
 
-use crate::owner::large::{decode, Element, Opened};
-use crate::owner::list::End;
+use crate::owner::collections::large::{decode, Element, Opened};
+use crate::owner::collections::list::End;
 use crate::owner::{Entry, Owner};
 use protocol::number::int_arg;
 use protocol::Fail;
@@ -78,7 +78,7 @@ pub(crate) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Resu
             }
             popped
         }
-        // On a peer, the root can be there without its elements (`owner/hidden_roots.rs`).
+        // On a peer, the root can be there without its elements (`owner/collections/hidden_roots.rs`).
         Opened::Large(large) if owner.length(&large) == 0 => return Ok(None),
         Opened::Large(large) => {
             let (gone, kept) = divide(owner.length(&large), end, count);

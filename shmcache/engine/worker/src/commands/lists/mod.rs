@@ -3,8 +3,8 @@
 pub(crate) mod changes;
 pub(crate) mod moves;
 
-use crate::owner::large::Opened;
-use crate::owner::list::End;
+use crate::owner::collections::large::Opened;
+use crate::owner::collections::list::End;
 use crate::owner::Owner;
 use changes::{insert, pop, push, remove_equal, set_element, trim};
 use protocol::number::{int_arg, range_arg};

@@ -4,7 +4,7 @@
 
 use super::array;
 use super::changes::{peek, pop, push, rotate};
-use crate::owner::list::End;
+use crate::owner::collections::list::End;
 use crate::owner::Owner;
 use protocol::number::{float_of, range_arg};
 use protocol::reply::Sink;

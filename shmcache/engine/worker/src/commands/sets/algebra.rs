@@ -1,8 +1,8 @@
 //! Intersection, union and difference of sets.
 
 use crate::commands::zsets::algebra::Operation;
+use crate::owner::collections::large::{Element, Opened};
 use crate::owner::collections::sort_of;
-use crate::owner::large::{Element, Opened};
 use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::reply::Sink;

@@ -5,7 +5,7 @@ pub(crate) mod algebra;
 use super::hashes::remove_parts;
 use super::picks::{self, different_items};
 use crate::index::EXPECTED;
-use crate::owner::large::{Element, Large, Opened};
+use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 use protocol::number::parse_int;
 use protocol::reply::Sink;

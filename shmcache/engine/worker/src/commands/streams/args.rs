@@ -1,6 +1,6 @@
 //! What commands on streams are given: ids, ranges of them, how to trim.
 
-use crate::owner::stream::StreamId;
+use crate::owner::collections::stream::StreamId;
 use protocol::number::int_arg;
 use protocol::{Args, Fail};
 use smallvec::SmallVec;

@@ -3,8 +3,8 @@
 use super::args::{id_arg, parse_id, start_arg};
 use super::groups::{group_at, meet};
 use super::{write_entry, write_id};
-use crate::owner::large::Large;
-use crate::owner::stream::{Group, Pending, StreamId};
+use crate::owner::collections::large::Large;
+use crate::owner::collections::stream::{Group, Pending, StreamId};
 use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::reply::Sink;

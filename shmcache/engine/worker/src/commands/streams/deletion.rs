@@ -2,8 +2,8 @@
 
 use super::args::{ids_arg, Keep, References, Trim};
 use super::stream;
-use crate::owner::large::Large;
-use crate::owner::stream::StreamId;
+use crate::owner::collections::large::Large;
+use crate::owner::collections::stream::StreamId;
 use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::reply::Sink;

@@ -7,8 +7,8 @@ mod groups;
 mod info;
 mod progress;
 
-use crate::owner::large::{Large, Opened};
-use crate::owner::stream::{entry_value, StreamId};
+use crate::owner::collections::large::{Large, Opened};
+use crate::owner::collections::stream::{entry_value, StreamId};
 use crate::owner::Owner;
 use args::{count_arg, end_arg, id_arg, new_id_arg, start_arg, Changes};
 use deletion::{delete, delete_by_policy, trim};

@@ -1,7 +1,7 @@
 //! How far a consumer group has come, as far as that is known: deletions keep it from being counted.
 
-use crate::owner::large::Large;
-use crate::owner::stream::{Group, State, StreamId};
+use crate::owner::collections::large::Large;
+use crate::owner::collections::stream::{Group, State, StreamId};
 use crate::owner::Owner;
 use std::cmp::Ordering;
 

@@ -2,7 +2,7 @@
 
 use super::changes::{element_of, sort};
 use crate::commands::view::scored;
-use crate::owner::large::{Element, Large, Opened};
+use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 use protocol::number::int_arg;
 use protocol::reply::Sink;

@@ -2,8 +2,8 @@
 
 use crate::commands::hashes::remove_parts;
 use crate::index::EXPECTED;
+use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::collections::score_sort;
-use crate::owner::large::{Element, Large, Opened};
 use crate::owner::Owner;
 use protocol::Fail;
 use reads::zset_view::{look, Scored};

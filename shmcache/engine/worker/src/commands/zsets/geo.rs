@@ -2,7 +2,7 @@
 
 use super::changes::{element_of, set_scores, sort, Rules};
 use crate::commands::sort::check_target;
-use crate::owner::large::Element;
+use crate::owner::collections::large::Element;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::Command;

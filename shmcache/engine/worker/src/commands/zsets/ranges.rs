@@ -1,7 +1,7 @@
 //! ZRANGESTORE and the ZREMRANGEBY commands.
 
 use super::changes::{element_of, take_ranks};
-use crate::owner::large::Element;
+use crate::owner::collections::large::Element;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::Command;

@@ -6,8 +6,8 @@
 
 use crate::commands::picks::Options;
 use crate::commands::view::scored;
-use crate::owner::large::{Large, Opened};
-use crate::owner::order::Item;
+use crate::owner::collections::large::{Large, Opened};
+use crate::owner::collections::order::Item;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};

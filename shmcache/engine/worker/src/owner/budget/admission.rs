@@ -1,0 +1,181 @@
+//! Memory admission: which commands may exceed the memory limit, and what a refusal does to the open group.
+//!
+//! The limit refuses only what Redis refuses at `maxmemory`: commands flagged `denyoom`. All others may use the
+//! *reserve* once eviction frees nothing more. The reserve ends where the heap's pages do (`create::page_limit`).
+//!
+//! A write that is refused for memory discards the whole transaction, or a script that has written before.
+
+use crate::owner::create::page_limit;
+use crate::owner::Owner;
+use protocol::table::Spec;
+use protocol::{Args, Fail, Refused};
+use shm::layout::PAGE_BYTES;
+
+/// New data may exceed the limit by this fraction of it plus `GROWTH_BYTES`.
+const GROWTH_DIVISOR: u64 = 10;
+const GROWTH_BYTES: u64 = 4 << 20;
+
+fn growth_limit(base_bytes: u64) -> u64 {
+    base_bytes + base_bytes / GROWTH_DIVISOR + GROWTH_BYTES
+}
+
+/// How far a command may exceed the memory limit. The numbers are sent between workers.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Reserve {
+    #[default]
+    None = 0,
+    /// For new data. The rest stays available to the commands that free memory.
+    Growth = 1,
+    All = 2,
+}
+
+impl Reserve {
+    pub fn from_number(number: u8) -> Reserve {
+        match number {
+            1 => Reserve::Growth,
+            2 => Reserve::All,
+            _ => Reserve::None,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Admission {
+    /// Of the running command.
+    pub reserve: Reserve,
+    /// Whether the running script declares `allow-oom`; None if it declares no flags.
+    pub script_allows_oom: Option<bool>,
+    /// The limit for the rest of the running command once it has needed its reserve, else 0.
+    pub(in crate::owner) raised_limit: u64,
+    /// Where the reserve begins: see `place_reserve`.
+    pub(in crate::owner) base_bytes: u64,
+}
+
+/// What the open group knows about admission.
+#[derive(Default)]
+pub struct GroupAdmission {
+    is_transaction: bool,
+    /// A write command has succeeded, in any shard.
+    has_written: bool,
+    /// Why the group must not be committed.
+    refused: Option<Refused>,
+}
+
+impl GroupAdmission {
+    pub(in crate::owner) fn next_unit(&mut self) {
+        (self.is_transaction, self.has_written) = (false, false);
+    }
+}
+
+impl Owner {
+    /// Open a group for MULTI: any refusal for memory discards it.
+    pub fn open_transaction(&mut self) {
+        self.open_group();
+        self.note_transaction();
+    }
+
+    /// The open group's current unit is a MULTI.
+    pub(crate) fn note_transaction(&mut self) {
+        if let Some(group) = &mut self.group {
+            group.admission.is_transaction = true;
+        }
+    }
+
+    /// Whether a write command of the current unit has succeeded, in any shard.
+    pub(crate) fn has_written(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| group.admission.has_written)
+    }
+
+    /// The reserve begins at the limit. If the limit was lowered so far that little would be left of it, it begins at
+    /// the memory in use. A reserve that is merely in use does not move, else each restart would enlarge it.
+    pub(in crate::owner) fn place_reserve(&mut self) {
+        let (limit, used) = (self.memory_bytes + self.tolerated_excess_bytes(), self.used_bytes());
+        let threshold = growth_limit(limit).midpoint(page_limit(limit) * PAGE_BYTES);
+        self.admission.base_bytes = if used > threshold { used } else { limit };
+    }
+
+    /// Grant a command its reserve. Returns that of the enclosing command, for `end_admission`.
+    #[inline]
+    pub(crate) fn begin_admission(&mut self, spec: &Spec, args: &Args) -> Reserve {
+        let outer = self.admission.reserve;
+        if !spec.denies_oom(args) {
+            self.admission.reserve = Reserve::All;
+        }
+        outer
+    }
+
+    #[inline]
+    pub(crate) fn end_admission(&mut self, outer: Reserve) {
+        (self.admission.reserve, self.admission.raised_limit) = (outer, 0);
+    }
+
+    /// The running command can no longer be undone, so the limit must not stop it half way.
+    pub(in crate::owner) fn must_complete(&mut self) {
+        self.admission.reserve = Reserve::All;
+    }
+
+    /// The reserve of the running command, or of the script that calls it.
+    pub(crate) fn granted_reserve(&self) -> Reserve {
+        // As in Redis, a script without flags is not interrupted after its first write.
+        if self.in_script && self.admission.script_allows_oom.unwrap_or_else(|| self.has_written()) {
+            return self.admission.reserve.max(Reserve::Growth);
+        }
+        self.admission.reserve
+    }
+
+    /// Bytes that entries and index may take with this reserve.
+    pub(super) fn limit_with(&self, reserve: Reserve) -> u64 {
+        let base = self.admission.base_bytes;
+        match reserve {
+            Reserve::None => self.memory_limit(),
+            Reserve::Growth => self.memory_bytes.max(growth_limit(base)),
+            Reserve::All => self.memory_limit().max(page_limit(base) * PAGE_BYTES),
+        }
+    }
+
+    /// The most that the shard can hold while this command runs.
+    pub fn granted_bytes(&self) -> u64 {
+        match self.granted_reserve() {
+            Reserve::None => self.memory_bytes,
+            reserve => self.limit_with(reserve),
+        }
+    }
+
+    /// Raise the limit for the rest of the command. False if the command has no reserve, or uses it already.
+    pub(super) fn open_reserve(&mut self) -> bool {
+        let limit = self.limit_with(self.granted_reserve());
+        let is_higher = limit > self.memory_limit();
+        if is_higher {
+            self.admission.raised_limit = limit;
+        }
+        is_higher
+    }
+
+    #[inline]
+    pub(crate) fn note_write(&mut self) {
+        if let Some(group) = &mut self.group {
+            group.admission.has_written = true;
+        }
+    }
+
+    /// A command has failed. A script that has not written yet may handle the error, as in Redis.
+    pub(crate) fn note_failure(&mut self, fail: &Fail) {
+        let Some(group) = self.group.as_mut().map(|group| &mut group.admission) else {
+            return;
+        };
+        if fail.is_for_memory() && (group.is_transaction || group.has_written || self.shortages.must_wait) {
+            let mut reasons = [Refused::NoSpace, Refused::LargerThanMemory].into_iter();
+            let reason = reasons.find(|&reason| fail.message.starts_with(&*Fail::from(reason).message));
+            group.refused.get_or_insert(reason.unwrap_or(Refused::OutOfMemory));
+        }
+    }
+
+    /// Abandon the open group if one of its commands was refused for memory.
+    pub(in crate::owner) fn check_admitted(&mut self) -> Result<(), Refused> {
+        let Some(refused) = self.group.as_ref().and_then(|group| group.admission.refused) else {
+            return Ok(());
+        };
+        self.abandon_group();
+        Err(refused)
+    }
+}

@@ -1,0 +1,128 @@
+//! The owner's private memory that grows with the data, and loaded data that fit only without it.
+//!
+//! The orders of large collections count against the limit. Earlier releases did not count them, so data that come from a
+//! warm restart, from disk or from a full sync may exceed the limit by that much. Housekeeping evicts nothing for this
+//! excess. Each write of a client evicts twice what it takes, or is refused, until the shard is within its limit.
+
+use crate::owner::collections::rooted_at;
+use crate::owner::create::page_limit;
+use crate::owner::Owner;
+use shm::layout::classes::{COLLECTION_BYTES, ITEM_BYTES};
+use shm::layout::{Offset, PAGE_BYTES};
+
+/// Data that exceed the limit by this fraction of it even without their orders did not fit in an earlier release either.
+/// It allows for a limit that the supervisor has not yet adjusted to the shard's use.
+const MISFIT_DIVISOR: u64 = 16;
+
+impl Owner {
+    /// During the walk after an attach, the estimate of the heap's use includes the orders.
+    #[inline]
+    pub(in crate::owner) fn order_bytes(&self) -> u64 {
+        if self.walk.is_none() {
+            self.collections.bytes()
+        } else {
+            0
+        }
+    }
+
+    /// The part of that for one entry.
+    pub(super) fn order_bytes_of(&self, offset: Offset) -> u64 {
+        match self.meta_of(offset).is_part() {
+            true => ITEM_BYTES,
+            false => rooted_at(&self.map, offset.0).map_or(0, |_| COLLECTION_BYTES),
+        }
+    }
+
+    /// What counts against the bound on the memory taken (`release.rs`).
+    pub(in crate::owner) fn private_bytes(&self) -> u64 {
+        self.order_bytes() + self.evictor.charged_bytes() + self.deadlines.bytes()
+    }
+
+    /// How far the data may exceed the limit.
+    pub(in crate::owner) fn tolerated_bytes(&self) -> u64 {
+        match self.walk {
+            _ if !self.has_loaded_data && !self.replica => 0,
+            // As the previous owner has published it.
+            Some(_) => self.counters.tolerated_bytes,
+            None => self.order_bytes(),
+        }
+    }
+
+    /// How far they do.
+    pub fn tolerated_excess_bytes(&self) -> u64 {
+        self.used_bytes()
+            .saturating_sub(self.memory_bytes)
+            .min(self.tolerated_bytes())
+    }
+
+    /// Whether housekeeping has to evict down to the limit.
+    pub(in crate::owner) fn has_excess(&mut self) -> bool {
+        let excess = self.used_bytes().saturating_sub(self.memory_bytes);
+        self.has_loaded_data &= excess <= self.tolerated_bytes().saturating_add(self.memory_bytes / MISFIT_DIVISOR);
+        excess > self.tolerated_bytes()
+    }
+
+    /// Before records are applied. Those that fill an empty shard come from disk or from a full sync.
+    pub(in crate::owner) fn begin_loading(&mut self) {
+        self.has_loaded_data |= self.keys + self.parts == 0 && !self.has_dropped();
+    }
+
+    /// Before each of these records.
+    #[inline]
+    pub(in crate::owner) fn admit_loaded(&mut self) {
+        if self.has_loaded_data && self.order_bytes() > 0 {
+            let reserve_end = || page_limit(self.memory_bytes) * PAGE_BYTES;
+            let limit = if self.evicts() { self.memory_bytes } else { reserve_end() };
+            self.admission.raised_limit = limit.saturating_add(self.order_bytes());
+        }
+    }
+
+    /// After such records.
+    pub(in crate::owner) fn end_loading(&mut self) {
+        if self.replica || self.tolerated_bytes() == 0 {
+            return;
+        }
+        let excess = self.used_bytes().saturating_sub(self.memory_bytes);
+        if excess > 0 {
+            self.evict_excess_gradually();
+        }
+        // A reserve that followed a larger excess would let the records grow without a bound.
+        if (1..=self.tolerated_bytes()).contains(&excess) {
+            self.limit_pages();
+        }
+        // Other shards that are loading read these figures.
+        self.publish_figures();
+    }
+
+    /// After an attach, and again when its walk has found the orders.
+    pub(in crate::owner) fn note_attached(&mut self) {
+        if !self.replica && self.tolerated_excess_bytes() > 0 {
+            self.evict_excess_gradually();
+            self.limit_pages();
+        }
+    }
+
+    /// The tolerance ends when the shard evicts as any full one does, or when loaded records do not fit even with it.
+    #[inline]
+    pub(in crate::owner) fn review_loaded_at_eviction(&mut self) {
+        let is_for_client = self.admission.raised_limit == 0;
+        if !self.has_loaded_data || is_for_client && self.used_bytes() > self.memory_bytes {
+            return;
+        }
+        self.has_loaded_data = false;
+        self.evict_excess_gradually();
+        if self.is_loading() {
+            // No client waits yet, so the next record evicts all of the excess.
+            (self.ceiling_bytes, self.admission.raised_limit) = (0, 0);
+        }
+    }
+
+    /// At each tick.
+    pub(in crate::owner) fn review_private_memory(&mut self) {
+        self.deadlines.trim(self.index.state.buckets());
+        if !self.evictor.shrinks {
+            // Writes must not fill again what was deleted above the limit.
+            self.ceiling_bytes = self.ceiling_bytes.min(self.used_bytes());
+        }
+    }
+}

@@ -1,0 +1,594 @@
+//! Collections as commands use them: opened by key, small ones rewritten whole, large ones changed a part at a time.
+//!
+//! A change of a large collection is the records of its parts, then its root written anew: so the root's stamp is that of the last change, which
+//! is what WATCH and last-write-wins look at. One part may be changed without a group, for a kill between the two records leaves a change that
+//! nobody was told of; several belong in one (`grouped`), up to what the log takes.
+
+use super::order::{Item, Order, Position};
+use super::{name_at, value_at};
+use crate::index::{Found, EXPECTED};
+use crate::owner::{Entry, Owner};
+use protocol::Refused;
+use shm::compact::{Builder, Compact};
+use shm::layout::roots::{root_id, root_value, score_of, FORM_COMPACT};
+use shm::layout::*;
+use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
+use shm::slots::slot_of;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Up to here a collection is one compact entry: elements, and bytes of each field, value or member.
+#[derive(Clone, Copy, Debug)]
+pub struct CompactLimit {
+    pub elements: usize,
+    pub element_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct CompactLimits {
+    pub hash: CompactLimit,
+    pub list: CompactLimit,
+    pub set: CompactLimit,
+    pub zset: CompactLimit,
+    /// Entries of a stream that go together when it is trimmed roughly; 0: as many as by default.
+    pub stream_node_entries: usize,
+}
+
+const STREAM_NODE_ENTRIES: usize = 100;
+/// The list of pinned collections is searched linearly. A command's further collections become operands.
+const PINNED_MAX: usize = 16;
+/// What a part takes beside name and value: head and name of its entry, its share of the index, its item in the order, rounding.
+pub(in crate::owner) const PART_BYTES: u64 = 80;
+
+impl Default for CompactLimits {
+    fn default() -> CompactLimits {
+        let limit = CompactLimit {
+            elements: 128,
+            element_bytes: 64,
+        };
+        CompactLimits {
+            hash: limit,
+            list: limit,
+            set: limit,
+            zset: limit,
+            stream_node_entries: STREAM_NODE_ENTRIES,
+        }
+    }
+}
+
+/// What an option may set them to at most: a compact collection is written anew with every change, and its elements may have to become parts.
+const COMPACT_ENTRIES_MAX: usize = 65_536;
+const COMPACT_BYTES_MAX: usize = MAX_NAME_BYTES;
+
+impl CompactLimits {
+    /// Every limit by the name of its option.
+    pub fn options(&self) -> [(&'static str, usize); 9] {
+        [
+            ("hash_compact_entries", self.hash.elements),
+            ("hash_compact_bytes", self.hash.element_bytes),
+            ("list_compact_entries", self.list.elements),
+            ("list_compact_bytes", self.list.element_bytes),
+            ("set_compact_entries", self.set.elements),
+            ("set_compact_bytes", self.set.element_bytes),
+            ("zset_compact_entries", self.zset.elements),
+            ("zset_compact_bytes", self.zset.element_bytes),
+            ("stream_node_entries", self.stream_node_entries),
+        ]
+    }
+
+    /// The limit that an option of `configure` sets, `hash_compact_entries`, `set_compact_bytes` and so on, and its largest value.
+    pub fn by_option(&mut self, name: &str) -> Option<(&mut usize, usize)> {
+        if name == "stream_node_entries" {
+            return Some((&mut self.stream_node_entries, COMPACT_ENTRIES_MAX));
+        }
+        let (kind, what) = name.split_once('_')?;
+        let limit = match kind {
+            "hash" => &mut self.hash,
+            "list" => &mut self.list,
+            "set" => &mut self.set,
+            "zset" => &mut self.zset,
+            _ => return None,
+        };
+        match what {
+            "compact_entries" => Some((&mut limit.elements, COMPACT_ENTRIES_MAX)),
+            "compact_bytes" => Some((&mut limit.element_bytes, COMPACT_BYTES_MAX)),
+            _ => None,
+        }
+    }
+
+    pub fn stream_node(&self) -> usize {
+        match self.stream_node_entries {
+            0 => STREAM_NODE_ENTRIES,
+            entries => entries,
+        }
+    }
+
+    pub fn of(&self, kind: Kind) -> CompactLimit {
+        match kind {
+            Kind::Hash => self.hash,
+            Kind::List => self.list,
+            Kind::Set => self.set,
+            Kind::Zset => self.zset,
+            // Streams, which may be without entries, are always large.
+            _ => CompactLimit {
+                elements: 0,
+                element_bytes: 0,
+            },
+        }
+    }
+}
+
+/// The key holds another kind of value.
+#[derive(Debug, PartialEq, Eq)]
+pub struct WrongKind;
+
+/// A key, looked at as a collection. The entry is valid until the next write.
+pub enum Opened {
+    Missing,
+    Compact(Entry),
+    Large(Large),
+}
+
+/// A large collection that a command works on. It stays valid while the collection lives.
+#[derive(Clone, Copy, Debug)]
+pub struct Large {
+    pub kind: Kind,
+    pub id: u64,
+    pub slot: u16,
+    /// Of the key, unix ms; 0 = none.
+    pub deadline: u64,
+}
+
+impl Large {
+    #[inline]
+    pub fn collection(&self) -> CollectionId {
+        CollectionId {
+            slot: self.slot,
+            id: self.id,
+        }
+    }
+}
+
+/// One element on its own: `name` is the field or member (empty in a list), `value` the hash's value, the list's element or the score's 8 bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Element {
+    pub name: Vec<u8>,
+    pub value: Vec<u8>,
+    /// Of a hash's field, unix ms; 0 = none.
+    pub deadline: u64,
+}
+
+impl Element {
+    pub fn of_set(member: &[u8]) -> Element {
+        Element {
+            name: member.to_vec(),
+            ..Element::default()
+        }
+    }
+
+    pub fn of_list(value: &[u8]) -> Element {
+        Element {
+            value: value.to_vec(),
+            ..Element::default()
+        }
+    }
+}
+
+impl Owner {
+    /// Look at a key as a collection of this kind.
+    pub fn open(&mut self, key: &[u8], kind: Kind) -> Result<Opened, WrongKind> {
+        let Some(entry) = self.use_key(key) else {
+            return Ok(Opened::Missing);
+        };
+        if entry.meta.kind_code() != kind as u8 {
+            return Err(WrongKind);
+        }
+        Ok(self.opened(key, kind, entry))
+    }
+
+    /// As `open`, of an entry that was looked up.
+    pub fn opened(&mut self, key: &[u8], kind: Kind, entry: Entry) -> Opened {
+        match root_id(self.value(&entry)) {
+            Some(id) => {
+                let large = Large {
+                    kind,
+                    id,
+                    slot: slot_of(key),
+                    deadline: self.deadline(&entry),
+                };
+                self.pin(large.collection());
+                self.note_large(key, &large);
+                Opened::Large(large)
+            }
+            None => Opened::Compact(entry),
+        }
+    }
+
+    /// Keep a collection from being evicted until the command ends.
+    fn pin(&mut self, id: CollectionId) {
+        if self.pinned.len() >= PINNED_MAX {
+            self.note_collection_operand(id);
+        } else if !self.pinned.contains(&id) {
+            self.pinned.push(id);
+        }
+    }
+
+    /// A command ends.
+    #[inline]
+    pub fn unpin(&mut self) {
+        self.evictor.end_command();
+        self.pinned.clear();
+        self.kept.clear();
+    }
+
+    /// A compact collection's elements.
+    pub fn small(&self, entry: &Entry) -> Compact<'_> {
+        static NOTHING: [u8; 8] = [FORM_COMPACT, 0, 0, 0, 0, 0, 0, 0];
+        Compact::parse(self.value(entry)).unwrap_or_else(|| Compact::parse(&NOTHING).expect("an empty value"))
+    }
+
+    // ------------------------------------------------------------ parts
+
+    /// A live part by its name.
+    pub fn part(&mut self, large: &Large, name: &[u8]) -> Option<Entry> {
+        if name.len() > MAX_NAME_BYTES {
+            return None;
+        }
+        let key = part_key(large.slot, large.id, name);
+        let entry = self.lookup(&key);
+        if entry.is_none() {
+            // It may have just expired, and been the last.
+            self.drop_if_emptied(large.collection());
+        }
+        entry
+    }
+
+    /// The value of a part that has no deadline, without more ado: it counts as no access.
+    pub fn part_value(&self, large: &Large, name: &[u8]) -> Option<&[u8]> {
+        if name.len() > MAX_NAME_BYTES {
+            return None;
+        }
+        let offset = self.visible(&part_key(large.slot, large.id, name))?;
+        // On a peer a deleted part leaves a tombstone under its name.
+        (!self.meta_of(offset).is_tombstone()).then(|| value_at(&self.map, offset.0))
+    }
+
+    pub fn put_part(&mut self, large: &Large, name: &[u8], value: &[u8], deadline: u64) -> Result<(), Refused> {
+        if name.len() > MAX_NAME_BYTES {
+            return Err(Refused::NameTooLong);
+        }
+        let key = part_key(large.slot, large.id, name);
+        self.put(&key, large.kind.part(), value, deadline).map(|_| ())
+    }
+
+    /// As `put_part`; `old`: the part as it was looked up just now.
+    pub fn put_part_over(
+        &mut self,
+        old: Option<&Entry>,
+        large: &Large,
+        name: &[u8],
+        value: &[u8],
+        deadline: u64,
+    ) -> Result<(), Refused> {
+        if name.len() > MAX_NAME_BYTES {
+            return Err(Refused::NameTooLong);
+        }
+        let key = part_key(large.slot, large.id, name);
+        self.put_over(old, &key, large.kind.part(), value, deadline).map(|_| ())
+    }
+
+    /// False if there is none.
+    pub fn remove_part(&mut self, large: &Large, name: &[u8]) -> bool {
+        name.len() <= MAX_NAME_BYTES && self.remove(&part_key(large.slot, large.id, name))
+    }
+
+    /// The parts in order. (After a restart the first look at any order waits until all parts are found.)
+    pub fn order(&mut self, large: &Large) -> Order<'_> {
+        // An error is found again, and told, by `tick`.
+        let _ = self.find_parts();
+        self.known_order(large)
+    }
+
+    /// As `order`, between changes of one command: `order` was called before.
+    pub fn known_order(&self, large: &Large) -> Order<'_> {
+        self.collections.order(large.collection())
+    }
+
+    /// As `known_order(large).iter()`, for who looks at each entry: they are on their way to the cache before their turn.
+    pub fn each_item(&self, large: &Large) -> impl Iterator<Item = Item> + '_ {
+        let order = self.known_order(large);
+        let mut ahead = order.iter().skip(EXPECTED);
+        order.iter().inspect(move |_| {
+            if let Some(next) = ahead.next() {
+                self.map.prefetch(next.at());
+                // A short name may lie on the next line.
+                self.map.prefetch(next.at() + BUCKET_BYTES / 2);
+            }
+        })
+    }
+
+    pub fn length(&mut self, large: &Large) -> usize {
+        self.order(large).len()
+    }
+
+    #[inline]
+    pub fn item_name(&self, item: Item) -> &[u8] {
+        name_at(&self.map, item.at())
+    }
+
+    #[inline]
+    pub fn item_value(&self, item: Item) -> &[u8] {
+        value_at(&self.map, item.at())
+    }
+
+    /// Of a hash's field, unix ms; 0 = none.
+    pub fn item_deadline(&self, item: Item) -> u64 {
+        let offset = Offset(item.at());
+        self.map.deadline(offset, self.meta_of(offset))
+    }
+
+    /// False for a hash's field whose deadline has passed, and that is not reclaimed yet.
+    pub fn item_lives(&self, item: Item) -> bool {
+        let deadline = self.item_deadline(item);
+        deadline == 0 || deadline > self.now_ms
+    }
+
+    /// What an entry says of itself.
+    pub fn meta_of(&self, offset: Offset) -> Meta {
+        self.map.meta(offset)
+    }
+
+    /// Where a part of this sort and name stands or would stand in the order.
+    pub fn find_in_order(&self, large: &Large, sort: u64, name: &[u8]) -> (Position, bool) {
+        self.known_order(large).find(sort, name, |at| name_at(&self.map, at))
+    }
+
+    // ------------------------------------------------------------ roots
+
+    /// A new large collection, invisible until its root is written. Its parts are written first, each for itself: a kill leaves garbage, no half.
+    pub fn new_large(&mut self, key: &[u8], kind: Kind, deadline: u64) -> Large {
+        let stamp = self.next_stamp();
+        // The shards of one transaction use equal stamps, so only the salt keeps their ids apart.
+        let id = xxh3_64(&[stamp, self.id_salt].map(u64::to_le_bytes).concat());
+        let large = Large {
+            kind,
+            id,
+            slot: slot_of(key),
+            deadline,
+        };
+        self.pin(large.collection());
+        large
+    }
+
+    /// Write a large collection's root: make it visible, or say that it changed.
+    pub fn put_root(&mut self, key: &[u8], large: &Large) -> Result<(), Refused> {
+        // In place where nobody else writes, as a deadline (`set_deadline`): what may be another node's root must come with its value.
+        if self.node == 0 && !self.in_group() {
+            let found = self.index.find(&self.map, self.index.hash(key), key);
+            if let Some(found) = found.filter(|found| self.is_root_of(found, large)) {
+                let origin = self.next_origin();
+                self.change_root(key, &found, origin);
+                return Ok(());
+            }
+        }
+        self.put(key, large.kind, &root_value(large.id), large.deadline).map(|_| ())
+    }
+
+    /// A large collection that was just written has changed so many times more: a stamp and a record for each, published together. Not in a group,
+    /// nor among several writers.
+    pub fn repeat_root(&mut self, key: &[u8], times: usize) {
+        let found = self.index.find(&self.map, self.index.hash(key), key);
+        let Some(found) = found.filter(|found| self.is_large_root(found)) else {
+            return;
+        };
+        for left in (0..times).rev() {
+            let origin = self.next_origin();
+            if left == 0 {
+                self.change_root(key, &found, origin);
+            } else {
+                self.stage_change(key, found.meta.kind(), None, origin);
+            }
+        }
+    }
+
+    /// Whether the entry is this collection's root as it is to be, but for its stamp. (Not a stale one: a sync may find it or miss it.)
+    fn is_root_of(&self, found: &Found, large: &Large) -> bool {
+        found.meta.kind_code() == large.kind as u8
+            && !found.meta.is_stale()
+            && self.map.deadline(found.offset, found.meta) == large.deadline
+            && root_id(value_at(&self.map, found.offset.0)) == Some(large.id)
+    }
+
+    pub(in crate::owner) fn is_large_root(&self, found: &Found) -> bool {
+        found.meta.is_collection() && root_id(value_at(&self.map, found.offset.0)).is_some()
+    }
+
+    /// Give a key this collection, whatever it had, compact if it is small; without elements the key is deleted. Elements of a sorted set come in order.
+    pub fn store(&mut self, key: &[u8], kind: Kind, elements: &[Element], deadline: u64) -> Result<(), Refused> {
+        if elements.is_empty() {
+            self.remove(key);
+            return Ok(());
+        }
+        let limit = self.compact_limits.of(kind);
+        let small = |element: &Element| {
+            element.name.len() <= limit.element_bytes
+                && element.value.len() <= limit.element_bytes.max(8)
+                && element.deadline == 0
+        };
+        if elements.len() <= limit.elements && elements.iter().all(small) {
+            let value = encode(kind, elements);
+            return self.put(key, kind, &value, deadline).map(|_| ());
+        }
+        self.store_large(key, kind, elements, deadline).map(|_| ())
+    }
+
+    /// As `store`, large however small it is.
+    pub fn store_large(&mut self, key: &[u8], kind: Kind, elements: &[Element], deadline: u64) -> Result<Large, Refused> {
+        let bytes = elements
+            .iter()
+            .map(|element| bytes_within(kind, &element.name, &element.value));
+        self.store_filled(key, kind, deadline, bytes.sum(), |owner, large| {
+            owner.put_more(large, elements)
+        })
+    }
+
+    /// As `store_large`, of elements that `fill` puts, and that take about so many bytes.
+    pub fn store_filled<E: From<Refused>>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        deadline: u64,
+        bytes: u64,
+        fill: impl FnOnce(&mut Owner, &Large) -> Result<(), E>,
+    ) -> Result<Large, E> {
+        self.expire_if_due(key);
+        self.make_room_for(key, bytes)?;
+        let large = self.new_large(key, kind, deadline);
+        let could_repeat = self.can_repeat();
+        let result = self.within(|owner| {
+            fill(owner, &large)?;
+            Ok(owner.put_root(key, &large)?)
+        });
+        if let Err(error) = result {
+            self.disregard_records(could_repeat);
+            self.collections.condemn(large.collection());
+            return Err(error);
+        }
+        Ok(large)
+    }
+
+    /// Parts of a new collection, a list's behind those that it has.
+    pub fn put_more(&mut self, large: &Large, elements: &[Element]) -> Result<(), Refused> {
+        if large.kind == Kind::List {
+            return self.put_elements(large, elements);
+        }
+        for some in elements.chunks(EXPECTED) {
+            self.prefetch_parts(large, some.iter().map(|element| &element.name[..]));
+            for element in some {
+                self.put_part(large, &element.name, &element.value, element.deadline)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Give a key a copy of a large collection, part by part.
+    pub fn copy_large(&mut self, from: &Large, key: &[u8]) -> Result<(), Refused> {
+        self.order(from);
+        // Writing may move parts: all are read first.
+        let mut bytes = Vec::new();
+        let mut parts = Vec::new();
+        for item in self.each_item(from) {
+            if self.item_lives(item) {
+                let (name, value) = (self.item_name(item), self.item_value(item));
+                bytes.extend_from_slice(name);
+                bytes.extend_from_slice(value);
+                let kind = self.meta_of(Offset(item.at())).kind();
+                parts.push((name.len(), value.len(), kind, self.item_deadline(item)));
+            }
+        }
+        if parts.is_empty() {
+            self.remove(key);
+            return Ok(());
+        }
+        let room = bytes.len() as u64 + parts.len() as u64 * PART_BYTES;
+        self.store_filled(key, from.kind, from.deadline, room, |owner, large| {
+            let mut rest = &bytes[..];
+            for some in parts.chunks(EXPECTED) {
+                let mut left = rest;
+                owner.prefetch_parts(large, some.iter().map(|&(name, value, ..)| cut(&mut left, name, value).0));
+                for &(name, value, kind, deadline) in some {
+                    let (name, value) = cut(&mut rest, name, value);
+                    owner.put(&part_key(large.slot, large.id, name), kind, value, deadline)?;
+                }
+            }
+            Ok(())
+        })
+        .map(drop)
+    }
+
+    /// Make a compact collection large, its elements and deadline unchanged.
+    pub fn enlarge(&mut self, key: &[u8], kind: Kind, entry: &Entry) -> Result<Large, Refused> {
+        let deadline = self.deadline(entry);
+        let elements = decode(kind, self.small(entry));
+        let could_repeat = self.can_repeat();
+        self.store_large(key, kind, &elements, deadline).inspect(|_| self.disregard_records(could_repeat))
+    }
+
+    /// All elements of a collection, in order (a hash's and a set's in none that means anything).
+    pub fn elements(&mut self, key: &[u8], kind: Kind, entry: Entry) -> Vec<Element> {
+        match self.opened(key, kind, entry) {
+            Opened::Missing => Vec::new(),
+            Opened::Compact(entry) => decode(kind, self.small(&entry)),
+            Opened::Large(large) => {
+                let length = self.length(&large);
+                if kind == Kind::List {
+                    return self.list_range(&large, 0..length).map(Element::of_list).collect();
+                }
+                self.each_item(&large).filter_map(|item| self.element(item)).collect()
+            }
+        }
+    }
+
+    /// A part as an element; None if it has expired.
+    fn element(&self, item: Item) -> Option<Element> {
+        if !self.item_lives(item) {
+            return None;
+        }
+        Some(Element {
+            name: self.item_name(item).to_vec(),
+            value: self.item_value(item).to_vec(),
+            deadline: self.item_deadline(item),
+        })
+    }
+}
+
+/// About what an element takes in a large collection. A list has several in a part.
+pub fn bytes_within(kind: Kind, name: &[u8], value: &[u8]) -> u64 {
+    let besides = if kind == Kind::List { 2 } else { PART_BYTES };
+    (name.len() + value.len()) as u64 + besides
+}
+
+/// Cut a name and a value off from the front.
+fn cut<'a>(left: &mut &'a [u8], name: usize, value: usize) -> (&'a [u8], &'a [u8]) {
+    let (part, behind) = left.split_at(name + value);
+    *left = behind;
+    part.split_at(name)
+}
+
+/// A compact value of these elements.
+pub fn encode(kind: Kind, elements: &[Element]) -> Vec<u8> {
+    let room = elements
+        .iter()
+        .map(|element| element.name.len() + element.value.len() + 10)
+        .sum();
+    let mut builder = Builder::with_room(room);
+    for element in elements {
+        match kind {
+            Kind::Hash => builder.pair(&element.name, &element.value),
+            Kind::List => builder.string(&element.value),
+            Kind::Set => builder.string(&element.name),
+            Kind::Zset => builder.scored(score_of(&element.value), &element.name),
+            other => unreachable!("{other:?} is no collection"),
+        }
+    }
+    builder.finish()
+}
+
+/// The elements of a compact value.
+pub fn decode(kind: Kind, compact: Compact) -> Vec<Element> {
+    let element = |name: &[u8], value: &[u8]| Element {
+        name: name.to_vec(),
+        value: value.to_vec(),
+        deadline: 0,
+    };
+    match kind {
+        Kind::Hash => compact.pairs().map(|(field, value)| element(field, value)).collect(),
+        Kind::List => compact.strings().map(Element::of_list).collect(),
+        Kind::Set => compact.strings().map(|member| element(member, &[])).collect(),
+        Kind::Zset => compact
+            .scored()
+            .map(|(score, member)| element(member, &score.to_le_bytes()))
+            .collect(),
+        // A stream is never compact, whatever a record of another host says.
+        _ => Vec::new(),
+    }
+}

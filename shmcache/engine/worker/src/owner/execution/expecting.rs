@@ -1,0 +1,90 @@
+//! Memory that the next commands will touch, asked for ahead. Each waits for a few places that nobody has read lately, and that takes as long as
+//! all else that a small command does; asked for together they come together. Nothing here is ever wrong, only useless.
+
+use crate::index::EXPECTED;
+use crate::owner::collections::large::Large;
+use crate::owner::Owner;
+use shm::layout::Kind;
+use shm::parts::part_key;
+use smallvec::SmallVec;
+
+/// The first arguments of a command, its name among them; empty where there are none.
+pub type Head<'a> = [&'a [u8]; 4];
+
+/// The large collection that a command worked on last: the next ones often work on it, too.
+#[derive(Default)]
+pub struct Lately {
+    key: SmallVec<[u8; 32]>,
+    large: Option<Large>,
+}
+
+impl Owner {
+    #[inline]
+    pub(in crate::owner) fn note_large(&mut self, key: &[u8], large: &Large) {
+        if self.lately.large.is_none_or(|known| known.collection() != large.collection()) {
+            self.lately = Lately {
+                key: SmallVec::from_slice(key),
+                large: Some(*large),
+            };
+        }
+    }
+
+    /// These keys will be looked for.
+    #[inline]
+    pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.expect(keys.map(|key| self.index.hash(key)).collect());
+    }
+
+    /// The entries of this bucket, if there is one, will be looked at.
+    #[inline]
+    pub fn expect_bucket(&self, bucket: u64) {
+        if bucket < self.index.state.buckets() {
+            self.index.expect_bucket(&self.map, bucket);
+        }
+    }
+
+    /// Parts of these names will be looked for, or made.
+    #[inline]
+    pub fn prefetch_parts<'a>(&self, large: &Large, names: impl ExactSizeIterator<Item = &'a [u8]>) {
+        if names.len() < 2 {
+            return;
+        }
+        self.expect(
+            names
+                .map(|name| self.index.hash(&part_key(large.slot, large.id, name)))
+                .collect(),
+        );
+    }
+
+    /// These commands come next, EXPECTED at most.
+    #[inline]
+    pub fn expect_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
+        let hashes = commands.filter_map(|head| match &self.lately.large {
+            Some(large) if head[1] == &self.lately.key[..] => self.part_hash(large, &head),
+            // EVAL and FCALL have their first key behind the script and a number.
+            _ if matches!(head[0], [b'E', b'V', ..] | [b'F', b'C', ..]) => Some(self.index.hash(head[3])),
+            // Nearly always a command's first argument is its key.
+            _ => Some(self.index.hash(head[1])),
+        });
+        self.expect(hashes.collect());
+    }
+
+    #[inline]
+    pub(in crate::owner) fn expect(&self, hashes: SmallVec<[u64; EXPECTED]>) {
+        self.index.expect(&self.map, &hashes);
+        for &hash in &hashes {
+            self.hints.prefetch(self.index.marks_of(hash));
+        }
+    }
+
+    /// Of the part that a command on this collection is about.
+    fn part_hash(&self, large: &Large, [_, _, second, third]: &Head) -> Option<u64> {
+        let hash = |part: &[u8]| Some(self.index.hash(&part_key(large.slot, large.id, part)));
+        match large.kind {
+            Kind::Zset => hash(third),
+            // The ends of a list lie at hand.
+            Kind::List => None,
+            _ => hash(second),
+        }
+    }
+}

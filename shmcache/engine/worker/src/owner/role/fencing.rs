@@ -1,0 +1,96 @@
+//! The primary lease of a cluster node, as its workers read it from the cluster region (docs/internals/cluster.md).
+//!
+//! The lease is checked before a batch runs and again before its reply, never between its commands: that would split a transaction.
+//! A fenced shard also neither expires nor evicts, so its log gains no records that the next primary lacks.
+
+use crate::owner::Owner;
+use shm::clock::boot_us;
+use shm::memory::Pages;
+use shm::served::{LEASE_EPOCH_AT, LEASE_UNTIL_AT};
+use shm::slots::{slot_of, SlotSet};
+
+/// The epoch of a shard that is in no cluster.
+const UNFENCED: u64 = 1;
+/// How long a shard that resumes writing, or gains a slot, grants permits only to their former holders.
+const RECLAIM_US: u64 = 2_000_000;
+
+#[derive(Default)]
+pub struct Fence {
+    /// The clock at the latest exact check.
+    checked_us: u64,
+    /// The result of the latest check. It does not change within a batch.
+    pub is_closed: bool,
+    /// The epoch at the latest check; 0 if the shard was fenced.
+    epoch: u64,
+    /// When the shard last resumed writing.
+    resumed_us: u64,
+    /// Slots that the node has lately begun to serve, and when it gained the last of them.
+    gained: Option<(SlotSet, u64)>,
+}
+
+impl Fence {
+    #[inline]
+    fn epoch_at(&mut self, region: Option<&Pages>, now_us: impl FnOnce(u64) -> u64) -> u64 {
+        let Some(region) = region else { return UNFENCED };
+        self.checked_us = now_us(self.checked_us);
+        let epoch = region.word(LEASE_EPOCH_AT);
+        // The second load of the epoch detects a lease that already belongs to the next one.
+        self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT) || region.word(LEASE_EPOCH_AT) != epoch;
+        let epoch = if self.is_closed { 0 } else { epoch };
+        if epoch != self.epoch {
+            (self.epoch, self.resumed_us) = (epoch, self.checked_us);
+        }
+        epoch
+    }
+
+    /// The shard leaves replica mode. A paused primary is in that mode, and keeps its lease.
+    pub fn note_promotion(&mut self) {
+        self.resumed_us = boot_us();
+    }
+
+    pub fn note_gain(&mut self, slots: &SlotSet) {
+        let now_us = boot_us();
+        let recent = self.gained.take().filter(|(_, at_us)| now_us < at_us + RECLAIM_US);
+        self.gained = Some((recent.map_or_else(|| slots.clone(), |(recent, _)| recent.or(slots)), now_us));
+    }
+}
+
+impl Owner {
+    /// The epoch in which the shard may write now; 0 if it is fenced.
+    #[inline]
+    pub fn lease_epoch(&mut self) -> u64 {
+        self.fence
+            .epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |_| boot_us())
+    }
+
+    /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
+    #[inline]
+    pub fn recent_lease_epoch(&mut self) -> u64 {
+        self.fence
+            .epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |checked_us| {
+                checked_us
+            })
+    }
+
+    /// The time that is left for holders to reclaim permits of a key which this shard does not know.
+    pub fn reclaim_ms(&self, key: &[u8]) -> Option<u64> {
+        let gained = self.fence.gained.as_ref().filter(|(slots, _)| slots.has(slot_of(key)));
+        let since_us = self.fence.resumed_us.max(gained.map_or(0, |(_, at_us)| *at_us));
+        if since_us == 0 {
+            return None;
+        }
+        let left_us = (since_us + RECLAIM_US).saturating_sub(boot_us());
+        (left_us > 0).then(|| left_us.div_ceil(1000))
+    }
+
+    /// The shard takes part in a batch that another shard has admitted.
+    pub fn admit_part(&mut self) {
+        self.fence.is_closed = false;
+    }
+
+    /// Whether the shard deletes expired keys and evicts.
+    #[inline]
+    pub(in crate::owner) fn removes_keys(&self) -> bool {
+        !self.replica && !self.fence.is_closed
+    }
+}

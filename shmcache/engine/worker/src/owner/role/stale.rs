@@ -1,0 +1,103 @@
+//! The marks of a full sync: first every entry is marked stale, then the primary's snapshot and records come in and clear what they confirm or
+//! replace, at last what is still marked is deleted. Readers go on being served from the old entries meanwhile.
+//!
+//! A mark is one bit of the entry's header, changed by a plain store without touching the bucket's version. Readers may do without: they load the
+//! word once, old and new one describe the same entry, and no reader looks at the bit.
+//!
+//! Both walks go up the bucket numbers. A split moves entries only to the index's end, so what is there from the first step to the
+//! last is met however the index grows. It does not shrink meanwhile.
+
+use crate::index::Found;
+use crate::owner::Owner;
+use shm::clock::now_ms;
+use shm::layout::*;
+use shm::log::Effect;
+use shm::slots::{slot_of, SlotSet};
+use smallvec::SmallVec;
+use std::time::{Duration, Instant};
+
+/// Buckets walked between two looks at the clock.
+const SLICE_BUCKETS: u64 = 64;
+/// How long the next step of a walk may take to come.
+pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
+
+impl Owner {
+    /// Mark the entries of these slots (empty: all) from bucket `cursor` on. The next cursor, 0 when all is done.
+    pub fn mark_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> u64 {
+        if cursor == 0 || self.stale_to == 0 {
+            // What is written while the marking is under way is not older than the sync. A successor of the owner that began it does not know when
+            // that was, and takes all that is there by now: on a replica nothing is written into the slots of the sync meanwhile.
+            self.stale_to = self.last_stamp;
+            self.collections.set_syncing(scope, true);
+            // The sync may skip the end of a drop.
+            self.keep_slots(&SlotSet::of_scope(scope));
+        }
+        self.walk_buckets(cursor, budget, |owner, bucket| {
+            for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {
+                let offset = word.offset();
+                if owner.map.stamp(offset) <= owner.stale_to {
+                    owner.map.set_stale(offset, true);
+                }
+            }
+        })
+    }
+
+    /// Delete the entries of these slots that are still marked, from bucket `cursor` on. The next cursor, and how many were deleted.
+    pub fn sweep_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> (u64, u64) {
+        self.set_time();
+        let mut deleted = 0;
+        let next = self.walk_buckets(cursor, budget, |owner, bucket| {
+            for word in owner.words_where(bucket, scope, Meta::is_stale) {
+                if let Some(found) = owner.found_word(bucket, word) {
+                    // No tombstone: what the sync does not have may yet come from another node.
+                    let origin = owner.next_origin();
+                    owner.erase_as(&found, Effect::Delete, origin, false);
+                    deleted += 1;
+                }
+            }
+        });
+        if next == 0 {
+            self.collections.set_syncing(scope, false);
+        }
+        self.publish_gauges();
+        (next, deleted)
+    }
+
+    /// The sync confirmed the entry.
+    pub(in crate::owner) fn clear_stale(&mut self, found: &Found) {
+        self.map.set_stale(found.offset, false);
+    }
+
+    fn walk_buckets(&mut self, cursor: u64, budget: Duration, mut visit: impl FnMut(&mut Owner, u64)) -> u64 {
+        let begun = Instant::now();
+        let mut bucket = cursor;
+        while bucket < self.index.state.buckets() {
+            visit(self, bucket);
+            bucket += 1;
+            if bucket.is_multiple_of(SLICE_BUCKETS) && begun.elapsed() >= budget {
+                break;
+            }
+        }
+        if bucket < self.index.state.buckets() {
+            self.walked_until_ms = now_ms() + STEP_WAIT_MS;
+            bucket
+        } else {
+            // The index still must not shrink: each upstream shard has its own walk, and another may be between two steps.
+            0
+        }
+    }
+
+    fn words_where(&self, bucket: u64, scope: &[u8], wanted: impl Fn(Meta) -> bool) -> SmallVec<[IndexWord; 8]> {
+        let mut words = SmallVec::new();
+        self.index.for_each(&self.map, bucket, |_, word| {
+            let offset = word.offset();
+            if !word.is_tombstone()
+                && wanted(self.map.meta(offset))
+                && shm::slots::in_scope(scope, slot_of(self.key_at(offset)))
+            {
+                words.push(word);
+            }
+        });
+        words
+    }
+}
