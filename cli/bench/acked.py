@@ -15,6 +15,7 @@ import numpy as np
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import Opening
 
+from .generator import open_line, resp_set
 from .region import VALUE, key_of
 from .timing import Percentiles, percentiles
 
@@ -42,12 +43,7 @@ class _Connection(Protocol):
 
 class _OurConnection:
     def __init__(self, endpoint: str, key: bytes) -> None:
-        opening = Opening(endpoint, waits=False)
-        until = time.monotonic() + _TIMEOUT_S
-        while (line := opening.line()) is None:
-            if time.monotonic() > until:
-                raise TimeoutError(f"cannot open a shared-memory channel at {endpoint}")
-        self._line = line
+        self._line = line = open_line(Opening(endpoint, waits=False))
         self._header, self._payload = frames.pack_header(), codec.encode_commands([(b"SET", key, VALUE)])
         # Having looked once, it is rung for.
         line.take()
@@ -77,7 +73,7 @@ class _RedisConnection:
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.settimeout(_TIMEOUT_S)
         self._socket.connect(path)
-        self._request = b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n" % (len(key), key, len(VALUE), VALUE)
+        self._request = resp_set(key)
         self.fileno = self._socket.fileno
 
     def ask(self) -> None:

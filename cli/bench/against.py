@@ -19,7 +19,11 @@ from typing import Annotated, Any, Final
 
 import typer
 
+import shmcache
+from shmcache.errors import Unavailable
+
 from ..options import Json
+from . import temporary
 from .cores import on_cores
 from .plot import Plot
 from .suite import Row, emit
@@ -96,8 +100,6 @@ class _Probe:
         self.about: dict[str, Any] = json.loads(self._answer())
 
     def _answer(self) -> str:
-        from shmcache.errors import Unavailable
-
         if not (line := self._output.readline()):
             raise Unavailable("the benchmark's client exited unexpectedly")
         return str(line)
@@ -110,10 +112,6 @@ class _Probe:
 @contextlib.contextmanager
 def _probe(python: str | None) -> Iterator[_Probe]:
     """A server and a client of the release in that Python; None: of this one."""
-    import shmcache
-
-    from . import temporary
-
     # Neither the working directory nor PYTHONPATH may give one release the other's code.
     path = "" if python else Path(shmcache.__path__[0]).parent
     prefix = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={path}")
@@ -129,11 +127,8 @@ def _probe(python: str | None) -> Iterator[_Probe]:
 
 def pin(client_pid: int, instance: str) -> None:
     """A SET takes several times as long when the scheduler puts client and worker on one core."""
-    from shmcache.protocol.shm.directory import Directory
-
     cores = sorted(os.sched_getaffinity(0))
-    with contextlib.closing(Directory.open(instance)) as directory:
-        os.sched_setaffinity(directory.snapshot().shards[0].owner_pid, {cores[0]})
+    os.sched_setaffinity(temporary.snapshot_of(instance).shards[0].owner_pid, {cores[0]})
     os.sched_setaffinity(client_pid, {cores[-1]})
 
 

@@ -17,7 +17,8 @@ import shmcache
 
 from . import near, temporary
 from .crowds import GetOrCompute, at_once, stampede, succession
-from .peers import PeerMissing, free_port, redis_server
+from .launcher import PeerMissing, free_port
+from .peers import redis_server
 from .suite import Row, missing
 from .turns import Calls, in_turns
 
@@ -44,7 +45,8 @@ class _Peers:
             disk = running.enter_context(importlib.import_module("diskcache").Cache(self.folder))
             self.memoized[DISKCACHE] = disk.memoize()(_load)
         with self._optional("Redis"):
-            self.redis, self._socket = running.enter_context(redis_server())
+            server = running.enter_context(redis_server())
+            self.redis, self._socket = server.client, server.path
             with self._optional(DOGPILE):
                 self.computes[DOGPILE] = self.dogpile(60)
             with self._optional(DJANGO):
@@ -71,7 +73,7 @@ def _compared(work: str, unit: str, target: str, ours: float, theirs: dict[str, 
 
 def run(chosen: list[str], seconds: float, processes: int) -> list[Row]:
     with contextlib.ExitStack() as running:
-        peers, tcp = _Peers(running), f"tcp://127.0.0.1:{free_port('127.0.0.1')}"
+        peers, tcp = _Peers(running), f"tcp://127.0.0.1:{free_port()}"
         rows = _start(peers, min(processes, 200)) if "start" in chosen else []
         name = running.enter_context(temporary.instance(memory=256 << 20, listen=tcp))
         local = running.enter_context(shmcache.Cache(f"shm://{name}", when_down="raise", timeout=30))

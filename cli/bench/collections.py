@@ -7,7 +7,11 @@ from typing import Any, Final
 
 import psutil
 
-from .peers import PeerMissing, redis_server
+import shmcache
+
+from . import temporary
+from .launcher import PeerMissing
+from .peers import redis_server
 from .region import BATCH, engine, key_of
 from .suite import Row, missing
 from .timing import per_call_us
@@ -43,10 +47,6 @@ def run(keys: int) -> list[Row]:
 
 
 def _read_rows() -> list[Row]:
-    import shmcache
-
-    from . import temporary
-
     chosen = random.Random(1)
     wanted = {size: chosen.choices(_names(size), k=_LOOKUPS) for size in SIZES}
     ours: dict[tuple[str, int], float] = {}
@@ -58,10 +58,10 @@ def _read_rows() -> list[Row]:
     theirs: dict[tuple[str, int], float] = {}
     reason = ""
     try:
-        with redis_server() as (redis, _):
+        with redis_server() as redis:
             for size in SIZES:
-                _fill(redis, size)
-                for command, call in _reads(redis, size).items():
+                _fill(redis.client, size)
+                for command, call in _reads(redis.client, size).items():
                     theirs[command, size] = per_call_us(call, wanted[size], 50)
     except PeerMissing as missed:
         reason = str(missed)
@@ -116,14 +116,14 @@ def _private(process: psutil.Process) -> int:
 
 
 def _bytes_there(commands: Iterator[tuple[Any, ...]]) -> float:
-    with redis_server() as (redis, _):
-        before = redis.info("memory")["used_memory"]
+    with redis_server() as redis:
+        before = redis.client.info("memory")["used_memory"]
         for batch in _batches(commands):
-            pipe = redis.pipeline(transaction=False)
+            pipe = redis.client.pipeline(transaction=False)
             for command in batch:
                 pipe.execute_command(*command)
             pipe.execute()
-        return float(redis.info("memory")["used_memory"] - before)
+        return float(redis.client.info("memory")["used_memory"] - before)
 
 
 def _batches(commands: Iterator[tuple[Any, ...]]) -> Iterator[list[tuple[Any, ...]]]:

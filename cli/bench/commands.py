@@ -1,29 +1,27 @@
 """`shmcache bench commands`: single commands, here and at whoever else could carry them out, all on the same cores and in turns."""
 
 import contextlib
-import multiprocessing
 import os
-import statistics
-import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from functools import partial
 from typing import Annotated, Any
 
 import typer
 
+import shmcache
+
 from ..options import Json
-from . import groups
+from . import groups, temporary
 from .contest import PEERS
 from .cores import on_cores
-from .network import echo
-from .peers import PeerMissing, free_port, program, redis_server
+from .launcher import PeerMissing, Process, free_port, program
+from .peers import echo, lmdb_store, redis_server, round_trip
 from .plot import Plot
 from .region import VALUE
-from .resp import CLIENTS, rate
+from .resp import rate_rows
 from .suite import Libraries, Row, chosen_rows, emit, missing
-from .turns import ROUNDS, Call, Calls, in_turns, ratio, void
+from .turns import ROUNDS, Call, Calls, in_turns
 
 CORES = 2
 IDLE_S = 0.001
@@ -70,12 +68,8 @@ def commands(
 
 
 def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> list[Row]:
-    import shmcache
-
-    from . import temporary
-
-    ports = {"shmcache": free_port("127.0.0.1")}
-    tcp = f"tcp://127.0.0.1:{free_port('127.0.0.1')}"
+    ports = {"shmcache": free_port()}
+    tcp = f"tcp://127.0.0.1:{free_port()}"
     options: dict[str, Any] = {"memory": 256 << 20, "listen": tcp, "resp": f"127.0.0.1:{ports['shmcache']}"}
     name = running.enter_context(temporary.instance(**options))
     client = running.enter_context(shmcache.connect(f"shm://{name}"))
@@ -84,13 +78,13 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
     rows = []
     for server in PEERS:
         try:
-            redis, _ = running.enter_context(redis_server("127.0.0.1", name=server))
+            peer = running.enter_context(redis_server("127.0.0.1", name=server))
         except PeerMissing as reason:
             rows.append(missing("all", server, str(reason)))
             continue
-        ports[server] = int(redis.config_get("port")["port"])
-        sets[f"redis-py, {server}"] = partial(redis.set, KEY, VALUE)
-        gets[f"redis-py, {server}"] = partial(redis.get, KEY)
+        ports[server] = peer.port
+        sets[f"redis-py, {server}"] = partial(peer.client.set, KEY, VALUE)
+        gets[f"redis-py, {server}"] = partial(peer.client.get, KEY)
     try:
         sets["LMDB, commit"], gets["LMDB"] = running.enter_context(_lmdb())
     except PeerMissing as reason:
@@ -102,13 +96,18 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
     if "idle" in chosen:
         rows += in_turns("SET after 1 ms idle", "<= 12", sets, seconds, IDLE_S)
     if "crowded" in chosen:
-        with _taken_cores():
+        with contextlib.ExitStack() as busy:
+            for core in os.sched_getaffinity(0):
+                os.sched_setaffinity(busy.enter_context(Process(sys.executable, "-c", "while True: pass")).pid, {core})
             rows += in_turns("SET while all cores are busy", "< redis-py", sets, seconds)
     if "get" in chosen:
         rows += in_turns("GET", "<= 0.17", gets, seconds)
     if "remote" in chosen:
         remote = running.enter_context(shmcache.connect(tcp))
-        bare = running.enter_context(_echo())
+        endpoint = f"tcp://127.0.0.1:{free_port()}"
+        running.enter_context(echo(endpoint))
+        # Two frames as large as a SET's.
+        bare = running.enter_context(round_trip(endpoint, [bytes(24), bytes(96)]))
         rows += in_turns("GET over TCP", "<= 1.5x echo", {"shmcache": partial(remote.get, KEY), "bare pyzmq echo": bare}, seconds)
         rows += in_turns("SET over TCP", "<= 2x echo", {"shmcache": partial(remote.set, KEY, VALUE), "bare pyzmq echo": bare}, seconds)
     if "redis" in chosen:
@@ -118,34 +117,20 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
 
 def _redis_clients(ports: dict[str, int], seconds: float) -> list[Row]:
     try:
-        benchmark = program("redis-benchmark")
+        program("redis-benchmark")
     except PeerMissing as reason:
         return [missing("redis-benchmark", "Redis", str(reason))]
     rows = []
     for pipeline, per_second in PIPELINES.items():
         for command in COMMANDS:
-            rates: dict[str, list[float]] = {name: [] for name in ports}
-            for turn in range(ROUNDS):
-                for name in list(ports)[:: 1 if turn % 2 else -1]:
-                    rates[name].append(rate(benchmark, ports[name], command, pipeline, max(CLIENTS * pipeline, int(per_second * seconds))))
-            ours = rates.pop("shmcache")
-            target = ">= 1x" if pipeline == 1 else ">= 1.3x"
-            work = f"{command.upper()}, -c {CLIENTS}" + (f" -P {pipeline}" if pipeline > 1 else "")
-            rows += [
-                Row(work, statistics.median(ours), "per s", target, peer, statistics.median(theirs), ratio(ours, theirs), note=void({peer: theirs}))
-                for peer, theirs in rates.items()
-            ] or [Row(work, statistics.median(ours), "per s")]
+            rows += rate_rows(ports, command, pipeline, int(per_second * seconds), ">= 1x" if pipeline == 1 else ">= 1.3x")
     return rows
 
 
 @contextlib.contextmanager
 def _lmdb() -> Iterator[tuple[Call, Call]]:
     """A write with its commit, and a read, of a store in /dev/shm."""
-    try:
-        import lmdb
-    except ImportError:
-        raise PeerMissing("lmdb is not installed (pip install 'shmcache[bench]')") from None
-    with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="bench-lmdb-") as folder, lmdb.open(folder, map_size=64 << 20) as store:
+    with lmdb_store() as store:
 
         def put() -> None:
             with store.begin(write=True) as writing:
@@ -156,42 +141,3 @@ def _lmdb() -> Iterator[tuple[Call, Call]]:
                 return reading.get(KEY)
 
         yield put, get
-
-
-@contextlib.contextmanager
-def _taken_cores() -> Iterator[None]:
-    """Something that computes on each core that this process may use."""
-    busy = []
-    try:
-        for core in os.sched_getaffinity(0):
-            busy.append(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
-            os.sched_setaffinity(busy[-1].pid, {core})
-        yield
-    finally:
-        for process in busy:
-            process.kill()
-            process.wait()
-
-
-@contextlib.contextmanager
-def _echo() -> Iterator[Call]:
-    """A round trip of two frames, as large as a SET's, by tcp to a process that does nothing but send them back."""
-    import zmq
-
-    endpoint = f"tcp://127.0.0.1:{free_port('127.0.0.1')}"
-    process = multiprocessing.get_context("spawn").Process(target=echo, args=(endpoint,), daemon=True)
-    process.start()
-    context = zmq.Context()
-    socket = context.socket(zmq.DEALER)
-    socket.connect(endpoint)
-
-    def trip() -> Any:
-        socket.send_multipart([bytes(24), bytes(96)])
-        return socket.recv_multipart()
-
-    try:
-        yield trip
-    finally:
-        process.terminate()
-        process.join()
-        context.destroy(linger=0)

@@ -9,12 +9,12 @@ from typing import Any, Final
 import psutil
 
 from . import temporary
-from .peers import PeerMissing, free_port, redis_server
+from .launcher import HOST, PeerMissing, free_port
+from .peers import redis_server
 from .suite import Row
 from .timing import cpu_time_ns
 from .turns import ratio, void
 
-HOST: Final = "127.0.0.1"
 OURS: Final = "shmcache"
 PEERS: Final = ("redis-server", "valkey-server")
 REPLY_S_MAX: Final = 30.0
@@ -69,19 +69,17 @@ Samples = dict[str, list[Sample]]
 def servers(**options: str) -> Iterator[tuple[list[Server], dict[str, str]]]:
     """Starts shmcache with `options`, then the peers. Also gives the reason for each missing peer."""
     with contextlib.ExitStack() as running:
-        port, earlier = free_port(HOST), set(psutil.Process().children())
+        port = free_port()
         instance = running.enter_context(temporary.instance(resp=f"{HOST}:{port}", **options))  # type: ignore[arg-type]
-        (supervisor,) = set(psutil.Process().children()) - earlier
+        supervisor = psutil.Process(temporary.snapshot_of(instance).supervisor_pid)
         started, absent = [Server(OURS, port, f"shm://{instance}", supervisor)], {}
         for name in PEERS:
             try:
-                client, socket = running.enter_context(redis_server(HOST, name=name))
+                peer = running.enter_context(redis_server(HOST, name=name))
             except PeerMissing as reason:
                 absent[name] = str(reason)
                 continue
-            info = client.info("server")
-            process = psutil.Process(info["process_id"])
-            started.append(Server(name, info["tcp_port"], f"unix://{socket}", process))
+            started.append(Server(name, peer.port, f"unix://{peer.path}", psutil.Process(peer.pid)))
         yield started, absent
 
 

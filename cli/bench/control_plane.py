@@ -3,15 +3,15 @@
 import contextlib
 import json
 import resource
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from ..options import Json
+from .failover_servers import etcd_members
+from .launcher import PeerMissing
 from .suite import Row, emit, missing
 
 if TYPE_CHECKING:
@@ -41,8 +41,6 @@ def control_plane(
     as_json: Json = False,
 ) -> None:
     """Measure etcd's load with simulated agents, and the recovery when a third of the primaries die."""
-    from .peers import PeerMissing
-
     # Each agent has a socket and an eventfd.
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
@@ -59,14 +57,9 @@ def control_plane(
 
 
 def _measure(sets: int, seconds: float) -> list[Row]:
-    from .failover_servers import HOST, EtcdMember
-    from .peers import free_port
     from .simulated_agents import Simulation
 
-    with tempfile.TemporaryDirectory(prefix="shmc-bench-") as folder, contextlib.ExitStack() as stack:
-        member = EtcdMember(Path(folder), 0, [f"http://{HOST}:{free_port(HOST)}"])
-        member.start()
-        stack.callback(member.end)
+    with etcd_members(1) as (_, (member,)):
         etcd, simulation = member.processes()[0], Simulation(member.url, sets)
         sizes = [*_full_read(simulation, etcd), _takeover_puts(simulation, member.url)]
         if not seconds:

@@ -10,24 +10,15 @@ import traceback
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from shmcache.errors import ShmcacheError
+from .launcher import WAIT_S_MAX, wait_for
 
 GetOrCompute = Callable[[str, Callable[[], Any]], Any]
 LOAD_S = 0.2
-WAIT_S_MAX = 120.0
 
 
 def _numbers(count: int) -> "memoryview[float]":
     """Zeros that forked processes share."""
     return memoryview(mmap.mmap(-1, 8 * count)).cast("d")
-
-
-def _wait(condition: Callable[[], object], pause_s: float = 0.05) -> None:
-    until = time.monotonic() + WAIT_S_MAX
-    while not condition():
-        if time.monotonic() > until:
-            raise ShmcacheError(f"the benchmark's processes did not respond within {WAIT_S_MAX:g} s")
-        time.sleep(pause_s)
 
 
 @contextlib.contextmanager
@@ -69,7 +60,7 @@ def at_once(count: int, *steps: Callable[[int], float]) -> list[float]:
         with _forked(count, work):
             for result, (_, gate) in zip(results, gates, strict=True):
                 os.write(gate, bytes(count))
-                _wait(lambda result=result: all(result))  # type: ignore[misc]
+                wait_for("its processes", lambda result=result: all(result), 0.05)  # type: ignore[misc]
     finally:
         for fd in (fd for pair in gates for fd in pair):
             os.close(fd)
@@ -87,7 +78,7 @@ def stampede(get_or_compute: GetOrCompute, count: int) -> tuple[int, float]:
 
         def miss(place: int) -> float:
             def load() -> str:
-                _wait(lambda: all(asked))
+                wait_for("its processes", lambda: all(asked), 0.05)
                 time.sleep(LOAD_S)
                 loaded_at[place] = time.monotonic()
                 return "value"
@@ -113,13 +104,13 @@ def succession(get_or_compute: GetOrCompute, key: str) -> float:
             began_at[place] = time.monotonic()
             time.sleep(WAIT_S_MAX)
 
-        _wait(lambda: place == 0 or began_at[0], 0.005)
+        wait_for("its processes", lambda: place == 0 or began_at[0], 0.005)
         get_or_compute(key, load)
 
     with _forked(2, work) as (loader, _):
-        _wait(lambda: began_at[0], 0.005)
+        wait_for("its processes", lambda: began_at[0], 0.005)
         time.sleep(0.3)
         killed_at = time.monotonic()
         os.kill(loader, signal.SIGKILL)
-        _wait(lambda: began_at[1])
+        wait_for("its processes", lambda: began_at[1], 0.05)
     return began_at[1] - killed_at

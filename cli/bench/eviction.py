@@ -11,7 +11,7 @@ from shmcache._engine import MIN_MEMORY_BYTES, CommandError
 
 from . import eviction_models, eviction_peers
 from .capacity import memory_for_entries
-from .peers import PeerMissing
+from .launcher import PeerMissing
 from .region import DENSITY, VALUE, engine
 from .replay import key_of
 from .suite import Row, missing

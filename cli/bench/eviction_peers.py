@@ -4,7 +4,8 @@ import socket
 from collections.abc import Sequence
 from typing import Final
 
-from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
+from .launcher import PeerMissing
+from .peers import exchange, memcached_socket, memcached_stats, redis_server
 
 _PIPELINE: Final = 50
 """Short, because Redis counts its input buffer against the limit."""
@@ -18,8 +19,9 @@ def redis(keys: Sequence[bytes], value: bytes, memory_bytes: int) -> tuple[int, 
     Redis' LRU clock counts seconds, so a fast replay would make it evict at random. Each request
     therefore restores its key with an idle time that falls along the trace.
     """
-    with redis_server() as (client, path), socket.socket(socket.AF_UNIX) as connection:
-        connection.connect(str(path))
+    with redis_server() as server, socket.socket(socket.AF_UNIX) as connection:
+        client = server.client
+        connection.connect(server.path)
         client.set(keys[0], value)
         dump = client.dump(keys[0])
         request = (

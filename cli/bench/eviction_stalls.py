@@ -10,11 +10,10 @@ from typing import Any, Final
 
 import shmcache
 from shmcache._engine import MIN_MEMORY_BYTES
-from shmcache.protocol.shm.directory import Directory
 
 from ..replication import relay_call
 from . import temporary
-from .failover_servers import wait_for
+from .launcher import wait_for
 from .region import BATCH, VALUE, key_of
 from .suite import Row
 from .timing import Percentiles, percentiles
@@ -136,8 +135,7 @@ def promotion(keys: int) -> Iterator[Row]:
         before = _time_sets(primary, lambda: time.monotonic() < until)
         for start in range(0, before.count, BATCH):
             primary.delete(*map(_probe, range(start, start + BATCH)))
-        with contextlib.closing(Directory.open(first)) as directory:
-            router = next(each for each in directory.snapshot().router_endpoints if each.startswith("tcp:"))
+        router = temporary.tcp_endpoint(first)
         with _server(limit, name=f"{first}-replica", replica_of=router) as (second, replica):
             wait_for(
                 "the replica",

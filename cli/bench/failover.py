@@ -10,19 +10,22 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import count, repeat
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
-from ..options import Json
-from .suite import Row, chosen_rows, emit, missing
+import shmcache
 
-if TYPE_CHECKING:
-    from .failover_servers import Node
+from ..options import Json
+from .against import interval_row, pin
+from .failover_servers import Node, etcd_leader, sentinel_set, settled, shmcache_cluster
+from .launcher import PeerMissing, wait_for
+from .suite import Row, chosen_rows, emit, missing
 
 ROWS: Final = ("death", "etcd", "planned", "rolling", "cost")
 _VALUE: Final = bytes(64)
 _KEYS: Final = [f"key:{number:012}" for number in range(500)]
+_SET: Final = dict.fromkeys("abc", "s0")
 _BATCH: Final = 20
 _PROBE_PAUSE_S: Final = 0.005
 _SENTINEL_TIMEOUT_S: Final = 0.2
@@ -35,8 +38,6 @@ def failover(
     as_json: Json = False,
 ) -> None:
     """Compare failover pauses with Redis Sentinel, and measure the cost of a cluster. Needs etcd."""
-    from .peers import PeerMissing
-
     runs = dict(zip(ROWS, (_deaths, _deaths_with_etcd, _planned, _rolling, _cost), strict=True))
     found: list[Row] = []
     for name in chosen_rows(rows, ROWS):
@@ -79,8 +80,6 @@ class Writer:
 
     def await_write(self, after: float) -> float:
         """Seconds from `after` to the end of the first call that began later."""
-        from .failover_servers import wait_for
-
         wait_for("a write", lambda: self.calls and self.calls[-1][0] > after)
         return next(ended for began, ended in self.calls if began > after) - after
 
@@ -103,9 +102,7 @@ def _pipeline_of(client: Any, *, increments: bool = False) -> Callable[[], objec
 
 
 @contextlib.contextmanager
-def _writing(nodes: "list[Node]", *, increments: bool) -> Iterator[Writer]:
-    import shmcache
-
+def _writing(nodes: list[Node], *, increments: bool) -> Iterator[Writer]:
     with shmcache.connect("tcp://" + ",".join(node.address for node in nodes)) as client:
         writer = Writer(_pipeline_of(client, increments=increments), shmcache.ShmcacheError)
         with writer.running():
@@ -114,10 +111,8 @@ def _writing(nodes: "list[Node]", *, increments: bool) -> Iterator[Writer]:
 
 def _death_pauses(rounds: int, *, with_etcd_leader: bool) -> tuple[list[float], str]:
     """The pauses and a note. The dead node returns empty before the next round."""
-    from .failover_servers import etcd_leader, settled, shmcache_set
-
     pauses = []
-    with shmcache_set() as (nodes, members):
+    with shmcache_cluster(_SET, 3) as (nodes, members):
         settled(nodes)
         with _writing(nodes, increments=False) as writer:
             for _ in range(rounds):
@@ -131,7 +126,8 @@ def _death_pauses(rounds: int, *, with_etcd_leader: bool) -> tuple[list[float], 
                 for leader in leaders:
                     leader.end()
                     leader.start()
-                primary.remove()
+                primary.end()
+                primary.purge()
                 primary.start()
     return pauses, f"{len(writer.failures)} failed calls"
 
@@ -146,8 +142,6 @@ def _deaths_with_etcd(rounds: int) -> list[Row]:
 
 
 def _deaths(rounds: int) -> list[Row]:
-    from .peers import PeerMissing
-
     rows: list[Row] = []
     pauses, note = _death_pauses(rounds, with_etcd_leader=False)
     for name in ("redis-server", "valkey-server"):
@@ -169,8 +163,6 @@ def _sentinel_death(name: str) -> float:
     from redis.backoff import NoBackoff
     from redis.retry import Retry
 
-    from .failover_servers import sentinel_set
-
     options: dict[str, Any] = {"socket_timeout": _SENTINEL_TIMEOUT_S, "retry": Retry(NoBackoff(), 0)}
     with sentinel_set(name) as (primary, addresses):
         sentinel: Any = Sentinel
@@ -182,14 +174,12 @@ def _sentinel_death(name: str) -> float:
                 return writer.await_write(time.monotonic())
 
 
-def _under_load(work: str, rounds: int, change: "Callable[[list[Node]], None]") -> list[Row]:
-    from .failover_servers import settled, shmcache_set
-
+def _under_load(work: str, rounds: int, change: Callable[[list[Node]], None]) -> list[Row]:
     def full_syncs() -> int:
-        return sum(node.log.read_text().count("sync started") for node in nodes)
+        return sum(node.output(of_all_starts=True).count("sync started") for node in nodes)
 
     pauses = []
-    with shmcache_set() as (nodes, _):
+    with shmcache_cluster(_SET, 3) as (nodes, _):
         settled(nodes)
         before = full_syncs()
         with _writing(nodes, increments=True) as writer:
@@ -208,9 +198,7 @@ def _under_load(work: str, rounds: int, change: "Callable[[list[Node]], None]") 
 
 
 def _planned(rounds: int) -> list[Row]:
-    from .failover_servers import settled, wait_for
-
-    def hand_over(nodes: "list[Node]") -> None:
+    def hand_over(nodes: list[Node]) -> None:
         primary = settled(nodes)
         primary.call("hand_over")
         wait_for("the failover", lambda: primary.memory().role != "primary")
@@ -219,14 +207,10 @@ def _planned(rounds: int) -> list[Row]:
 
 
 def _rolling(rounds: int) -> list[Row]:
-    from .failover_servers import settled, wait_for
-
-    def restart_each(nodes: "list[Node]") -> None:
+    def restart_each(nodes: list[Node]) -> None:
         for node in nodes:
-            starts = node.log.read_text().count("started in")
             node.end(signal.SIGTERM)
             node.start()
-            wait_for("a restart", lambda: node.log.read_text().count("started in") > starts)  # noqa: B023
             settled(nodes)
 
     return _under_load("restart of each node in turn", max(1, rounds // 3), restart_each)
@@ -234,8 +218,6 @@ def _rolling(rounds: int) -> list[Row]:
 
 def _cost(rounds: int) -> list[Row]:
     """Each round has new servers, whose speeds differ."""
-    from .against import interval_row
-
     found = [_cost_once() for _ in range(max(2, rounds))]
     rows = [
         interval_row(f"local {call}", "", "no cluster", [one[call] for one in found])
@@ -249,19 +231,11 @@ def _cost_once() -> dict[str, tuple[float, float]]:
 
     Replicas on this host would compete for the cores, and hide a difference of a few percent.
     """
-    import shmcache
-
-    from .against import pin
-    from .failover_servers import Node, shmcache_set, wait_for
-
-    with shmcache_set(1, "--workers=1") as ((member,), _), contextlib.ExitStack() as stack:
-        plain = Node(member.log.parent, "p", "--workers=1", "--relay-listen=tcp://127.0.0.1:0")
-        stack.callback(plain.remove)
-        plain.start()
+    with shmcache_cluster({"a": "s0"}, 3, workers=1) as ((member,), _), contextlib.ExitStack() as stack:
+        plain = stack.enter_context(Node(member.folder, "p", workers=1, relay_listen="tcp://127.0.0.1:0"))
         clients, cores = [], os.sched_getaffinity(0)
         stack.callback(os.sched_setaffinity, 0, cores)
         for node in (member, plain):
-            wait_for("a start", lambda: "is ready" in node.log.read_text())  # noqa: B023
             clients.append(stack.enter_context(shmcache.connect(f"shm://{node.name}")))
             os.sched_setaffinity(0, cores)
             pin(0, node.name)
@@ -273,9 +247,7 @@ def _cost_once() -> dict[str, tuple[float, float]]:
 
 def _agent_cost(seconds: float) -> Row:
     """Of the primary of three nodes, under load."""
-    from .failover_servers import settled, shmcache_set
-
-    with shmcache_set() as (nodes, _):
+    with shmcache_cluster(_SET, 3) as (nodes, _):
         agent = next(one for one in settled(nodes).processes() if "agent" in " ".join(one.cmdline()))
         with _writing(nodes, increments=False):
             began, used = time.monotonic(), sum(agent.cpu_times()[:2])

@@ -1,74 +1,21 @@
-"""The replica sets of `shmcache bench failover`: shmcache with etcd, and Redis with Sentinel."""
+"""Replica sets for the cluster benchmarks: shmcache with etcd, and Redis with Sentinel."""
 
 import contextlib
-import os
 import signal
-import subprocess
-import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any
 
 import psutil
-import urllib3
 
-from shmcache.errors import ShmcacheError, Unavailable
+from shmcache.errors import ShmcacheError
 from shmcache.limits import FAILOVER_AFTER_MS
 from shmcache.protocol.shm.cluster import ClusterRegion, Memory
-from shmcache.protocol.wire import control
 from shmcache.server.common.paths import ipc_endpoint
-from shmcache.server.supervisor.regions import purge, supervisor_alive
 
-from .peers import free_port, program
-
-HOST: Final = "127.0.0.1"
-_WAIT_S_MAX: Final = 120.0
-_Found = TypeVar("_Found")
-
-
-def wait_for(what: str, find: Callable[[], _Found | None]) -> _Found:
-    """Raises Unavailable."""
-    until = time.monotonic() + _WAIT_S_MAX
-    while not (found := find()):
-        if time.monotonic() > until:
-            raise Unavailable(f"the benchmark has waited {_WAIT_S_MAX:g} s for {what}")
-        time.sleep(0.02)
-    return found
-
-
-class Server:
-    """A process tree that can be started again."""
-
-    def __init__(self, command: list[str], log: Path) -> None:
-        self._command, self.log = command, log
-        self.process: subprocess.Popen[bytes] | None = None
-
-    def start(self) -> None:
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
-
-    def processes(self) -> list[psutil.Process]:
-        if self.process is None:
-            return []
-        root = psutil.Process(self.process.pid)
-        return [root, *root.children(recursive=True)]
-
-    def freeze(self) -> None:
-        """Like a dead host, it closes no connection."""
-        for process in self.processes():
-            process.suspend()
-
-    def end(self, number: signal.Signals = signal.SIGKILL) -> None:
-        if self.process is not None:
-            processes = self.processes()
-            self.process.send_signal(number)
-            self.process.wait()
-            wait_for("a server to end", lambda: not any(map(_runs, processes)))
-            self.process = None
+from .launcher import HOST, Process, free_port, program, wait_for
+from .temporary import Instance
 
 
 def _runs(process: psutil.Process) -> bool:
@@ -77,16 +24,16 @@ def _runs(process: psutil.Process) -> bool:
     return False
 
 
-class Node(Server):
-    def __init__(self, folder: Path, letter: str, *words: str) -> None:
-        self.name, self._folder = f"bench-{os.getpid()}-{letter}", folder
-        self.address = f"{HOST}:{free_port(HOST)}"
-        options = [f"--name={self.name}", f"--listen=tcp://{self.address}", f"--runtime-dir={folder}"]
-        options += [f"--lost-writes-folder={folder}", *words]
-        super().__init__([sys.executable, "-P", "-m", "shmcache.server", *options], folder / f"{letter}.log")
+class Node(Instance):
+    def __init__(self, folder: Path, label: str, **options: Any) -> None:
+        self.folder, self.address = folder, f"{HOST}:{free_port()}"
+        own = {"listen": f"tcp://{self.address}", "runtime_dir": folder, "lost_writes_folder": folder}
+        super().__init__(own | options, f"-{label}", kill=True, own_session=True)
 
     def call(self, name: str, **arguments: Any) -> Any:
-        return control.call(ipc_endpoint(self._folder, self.name, "agent"), name, arguments, 5.0)
+        from shmcache.protocol.wire import control
+
+        return control.call(ipc_endpoint(self.folder, self.name, "agent"), name, arguments, 5.0)
 
     def memory(self) -> Memory:
         with contextlib.suppress(ShmcacheError), contextlib.closing(ClusterRegion.open(self.name)) as region:
@@ -96,12 +43,15 @@ class Node(Server):
     def resp_port(self) -> int:
         return int(self.memory().node.resp.rpartition(":")[2])
 
-    def remove(self) -> None:
-        """End it, and discard its data."""
-        self.end()
-        # A child that was being forked holds the supervisor's lock a moment longer.
-        wait_for("a node to end", lambda: not supervisor_alive(self.name))
-        purge(self.name)
+    def end(self, number: signal.Signals | None = None) -> None:
+        """Also waits for its children, which die with it."""
+        processes = self.processes()
+        super().end(number)
+        wait_for("a node to end", lambda: not any(map(_runs, processes)))
+
+    def __exit__(self, *_: object) -> None:
+        super().__exit__()
+        self.purge()
 
 
 def settled(nodes: list[Node]) -> Node:
@@ -120,19 +70,21 @@ def settled(nodes: list[Node]) -> Node:
     return wait_for("a primary with a standby", find)
 
 
-class EtcdMember(Server):
+class EtcdMember(Process):
     def __init__(self, folder: Path, number: int, peers: list[str]) -> None:
-        self.url, peer = f"http://{HOST}:{free_port(HOST)}", peers[number]
+        self.url, peer = f"http://{HOST}:{free_port()}", peers[number]
         members = ",".join(f"e{other}={url}" for other, url in enumerate(peers))
         words = [f"--name=e{number}", f"--data-dir={folder}/e{number}", f"--initial-cluster={members}"]
         words += [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
         words += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
         # As in docs/operations/cluster.md.
         words += ["--heartbeat-interval=50", "--election-timeout=500"]
-        super().__init__([program("etcd"), *words], folder / f"e{number}.log")
+        super().__init__(program("etcd"), *words, kill=True, own_session=True)
 
     def role(self) -> str:
         """Either "leader" or "follower"; empty while it knows no leader."""
+        import urllib3
+
         with contextlib.suppress(urllib3.exceptions.HTTPError, ValueError, KeyError):
             url = f"{self.url}/v3/maintenance/status"
             found = urllib3.request("POST", url, body=b"{}", timeout=1.0, retries=False).json()
@@ -155,29 +107,25 @@ def etcd_members(count: int) -> Iterator[tuple[Path, list[EtcdMember]]]:
     """Also gives a temporary folder. Raises PeerMissing, Unavailable."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmcache-bench-")))
-        peers = [f"http://{HOST}:{free_port(HOST)}" for _ in range(count)]
-        members = [EtcdMember(folder, number, peers) for number in range(count)]
-        for member in members:
-            stack.callback(member.end)
-            member.start()
+        peers = [f"http://{HOST}:{free_port()}" for _ in range(count)]
+        members = [stack.enter_context(EtcdMember(folder, number, peers)) for number in range(count)]
         etcd_leader(members)
         yield folder, members
 
 
 @contextlib.contextmanager
-def shmcache_set(count: int = 3, *options: str) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
-    """Nodes with default options, and three etcd members. Raises PeerMissing, Unavailable."""
-    with etcd_members(3) as (folder, members), contextlib.ExitStack() as stack:
-        words = ["--cluster=bench", "--replica-set=s0", f"--etcd={','.join(one.url for one in members)}"]
-        nodes = [Node(folder, letter, f"--node-name={letter}", *words, *options) for letter in "abc"[:count]]
-        for node in nodes:
-            stack.callback(node.remove)
-            node.start()
-        yield nodes, members
+def shmcache_cluster(
+    sets: dict[str, str], members: int, **options: Any
+) -> Iterator[tuple[list[Node], list[EtcdMember]]]:
+    """Nodes and etcd members. `sets`: the replica set by node name. Raises PeerMissing, Unavailable."""
+    with etcd_members(members) as (folder, etcd), contextlib.ExitStack() as stack:
+        options |= {"cluster": "bench", "etcd": ",".join(one.url for one in etcd)}
+        nodes = [Node(folder, name, node_name=name, replica_set=sets[name], **options) for name in sets]
+        yield [stack.enter_context(node) for node in nodes], etcd
 
 
 @contextlib.contextmanager
-def sentinel_set(name: str) -> Iterator[tuple[Server, list[tuple[str, int]]]]:
+def sentinel_set(name: str) -> Iterator[tuple[Process, list[tuple[str, int]]]]:
     """A primary of `name` (redis-server or valkey-server), two replicas and three Sentinels.
 
     Yields the primary and the Sentinels' addresses. Their timeout is shmcache's default, not their own 30 s.
@@ -188,20 +136,17 @@ def sentinel_set(name: str) -> Iterator[tuple[Server, list[tuple[str, int]]]]:
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmcache-bench-")))
 
-        def start(port: int, lines: list[str], *words: str) -> Server:
+        def start(port: int, lines: list[str], *words: str) -> Process:
             path = folder / f"{port}.conf"
             path.write_text("\n".join([f"port {port}", f"bind {HOST}", f'dir "{folder}"', *lines, ""]))
-            started = Server([server, str(path), *words], folder / f"{port}.log")
-            stack.callback(started.end)
-            started.start()
-            return started
+            return stack.enter_context(Process(server, str(path), *words, kill=True, own_session=True))
 
         def holds(port: int, condition: Callable[[Any], bool]) -> bool:
             with contextlib.suppress(RedisError), Redis(HOST, port) as client:
                 return condition(client)
             return False
 
-        ports = [free_port(HOST) for _ in range(6)]
+        ports = [free_port() for _ in range(6)]
         plain = ['save ""', "repl-diskless-sync-delay 0"]
         primary = start(ports[0], plain)
         for port in ports[1:3]:

@@ -7,9 +7,11 @@ import abc
 import socket as sockets
 import time
 
+from shmcache._engine import Line
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import Opening
 
+from .launcher import wait_for
 from .region import VALUE, key_of
 
 BATCH = 100
@@ -51,6 +53,14 @@ class Generator(abc.ABC):
     def close(self) -> None: ...
 
 
+def open_line(opening: Opening) -> Line:
+    return wait_for("a shared-memory channel", opening.line, 0, TIMEOUT_S)
+
+
+def resp_set(key: bytes) -> bytes:
+    return b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n" % (len(key), key, len(VALUE), VALUE)
+
+
 def _keys(batch: int) -> list[bytes]:
     return [key_of(n) for n in range(batch * BATCH, (batch + 1) * BATCH)]
 
@@ -61,12 +71,7 @@ class OurGenerator(Generator):
     def __init__(self, endpoint: str, keys: int) -> None:
         """`endpoint`: where it takes lines, as local clients use them."""
         super().__init__(keys)
-        opening = Opening(endpoint, waits=True, is_large=True)
-        until = time.monotonic() + TIMEOUT_S
-        while (line := opening.line()) is None:
-            if time.monotonic() > until:
-                raise TimeoutError(f"cannot open a shared-memory channel at {endpoint}")
-        self._line = line
+        self._line = open_line(Opening(endpoint, waits=True, is_large=True))
         self._flying = 0
         self._head = frames.pack_header()
 
@@ -109,8 +114,7 @@ class RedisGenerator(Generator):
 
     @staticmethod
     def _payload(number: int) -> bytes:
-        words = b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n"
-        return b"".join(words % (len(key), key, len(VALUE), VALUE) for key in _keys(number))
+        return b"".join(map(resp_set, _keys(number)))
 
     def send(self, payload: bytes) -> None:
         self._socket.sendall(payload)

@@ -14,7 +14,7 @@ from shmcache.errors import ShmcacheError
 
 from . import client_rows, port_rows, queue_rows
 from .contest import RunFailed, Server, servers
-from .peers import PeerMissing
+from .launcher import PeerMissing
 from .suite import Row, missing
 
 GROUPS: Final[dict[str, tuple[str, ...]]] = {

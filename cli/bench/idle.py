@@ -9,10 +9,8 @@ from typing import Any, Final
 
 import psutil
 
-from shmcache.protocol.shm.directory import Directory
-
 from .suite import Row
-from .temporary import instance, replica_of
+from .temporary import instance, replica_of, snapshot_of
 from .timing import cpu_time_ns
 
 SETTLE_S = 7.0
@@ -50,8 +48,7 @@ _Usage = tuple[float, Counter[str], Counter[str]]
 
 def _usage(name: str) -> _Usage:
     """The time, and by role the nanoseconds on a core and the wake-ups of all threads."""
-    with contextlib.closing(Directory.open(name)) as directory:
-        supervisor = psutil.Process(directory.snapshot().supervisor_pid)
+    supervisor = psutil.Process(snapshot_of(name).supervisor_pid)
     ns: Counter[str] = Counter()
     wakeups: Counter[str] = Counter()
     for process in (supervisor, *supervisor.children()):

@@ -15,7 +15,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from .contest import HOST, REPLY_S_MAX, RunFailed
+from .contest import REPLY_S_MAX, RunFailed
+from .launcher import HOST
 from .timing import percentiles, without_garbage_collection
 
 RECEIVE_BYTES_MAX: Final = 1 << 16

@@ -1,10 +1,13 @@
 """Reads from shared memory against redis-py over a unix socket, LMDB in /dev/shm and a dict."""
 
 import random
-import tempfile
 from typing import Any
 
-from .peers import PeerMissing, redis_server
+import shmcache
+
+from . import temporary
+from .launcher import PeerMissing
+from .peers import lmdb_store, redis_server
 from .region import VALUE, engine, fill, key_of, memory_for
 from .suite import Row, missing
 from .timing import clock_overhead_ns, per_call_us, percentiles, single_calls
@@ -15,10 +18,6 @@ CALLS = 100_000
 
 def run(keys: int) -> list[Row]:
     """`keys` is for the reads at random over many keys."""
-    import shmcache
-
-    from . import temporary
-
     few = [key_of(n) for n in range(SMALL)]
     hundred = few[:100]
     rows = []
@@ -28,7 +27,8 @@ def run(keys: int) -> list[Row]:
         tail = percentiles(single_calls(client.get, [(few[i % SMALL],) for i in range(CALLS)]), clock_overhead_ns())
         times: dict[str, Any] = {"p50_us": tail.p50_us, "p99_us": tail.p99_us, "p999_us": tail.p999_us}
         try:
-            with redis_server() as (redis, _):
+            with redis_server() as peer:
+                redis = peer.client
                 redis.mset(dict.fromkeys(few, VALUE))
                 peer_get, peer_mget = per_call_us(redis.get, few, 50), per_call_us(redis.mget, [hundred] * 40, 20)
             get_again = per_call_us(client.get, few)
@@ -57,11 +57,7 @@ def _dict_us(few: list[bytes]) -> float:
 
 
 def _lmdb_us(few: list[bytes]) -> float:
-    try:
-        import lmdb
-    except ImportError:
-        raise PeerMissing("lmdb is not installed (pip install 'shmcache[bench]')") from None
-    with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="bench-lmdb-") as folder, lmdb.open(folder, map_size=64 << 20) as store:
+    with lmdb_store() as store:
         with store.begin(write=True) as writing:
             for key in few:
                 writing.put(key, VALUE)

@@ -15,7 +15,8 @@ from shmcache.protocol.wire.codec import encode_commands
 from shmcache.server.supervisor.regions import list_objects
 
 from . import eviction_stalls, memory_peers, memory_types
-from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
+from .launcher import PeerMissing
+from .peers import exchange, memcached_socket, memcached_stats, redis_server
 from .region import BATCH, DENSITY, VALUE, allocated_bytes, engine, fill, key_of, memory_for
 from .suite import MEMORY_ROWS, Row, missing
 from .temporary import instance
@@ -70,8 +71,8 @@ def _overhead(keys: int) -> Iterator[Row]:
             client.mset({key_of(n): VALUE for n in batch})
         used, committed = client.info()["used_memory"], _instance_bytes(name) - empty
     try:
-        with redis_server() as (redis, _):
-            before = redis.info()
+        with redis_server() as server:
+            redis, before = server.client, server.client.info()
             resident = _resident_bytes(before["process_id"])
             for batch in batches:
                 redis.mset({key_of(n): VALUE for n in batch})

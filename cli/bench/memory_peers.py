@@ -15,7 +15,8 @@ from typing import Final
 
 import psutil
 
-from .peers import PeerMissing, exchange, memcached_socket, memcached_stats, redis_server
+from .launcher import PeerMissing
+from .peers import exchange, memcached_socket, memcached_stats, redis_server
 from .region import VALUE, key_of, memory_for
 from .suite import Row, missing
 from .timing import cpu_time_ns
@@ -63,11 +64,11 @@ class Redis(Peer):
     _PING = b"PING\r\n", b"+PONG\r\n"
 
     def _start(self, stack: contextlib.ExitStack, limit_bytes: int) -> None:
-        self._client, path = stack.enter_context(redis_server())
-        self._connection = stack.enter_context(socket.socket(socket.AF_UNIX))
-        self._connection.connect(str(path))
+        server = stack.enter_context(redis_server())
+        self._client, self._connection = server.client, stack.enter_context(socket.socket(socket.AF_UNIX))
+        self._connection.connect(server.path)
         info = self._client.info()
-        self._process = psutil.Process(info["process_id"])
+        self._process = psutil.Process(server.pid)
         self._client.config_set("maxmemory-policy", "allkeys-lru")
         self._client.config_set("maxmemory", info["used_memory"] + limit_bytes)
 

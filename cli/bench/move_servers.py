@@ -15,8 +15,8 @@ from ..cluster.access import Access
 from ..cluster.move_requests import Request, add_set, move_slots
 from ..cluster.move_runs import MoveRun
 from ..cluster.survey import Survey
-from .failover_servers import HOST, Node, Server, etcd_members, settled, wait_for
-from .peers import PeerMissing, free_port, program
+from .failover_servers import Node, settled, shmcache_cluster
+from .launcher import HOST, PeerMissing, Process, free_port, program, wait_for
 
 MOVED_SLOTS: Final = SLOT_COUNT // 2
 """The first so many move."""
@@ -49,26 +49,12 @@ def ask(port: int, *words: object) -> Any:
 @contextlib.contextmanager
 def shmcache_sets(replicas: int) -> Iterator[TwoSets]:
     """Raises PeerMissing, Unavailable."""
-    with etcd_members(1) as (folder, (etcd,)), contextlib.ExitStack() as stack:
-        words = ["--cluster=bench", f"--etcd={etcd.url}", "--resp=127.0.0.1:0", "--resp-cluster=true"]
-        sets: dict[str, list[Node]] = {"s0": [], "s1": []}
-        for name, nodes in sets.items():
-            for member in (name + letter for letter in "abc"[: replicas + 1]):
-                node = Node(
-                    folder,
-                    member,
-                    f"--node-name={member}",
-                    f"--replica-set={name}",
-                    "--initial-sets=s0",
-                    *words,
-                )
-                nodes.append(node)
-                stack.callback(node.remove)
-                node.start()
-                wait_for("a start", lambda: "is ready" in node.log.read_text())  # noqa: B023
+    sets = {name + letter: name for name in ("s0", "s1") for letter in "abc"[: replicas + 1]}
+    cluster = shmcache_cluster(sets, 1, initial_sets="s0", resp="127.0.0.1:0", resp_cluster="true")
+    with cluster as (nodes, (etcd,)), contextlib.ExitStack() as stack:
 
         def primaries() -> list[Node]:
-            return [settled(nodes) if replicas else nodes[0] for nodes in sets.values()]
+            return [settled(nodes[: replicas + 1]), settled(nodes[replicas + 1 :])] if replicas else nodes
 
         source, target = primaries()
         access = Access(None, {"cluster": "bench", "etcd": etcd.url}, CLIENT_TIMEOUT_S)
@@ -90,16 +76,13 @@ def valkey_sets(replicas: int) -> Iterator[TwoSets]:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmcache-bench-")))
         ports: list[int] = []
         for _ in range(2 * (replicas + 1)):
-            port, bus = free_port(HOST), free_port(HOST)
+            port, bus = free_port(), free_port()
             words = f"--port {port} --cluster-port {bus} --bind {HOST} --cluster-enabled yes"
             words += (
                 f" --cluster-config-file {port}.conf --dbfilename {port}.rdb --repl-diskless-sync-delay 0"
             )
-            server = Server(
-                [path, *words.split(), "--dir", str(folder), "--save", ""], folder / f"{port}.log"
-            )
-            stack.callback(server.end)
-            server.start()
+            command = path, *words.split(), "--dir", str(folder), "--save", ""
+            stack.enter_context(Process(*command, kill=True, own_session=True))
             wait_for("Valkey", lambda: ask(port, "PING"))  # noqa: B023
             ports.append(port)
             ask(ports[0], "CLUSTER", "MEET", HOST, port, bus)

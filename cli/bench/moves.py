@@ -8,6 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 import typer
 
 from ..options import Json
+from . import load
+from .failover import Writer
+from .launcher import HOST, PeerMissing, wait_for
 from .suite import Row, emit, missing
 
 if TYPE_CHECKING:
@@ -34,7 +37,6 @@ def moves(
 ) -> None:
     """Compare moving half of the slots to a new set with Valkey 9's atomic slot migration. Needs etcd."""
     from .move_servers import shmcache_sets, valkey_sets
-    from .peers import PeerMissing
 
     keys -= keys % _BATCH
     clusters = {"etcd": shmcache_sets, _PEER: valkey_sets}
@@ -76,8 +78,6 @@ def _measure(sets: "TwoSets", keys: int) -> _Result:
 
     from shmcache._engine import key_slot
 
-    from .failover import Writer
-    from .failover_servers import HOST, wait_for
     from .move_servers import MOVED_SLOTS, ask
 
     _fill(sets.source, keys)
@@ -104,8 +104,6 @@ def _key(number: int) -> str:
 
 
 def _fill(port: int, keys: int) -> None:
-    from . import load
-
     batch = load.encode([["SET", _key(0), _VALUE]]).replace(b"0" * 12, b"%012d") * _BATCH
     packets = [batch % tuple(range(first, first + _BATCH)) for first in range(0, keys, _BATCH)]
     with load.connections(port, 4) as sockets:

@@ -11,7 +11,6 @@ import math
 import os
 import random
 import socket
-import subprocess
 import sys
 import time
 from collections import deque
@@ -19,12 +18,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Annotated, Any
 
+import psutil
 import typer
 
 from shmcache.errors import Unavailable
 
 from ..options import Json
+from . import temporary
 from .cores import on_cores
+from .launcher import Process, free_port, wait_for
+from .region import VALUE, key_of
 
 TARGET = 0.99
 _KEYS = 10_000
@@ -105,8 +108,6 @@ def summary(halves: list[Pairs]) -> dict[str, Any]:
 
 def _half(observed: _Side, plain: _Side, seconds: float, curve: bool) -> tuple[dict[str, Pairs], dict[str, float]]:
     """The pairs of each work, and the share of a core that each observer took."""
-    import psutil
-
     commands = {
         "top": ["-m", "shmcache.cli", "top", observed.name],
         "scraper": ["-c", _SCRAPER, observed.name, str(observed.metrics_port)],
@@ -114,17 +115,13 @@ def _half(observed: _Side, plain: _Side, seconds: float, curve: bool) -> tuple[d
     if curve:
         commands["curve"] = ["-m", "shmcache.cli", "stats", "memory", observed.name, "--curve", "2h"]
     with contextlib.ExitStack() as stack:
-        children = {name: stack.enter_context(_running(words)) for name, words in commands.items()}
+        children = {name: stack.enter_context(Process(sys.executable, *words, kill=True)) for name, words in commands.items()}
         pids = {name: child.pid for name, child in children.items()} | {"metrics process": observed.metrics_pid}
 
         def used_s() -> dict[str, float]:
             return {name: sum(psutil.Process(pid).cpu_times()[:2]) for name, pid in pids.items()}
 
-        until = time.monotonic() + _WAIT_S
-        while plain.is_sampling() or not observed.is_sampling():
-            if time.monotonic() > until:
-                raise Unavailable("`top` did not switch sampling on")
-            time.sleep(0.05)
+        wait_for("`top` to switch sampling on", lambda: observed.is_sampling() and not plain.is_sampling(), 0.05, _WAIT_S)
         # The servers have the last core. Where the scheduler puts client and server changes a turn more than any observer.
         stack.enter_context(on_cores({min(os.sched_getaffinity(0))}))
         for work in reversed(plain.works):
@@ -133,7 +130,7 @@ def _half(observed: _Side, plain: _Side, seconds: float, curve: bool) -> tuple[d
             _pairs(observed.works[work], plain.works[work], min(4, seconds))
         before, began = used_s(), time.monotonic()
         pairs = {work: _pairs(observed.works[work], plain.works[work], seconds / len(plain.works)) for work in plain.works}
-        if any(child.poll() is not None for child in children.values()):
+        if any(child.has_exited() for child in children.values()):
             raise Unavailable("a monitoring process exited during the benchmark")
         return pairs, {name: (used - before[name]) / (time.monotonic() - began) for name, used in used_s().items()}
 
@@ -157,28 +154,14 @@ def _turn(work: Work) -> float:
 
 
 @contextlib.contextmanager
-def _running(words: list[str]) -> Iterator["subprocess.Popen[bytes]"]:
-    with subprocess.Popen([sys.executable, *words], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-@contextlib.contextmanager
 def _side(letter: str) -> Iterator[_Side]:
-    import psutil
-
     import shmcache
     from shmcache.observation.samples import open_samplers
     from shmcache.protocol.shm.directory import Directory
 
-    from . import temporary
     from .generator import OurGenerator
-    from .peers import free_port
-    from .region import VALUE, key_of
 
-    name, resp, metrics = f"bench-{os.getpid()}{letter}", free_port("127.0.0.1"), free_port("127.0.0.1")
+    name, resp, metrics = f"bench-{os.getpid()}{letter}", free_port(), free_port()
     ports: dict[str, Any] = {"resp": f"127.0.0.1:{resp}", "metrics": f"127.0.0.1:{metrics}", "page": "0"}
     with contextlib.ExitStack() as stack:
         stack.enter_context(temporary.instance(name=name, memory=64 << 20, workers=1, pin="false", **ports))

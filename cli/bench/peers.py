@@ -1,101 +1,106 @@
-"""Peers that are measured in the same run: started for it on a unix socket, ended with it."""
+"""The peers that are measured in the same run: Redis, Valkey, Memcached, LMDB and a bare pyzmq echo."""
 
 import contextlib
-import importlib.util
-import shutil
-import socket as sockets
+import importlib
+import socket
 import subprocess
+import sys
 import tempfile
-import time
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, ClassVar, Final
 
-START_S_MAX = 10.0
+from .launcher import PeerMissing, Process, free_port, program
 
-
-class PeerMissing(Exception):
-    """The peer is not installed; the text says what is missing."""
-
-
-def program(name: str) -> str:
-    path = shutil.which(name)
-    if path is None:
-        raise PeerMissing(f"{name} is not installed")
-    return path
+_RUN_S_MAX: Final = 300
+_ECHO: Final = """
+import sys, zmq
+socket = zmq.Context().socket(zmq.ROUTER)
+socket.bind(sys.argv[1])
+while True:
+    socket.send_multipart(socket.recv_multipart())
+"""
 
 
-def _accepts(path: Path) -> bool:
-    with sockets.socket(sockets.AF_UNIX) as probe:
-        return probe.connect_ex(str(path)) == 0
-
-
-@contextlib.contextmanager
-def _running(command: list[str], socket: Path) -> Iterator[None]:
-    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+def library(module: str, title: str) -> Any:
     try:
-        until = time.monotonic() + START_S_MAX
-        while not _accepts(socket):
-            if time.monotonic() > until or process.poll() is not None:
-                raise PeerMissing(f"{command[0]} did not start")
-            time.sleep(0.01)
-        yield
-    finally:
-        process.terminate()
-        process.wait()
+        return importlib.import_module(module)
+    except ImportError:
+        raise PeerMissing(f"{title} is not installed (pip install 'shmcache[bench]')") from None
 
 
-def free_port(host: str) -> int:
-    """A port of this host's address that nothing listens at just now."""
-    with sockets.socket() as probe:
-        # An address of another namespace is free there, too, as nothing else is in it.
-        probe.bind((host if host.startswith("127.") else "127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+class _Peer(Process):
+    """A server that listens at the Unix socket `path`."""
+
+    START_S_MAX = 10.0
+    START_ERROR: ClassVar[type[Exception]] = PeerMissing
+    path: str
+
+    def is_ready(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(self.path) == 0
 
 
-def redis_client(path: str, **options: Any) -> Any:
-    """Without retries: their backoff, seconds long in some releases of redis-py, would count as the time that Redis takes to load."""
-    from redis import Redis
-    from redis.backoff import NoBackoff
-    from redis.retry import Retry
+class Redis(_Peer):
+    """A server that saves only on request. With `host`, it also listens there, at `port`."""
 
-    return Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **options)
+    def __init__(
+        self,
+        folder: str,
+        *options: str,
+        host: str = "",
+        prefix: tuple[str, ...] = (),
+        name: str = "redis-server",
+        timeout_s: float | None = None,
+    ) -> None:
+        redis = library("redis", "redis-py")
+        self.path, self.port = f"{folder}/redis.sock", free_port() if host else 0
+        # The backoff of a retry, seconds in some releases, would count as the time that Redis takes to load.
+        self.client: Any = redis.Redis(
+            unix_socket_path=self.path,
+            retry=redis.retry.Retry(redis.backoff.NoBackoff(), 0),
+            socket_timeout=timeout_s,
+        )
+        options += ("--bind", host, "--protected-mode", "no") if host else ()
+        words = "--port", str(self.port), "--unixsocket", self.path, "--dir", folder, "--save", ""
+        super().__init__(*prefix, program(name), *words, "--repl-diskless-sync-delay", "0", *options)
+
+    def __exit__(self, *_: object) -> None:
+        self.client.close()
+        super().__exit__()
 
 
 @contextlib.contextmanager
-def redis_server(host: str = "", prefix: tuple[str, ...] = (), name: str = "redis-server") -> Iterator[tuple[Any, Path]]:
-    """redis-py's client of a fresh redis-server (or another one of that `name`) without persistence, and its socket; with `host` it listens at a free
-    port there too, started behind the words of `prefix`.
-    """
-    if importlib.util.find_spec("redis") is None:
-        raise PeerMissing("redis-py is not installed (pip install 'shmcache[bench]')")
-    with tempfile.TemporaryDirectory() as folder:
-        socket = Path(folder) / "redis.sock"
-        port = ["--port", str(free_port(host)), "--bind", host, "--protected-mode", "no"] if host else ["--port", "0"]
-        command = [*prefix, program(name), *port, "--unixsocket", str(socket), "--save", "", "--appendonly", "no", "--dir", folder, "--repl-diskless-sync-delay", "0"]
-        with _running(command, socket):
-            client = redis_client(str(socket))
-            client.ping()
-            yield client, socket
-            client.close()
+def redis_server(host: str = "", prefix: tuple[str, ...] = (), name: str = "redis-server") -> Iterator[Redis]:
+    """An empty one in a temporary directory."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Redis(folder, host=host, prefix=prefix, name=name) as server,
+    ):
+        server.client.ping()
+        yield server
+
+
+def redis_benchmark(*words: object) -> float:
+    """The requests per second that redis-benchmark reports."""
+    command = [program("redis-benchmark"), "--csv", *map(str, words)]
+    text = subprocess.run(command, capture_output=True, text=True, timeout=_RUN_S_MAX, check=True).stdout
+    return float(text.strip().splitlines()[-1].split(",")[1].strip('"'))
 
 
 @contextlib.contextmanager
-def memcached_socket(*options: str) -> Iterator[sockets.socket]:
-    """A connection to a fresh memcached over a unix socket."""
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "memcached.sock"
-        # As root it insists on being told whose rights it takes; -t 1: one thread, as one worker.
-        with _running([program("memcached"), "-u", "root", "-s", str(path), "-t", "1", *options], path):
-            connection = sockets.socket(sockets.AF_UNIX)
-            connection.connect(str(path))
-            try:
-                yield connection
-            finally:
-                connection.close()
+def memcached_socket(*options: str) -> Iterator[socket.socket]:
+    """A connection to an empty memcached with one thread, as a shard has one worker."""
+    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as connection:
+        path = f"{folder}/memcached.sock"
+        # As root, it starts only with -u.
+        server = _Peer(program("memcached"), "-u", "root", "-s", path, "-t", "1", *options)
+        server.path = path
+        with server:
+            connection.connect(path)
+            yield connection
 
 
-def exchange(connection: sockets.socket, requests: bytes, end: bytes) -> bytes:
+def exchange(connection: socket.socket, requests: bytes, end: bytes) -> bytes:
     """Send a pipeline and return its replies, the last of which ends with `end`."""
     connection.sendall(requests)
     replies = b""
@@ -106,6 +111,39 @@ def exchange(connection: sockets.socket, requests: bytes, end: bytes) -> bytes:
     return replies
 
 
-def memcached_stats(connection: sockets.socket) -> dict[str, str]:
+def memcached_stats(connection: socket.socket) -> dict[str, str]:
     lines = exchange(connection, b"stats\r\n", b"END\r\n").decode().splitlines()[:-1]
     return {name: value for _, name, value in (line.split(" ", 2) for line in lines)}
+
+
+@contextlib.contextmanager
+def lmdb_store() -> Iterator[Any]:
+    """An empty one in /dev/shm."""
+    lmdb = library("lmdb", "lmdb")
+    with (
+        tempfile.TemporaryDirectory(dir="/dev/shm", prefix="bench-lmdb-") as folder,
+        lmdb.open(folder, map_size=64 << 20) as store,
+    ):
+        yield store
+
+
+def echo(endpoint: str) -> Process:
+    """A pyzmq ROUTER that sends back what it gets."""
+    return Process(sys.executable, "-c", _ECHO, endpoint)
+
+
+@contextlib.contextmanager
+def round_trip(endpoint: str, message: list[bytes]) -> Iterator[Callable[[], Any]]:
+    """A call that sends the message through a connected DEALER, and waits for the reply."""
+    import zmq
+
+    with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+        dealer.linger = 0
+        dealer.connect(endpoint)
+
+        def trip() -> Any:
+            dealer.send_multipart(message)
+            return dealer.recv_multipart()
+
+        trip()
+        yield trip

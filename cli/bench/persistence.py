@@ -1,8 +1,7 @@
 """Snapshots, restarts and the append-only file against Redis, in the same run and on the same disk: one worker against one Redis."""
 
 import os
-import re
-import subprocess
+import signal
 import tempfile
 import threading
 import time
@@ -14,7 +13,8 @@ from typing import Any
 
 from . import acked
 from .durable_servers import OurServer, RedisServer
-from .peers import PeerMissing, program
+from .launcher import PeerMissing
+from .peers import redis_benchmark
 from .region import VALUE, key_of
 from .suite import Row, missing
 from .timing import Percentiles, percentiles
@@ -60,7 +60,6 @@ def _our_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
     data = folder / "data"
     data.mkdir()
     with OurServer(data, keys) as server:
-        server.start()
         with closing(server.generator(keys)) as generator:
             generator.fill()
         found.save_s = _seconds(server.save)
@@ -80,17 +79,17 @@ def _our_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
         saving.join()
         found.extra_bytes = max(0, most - before)
         found.region_bytes = server.region_bytes()
-        server.stop()
+        server.end()
         found.warm_s = server.start()
-        server.stop(kill=True)
+        server.end(signal.SIGKILL)
         found.killed_s = server.start()
-        server.stop()
-        server.forget()
+        server.end()
+        server.purge()
         found.restore_s = server.start()
         assert server.client.dbsize() == keys
-        server.stop()
-        server.forget()
-        server.options["workers"] = len(os.sched_getaffinity(0))
+        server.end()
+        server.purge()
+        server.command += (f"--workers={len(os.sched_getaffinity(0))}",)
         # DBSIZE is answered when all of them have everything.
         found.restore_all_s = _seconds(lambda: (server.start(), server.client.dbsize()))
         assert server.client.dbsize() == keys
@@ -100,7 +99,6 @@ def _our_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
 def _redis_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
     found = Measured()
     with RedisServer(folder) as server:
-        server.start()
         with closing(server.generator(keys)) as generator:
             generator.fill()
         found.save_s = _seconds(server.save)
@@ -110,7 +108,7 @@ def _redis_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
         found.during = _sets(server.client, keys, lambda _elapsed: not saving.is_alive())
         saving.join()
         found.extra_bytes = server.copied_bytes()
-        server.stop()
+        server.end()
         found.restore_s = found.restore_all_s = server.start()
         assert server.client.dbsize() == keys
     return found
@@ -171,8 +169,6 @@ def _throughput(keys: int, seconds: float) -> list[Row]:
             servers.append(OurServer(data, keys, f"-{aof}", aof=aof))
         rates: dict[int, list[float]] = {0: [], 1: []}
         with servers[0], servers[1]:
-            for server in servers:
-                server.start()
             with closing(servers[0].generator(keys)) as off, closing(servers[1].generator(keys)) as on:
                 for _ in range(ROUNDS):
                     for number, generator in enumerate((off, on)):
@@ -201,14 +197,12 @@ def _acknowledged(seconds: float) -> list[Row]:
         theirs: list[acked.Acked] = []
         bench = 0.0
         with OurServer(data, 1000, "-always", aof="always") as server:
-            server.start()
             try:
                 with RedisServer(Path(folder), "--appendonly", "yes", "--appendfsync", "always") as redis:
-                    redis.start()
                     for _ in range(ROUNDS):
                         mine.append(acked.ours(server.endpoint, CONNECTIONS, seconds))
                         theirs.append(acked.redis(redis.path, CONNECTIONS, seconds))
-                    bench = _redis_benchmark(redis.path, int(theirs[0].per_s * seconds))
+                    bench = redis_benchmark("-s", redis.path, "-c", CONNECTIONS, "-n", max(1000, int(theirs[0].per_s * seconds)), "-t", "set", "-d", 64, "-r", 1000)
             except PeerMissing as reason:
                 if not mine:
                     mine.append(acked.ours(server.endpoint, CONNECTIONS, seconds))
@@ -229,10 +223,3 @@ def _acked_row(mine: list[acked.Acked], theirs: list[acked.Acked], note: str) ->
         f"SETs with --aof always, {CONNECTIONS} clients", round(best.per_s), "per s", ">= Redis", "Redis", peer, ratio,
         times.p50_us, times.p99_us, times.p999_us, note,
     )  # fmt: skip
-
-
-def _redis_benchmark(path: str, requests: int) -> float:
-    words = ["-s", path, "-c", str(CONNECTIONS), "-n", str(max(1000, requests)), "-t", "set", "-d", "64", "-r", "1000", "-q"]
-    output = subprocess.run([program("redis-benchmark"), *words], capture_output=True, text=True, check=True).stdout
-    found = re.findall(r"([\d.]+) requests per second", output)
-    return float(found[-1]) if found else 0.0

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from . import load
-from .contest import HOST, OURS, RunFailed, Sample, Server, alternate, compare, median
-from .peers import PeerMissing, free_port, program
+from .contest import OURS, RunFailed, Sample, Server, alternate, compare, median
+from .launcher import HOST, PeerMissing, Process, free_port, program
 from .resp import CLIENTS
 from .suite import Row, missing
 from .timing import percentiles
@@ -79,7 +79,7 @@ def tls_options(folder: Path) -> dict[str, str]:
     words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 1 -subj /CN=localhost"
     command = [program("openssl"), *words.split(), "-out", certificate, "-keyout", key]
     subprocess.run(command, capture_output=True, check=True, timeout=RUN_S_MAX)
-    return {"resp_tls": str(free_port(HOST)), "resp_tls_cert": certificate, "resp_tls_key": key}
+    return {"resp_tls": str(free_port()), "resp_tls_cert": certificate, "resp_tls_key": key}
 
 
 def _tls_port(server: Server, tls: dict[str, str]) -> int:
@@ -89,7 +89,7 @@ def _tls_port(server: Server, tls: dict[str, str]) -> int:
     if server.name == OURS:
         return int(tls["resp_tls"])
     files = ("tls-cert-file", tls["resp_tls_cert"], "tls-key-file", tls["resp_tls_key"])
-    port = free_port(HOST)
+    port = free_port()
     try:
         with server.client() as client:
             client.config_set(*files, "tls-auth-clients", "no", "tls-port", port)
@@ -246,22 +246,19 @@ def contended(among: list[Server], name: str, seconds: float, rounds: int) -> li
         connect: Any = shmcache.connect if server.name == OURS else redis.Redis.from_url
         options = f"-h {HOST} -p {server.port} -c {CLIENTS} -P 16 -n {1 << 30} -r {KEYS_MAX}"
         command = [program("redis-benchmark"), *options.split(), *WORKS["mset"].commands[0]]
-        with connect(server.url) as client, subprocess.Popen(command, stdout=subprocess.DEVNULL) as msets:
-            try:
-                call = client.get if name == "get" else functools.partial(client.set, value=_VALUE)
-                numbers = random.choices(range(KEYS_MAX), k=math.ceil(2 * seconds * SPARSE_PER_S))
-                keys, times = [f"key:{number:012}" for number in numbers], []
-                client.mset(dict.fromkeys(keys, _VALUE))
-                for key in keys:
-                    time.sleep(1 / SPARSE_PER_S)
-                    began = time.perf_counter_ns()
-                    call(key)
-                    times.append(time.perf_counter_ns() - began)
-                if msets.poll() is not None:
-                    raise RunFailed(f"redis-benchmark at {server.name} ended early")
-                return Sample(percentiles(times).p99_us, 0)
-            finally:
-                msets.kill()
+        with connect(server.url) as client, Process(*command, kill=True) as msets:
+            call = client.get if name == "get" else functools.partial(client.set, value=_VALUE)
+            numbers = random.choices(range(KEYS_MAX), k=math.ceil(2 * seconds * SPARSE_PER_S))
+            keys, times = [f"key:{number:012}" for number in numbers], []
+            client.mset(dict.fromkeys(keys, _VALUE))
+            for key in keys:
+                time.sleep(1 / SPARSE_PER_S)
+                began = time.perf_counter_ns()
+                call(key)
+                times.append(time.perf_counter_ns() - began)
+            if msets.has_exited():
+                raise RunFailed(f"redis-benchmark at {server.name} ended early")
+            return Sample(percentiles(times).p99_us, 0)
 
     rows = compare(f"p99 of {name.upper()} beside MSETs", "us", "<= 2000", alternate(among, rounds, measure))
     return [dataclasses.replace(row, cpu_us=None, peer_cpu_us=None) for row in rows]

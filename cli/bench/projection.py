@@ -64,7 +64,6 @@ def _measure(data_bytes: int, parent: Path | None) -> tuple[int, dict[str, float
         tempfile.TemporaryDirectory(dir=parent) as folder,
         OurServer(Path(folder, "data"), 0, aof="off", relay_listen="tcp://127.0.0.1:0", **options) as server,
     ):
-        server.start()
         keys = _fill(server, data_bytes)
         found = {"page tables of a client": _page_table_bytes(server.name, keys) / 2**20}
         if server.region_bytes() + _SPARE_BYTES < psutil.virtual_memory().available:
@@ -79,8 +78,8 @@ def _measure(data_bytes: int, parent: Path | None) -> tuple[int, dict[str, float
         server.save()
         found["snapshot"] = time.perf_counter() - began
         found["warm restart"] = min(_restart_s(server) for _ in range(_RESTARTS))
-        server.stop()
-        server.forget()
+        server.end()
+        server.purge()
         _drop_from_page_cache(Path(folder, "data"))
         found["restore from disk"] = server.start()
         assert server.client.dbsize() == keys
@@ -88,7 +87,7 @@ def _measure(data_bytes: int, parent: Path | None) -> tuple[int, dict[str, float
 
 
 def _restart_s(server: OurServer) -> float:
-    server.stop()
+    server.end()
     return server.start()
 
 

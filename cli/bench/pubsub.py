@@ -6,13 +6,19 @@ processes that do as little as possible, over a socket each: they count records 
 
 import multiprocessing
 import os
+import selectors
 import socket as sockets
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from .peers import PeerMissing, free_port, redis_server
+import shmcache
+from shmcache.protocol.wire.streams import FRAME, SUBSCRIBE, Records, record, stream_path
+
+from . import temporary
+from .launcher import PeerMissing, free_port
+from .peers import redis_server
 from .region import VALUE
 from .suite import Row, missing
 from .timing import percentiles
@@ -29,24 +35,16 @@ _READY = b"r"
 
 def run(keys: int) -> list[Row]:
     """`keys` messages in each test."""
-    import shmcache
-    from shmcache.protocol.shm.directory import Directory
-    from shmcache.protocol.wire.streams import stream_path
-
-    from . import temporary
-
-    port = free_port("127.0.0.1")
+    port = free_port()
     options: dict[str, Any] = {"memory": 256 << 20, "channel_queue": 1_000_000, "resp": f"127.0.0.1:{port}"}
     with temporary.instance(**options) as name, shmcache.connect(f"shm://{name}", timeout=60) as client:
-        directory = Directory.open(name)
-        hub = stream_path(directory.snapshot().hub_endpoints[1])
-        directory.close()
+        hub = stream_path(temporary.snapshot_of(name).hub_endpoints[1])
         own = Side(f"shm://{name}", client.publish, lambda: client.publish_many([(CHANNEL, VALUE)] * BATCH), _count_records, hub)
         try:
-            with redis_server("127.0.0.1") as (peer, path):
-                there = int(peer.config_get("port")["port"])
+            with redis_server("127.0.0.1") as peer:
+                path, there = peer.path, peer.port
                 return [
-                    *_compare("local ", own, _by_redis(f"unix://{path}", str(path)), keys),
+                    *_compare("local ", own, _by_redis(f"unix://{path}", path), keys),
                     *_compare("RESP ", _by_redis(f"redis://127.0.0.1:{port}", port), _by_redis(f"redis://127.0.0.1:{there}", there), keys),
                 ]
         except PeerMissing as reason:
@@ -90,8 +88,6 @@ def _compare(who: str, own: Side, peer: Side | None, messages: int) -> list[Row]
 def _receive(url: str, messages: int, pipe: Any) -> None:
     """A subscriber process: arrival times of all messages, in blocks."""
     if url.startswith("shm://"):
-        import shmcache
-
         subscriber: Any = shmcache.connect(url).pubsub(ignore_subscribe_messages=True)
         subscriber.subscribe(CHANNEL)
     else:
@@ -164,10 +160,6 @@ def _connect(address: str | int) -> sockets.socket:
 
 
 def _count_records(address: str | int, subscribers: int, messages: int, pipe: Any) -> None:
-    import selectors
-
-    from shmcache.protocol.wire.streams import FRAME, SUBSCRIBE, Records, record
-
     selector = selectors.DefaultSelector()
     topic = b"c" + CHANNEL + b"\0"
     for _ in range(subscribers):
@@ -195,8 +187,6 @@ def _messages(frame: bytes, at: int) -> int:
 
 
 def _count_resp(address: str | int, subscribers: int, messages: int, pipe: Any) -> None:
-    import selectors
-
     selector = selectors.DefaultSelector()
     confirmation = b"*3\r\n$9\r\nsubscribe\r\n$%d\r\n%s\r\n:1\r\n" % (len(CHANNEL), CHANNEL)
     for _ in range(subscribers):

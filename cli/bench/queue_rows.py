@@ -10,8 +10,8 @@ import threading
 from pathlib import Path
 from typing import Final
 
-from .contest import HOST, RunFailed, Sample, Server, alternate, compare
-from .peers import PeerMissing
+from .contest import RunFailed, Sample, Server, alternate, compare
+from .launcher import HOST, PeerMissing
 from .suite import Row
 
 QUEUES: Final = {"sidekiq": "Sidekiq", "bullmq": "BullMQ", "dramatiq": "Dramatiq", "arq": "arq"}

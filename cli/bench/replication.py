@@ -9,9 +9,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+import shmcache
+
+from ..replication import relay_call
+from . import temporary
 from .generator import BATCH, Generator, OurGenerator, RedisGenerator
-from .peers import PeerMissing, redis_server
-from .region import VALUE, key_of
+from .launcher import PeerMissing
+from .peers import redis_server
+from .region import VALUE, key_of, memory_for
 from .suite import Row, missing
 from .timing import Percentiles, percentiles
 from .two_hosts import Host, two_hosts
@@ -73,13 +78,7 @@ def run(keys: int) -> list[Row]:
 
 @contextlib.contextmanager
 def _our_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
-    import shmcache
-    from shmcache.protocol.shm.directory import Directory
-
-    from ..replication import relay_call
-    from . import temporary
-
-    options: dict[str, Any] = {"memory": keys * 192 + (64 << 20), "workers": 1, "log_size": "64MB", "curve": "off"}
+    options: dict[str, Any] = {"memory": memory_for(keys), "workers": 1, "log_size": "64MB", "curve": "off"}
 
     def listening(host: Host) -> dict[str, Any]:
         return {"listen": f"tcp://{host.address}:0", "relay_listen": f"tcp://{host.address}:0", "prefix": host.prefix}
@@ -90,12 +89,9 @@ def _our_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
         shmcache.connect(f"shm://{name}", timeout=30) as primary,
         shmcache.connect(f"shm://{second}", timeout=30) as replica,
     ):
-        directory = Directory.open(name)
-        snapshot = directory.snapshot()
-        directory.close()
-        router = next(endpoint for endpoint in snapshot.router_endpoints if endpoint.startswith("tcp:"))
+        router = temporary.tcp_endpoint(name)
         acked = primary.with_options(ack=1, ack_timeout=5)
-        with contextlib.closing(OurGenerator(snapshot.shards[0].endpoints[-1], keys)) as generator:
+        with contextlib.closing(OurGenerator(temporary.snapshot_of(name).shards[0].endpoints[-1], keys)) as generator:
             yield Pair(
                 primary,
                 replica,
@@ -109,16 +105,17 @@ def _our_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
 
 @contextlib.contextmanager
 def _redis_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
-    with redis_server(here.address, here.prefix) as (primary, path), redis_server(there.address, there.prefix) as (replica, _):
+    with redis_server(here.address, here.prefix) as first, redis_server(there.address, there.prefix) as second:
+        primary, replica = first.client, second.client
 
         def write(key: bytes) -> None:
             primary.set(key, VALUE)
             primary.wait(1, 5000)
 
         def begin() -> None:
-            replica.replicaof(here.address, primary.info("server")["tcp_port"])
+            replica.replicaof(here.address, first.port)
 
-        with contextlib.closing(RedisGenerator(str(path), keys)) as generator:
+        with contextlib.closing(RedisGenerator(first.path, keys)) as generator:
             yield Pair(primary, replica, generator, write, begin, keys, here)
 
 

@@ -7,7 +7,7 @@ import typer
 from shmcache._engine import POLICIES
 
 from ..options import Json
-from .suite import chosen_rows, emit
+from .suite import chosen_rows, emit, worker_counts
 
 
 def scaling(
@@ -27,12 +27,9 @@ def scaling(
     from .scaling_cases import CASES
     from .scaling_rows import run
 
-    counts = workers.split(",")
-    if not all(count.isdecimal() and int(count) > 0 for count in counts):
-        raise typer.BadParameter(f"--workers takes positive numbers, such as 1,2, not {workers!r}")
     found = run(
         elements,
-        [int(count) for count in counts],
+        worker_counts(workers),
         chosen_rows(policies, tuple(POLICIES)) if policies else list(POLICIES),
         chosen_rows(rows, tuple(CASES)) if rows else list(CASES),
     )

@@ -1,6 +1,5 @@
 """The measurements of `shmcache bench scaling`."""
 
-import contextlib
 import itertools
 import time
 from collections.abc import Callable, Sequence
@@ -8,7 +7,6 @@ from functools import partial
 from typing import Final
 
 import shmcache
-from shmcache.protocol.shm.directory import Directory
 
 from . import temporary
 from .scaling_cases import CASES, Case, Command
@@ -62,8 +60,7 @@ def _best(measure: Callable[[int], int], elements: int) -> tuple[int, int]:
 
 def _cpu_clock(instance: str) -> Callable[[], int]:
     """The CPU time of all workers and of this client, which executes some reads itself, in nanoseconds."""
-    with contextlib.closing(Directory.open(instance)) as directory:
-        pids = [shard.owner_pid for shard in directory.snapshot().shards]
+    pids = [shard.owner_pid for shard in temporary.snapshot_of(instance).shards]
 
     def read() -> int:
         time.sleep(_SETTLE_S)

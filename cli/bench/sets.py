@@ -3,16 +3,22 @@
 import contextlib
 import itertools
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 
-from ..options import Json
-from .against import interval_row
-from .suite import Row, emit, missing
+import shmcache
+from shmcache._engine import key_slot
 
-if TYPE_CHECKING:
-    from .failover_servers import Node
+from ..options import Json
+from . import load, temporary
+from .against import interval_row
+from .contest import Server
+from .failover import in_turns
+from .failover_servers import Node, shmcache_cluster
+from .launcher import PeerMissing
+from .resp import CLIENTS
+from .suite import Row, emit, missing
 
 SETS: Final = (4, 8)
 _KEYS: Final = 500
@@ -28,8 +34,6 @@ def sets(
     as_json: Json = False,
 ) -> None:
     """Compare the cost of a request with 1, 4 and 8 replica sets. Needs etcd."""
-    from .peers import PeerMissing
-
     try:
         rows = [row for count in SETS for row in _server_cpu(count, rounds, requests)]
         rows += [_local_get(rounds, workers) for workers in (2, 1)]
@@ -39,38 +43,21 @@ def sets(
 
 
 @contextlib.contextmanager
-def _cluster(count: int, *options: str) -> Iterator[list["Node"]]:
+def _cluster(count: int, **options: Any) -> Iterator[list[Node]]:
     """One node per set. Replicas on this host would only add their own cost to both sides."""
-    from .failover_servers import Node, etcd_members, wait_for
-
-    names = [f"s{number}" for number in range(count)]
-    with etcd_members(1) as (folder, (etcd,)), contextlib.ExitStack() as stack:
-        words = ["--cluster=bench", f"--etcd={etcd.url}", f"--initial-sets={','.join(names)}", *options]
-        nodes = [
-            Node(folder, f"{count}{name}", f"--node-name={name}", f"--replica-set={name}", *words)
-            for name in names
-        ]
-        for node in nodes:
-            stack.callback(node.remove)
-            node.start()
-            wait_for("a start", lambda: "is ready" in node.log.read_text())  # noqa: B023
+    sets = {f"{count}s{number}": f"s{number}" for number in range(count)}
+    with shmcache_cluster(sets, 1, initial_sets=",".join(sets.values()), **options) as (nodes, _):
         yield nodes
 
 
-def _own_keys(node: "Node") -> list[str]:
-    from shmcache._engine import key_slot
-
+def _own_keys(node: Node) -> list[str]:
     memory, keys = node.memory(), (f"key:{number:012}" for number in itertools.count())
     own = (key for key in keys if memory.owners.by_slot[key_slot(key)] == memory.set)
     return list(itertools.islice(own, _KEYS))
 
 
-def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
+def _cpu_us(nodes: list[Node], command: str, requests: int) -> float:
     """Per request, of all processes of the node that gets it. Each node in turn gets all requests."""
-    from . import load
-    from .contest import Server
-    from .resp import CLIENTS
-
     count, used = max(1, requests // _PIPELINE), 0.0
     words, lines = ([_VALUE], _PIPELINE) if command == "SET" else ([], 2 * _PIPELINE)
     for node in nodes:
@@ -86,8 +73,8 @@ def _cpu_us(nodes: list["Node"], command: str, requests: int) -> float:
 
 
 def _server_cpu(count: int, rounds: int, requests: int) -> list[Row]:
-    options, rows = ("--resp=127.0.0.1:0", "--resp-cluster=true", "--memory=128MB"), []
-    with _cluster(count, *options) as several, _cluster(1, *options) as one:
+    options, rows = {"resp": "127.0.0.1:0", "resp_cluster": "true", "memory": "128MB"}, []
+    with _cluster(count, **options) as several, _cluster(1, **options) as one:
         for command in ("SET", "GET"):
             pairs = [
                 (_cpu_us(several, command, requests), _cpu_us(one, command, requests)) for _ in range(rounds)
@@ -100,15 +87,10 @@ def _server_cpu(count: int, rounds: int, requests: int) -> list[Row]:
 
 def _local_get(rounds: int, workers: int) -> Row:
     """Each round has new servers, whose speeds differ. With one worker, only a set needs a key's slot."""
-    import shmcache
-
-    from . import temporary
-    from .failover import in_turns
-
     pairs = []
     for _ in range(rounds):
         with (
-            _cluster(2, f"--workers={workers}") as (node, _),
+            _cluster(2, workers=workers) as (node, _),
             temporary.instance(workers=workers) as plain,
             shmcache.connect(f"shm://{node.name}") as ours,
             shmcache.connect(f"shm://{plain}") as theirs,

@@ -4,7 +4,6 @@ The region is a dict, the relay obeys at once, and a renewal is a function call.
 full read, and leave out idle ticks.
 """
 
-import contextlib
 import heapq
 import json
 import selectors
@@ -17,14 +16,12 @@ from shmcache.cluster.etcd import Etcd
 from shmcache.cluster.registry import FORMAT, prefix_of
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import Unavailable
-from shmcache.limits import AGENT_TICK_MS, ETCD_POLL_MS, ETCD_TIMEOUT_S_MAX, FAILOVER_AFTER_MS
+from shmcache.limits import AGENT_TICK_MS, ETCD_POLL_MS, FAILOVER_AFTER_MS
 from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
 from shmcache.protocol.wire.membership import NodeRecord, RelayReport, SetState, canonical
 from shmcache.protocol.wire.slot_owners import Served, SlotOwners
 from shmcache.server.agent.etcd_thread import EtcdThread
 from shmcache.server.agent.node import Node
-
-from .failover_servers import wait_for
 
 _CLUSTER: Final = "bench"
 _CLUSTER_ID: Final = "0" * 16
@@ -140,15 +137,9 @@ class Simulation:
         values |= {"slots": canonical(owners.to_json())}
         values |= {f"node/{name}": canonical(node.to_json()) for name, node in nodes.items()}
         values |= {f"set/{name}": state.text for name, state in states.items()}
-        wait_for("etcd", self._answers)
         for key, value in values.items():
             # No key has such a revision, so the reply is short.
             self.client.swap({}, {key: value}, WAIT_S_MAX, since=1 << 62)
-
-    def _answers(self) -> bool:
-        with contextlib.suppress(Unavailable):
-            return not self.client.read(ETCD_TIMEOUT_S_MAX)
-        return False
 
     def start(self) -> None:
         """Set by set, so that the polls are spread over their interval."""

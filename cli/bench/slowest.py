@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from ..options import Json
-from .suite import chosen_rows, emit
+from .suite import chosen_rows, emit, worker_counts
 
 WAYS = ("shm", "shm-asyncio", "tcp", "tcp-asyncio")
 
@@ -23,8 +23,5 @@ def slowest(
     """Measure the median, p99 and maximum latency of every kind of client call."""
     from .slowest_rows import run
 
-    counts = workers.split(",")
-    if not all(count.isdecimal() and int(count) > 0 for count in counts):
-        raise typer.BadParameter(f"--workers takes positive numbers, such as 1,2,4, not {workers!r}")
-    rows = run([int(count) for count in counts], chosen_rows(ways, WAYS), seconds)
+    rows = run(worker_counts(workers), chosen_rows(ways, WAYS), seconds)
     emit({"benchmark": "slowest"}, "slowest call", rows, as_json)

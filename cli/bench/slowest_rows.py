@@ -13,7 +13,7 @@ from shmcache import aio
 from shmcache.limits import CLIENT_RETRY_DELAY_MS
 
 from . import temporary
-from .peers import free_port
+from .launcher import free_port
 from .suite import Row
 from .timing import clock_overhead_ns, percentiles, without_garbage_collection
 
@@ -34,7 +34,7 @@ Step = Callable[[int], Any]
 def run(worker_counts: list[int], ways: list[str], seconds: float) -> list[Row]:
     rows = []
     for workers in worker_counts:
-        tcp = f"tcp://127.0.0.1:{free_port('127.0.0.1')}"
+        tcp = f"tcp://127.0.0.1:{free_port()}"
         with temporary.instance(workers=workers, memory=256 << 20, pin="false", listen=tcp) as name:
             for way in ways:
                 url = tcp if way.startswith("tcp") else f"shm://{name}"

@@ -91,6 +91,14 @@ def chosen_rows(rows: str, known: tuple[str, ...]) -> list[str]:
     return chosen
 
 
+def worker_counts(workers: str) -> list[int]:
+    """The numbers in a `--workers` option."""
+    counts = workers.split(",")
+    if not all(count.isdecimal() and int(count) > 0 for count in counts):
+        raise typer.BadParameter(f"--workers takes positive numbers, such as 1,2,4, not {workers!r}")
+    return [int(count) for count in counts]
+
+
 def add_suite(group: typer.Typer) -> None:
     for name, (keys, text) in BENCHMARKS.items():
         group.command(name, help=text)(_memory if name == "memory" else _command(name, keys))

@@ -1,68 +1,79 @@
-"""A server that lives as long as a benchmark: its own name, its data removed at the end."""
+"""An instance that lives as long as a benchmark."""
 
 import contextlib
 import os
-import signal
-import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
-from shmcache.errors import ShmcacheError, Unavailable
-from shmcache.protocol.shm.directory import Directory
+from shmcache.errors import Unavailable
+from shmcache.protocol.shm.directory import Directory, DirectorySnapshot
 
 from ..replication import relay_call
+from .launcher import Process, wait_for
 
-STOP_S_MAX = 30.0
-SYNC_S_MAX = 900.0
+SYNC_S_MAX: Final = 900.0
+
+
+class Instance(Process):
+    """A server with `options` of shmcache.config. It runs in `python`, behind the words of `prefix`."""
+
+    def __init__(
+        self,
+        options: dict[str, Any],
+        label: str = "",
+        prefix: tuple[str, ...] = (),
+        python: str = sys.executable,
+        **launch: bool,
+    ) -> None:
+        options = {"name": f"bench-{os.getpid()}{label}"} | options
+        self.name: str = options["name"]
+        flags = [f"--{key.replace('_', '-')}={value}" for key, value in options.items()]
+        super().__init__(*prefix, python, "-P", "-m", "shmcache.server", *flags, **launch)
+
+    def __str__(self) -> str:
+        return "the benchmark's server"
+
+    def is_ready(self) -> bool:
+        return ", started in " in self.output()
+
+    def purge(self) -> None:
+        """Remove what it has left in shared memory."""
+        from shmcache.server.supervisor.regions import purge, supervisor_alive
+
+        # A child that was being forked holds the supervisor's lock a moment longer.
+        wait_for(f"{self} to end", lambda: not supervisor_alive(self.name))
+        purge(self.name)
 
 
 @contextlib.contextmanager
-def instance(prefix: tuple[str, ...] = (), python: str = sys.executable, label: str = "", **options: Any) -> Iterator[str]:
-    """Start an ephemeral instance with options of shmcache.config, behind the words of `prefix`; gives its name. Raises Unavailable with its last words."""
-    name = f"bench-{os.getpid()}{label}"
-    words = {"name": name, "ephemeral": "true", "log_level": "warning"} | options
-    flags = [f"--{key.replace('_', '-')}={value}" for key, value in words.items()]
-    with tempfile.TemporaryFile("w+") as log:
-        process = subprocess.Popen(
-            [*prefix, python, "-m", "shmcache.server", *flags], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True
-        )  # fmt: skip
-        try:
-            assert process.stdout is not None
-            if "ready" not in process.stdout.readline():
-                process.wait(STOP_S_MAX)
-                log.seek(0)
-                last = log.read().strip().splitlines()[-1:]
-                raise Unavailable(f"the benchmark's server did not start: {''.join(last)}")
-            yield str(words["name"])
-        finally:
-            _end(process)
+def instance(
+    prefix: tuple[str, ...] = (), python: str = sys.executable, label: str = "", **options: Any
+) -> Iterator[str]:
+    """The name of a running ephemeral instance. Raises Unavailable."""
+    with Instance({"ephemeral": "true", "log_level": "warning"} | options, label, prefix, python) as server:
+        yield server.name
+
+
+def snapshot_of(name: str) -> DirectorySnapshot:
+    with contextlib.closing(Directory.open(name)) as directory:
+        return directory.snapshot()
+
+
+def tcp_endpoint(name: str) -> str:
+    return next(one for one in snapshot_of(name).router_endpoints if one.startswith("tcp:"))
 
 
 @contextlib.contextmanager
 def replica_of(primary: str, **options: Any) -> Iterator[str]:
     """A replica of that instance, once it has caught up. Raises Unavailable."""
-    with contextlib.closing(Directory.open(primary)) as directory:
-        address = next(one for one in directory.snapshot().router_endpoints if one.startswith("tcp:"))
-    until = time.monotonic() + SYNC_S_MAX
-    with instance(label="-replica", replica_of=address, **options) as name:
-        while not (link := relay_call(name, "replicas", timeout=SYNC_S_MAX)["links"][0])["caught_up"]:
-            if time.monotonic() > until:
-                raise Unavailable(f"the benchmark's replica did not catch up: {link['last_error']}")
-            time.sleep(0.05)
+    with instance(label="-replica", replica_of=tcp_endpoint(primary), **options) as name:
+
+        def link() -> Any:
+            return relay_call(name, "replicas", timeout=SYNC_S_MAX)["links"][0]
+
+        try:
+            wait_for("the replica", lambda: link()["caught_up"], 0.05, SYNC_S_MAX)
+        except Unavailable as error:
+            raise Unavailable(f"{error}: {link()['last_error']}") from None
         yield name
-
-
-def _end(process: subprocess.Popen[str]) -> None:
-    process.send_signal(signal.SIGTERM)
-    try:
-        process.wait(STOP_S_MAX)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
-        raise ShmcacheError(f"the benchmark's server (pid {process.pid}) did not stop and was killed") from None
-    finally:
-        if process.stdout is not None:
-            process.stdout.close()
