@@ -4,7 +4,7 @@
 def main() -> None:
     """Entry point of the installed command."""
     from .app import run
-    from .pipe import closable_stdout
+    from .common.pipe import closable_stdout
 
     with closable_stdout():
         run()

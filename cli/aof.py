@@ -6,9 +6,9 @@ from typing import Annotated, Any
 
 import typer
 
-from .folder import DataKeyFile, StoppedDir, data_cipher, existing_folder
-from .options import Json
-from .outcome import REFUSED
+from .common.folder import DataKeyFile, StoppedDir, data_cipher, existing_folder
+from .common.options import Json
+from .common.outcome import REFUSED
 
 aof = typer.Typer(no_args_is_help=True, help="Inspect, verify and repair the append-only file (AOF).")
 
@@ -71,7 +71,7 @@ def verify(data_dir: StoppedDir, as_json: Json = False) -> None:
     from shmcache.persistence.locking import holder_of
     from shmcache.persistence.segments import segment_numbers, segment_path
 
-    from .progress import progress_bar
+    from .common.progress import progress_bar
     from .snapshot.checking import Checked, check_log, print_checked, size_of
 
     folder = existing_folder(data_dir)

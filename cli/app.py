@@ -8,9 +8,9 @@ import sys
 
 import typer
 
-from .instance import add_choice
-from .options import add_key_options
-from .spellings import add_spellings
+from .common.instance import add_choice
+from .common.options import add_key_options
+from .common.spellings import add_spellings
 
 _GROUPS: dict[str, tuple[str, ...]] = {
     "serving": ("serve", "stop"),
@@ -79,7 +79,7 @@ def modules_for(arguments: list[str]) -> tuple[str, ...]:
 
 def run(arguments: list[str] | None = None) -> None:
     """Run the command line and end the process with its exit code; errors are one line on stderr."""
-    from .outcome import one_line_errors
+    from .common.outcome import one_line_errors
 
     words = sys.argv[1:] if arguments is None else arguments
     with one_line_errors():

@@ -6,10 +6,10 @@ from typing import Annotated, Any
 
 import typer
 
-from .instance import Url
-from .options import Json, Timeout
-from .pipe import end_with_reader
-from .words import DataCommand
+from .common.instance import Url
+from .common.options import Json, Timeout
+from .common.pipe import end_with_reader
+from .common.words import DataCommand
 
 
 def register(app: typer.Typer) -> None:
@@ -29,7 +29,7 @@ def publish(
     timeout: Timeout = 5.0,
 ) -> None:
     """Publish a message and print the number of subscriptions that received it."""
-    from .connection import open_client
+    from .common.connection import open_client
 
     data = sys.stdin.buffer.read() if message == "-" else _bytes(message)
     with open_client(url, timeout) as client:
@@ -52,7 +52,7 @@ def subscribe(
     timeout: Timeout = 5.0,
 ) -> None:
     """Print messages until Ctrl-C, one per line: channel, sequence number and data."""
-    from .connection import open_client
+    from .common.connection import open_client
 
     end_with_reader()
     names = [_bytes(channel) for channel in channels]
@@ -71,7 +71,7 @@ def subscribe(
 
 
 def _line(message: dict[str, Any], as_json: bool) -> str:
-    from . import reply
+    from .common import reply
 
     if as_json:
         return json.dumps(reply.as_json(message))

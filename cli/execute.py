@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
-from .instance import Url
-from .options import Timeout
-from .words import AnyCommand
+from .common.instance import Url
+from .common.options import Timeout
+from .common.words import AnyCommand
 
 
 def register(app: typer.Typer) -> None:
@@ -21,8 +21,8 @@ def execute(
     raw: Annotated[bool, typer.Option("--raw", help="Print the reply without quoting or formatting.")] = False,
 ) -> None:
     """Run a Redis command and print the reply like redis-cli. Arguments after -- are never read as options."""
-    from . import reply
-    from .connection import raw_reply
+    from .common import reply
+    from .common.connection import raw_reply
 
     # Arguments that are not UTF-8 reach Python as surrogates; this gives their bytes back.
     result = raw_reply(url, [word.encode("utf-8", "surrogateescape") for word in words], timeout)

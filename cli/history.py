@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from .instance import Instance
-from .options import Json
-from .sets import note_one_node
+from .common.instance import Instance
+from .common.options import Json
+from .common.sets import note_one_node
 
 _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _COLUMNS: Final = 40
@@ -95,7 +95,7 @@ def history(name: Instance = "default", since: Since = None, as_json: Json = Fal
     from shmcache.protocol.shm.directory import Directory
     from shmcache.server.supervisor.regions import list_objects
 
-    from .outcome import NO_CONNECTION, fail
+    from .common.outcome import NO_CONNECTION, fail
 
     try:
         start = 0.0 if since is None else parse_since(since.strip(), time.time())

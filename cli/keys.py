@@ -5,10 +5,10 @@ from typing import Annotated, Any
 
 import typer
 
-from .instance import Url
-from .options import Timeout
-from .pipe import end_with_reader
-from .words import DataCommand
+from .common.instance import Url
+from .common.options import Timeout
+from .common.pipe import end_with_reader
+from .common.words import DataCommand
 
 
 def register(app: typer.Typer) -> None:
@@ -29,10 +29,10 @@ def get(
     timeout: Timeout = 5.0,
 ) -> None:
     """Print a key's value and a newline. Cache values are decoded. Exits with 1 if the key does not exist."""
-    from .cached_values import readable
-    from .connection import open_client
-    from .outcome import REFUSED
-    from .reply import write
+    from .common.cached_values import readable
+    from .common.connection import open_client
+    from .common.outcome import REFUSED
+    from .common.reply import write
 
     with open_client(url, timeout) as client:
         value = client.get(_bytes(key))
@@ -53,8 +53,8 @@ def set_(
     timeout: Timeout = 5.0,
 ) -> None:
     """Set a key. Exits with 1 if --nx or --xx prevents the write."""
-    from .connection import open_client
-    from .outcome import REFUSED
+    from .common.connection import open_client
+    from .common.outcome import REFUSED
 
     data = sys.stdin.buffer.read() if value == "-" else _bytes(value)
     with open_client(url, timeout) as client:
@@ -69,7 +69,7 @@ def delete(
     keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Keys to delete.")], url: Url = None, timeout: Timeout = 5.0
 ) -> None:
     """Delete keys and print the number deleted."""
-    from .connection import open_client
+    from .common.connection import open_client
 
     with open_client(url, timeout) as client:
         print(client.delete(*map(_bytes, keys)))
@@ -83,9 +83,9 @@ def scan(
     timeout: Timeout = 5.0,
 ) -> None:
     """List keys, one per line."""
-    from .connection import note_scope, open_client
-    from .outcome import fail
-    from .reply import write
+    from .common.connection import note_scope, open_client
+    from .common.outcome import fail
+    from .common.reply import write
 
     end_with_reader()
     with open_client(url, timeout) as client:

@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from .instance import Instance
-from .options import Json
-from .pipe import end_with_reader
-from .sets import note_one_node
+from .common.instance import Instance
+from .common.options import Json
+from .common.pipe import end_with_reader
+from .common.sets import note_one_node
 
 
 def register(app: typer.Typer) -> None:
@@ -25,7 +25,7 @@ def log(
     """Print the records of the write log: every write, expiry and eviction."""
     from shmcache.replication.tail import Missed, tail
 
-    from .reply import quoted
+    from .common.reply import quoted
 
     end_with_reader()
     note_one_node(name)

@@ -6,11 +6,11 @@ from contextlib import closing
 
 import typer
 
-from .connection import check_running, how_to_set
-from .instance import Instance
-from .options import Json
-from .outcome import fail
-from .sets import note_one_node
+from .common.connection import check_running, how_to_set
+from .common.instance import Instance
+from .common.options import Json
+from .common.outcome import fail
+from .common.sets import note_one_node
 
 
 def register(app: typer.Typer) -> None:

@@ -5,9 +5,9 @@ from typing import Annotated, Any
 
 import typer
 
-from .instance import Instance
-from .options import Json, Timeout
-from .sets import note_one_node
+from .common.instance import Instance
+from .common.options import Json, Timeout
+from .common.sets import note_one_node
 from .verify import verify
 
 Address = Annotated[str, typer.Argument(help="The primary's --listen address, tcp://HOST:PORT.")]
@@ -20,7 +20,7 @@ def register(app: typer.Typer) -> None:
 
 def relay_call(name: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, start: bool = False) -> Any:
     """A control call to the relay of an instance on this host; with `start` the relay is started if there is none."""
-    from .connection import call_process, start_process
+    from .common.connection import call_process, start_process
 
     if start:
         start_process(name, "relay", timeout)

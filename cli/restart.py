@@ -6,8 +6,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from .instance import Instance
-from .options import Json
+from .common.instance import Instance
+from .common.options import Json
 
 _LOOK_S: Final = 0.05
 _ASK_S: Final = 15.0

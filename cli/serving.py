@@ -6,8 +6,8 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
-from .instance import Instance, chosen, local_name
-from .options import finite
+from .common.instance import Instance, chosen, local_name
+from .common.options import finite
 
 
 def register(app: typer.Typer) -> None:

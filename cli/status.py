@@ -6,8 +6,8 @@ from typing import Any
 
 import typer
 
-from .instance import InstanceOrAll, named_by_variable
-from .options import Json
+from .common.instance import InstanceOrAll, named_by_variable
+from .common.options import Json
 
 
 def register(app: typer.Typer) -> None:

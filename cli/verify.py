@@ -8,12 +8,12 @@ import typer
 
 from shmcache.errors import ConfigError
 
-from .connection import ControlChannel, Target, open_client, parse_target, raw_replies
-from .instance import UrlOrName, local_name
-from .options import Json, Timeout
-from .outcome import REFUSED, exit_code_of, fail
-from .reply import quoted
-from .sets import (
+from .common.connection import ControlChannel, Target, open_client, parse_target, raw_replies
+from .common.instance import UrlOrName, local_name
+from .common.options import Json, Timeout
+from .common.outcome import REFUSED, exit_code_of, fail
+from .common.reply import quoted
+from .common.sets import (
     Node,
     SetFailed,
     Sets,

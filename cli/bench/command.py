@@ -4,21 +4,21 @@ import typer
 
 
 def register(app: typer.Typer) -> None:
-    from .against import against
-    from .cache import cache
-    from .commands import commands
-    from .control_plane import control_plane
-    from .eviction_command import eviction
-    from .failover import failover
-    from .host_command import host
-    from .moves import moves
-    from .observing import observing
-    from .replay_command import replay
+    from .cache.command import cache
+    from .calls.against import against
+    from .calls.slowest import slowest
+    from .cluster.control_plane import control_plane
+    from .cluster.failover import failover
+    from .cluster.moves import moves
+    from .cluster.sets import sets
+    from .commands.command import commands
+    from .commands.scaling import scaling
+    from .host.host_command import host
+    from .host.observing import observing
     from .report import report
-    from .scaling import scaling
-    from .sets import sets
-    from .slowest import slowest
     from .suite import add_suite
+    from .traces.eviction_command import eviction
+    from .traces.replay_command import replay
 
     group = typer.Typer(help="Run benchmarks, most of them against a peer such as Redis.", no_args_is_help=True)
     group.command("against")(against)

@@ -12,8 +12,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from .plot import draw, require_matplotlib, times
-from .suite import BENCHMARKS, Libraries, Row, chosen_rows, number
+from .common.plot import draw, require_matplotlib, times
+from .common.results import Libraries, Row, chosen_rows, number
+from .suite import BENCHMARKS
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +149,7 @@ def report(
 
 
 def _setup() -> dict[str, Any]:
-    from .machine import hardware, versions
+    from .common.machine import hardware, versions
 
     # Names only: the values can be secrets.
     variables = sorted(name for name in os.environ if name.startswith("SHMCACHE_"))
@@ -158,7 +159,7 @@ def _setup() -> dict[str, Any]:
 def _measure(name: str, trial: bool, libraries: Path | None) -> dict[str, Any] | None:
     """Runs the command that the page shows, in a new process. None if it failed."""
     section = SECTIONS[name]
-    options = section.options or (f"--keys {BENCHMARKS[name][0]}" if name in BENCHMARKS else "")
+    options = section.options or (f"--keys {BENCHMARKS[name][1]}" if name in BENCHMARKS else "")
     if trial:
         options = section.trial if name in BENCHMARKS else f"{options} {section.trial}"
     words = ["bench", name, *options.split()]

@@ -21,7 +21,7 @@ from shmcache.protocol.shm.cluster import ClusterRegion, Memory
 from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import NodeRecord
 
-from ..connection import open_client, process_endpoint
+from ..common.connection import open_client, process_endpoint
 from .local import call_agent, local_node
 
 

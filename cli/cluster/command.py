@@ -11,7 +11,7 @@ import typer
 from shmcache.errors import ConfigError
 from shmcache.protocol.shown import shown
 
-from ..options import Json, finite
+from ..common.options import Json, finite
 from . import move_commands
 from .manifests import manifests
 from .options import LocalNode, Timeout, with_access

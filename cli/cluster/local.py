@@ -9,8 +9,8 @@ from shmcache.protocol.shm.names import cluster_name
 from shmcache.protocol.shm.presence import is_running
 from shmcache.protocol.wire import control
 
-from ..connection import check_running, process_endpoint
-from ..instance import named_by_variable
+from ..common.connection import check_running, process_endpoint
+from ..common.instance import named_by_variable
 
 
 def _nodes() -> dict[str, Memory]:

@@ -10,8 +10,8 @@ import typer
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.shown import shown
 
-from ..options import Json
-from ..outcome import INTERRUPTED, exit_code_of, fail
+from ..common.options import Json
+from ..common.outcome import INTERRUPTED, exit_code_of, fail
 from .options import with_access
 
 if TYPE_CHECKING:

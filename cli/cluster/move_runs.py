@@ -18,8 +18,8 @@ from shmcache.protocol.wire.membership import NodeRecord, canonical, name_of
 from shmcache.protocol.wire.moves import CANCELLED, Move, Moves
 from shmcache.protocol.wire.slot_owners import mask_of
 
-from ..progress import progress_lines
-from ..sets import naming_set
+from ..common.progress import progress_lines
+from ..common.sets import naming_set
 from . import move_plans, move_requests
 from .access import Access, Change
 from .move_requests import NO_LIBRARIES, Request, Usage, libraries_of, primary_of, transfer_of

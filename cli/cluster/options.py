@@ -8,8 +8,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from ..instance import Choice
-from ..options import ClientKey, ServerKey, finite
+from ..common.instance import Choice
+from ..common.options import ClientKey, ServerKey, finite
 
 LocalNode = Annotated[str | None, Choice(is_local=True, has_argument=False, or_all=True)]
 """An instance of this host; None if the command line names none."""

@@ -9,7 +9,7 @@ from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.wire import control
 from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 
-from ..connection import process_endpoint
+from ..common.connection import process_endpoint
 from .local import call_agent
 
 

@@ -26,7 +26,7 @@ from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import NodeRecord
 from shmcache.replication.greeting import reachable
 
-from ..connection import process_endpoint
+from ..common.connection import process_endpoint
 from . import cluster_checks as checks
 from .checks import Check, command_for
 from .cluster_checks import EtcdMember, Peer

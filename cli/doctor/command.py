@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from ..instance import InstanceOrAll
-from ..options import Json
+from ..common.instance import InstanceOrAll
+from ..common.options import Json
 
 _MARKS = {"ok": "ok  ", "warn": "warn", "fail": "FAIL"}
 

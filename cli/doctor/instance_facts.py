@@ -22,7 +22,7 @@ from shmcache.server.supervisor import cgroups
 from shmcache.server.supervisor.regions import ShmObject
 from shmcache.server.supervisor.stop import holds_directory
 
-from ..connection import call_process
+from ..common.connection import call_process
 from . import instance_checks as checks
 from .checks import Check, command_for, quoted
 from .instance_checks import Demand, Process

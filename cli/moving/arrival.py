@@ -15,7 +15,7 @@ import msgpack
 
 from shmcache.limits import IMPORT_BATCH_COMMANDS, IMPORT_KEY_LIST_BYTES_MAX
 
-from ..sets import naming_set
+from ..common.sets import naming_set
 
 
 class TargetState(NamedTuple):

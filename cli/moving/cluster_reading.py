@@ -14,8 +14,8 @@ from shmcache.limits import (
 )
 from shmcache.protocol.databases import ANY_OTHER
 
-from ..connection import open_client, router_shards
-from ..sets import Node, Primary, Sets, naming_set
+from ..common.connection import open_client, router_shards
+from ..common.sets import Node, Primary, Sets, naming_set
 from .reading import LiveSource, SlotsMoved
 from .records import Record
 

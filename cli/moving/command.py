@@ -12,12 +12,12 @@ from typing import Annotated, Any, BinaryIO
 
 import typer
 
-from ..folder import DataDir, DataKeyFile, data_cipher
-from ..instance import UrlOrName, local_name
-from ..options import Json, Timeout, finite
-from ..outcome import REFUSED
-from ..pipe import end_with_reader
-from ..sets import ThisNode, find_sets
+from ..common.folder import DataDir, DataKeyFile, data_cipher
+from ..common.instance import UrlOrName, local_name
+from ..common.options import Json, Timeout, finite
+from ..common.outcome import REFUSED
+from ..common.pipe import end_with_reader
+from ..common.sets import ThisNode, find_sets
 
 File = Annotated[str, typer.Argument(metavar="FILE|-", help="Output file; - is stdout. A name ending in .zst is compressed with zstd.")]
 Keep = Annotated[bool, typer.Option("--keep/--replace", help="Keep or replace keys that already exist.")]
@@ -42,9 +42,9 @@ def export(
     """Export all keys of an instance, a cluster or one node's data directory to a portable file."""
     from shmcache.errors import ConfigError
 
-    from ..connection import parse_target
-    from ..folder import existing_folder
-    from ..progress import progress_bar
+    from ..common.connection import parse_target
+    from ..common.folder import existing_folder
+    from ..common.progress import progress_bar
     from .cluster_reading import ClusterSource
     from .reading import FolderSource, LiveSource
     from .stream import StreamWriter
@@ -77,7 +77,7 @@ def _output(file: str) -> Iterator[BinaryIO]:
     """Under another name until it is whole; a file that is there is not replaced."""
     from shmcache.errors import ConfigError
 
-    from ..files import naming
+    from ..common.files import naming
 
     if file == "-":
         # An export that is cut short is no backup.
@@ -110,9 +110,9 @@ def import_(
     """Import an export file, or an RDB file or AOF of Redis or Valkey. Exits with 1 if the import is incomplete."""
     from shmcache.errors import DamagedFile, ShmcacheError
 
-    from ..connection import open_client
-    from ..outcome import exit_code_of, fail
-    from ..progress import progress_bar
+    from ..common.connection import open_client
+    from ..common.outcome import exit_code_of, fail
+    from ..common.progress import progress_bar
     from .loading import Loader
     from .sources import open_source
     from .stream import BadStream
@@ -143,7 +143,7 @@ def report(loader: Any, as_json: bool, **more: Any) -> None:
     from shmcache.protocol.databases import split
     from shmcache.protocol.shown import shown
 
-    from ..reply import quoted
+    from ..common.reply import quoted
     from .loading import EVICTED
 
     counts = loader.counts

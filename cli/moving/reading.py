@@ -21,7 +21,7 @@ from shmcache.protocol.shm.directory import Directory, even_slots
 from shmcache.protocol.shm.full_syncs import without_full_sync
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, Served
 
-from ..sets import note_one_node
+from ..common.sets import note_one_node
 from .records import COLLECTIONS, Record, pages
 
 _BUSY_PAUSE_S = 0.001

@@ -11,8 +11,8 @@ import typer
 
 from shmcache.limits import REDIS_PAGE_KEYS_MAX
 
-from ..instance import UrlOrName
-from ..options import Json, finite
+from ..common.instance import UrlOrName
+from ..common.options import Json, finite
 from .command import Keep, report
 
 
@@ -42,8 +42,8 @@ def import_(
     from shmcache.errors import ConfigError
     from shmcache.protocol.shown import shown
 
-    from ..connection import client_url, open_client
-    from ..progress import progress_bar
+    from ..common.connection import client_url, open_client
+    from ..common.progress import progress_bar
 
     if not source.startswith(("redis://", "rediss://", "unix://")):
         raise ConfigError(f"{source!r} is not a redis://, rediss:// or unix:// URL; for a file, use `shmcache snapshot import FILE`")

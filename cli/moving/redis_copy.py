@@ -20,7 +20,7 @@ from shmcache._engine import CommandError
 from shmcache.errors import ConfigError, NotAuthorized, Unavailable
 from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_MAX, REDIS_TIMEOUT_S
 
-from ..files import naming
+from ..common.files import naming
 from .arrival import TargetState
 from .loading import Counts, ImportFailed, Loader
 from .records import COLLECTIONS, LIBRARY, Record, moved

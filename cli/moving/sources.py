@@ -11,7 +11,7 @@ from typing import TypeVar
 from shmcache.errors import ConfigError, DamagedFile
 from shmcache.limits import IMPORT_BATCH_COMMANDS
 
-from ..files import UNREADABLE, opened, prefixed
+from ..common.files import UNREADABLE, opened, prefixed
 from .aof_files import MANIFEST_SUFFIX, CommandReader, find_manifest, is_commands, is_part, read_manifest
 from .rdb import RdbReader, is_rdb
 from .records import Record

@@ -18,7 +18,7 @@ from shmcache.errors import ShmcacheError
 from shmcache.limits import MOVED_READ_BYTES, MOVED_RECORD_BYTES_MAX
 from shmcache.protocol.databases import split
 
-from ..files import UNREADABLE
+from ..common.files import UNREADABLE
 from .records import COLLECTIONS, Record, stored_key
 
 VERSION: Final = 2

@@ -7,12 +7,20 @@ from typing import Annotated, Any
 
 import typer
 
-from ..folder import DataDir, DataKeyFile, StoppedDir, data_cipher, existing_folder, find_folder, keeper_call
-from ..instance import Instance, InstanceOption
+from ..common.folder import (
+    DataDir,
+    DataKeyFile,
+    StoppedDir,
+    data_cipher,
+    existing_folder,
+    find_folder,
+    keeper_call,
+)
+from ..common.instance import Instance, InstanceOption
+from ..common.options import Json, finite
+from ..common.outcome import REFUSED
+from ..common.sets import note_one_node
 from ..moving.command import export, import_
-from ..options import Json, finite
-from ..outcome import REFUSED
-from ..sets import note_one_node
 
 Number = Annotated[int, typer.Argument(help="Snapshot number.", min=1)]
 
@@ -37,7 +45,7 @@ def save(
     from shmcache.config import format_size
     from shmcache.errors import CacheTimeout
 
-    from ..progress import progress_bar
+    from ..common.progress import progress_bar
 
     note_one_node(name)
     until = time.monotonic() + timeout
@@ -63,7 +71,7 @@ def save(
         number = keeper_call(name, "save", {"wait": False})["number"]
         last = wait(number)["last_snapshot"] or {"number": 0}
     if last["number"] < number:
-        from ..outcome import fail
+        from ..common.outcome import fail
 
         fail(f"snapshot {number} failed: {keeper_call(name, 'status')['last_error']}")
     found = {"number": number, "keys": last["keys"], "bytes": last["bytes"], "seconds": round(time.monotonic() - began, 3)}
@@ -150,7 +158,7 @@ def verify(
     """Verify every block of the snapshots and the AOF. Exits with 1 and prints the file and offset if one is corrupt."""
     from shmcache.persistence.locking import holder_of
 
-    from ..progress import progress_bar
+    from ..common.progress import progress_bar
     from .checking import bytes_to_check, check, print_checked
 
     folder = find_folder(name, data_dir)
@@ -197,7 +205,7 @@ def restore(
     from shmcache.errors import ConfigError
     from shmcache.persistence.locking import folder_held
 
-    from ..progress import progress_bar
+    from ..common.progress import progress_bar
     from .checking import bytes_to_check
     from .restoring import prepare
 

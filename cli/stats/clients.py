@@ -13,10 +13,10 @@ import typer
 
 from shmcache.protocol.shown import shown
 
-from ..connection import ControlChannel, check_running
-from ..instance import Instance
-from ..options import Json, Timeout
-from ..sets import note_one_node
+from ..common.connection import ControlChannel, check_running
+from ..common.instance import Instance
+from ..common.options import Json, Timeout
+from ..common.sets import note_one_node
 from .columns import print_columns, with_text
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from ..instance import UrlOrName
-from ..options import Json, Timeout, finite
-from ..pipe import end_with_reader
-from ..sets import ThisNode, find_sets
+from ..common.instance import UrlOrName
+from ..common.options import Json, Timeout, finite
+from ..common.pipe import end_with_reader
+from ..common.sets import ThisNode, find_sets
 from .clients import clients
 from .hot import hot
 from .memory import memory
@@ -71,7 +71,7 @@ def stats(
     """Show keys, memory, hits, evictions, rates and latencies, per shard, per replica set and in total."""
     from shmcache.observation.cluster_status import read_status
 
-    from ..connection import ControlChannel, hub_address, parse_target, shard_addresses
+    from ..common.connection import ControlChannel, hub_address, parse_target, shard_addresses
     from .sets import with_sets
 
     end_with_reader()
@@ -112,7 +112,7 @@ def stats(
 
 def printable(hub: dict[str, Any]) -> dict[str, Any]:
     """The hub's figures as JSON takes them: names of channels as text."""
-    from ..reply import as_json
+    from ..common.reply import as_json
 
     return hub | {"by_channel": [as_json(channel) for channel in hub["by_channel"]]}
 

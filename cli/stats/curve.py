@@ -7,7 +7,7 @@ from typing import Any
 
 import typer
 
-from ..outcome import fail
+from ..common.outcome import fail
 
 _DOUBT_SHOWN = 0.005
 

@@ -7,10 +7,10 @@ from typing import Annotated, Any
 
 import typer
 
-from ..connection import check_running
-from ..instance import Instance
-from ..options import Json, Timeout
-from ..sets import note_one_node
+from ..common.connection import check_running
+from ..common.instance import Instance
+from ..common.options import Json, Timeout
+from ..common.sets import note_one_node
 from .columns import print_columns, with_text
 
 _NAME_CELLS = 120

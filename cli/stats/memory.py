@@ -10,9 +10,9 @@ import typer
 from shmcache.limits import SURVEY_PATTERNS_MAX, SURVEY_SAMPLE_ENTRIES
 from shmcache.protocol.shown import shown
 
-from ..instance import Instance
-from ..options import Json, Timeout
-from ..sets import note_one_node
+from ..common.instance import Instance
+from ..common.options import Json, Timeout
+from ..common.sets import note_one_node
 from .columns import print_columns, with_text
 from .curve import show_curve
 

@@ -4,8 +4,8 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from ..connection import router_shards
-from ..sets import Primary, Sets
+from ..common.connection import router_shards
+from ..common.sets import Primary, Sets
 from .figures import rate, total
 
 

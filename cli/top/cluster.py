@@ -6,7 +6,7 @@ from typing import Final
 from shmcache.protocol.shown import shown
 from shmcache.server.metrics.view import Reading, Row, view
 
-from ..sets import Primary, Sets
+from ..common.sets import Primary, Sets
 from .remote import read_overview
 
 _SUMMED: Final = (

@@ -11,10 +11,10 @@ from typing import Annotated, Any
 
 import typer
 
-from ..instance import UrlOrName
-from ..options import Timeout
-from ..pipe import end_with_reader
-from ..sets import ThisNode, find_sets
+from ..common.instance import UrlOrName
+from ..common.options import Timeout
+from ..common.pipe import end_with_reader
+from ..common.sets import ThisNode, find_sets
 
 _FIRST_S = 1.0
 """A printed screen stays, so it waits for enough samples to have hot keys."""
@@ -35,7 +35,7 @@ def top(
     """Monitor an instance or a cluster live: load per set and shard, hot keys, slow commands, replication, persistence and warnings."""
     from shmcache.server.metrics.readings import LocalSource, Source, views
 
-    from ..connection import parse_target
+    from ..common.connection import parse_target
     from .cluster import with_sets
     from .remote import RemoteSource
     from .screen import Screen

@@ -8,7 +8,7 @@ from shmcache.errors import CacheTimeout, ProtocolError, ResponseError, Unavaila
 from shmcache.server.common.gather import Figures
 from shmcache.server.metrics.view import Reading
 
-from ..connection import ControlChannel, Target
+from ..common.connection import ControlChannel, Target
 
 
 def read_overview(channel: ControlChannel, endpoint: str, instance: str) -> Reading:

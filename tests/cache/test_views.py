@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import shmcache
-from shmcache.cli.connection import ControlChannel
+from shmcache.cli.common.connection import ControlChannel
 from shmcache.errors import CacheTimeout, DataError, OutOfMemory, Unavailable
 from tests.chaos.fail_points import FailPoints
 from tests.support.instance import running_instance, wait_until

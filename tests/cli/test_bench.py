@@ -7,16 +7,16 @@ import sys
 
 import pytest
 
+from shmcache.cli.bench.common.timing import percentiles
+from shmcache.cli.bench.common.turns import void
 from shmcache.cli.bench.suite import BENCHMARKS
-from shmcache.cli.bench.timing import percentiles
-from shmcache.cli.bench.turns import void
 
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", ["growth", "collections", "contention", "attach", "local", "network", "persistence"])
 def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_program: str, request: pytest.FixtureRequest):
     """Each benchmark measures something, with every peer present."""
-    rows = importlib.import_module(f"shmcache.cli.bench.{name}").run(500)
+    rows = importlib.import_module(f"shmcache.cli.bench.{BENCHMARKS[name][0]}.{name}").run(500)
     assert set(BENCHMARKS) >= {name}
     assert rows
     for row in rows:
@@ -34,6 +34,11 @@ def test_commands_are_compared_with_every_peer(redis_server_program: str):
     assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server", "bare pyzmq echo"}
     assert all(row["ratio"] > 0 for row in measured)
     assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms idle", "SET while all cores are busy", "GET", "GET over TCP", "ZADD, -c 50 -P 16"}
+
+
+def test_every_benchmark_names_its_module():
+    for name, (folder, _, _) in BENCHMARKS.items():
+        assert importlib.import_module(f"shmcache.cli.bench.{folder}.{name}").run
 
 
 def test_a_run_in_which_a_peer_is_unsteady_is_void():

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from shmcache.cli.bench.against import interval, verdict
+from shmcache.cli.bench.calls.against import interval, verdict
 
 
 def bench(*words):

@@ -9,8 +9,9 @@ import time
 
 import pytest
 
-from shmcache.cli.bench import groups, load
-from shmcache.cli.bench.contest import RunFailed
+from shmcache.cli.bench.commands import groups
+from shmcache.cli.bench.common import load
+from shmcache.cli.bench.common.contest import RunFailed
 
 
 @pytest.mark.parametrize(

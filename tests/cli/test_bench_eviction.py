@@ -11,8 +11,10 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from shmcache.cli.bench import command, eviction, eviction_models, eviction_peers, memory, memory_peers
-from shmcache.cli.bench.replay import key_of
+from shmcache.cli.bench import command
+from shmcache.cli.bench.memory import memory, memory_peers
+from shmcache.cli.bench.traces import eviction, eviction_models, eviction_peers
+from shmcache.cli.bench.traces.replay import key_of
 
 
 def bench(*words: object) -> Any:

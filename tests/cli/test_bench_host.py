@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from shmcache.cli.bench import idle, projection
+from shmcache.cli.bench.host import idle, projection
 from tests.cli.test_bench_eviction import bench
 
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from shmcache.cli.bench.observing import summary
+from shmcache.cli.bench.host.observing import summary
 
 
 @pytest.mark.parametrize(("cost", "verdict"), [(1.005, "yes"), (1.02, "no")])

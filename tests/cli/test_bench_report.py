@@ -10,8 +10,9 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from shmcache.cli.bench import command, plot, report
-from shmcache.cli.bench.suite import Row
+from shmcache.cli.bench import command, report
+from shmcache.cli.bench.common import plot
+from shmcache.cli.bench.common.results import Row
 
 PUBLISHED = Path(__file__).parents[2] / "docs/reference/benchmark-results"
 ROWS = [
@@ -52,7 +53,7 @@ def test_a_benchmark_prints_its_hardware_and_draws(tmp_path: Path, redis_server_
 def test_a_plot_that_cannot_be_drawn_is_refused_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shmcache.cli.bench.memory.run", lambda *_: pytest.fail("it ran"))
+    monkeypatch.setattr("shmcache.cli.bench.memory.memory.run", lambda *_: pytest.fail("it ran"))
     assert bench("memory", "--plot", tmp_path / "plot.png")[0] == 2
     assert bench("memory", "--plot", tmp_path / "missing/plot.svg")[0] == 2
     monkeypatch.setitem(sys.modules, "matplotlib", None)

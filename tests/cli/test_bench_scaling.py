@@ -2,8 +2,8 @@
 
 import pytest
 
-from shmcache.cli.bench.scaling_cases import CASES
-from shmcache.cli.bench.scaling_rows import run
+from shmcache.cli.bench.commands.scaling_cases import CASES
+from shmcache.cli.bench.commands.scaling_rows import run
 
 
 @pytest.mark.slow

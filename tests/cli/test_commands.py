@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from shmcache.cli.reply import formatted
+from shmcache.cli.common.reply import formatted
 from shmcache.cli.stats import table
 from shmcache.cli.stats.figures import fragmentation, rate, total
 from shmcache.replication.tail import Logged, tail

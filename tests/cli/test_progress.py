@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from shmcache.cli import progress
+from shmcache.cli.common import progress
 from tests.support.instance import running_instance
 from tests.support.words import environment
 

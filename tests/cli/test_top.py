@@ -17,7 +17,7 @@ import pyte
 import pytest
 
 from shmcache.cli import status
-from shmcache.cli.connection import ControlChannel, parse_target
+from shmcache.cli.common.connection import ControlChannel, parse_target
 from shmcache.cli.top.remote import RemoteSource
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.traffic import HOSTILE, HOSTILE_SHOWN, hostile_traffic

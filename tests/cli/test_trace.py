@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 import zstandard
 
-from shmcache.cli.bench import trace
+from shmcache.cli.bench.traces import trace
 from shmcache.errors import ConfigError
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from shmcache.cli.bench import trace
+from shmcache.cli.bench.traces import trace
 from shmcache.errors import ConfigError
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from shmcache._engine import COMMANDS, OTHERS
-from shmcache.cli.bench.region import engine
+from shmcache.cli.bench.common.region import engine
 from shmcache.errors import ResponseError
 from shmcache.protocol.differences import DIFFERENCES
 from shmcache.protocol.reference import ROWS, page

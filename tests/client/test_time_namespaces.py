@@ -23,7 +23,7 @@ TIMEOUT_S = 20
 
 CALLS = f"""
 import asyncio, sys, shmcache, shmcache.aio
-from shmcache.cli.connection import call_process
+from shmcache.cli.common.connection import call_process
 
 with shmcache.connect(sys.argv[1], timeout={TIMEOUT_S}) as client:
     assert [client.set("a", 1), client.set("a", 2), client.mset({{"a": 3, "b": 4}})] == [True] * 3

@@ -7,7 +7,7 @@ import pytest
 
 import shmcache
 import shmcache.aio
-from cli.connection import parse_target
+from shmcache.cli.common.connection import parse_target
 from shmcache.client.url import parse
 from shmcache.errors import ConfigError, Unavailable
 from tests.support.instance import free_port, running_instance, wait_until

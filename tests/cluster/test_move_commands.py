@@ -12,8 +12,8 @@ import pytest
 
 import shmcache
 from shmcache._engine import key_slot
-from shmcache.cli import reply
 from shmcache.cli.cluster.move_runs import MoveRun
+from shmcache.cli.common import reply
 from shmcache.cli.moving import cluster_reading
 from shmcache.observation.cluster_status import read_status
 from shmcache.protocol.wire.slot_owners import text_of

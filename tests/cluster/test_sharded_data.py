@@ -5,8 +5,8 @@ import json
 import pytest
 
 import shmcache
+from shmcache.cli.common.sets import Sets
 from shmcache.cli.moving import cluster_reading
-from shmcache.cli.sets import Sets
 from shmcache.replication import contents, verifying
 from tests.support.collections import collections
 from tests.support.instance import running_instance, wait_until

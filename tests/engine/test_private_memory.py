@@ -7,8 +7,8 @@ import psutil
 import pytest
 
 from shmcache import _engine
-from shmcache.cli.bench.memory_types import TYPES
-from shmcache.cli.bench.region import key_of
+from shmcache.cli.bench.common.region import key_of
+from shmcache.cli.bench.memory.memory_types import TYPES
 from tests.engine.regions import Regions, execute, regions, settle
 
 MB = 1 << 20

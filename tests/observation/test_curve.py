@@ -11,7 +11,7 @@ import pytest
 
 import shmcache
 from shmcache._engine import MODEL_PERCENTS, ShardModel
-from shmcache.cli.bench.region import DENSITY, engine
+from shmcache.cli.bench.common.region import DENSITY, engine
 from shmcache.cli.stats.curve import lines
 from shmcache.limits import CURVE_KEYS_MAX
 from shmcache.observation.curve import Curve

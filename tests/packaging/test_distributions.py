@@ -52,7 +52,7 @@ def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
     venv.create(tmp_path / "env", with_pip=True)
     bare = partial(run, cwd=tmp_path, PATH=str(tmp_path / "env/bin"), PYTHONPATH="")
     bare("pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary=:all:", "--no-compile", str(wheel))
-    bare("python", "-c", "import shmcache.cli, shmcache.replication.tail, shmcache.cli.bench.replay")
+    bare("python", "-c", "import shmcache.cli, shmcache.replication.tail, shmcache.cli.bench.traces.replay")
     bare("python", "-c", "import importlib.util as u; assert not u.find_spec('cli') and not u.find_spec('replication')")
     name = f"t{uuid.uuid4().hex[:10]}"
     cache = f"shmcache.Cache('shm://{name}', start=True)"

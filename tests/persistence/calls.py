@@ -3,7 +3,7 @@
 import subprocess
 from typing import Any
 
-from cli.connection import call_process
+from shmcache.cli.common.connection import call_process
 from tests.support.instance import STOP_S_MAX, RunningInstance, remove_objects
 
 

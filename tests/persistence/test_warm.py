@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import shmcache
-from cli.connection import ControlChannel
+from shmcache.cli.common.connection import ControlChannel
 from shmcache.server.common.exit_codes import BAD_CONFIG, START_FAILED
 from shmcache.server.common.paths import ipc_endpoint, socket_folder
 from tests.persistence.warm_reader import value_of

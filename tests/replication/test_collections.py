@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from cli.connection import call_process
 from shmcache import Client
+from shmcache.cli.common.connection import call_process
 from tests.support.instance import remove_objects, running_instance, wait_until
 
 LARGE = 400

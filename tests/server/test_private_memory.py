@@ -2,7 +2,7 @@
 
 import pytest
 
-from shmcache.cli.bench import memory_types
+from shmcache.cli.bench.memory import memory_types
 from tests.support.tiers import scaled
 
 FIXED_BYTES = 3 << 20

@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 OTHER_STORES = {
     r"pack_into|mmap\.mmap\(|import mmap\b.*as|from mmap|memmap|\bshared_memory\b|from_address": {
         # Anonymous memory with a benchmark's results.
-        "cli/bench/crowds.py"
+        "cli/bench/cache/crowds.py"
     },
     r"pwrite": {
         # Files on disk.

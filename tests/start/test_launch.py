@@ -16,7 +16,7 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.cli.connection import start_process
+from shmcache.cli.common.connection import start_process
 from shmcache.cli.status import as_text, describe
 from shmcache.errors import DataError, InstanceNotFound, LayoutMismatch, NoSpace, StartFailed
 from shmcache.protocol.shm.directory import Directory

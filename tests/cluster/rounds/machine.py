@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psutil
 
-from shmcache.cli.connection import call_process
+from shmcache.cli.common.connection import call_process
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.shm.persistence import PersistenceRegion, Row
 from tests.cluster.rounds.sandbox import MountNamespace

@@ -1,0 +1,1 @@
+"""The benchmark of `shmcache.Cache` against other cache libraries."""

@@ -1,0 +1,25 @@
+"""`shmcache bench cache`: the cache object against the libraries that people use for the same job."""
+
+from typing import Annotated
+
+import typer
+
+from ...common.options import Json
+from ..common.plot import Plot
+from ..common.results import chosen_rows, emit
+
+ROWS = ("start", "crowd", "killed", "hit", "view", "near")
+
+
+def cache(
+    rows: Annotated[str, typer.Option("--rows", help=f"Rows to measure, comma-separated: {', '.join(ROWS)}.")] = ",".join(ROWS),
+    seconds: Annotated[float, typer.Option("--seconds", help="Seconds per row, round and peer.", min=0.001, max=60)] = 0.1,
+    processes: Annotated[int, typer.Option("--processes", help="Number of processes that miss one key at once.", min=2, max=5000)] = 1000,
+    as_json: Json = False,
+    plot: Plot = None,
+) -> None:
+    """Compare shmcache.Cache with diskcache, dogpile.cache and Django: startup, hits, stampedes and views."""
+    from .cache_rows import run
+
+    found = run(chosen_rows(rows, ROWS), seconds, processes)
+    emit({"benchmark": "cache"}, "cache", found, as_json, plot)

@@ -1,0 +1,170 @@
+"""`shmcache bench against`: this release's time per call as a ratio to that of another installed release.
+
+Two processes of the same code differ by a few percent, through their memory layout and hash seeds. So the run
+consists of independent pairs, each with new servers and clients. Within a pair the releases take turns every
+few milliseconds, which cancels the machine's drift. The confidence interval is over the pairs.
+"""
+
+import contextlib
+import json
+import math
+import os
+import statistics
+import subprocess
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+
+import shmcache
+from shmcache.errors import Unavailable
+
+from ...common.options import Json
+from ..common import temporary
+from ..common.cores import on_cores
+from ..common.plot import Plot
+from ..common.results import Row, emit
+
+TOLERANCE: Final = 1.03
+_TURN_S: Final = 0.01
+_CORES: Final = 2
+_STUDENT_T: Final = {1: 12.71, 2: 4.30, 3: 3.18, 4: 2.78, 5: 2.57, 7: 2.36, 10: 2.23, 15: 2.13, 30: 2.04}
+"""The 97.5 % quantile by degrees of freedom. Between two entries the wider one is used."""
+
+
+def against(
+    python: Annotated[
+        Path, typer.Argument(help="Python interpreter with the other release.", exists=True, dir_okay=False)
+    ],
+    pairs: Annotated[
+        int,
+        typer.Option(
+            "--pairs", help="Number of independent comparisons, each with new processes.", min=2, max=1000
+        ),
+    ] = 16,
+    seconds: Annotated[
+        float, typer.Option("--seconds", help="Seconds per call, release and pair.", min=0.001, max=60)
+    ] = 0.25,
+    as_json: Json = False,
+    plot: Plot = None,
+) -> None:
+    """Compare local GET, local SET and a memoize hit with another shmcache release."""
+    # Not resolved: a virtual environment's Python is a symbolic link.
+    other = str(python.absolute())
+    with on_cores(sorted(os.sched_getaffinity(0))[-_CORES:]):
+        rows, about = _run(other, pairs, seconds)
+    if not as_json:
+        ours, theirs = (f"{one['package']} (Python {one['python']})" for one in about)
+        print(f"{ours}\nagainst {theirs}")
+    emit(
+        {"benchmark": "against", "releases": about},
+        f"{pairs} pairs; a ratio above 1 is faster",
+        rows,
+        as_json,
+        plot,
+    )
+
+
+def interval(ratios: list[float]) -> tuple[float, float, float]:
+    """The geometric mean of independent ratios, between the ends of its 95 % confidence interval."""
+    logs = [math.log(ratio) for ratio in ratios]
+    quantile = _STUDENT_T[max(degrees for degrees in _STUDENT_T if degrees < len(logs))]
+    mean, margin = statistics.fmean(logs), quantile * statistics.stdev(logs) / math.sqrt(len(logs))
+    return math.exp(mean - margin), math.exp(mean), math.exp(mean + margin)
+
+
+def interval_row(work: str, target: str, peer: str, pairs: list[tuple[float, float]]) -> Row:
+    """Of independent pairs of microseconds: ours, and the peer's."""
+    low, mean, high = interval([one / other for one, other in pairs])
+    ours, theirs = map(statistics.median, zip(*pairs, strict=True))
+    note = f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}"
+    return Row(work, ours, "us", target, peer, theirs, round(1 / mean, 3), note=note)
+
+
+def verdict(low: float, high: float) -> str:
+    """Of an interval of this release's time over the other one's."""
+    if high <= TOLERANCE:
+        return "within the target"
+    return "slower" if low > TOLERANCE else "undecided: use more --pairs"
+
+
+class _Probe:
+    """One release's client process (against_probe.py)."""
+
+    def __init__(self, process: "subprocess.Popen[str]") -> None:
+        assert process.stdin is not None and process.stdout is not None
+        self._input, self._output = process.stdin, process.stdout
+        self.about: dict[str, Any] = json.loads(self._answer())
+
+    def _answer(self) -> str:
+        if not (line := self._output.readline()):
+            raise Unavailable("the benchmark's client exited unexpectedly")
+        return str(line)
+
+    def time_ns(self, call: str, seconds: float) -> float:
+        print(call, seconds, file=self._input, flush=True)
+        return float(self._answer())
+
+
+@contextlib.contextmanager
+def _probe(python: str | None) -> Iterator[_Probe]:
+    """A server and a client of the release in that Python; None: of this one."""
+    # Neither the working directory nor PYTHONPATH may give one release the other's code.
+    path = "" if python else Path(shmcache.__path__[0]).parent
+    prefix = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={path}")
+    name = f"bench-{os.getpid()}-{'b' if python else 'a'}"
+    python = python or sys.executable
+    with temporary.instance(prefix, python, name=name, workers=1, memory=64 << 20, pin="false"):
+        command = [*prefix, python, str(Path(__file__).with_name("against_probe.py")), f"shm://{name}"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            probe = _Probe(process)
+            pin(process.pid, name)
+            yield probe
+
+
+def pin(client_pid: int, instance: str) -> None:
+    """A SET takes several times as long when the scheduler puts client and worker on one core."""
+    cores = sorted(os.sched_getaffinity(0))
+    os.sched_setaffinity(temporary.snapshot_of(instance).shards[0].owner_pid, {cores[0]})
+    os.sched_setaffinity(client_pid, {cores[-1]})
+
+
+def _run(other: str, pairs: int, seconds: float) -> tuple[list[Row], list[dict[str, Any]]]:
+    times: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
+    for pair in range(pairs):
+        with contextlib.ExitStack() as running:
+            order = (other, None) if pair % 2 else (None, other)
+            probes = {python: running.enter_context(_probe(python)) for python in order}
+            ours, theirs = probes[None], probes[other]
+            for call in ours.about["calls"]:
+                if call in theirs.about["calls"]:
+                    times[call].append(_in_turns(call, ours, theirs, seconds))
+    return [_row(call, found) for call, found in times.items()], [ours.about, theirs.about]
+
+
+def _in_turns(call: str, ours: _Probe, theirs: _Probe, seconds: float) -> tuple[float, float, float]:
+    """Medians over the turns: our nanoseconds, theirs, and the ratio within a turn."""
+    own, other = list[float](), list[float]()
+    for turn in range(math.ceil(seconds / _TURN_S)):
+        for probe, found in [(ours, own), (theirs, other)][:: 1 if turn % 2 else -1]:
+            found.append(probe.time_ns(call, min(seconds, _TURN_S)))
+    ratios = [one / two for one, two in zip(own, other, strict=True)]
+    return statistics.median(own), statistics.median(other), statistics.median(ratios)
+
+
+def _row(call: str, pairs: list[tuple[float, float, float]]) -> Row:
+    own, other, ratios = map(list, zip(*pairs, strict=True))
+    low, mean, high = interval(ratios)
+    return Row(
+        call,
+        statistics.median(own) / 1000,
+        "us",
+        f"time {TOLERANCE - 1:+.0%} at most",
+        "the other release",
+        statistics.median(other) / 1000,
+        round(1 / mean, 4),
+        note=f"time {mean - 1:+.1%}, interval {low - 1:+.1%} to {high - 1:+.1%}: {verdict(low, high)}",
+    )

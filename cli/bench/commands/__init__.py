@@ -1,0 +1,1 @@
+"""Benchmarks of commands and pub/sub, most of them against Redis."""

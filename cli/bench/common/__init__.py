@@ -1,0 +1,1 @@
+"""What the benchmarks share: the launcher, peers, load generators, timing and results."""

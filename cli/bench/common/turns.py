@@ -1,0 +1,64 @@
+"""Calls that are timed in turns with those of peers."""
+
+import statistics
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from .results import Row
+from .timing import clock_overhead_ns, percentiles
+
+ROUNDS = 5
+STEADY = 1.2
+"""A peer's slowest round may take so many times what its quickest one does."""
+
+Call = Callable[[], Any]
+Calls = dict[str, Call]
+"""By who answers; ours first."""
+
+
+def in_turns(work: str, target: str, calls: Calls, seconds: float, idle_s: float = 0.0) -> list[Row]:
+    """A row for each peer. Who comes first changes, so that whatever drifts on the machine meets all."""
+    import numpy as np
+
+    samples: dict[str, list[Any]] = {name: [] for name in calls}
+    for turn in range(ROUNDS):
+        for name in list(calls)[:: 1 if turn % 2 else -1]:
+            samples[name].append(_timed(calls[name], seconds, idle_s))
+    overhead = clock_overhead_ns()
+    medians = {name: [float(np.median(block)) - overhead for block in blocks] for name, blocks in samples.items()}
+    ours, *peers = calls
+    own = percentiles(np.concatenate(samples[ours]), overhead)
+    times: dict[str, Any] = {"p50_us": own.p50_us, "p99_us": own.p99_us, "p999_us": own.p999_us}
+    return [
+        Row(work, own.p50_us, "us", target, peer, statistics.median(medians[peer]) / 1000, ratio(medians[peer], medians[ours]), **times,
+            note=void({peer: medians[peer]}))
+        for peer in peers
+    ] or [Row(work, own.p50_us, "us", target, **times)]  # fmt: skip
+
+
+def _timed(call: Call, seconds: float, idle_s: float) -> Any:
+    """Nanoseconds of each call, for so long."""
+    import numpy as np
+
+    clock, samples = time.perf_counter_ns, []
+    until = clock() + seconds * 1e9
+    while True:
+        if idle_s:
+            time.sleep(idle_s)
+        begun = clock()
+        call()
+        ended = clock()
+        samples.append(ended - begun)
+        if ended >= until:
+            return np.asarray(samples, np.int64)
+
+
+def ratio(better: list[float], worse: list[float]) -> float:
+    return round(statistics.median(one / other for one, other in zip(better, worse, strict=True)), 3)
+
+
+def void(rounds: Mapping[str, list[float]]) -> str:
+    """What to say of a run in which the peers' own rounds differ too much."""
+    unsteady = [name for name, values in rounds.items() if max(values) > STEADY * min(values)]
+    return f"noisy: rounds of {', '.join(unsteady)} differ by over 20 %" if unsteady else ""

@@ -1,0 +1,1 @@
+"""Benchmarks of snapshots, the append-only file and restarts."""
