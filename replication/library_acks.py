@@ -4,7 +4,7 @@ Libraries are not in the write log. A replica names the digest that it has whene
 counts as its acknowledgement.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from shmcache.limits import LINK_LOOK_MS
@@ -12,8 +12,7 @@ from shmcache.protocol.shm.replication import ReplicationRegion, Word, digest_wo
 
 from .acks import Acknowledgements
 from .libraries import Libraries
-
-Request = Callable[[list[bytes], str, dict[str, Any]], None]
+from .wires import Request
 
 
 class LibraryAcks:

@@ -1,7 +1,7 @@
 """The receiving side: one upstream, followed over two sockets.
 
     resolving   ask the upstream's router where its relay is
-    greeting    ask the relay who it is and whether our positions are still in its rings
+    greeting    the rest of the handshake (handshake.py)
     following   apply the published logs; fetch what is missing; per shard, a full copy where nothing else helps
 
 A full copy of a shard: mark all own entries of its slots as stale, apply slices and log (which clears marks), delete what is still marked. What is
@@ -12,8 +12,9 @@ The link decides; `Wires` (the relay) moves bytes. All times are monotonic secon
 
 import time
 from collections.abc import Callable
+from functools import partial
 from math import inf
-from typing import Any, Literal, Protocol
+from typing import Any, Literal
 
 from shmcache._engine import EngineError, pack_acks
 from shmcache.errors import ProtocolError, ResponseError
@@ -21,12 +22,10 @@ from shmcache.limits import (
     ACK_PAUSE_MS,
     ACK_PAUSE_MS_MAX,
     AWAY_MS,
-    BACKLOG_ATTEMPTS_MAX,
     COPIES_MAX,
     COPY_SILENCE_MS_MAX,
     FETCH_BYTES_MAX,
     FETCH_BYTES_MIN,
-    FETCH_RETRY_MS,
     HEARTBEAT_LATE_MS,
     LINK_LOOK_MS,
     LINK_RETRY_MS,
@@ -41,44 +40,18 @@ from .applying import Applier
 from .backlog import Backlog
 from .following import ShardFollower
 from .frames import Frame, decode
-from .greeting import Refusal, Welcome, check, followed_directly, on_wire, positions_to_follow, reachable
+from .greeting import Refusal, Welcome, positions_to_follow
+from .handshake import Circle, Handshake
 from .lineage import Lineage
 from .patience import Questions
 from .shard_link import Applying, ShardLink
-from .siblings import CatchUp, PartialSync, partial_syncs
+from .siblings import PartialSync, partial_syncs
 from .together import Together
 from .walks import Walks
 from .window import Window
+from .wires import Wires
 
 State = Literal["resolving", "greeting", "following", "refused", "down"]
-
-
-class Wires(Protocol):
-    """What a link needs of the relay that runs it."""
-
-    def open(self, relay: str, log: str) -> None:
-        """Connect to an upstream's relay; nothing is subscribed to yet."""
-
-    def subscribe(self, shards: int) -> None:
-        """Also once more: over a new connection then."""
-
-    def reconnect(self) -> None:
-        """A new connection to the upstream's relay; what was asked over the old one is not answered any more."""
-
-    def close(self) -> None: ...
-    def ask_router(self, call: str, arguments: dict[str, Any]) -> int:
-        """Returns the request id."""
-
-    def ask(self, call: str, arguments: dict[str, Any]) -> int: ...
-    def acknowledge(self, data: bytes) -> None: ...
-
-
-class Listener(Protocol):
-    """Gets what arrives on `Wires`: see `Link`."""
-
-    def answer(self, request_id: int, result: Any) -> None: ...
-    def damaged(self) -> None: ...
-    def log(self, message: bytes) -> None: ...
 
 
 class Link:
@@ -106,15 +79,16 @@ class Link:
         With a `backlog`, `on_event` also hears of `missed`: records of the former primary, to be applied before the link goes on.
         """
         self._objection, self._backlog, self._retry_ms = objection, backlog, retry_ms
-        self._catch_up: CatchUp | None = None
-        self._catch_up_attempts = 0
         self.address, self._wires, self._applier = address, wires, applier
-        self._identity, self._on_event, self._hello = identity, on_event, hello
-        self._own_heads, self._lineage, self.merge = own_heads, lineage, merge
+        self._identity, self._on_event, self._own_heads, self.merge = identity, on_event, own_heads, merge
+        self._remembers_flushes = bool(hello["node"])
+        self._questions = Questions()
+        self._handshake = Handshake(
+            address, wires, self._questions, identity, lambda: on_event("greeting", {}), hello, own_heads,
+            lineage=lineage, merge=merge, objection=objection, has_backlog=backlog is not None,
+        )  # fmt: skip
         self.state: State = "resolving"
-        self.last_error = self._refusal = ""
-        self._relay = ""
-        """Where the upstream's router says that its relay is."""
+        self.last_error = ""
         self.shards: list[ShardLink] = []
         self._walks = Walks(applier, self.shards, self._copied, merge=merge)
         self.welcome: Welcome | None = None
@@ -124,15 +98,11 @@ class Link:
         """Its logs have the records of several shards, in another order than they were written in."""
         self.heard_at = time.monotonic()
         self._retry_at, self._failures = 0.0, 0
-        self._questions = Questions()
         self._beside: dict[str, tuple[int, Callable[[Any], None]]] = {}
         self._log_renewed = True
         """Since the last message of it."""
         self._ticked_at = self.calm_until = 0.0
         """There is nothing to do in `tick` before then."""
-        self._step_asked_at = 0.0
-        self._step_s = FETCH_RETRY_MS / 1000
-        """How long a step of the handshake may take. It doubles after each that took longer."""
         self.acks_due: set[int] = set()
         """Shards of which more is applied than the upstream knows."""
         self._acked_at = 0.0
@@ -156,16 +126,11 @@ class Link:
         self._excuse_absence(now)
         if self.state in ("down", "refused"):
             if now >= self._retry_at:
-                self._restart()
+                self.state = "resolving"
+                self._handshake.start(time.monotonic())
         elif self.state in ("resolving", "greeting"):
-            if not self._step_asked_at:
-                self._begin(now)
-            elif now - self._step_asked_at > self._step_s:
-                self._step_s = min(2 * self._step_s, LINK_SILENCE_MS_MAX / 1000)
-                if self.state == "greeting":
-                    self.fail(f"{self.address} does not answer at its relay address {self._relay}: open that port, or choose one with --relay-listen on that instance")
-                else:
-                    self.fail(f"{self.address} does not answer")
+            if error := self._handshake.tick(now):
+                self.fail(error)
         else:
             if not self._is_heard(now):
                 return
@@ -181,7 +146,7 @@ class Link:
         if away > AWAY_MS / 1000:
             # What came meanwhile has not been looked at yet.
             self.heard_at = min(now, self.heard_at + away)
-            self._step_asked_at = self._step_asked_at and min(now, self._step_asked_at + away)
+            self._handshake.excuse(away, now)
             self._questions.excuse(away)
 
     def _is_heard(self, now: float) -> bool:
@@ -226,14 +191,13 @@ class Link:
             self.heard_at = time.monotonic()
         try:
             match kind:
+                case "replication" if isinstance(result, Exception):
+                    self.fail(str(result))
                 case "replication":
-                    self._resolved(result)
-                case "hello":
-                    self._greeted(result)
-                case "backlog":
-                    self._take_backlog(result)
-                case "lineage":
-                    self._traced(result)
+                    self.state = "greeting"
+                    self._handshake.resolved(result)
+                case "hello" | "backlog" | "lineage":
+                    self._continue_handshake(kind, result)
                 case "fetch":
                     self._fetched(shard, result)
                 case "slice":
@@ -283,16 +247,6 @@ class Link:
         self._on_event("down", {"reason": reason})
 
     # --- connecting ---------------------------------------------------------------------------------
-    def _restart(self) -> None:
-        self.state = "resolving"
-        self._step_asked_at = 0.0
-        self._begin(time.monotonic())
-
-    def _begin(self, now: float) -> None:
-        self._step_asked_at = now
-        self._questions.forget()
-        self._questions.asked(self._wires.ask_router("replication", {}), "replication", now)
-
     def _stop(self, state: State, reason: str) -> None:
         self.calm_until = 0.0
         self.state, self.last_error = state, reason
@@ -301,97 +255,36 @@ class Link:
         self._retry_at = time.monotonic() + min(self._retry_ms << min(self._failures - 1, 8), LINK_RETRY_MS_MAX) / 1000
         self._questions.forget()
         self._walks.close()
-        self._catch_up = None
+        self._handshake.cancel()
         self._wires.close()
 
-    def _resolved(self, result: Any) -> None:
-        if isinstance(result, Exception):
-            return self.fail(str(result))
-        self._relay = reachable(result["relay"], self.address)
-        self._wires.open(self._relay, reachable(result["log"], self.address))
-        self.state = "greeting"
-        self._greet()
-
-    def _greet(self) -> None:
-        self._step_asked_at = time.monotonic()
-        self._on_event("greeting", {})
-        identity = self._identity()
-        fields = {"replica": identity.replica_id, "history": identity.history, "epoch": identity.epoch, "merge": self.merge}
-        if not self.merge and (followed := followed_directly(identity)) is not None:
-            fields["followed"] = on_wire(followed)
-        self._questions.asked(self._wires.ask("hello", self._hello | fields), "hello", self._step_asked_at)
-
-    def _greeted(self, result: Any) -> None:
-        if isinstance(result, Exception):
-            if isinstance(result, ResponseError) and result.code == "FENCED" and self._lineage is not None:
-                # Its epoch may be older because it has just begun to follow this instance.
-                return self._trace(refusal=str(result))
-            return self._refuse(str(result))
-        welcome = Welcome.read(result)
-        identity = self._identity()
+    def _continue_handshake(self, call: str, result: Any) -> None:
         try:
-            check(welcome, identity, merge=self.merge)
+            outcome = self._handshake.answer(call, result)
         except Refusal as refusal:
-            return self._refuse(str(refusal))
-        is_full_sync = len(positions_to_follow(welcome, identity, self._own_heads())) < welcome.shards
-        may_catch_up = is_full_sync and self._backlog is not None and self._catch_up_attempts < BACKLOG_ATTEMPTS_MAX
-        self._catch_up = CatchUp.plan(welcome, identity) if may_catch_up else None
-        if reason := self._objection(welcome, is_full_sync and self._catch_up is None):
-            return self._refuse(reason)
-        if self._catch_up is not None:
-            self._catch_up_attempts += 1
-            return self._ask_backlog(self._catch_up)
-        self.welcome = welcome
-        if welcome.role != "replica" or self.merge or self._lineage is None:
-            return self._follow(welcome)
-        self._trace()
+            self._refuse(str(refusal))
+            if isinstance(refusal, Circle):
+                self._on_event("circle", {})
+            return
+        self.welcome = self._handshake.welcome
+        if isinstance(outcome, Welcome):
+            self._follow(outcome)
+        elif outcome is not None:
+            self.shards, self.is_held = [], True
+            self._on_event("missed", {"catch_up": outcome, "done": partial(self._greet_again, self._generation)})
 
-    def _ask_backlog(self, catch_up: CatchUp) -> None:
-        """The handshake is repeated when this instance has all that its promoted sibling had."""
-        if (arguments := catch_up.question()) is not None:
-            self._step_asked_at = time.monotonic()
-            return self._questions.asked(self._wires.ask("backlog", arguments), "backlog", self._step_asked_at)
-        generation = self._generation
-
-        def applied() -> None:
-            self.is_held = False
-            if generation == self._generation:
-                self._greet()
-
-        self._catch_up, self.shards, self.is_held = None, [], True
-        self._on_event("missed", {"catch_up": catch_up, "done": applied})
-
-    def _take_backlog(self, result: Any) -> None:
-        assert self._catch_up is not None
-        if isinstance(result, Exception):
-            self._catch_up_attempts = BACKLOG_ATTEMPTS_MAX
-            return self._greet()
-        self._catch_up.take(result)
-        self._ask_backlog(self._catch_up)
-
-    def _trace(self, refusal: str = "") -> None:
-        """Ask the upstream whom it follows. `refusal`: why it cannot be followed in any case."""
-        assert self._lineage is not None
-        self._refusal, self._step_asked_at = refusal, time.monotonic()
-        self._questions.asked(self._wires.ask("lineage", self._lineage.question()), "lineage", self._step_asked_at)
-
-    def _traced(self, result: Any) -> None:
-        """The upstream, a replica, has said whom it follows. An older release knows no such question: then there is nothing against it."""
-        assert self._lineage is not None
-        if reason := self._lineage.objection(self.address, result):
-            self._refuse(reason)
-            return self._on_event("circle", {})
-        if self._refusal:
-            return self._refuse(self._refusal)
-        assert self.welcome is not None
-        self._follow(self.welcome)
+    def _greet_again(self, generation: int) -> None:
+        """This instance now has all that its promoted sibling had."""
+        self.is_held = False
+        if generation == self._generation:
+            self._handshake.greet()
 
     def _follow(self, welcome: Welcome) -> None:
         identity = self._identity()
         self.state = "following"
         self.follows_replica = welcome.role == "replica" and not self.merge
         self.heard_at = self._ticked_at = time.monotonic()
-        self._failures, self._log_renewed, self._step_s = 0, True, FETCH_RETRY_MS / 1000
+        self._failures, self._log_renewed = 0, True
         self._wires.subscribe(welcome.shards)
         known = positions_to_follow(welcome, identity, self._own_heads())
         partly: dict[int, PartialSync] = {}
@@ -449,7 +342,7 @@ class Link:
             for wanted in shard.window.wants(now, lost_s):
                 arguments = {"shard": number, "replica": self._identity().replica_id, "copy": shard.window.token, "number": wanted, "history": self._history}
                 # Only an instance with a node number remembers flushes; to others each would be a walk over the index for nothing.
-                arguments |= {"flushes": bool(self._hello["node"]), "from": shard.window.start(wanted), "next": shard.window.next}
+                arguments |= {"flushes": self._remembers_flushes, "from": shard.window.start(wanted), "next": shard.window.next}
                 if shard.partial is not None:
                     arguments |= {"slots": shard.partial.slots, "position": shard.partial.position}
                 self._questions.asked(self._wires.ask("slice", arguments), "slice", now, number, wanted)

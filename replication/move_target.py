@@ -29,13 +29,13 @@ from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.moves import MoveOrders
 
 from .greeting import reachable
-from .link import Listener, Wires
 from .move_durability import Durability
 from .move_job import Job
 from .move_throttle import Ends, Throttle
 from .patience import Questions
 from .relay import Relay
 from .window import Window
+from .wires import Listener, Wires
 
 Connect = Callable[[str, Listener], Wires]
 """Makes the sockets for a router's address."""

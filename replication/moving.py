@@ -83,7 +83,7 @@ class Mover:
         relay, orders = self._relay, self._memory().orders
         identity = relay.identity
         leads = orders.role == identity.role == "primary" and orders.epoch == identity.epoch
-        if not leads or relay.paused or identity.syncing:
+        if not leads or relay.roles.paused or identity.syncing:
             return None
         return identity.epoch, relay.applier.generations
 

@@ -1,7 +1,7 @@
 """The relay: everything that one instance has to do with others. Decides; `shmcache.server.relay` has the sockets.
 
-Roles change here: a replica follows one upstream by a `Link`; a primary follows nobody; two-way peers are primaries that have a link to each
-other. Every relay publishes its own logs, whatever its role, so replicas can be chained.
+A replica follows one upstream by a `Link`, a primary follows none, and active-active peers are primaries with a link to each other.
+Every relay publishes its own logs, whatever its role, so replicas can be chained. Roles change in roles.py.
 """
 
 import time
@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, Protocol
 
 from shmcache._engine import LOG_VERSION, EngineError, unpack_acks
-from shmcache.errors import ConfigError, LimitExceeded, ResponseError
+from shmcache.errors import ResponseError
 from shmcache.limits import (
     CLUSTER_LINK_RETRY_MS,
     IDENTITY_SAVE_MS,
@@ -21,34 +21,26 @@ from shmcache.limits import (
     READY_PATIENCE_S,
     RELAY_IDLE_MS,
     REVIEW_MS,
-    ROLE_CHANGES_MAX,
-    SWITCHOVER_S_MAX,
 )
 from shmcache.protocol.shm.directory import DirectorySnapshot
-from shmcache.protocol.shm.names import check_address
 from shmcache.protocol.shm.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
 from shmcache.protocol.shm.slots import slot_ranges
 
 from .acks import Acknowledgements
-from .applying import Applier, Batch, delete_all
+from .applying import Applier, Batch
 from .arrivals import Arrivals
 from .backlog import Backlog
-from .barriers import Barriers
-from .fencing import Fencer
-from .greeting import Welcome, followed_directly, fork_for, lost_writes
+from .greeting import Welcome, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
-from .link import Link, Wires
+from .link import Link
 from .lost import Loss, save_lost
+from .roles import Roles, nothing
 from .settings import RelayOptions
 from .shipping import Copy, OwnLogs, Publisher
 from .siblings import CatchUp, PartialSync
-from .switchover import Switchover
 from .timeline import Timeline
-
-
-def _nothing() -> None:
-    pass
+from .wires import Wires
 
 
 class Host(Protocol):
@@ -92,15 +84,10 @@ class Relay:
         self.arrivals = Arrivals(region, self.heads)
         self.backlog = Backlog() if settings.in_cluster else None
         self._copies: dict[tuple[str, int], Copy] = {}
-        self._fencer: Fencer | None = None
-        self._may_return = False
-        """It was told to give its role up, and has not followed anyone since."""
-        self._switchover: Switchover | None = None
+        self.roles = Roles(self, settings, host.ask, host.request, log)
         self._save_at = self._review_at = 0.0
         self.source: Link | None = None
         """Of a replica: the link that its data came by. It may be closed."""
-        self._barriers = Barriers()
-        self._is_promoting = False
         self.lost_writes = 0
         self.loss = Loss()
         self._ready: Callable[[str], None] | None = None
@@ -108,21 +95,15 @@ class Relay:
         self._say_by = 0.0
         self._timelines = [Timeline() for _ in range(logs.shards)]
         self._noted_heads: dict[int, int] = {}
-        self.paused = False
         self.objection: Callable[[Welcome, bool], str] = lambda _welcome, _is_full_sync: ""
         """See `Link`. A cluster node's `Steering` sets it."""
-        self.needs_sync = False
-        """The link waits with a full sync, because this node is the standby."""
         self.is_read_replica = False
         """The handshake says so, because the primary may not have read this node's record yet."""
-        self._stamp_floor = 0
-        self._leading: object = None
-        """Identifies the `lead` that is under way."""
         region.store(Word.FORWARD_WRITES, int(settings.forward_writes))
         self._note_needed(settings.min_replicas, settings.min_replicas_silence_ms)
 
     # --- identity -----------------------------------------------------------------------------------
-    def _change(self, **changes: Any) -> None:
+    def update_identity(self, **changes: Any) -> None:
         """Note who this instance is now; in the region before anything follows from it."""
         self.identity = replace(self.identity, **changes)
         self.region.store_identity(self.identity)
@@ -141,37 +122,36 @@ class Relay:
             self._ready, self._say_by = ready, time.monotonic() + READY_PATIENCE_S
 
         configured = self._settings.replica_of
-        self._change(relay_endpoint=endpoints[0], log_endpoint=endpoints[1])
+        self.update_identity(relay_endpoint=endpoints[0], log_endpoint=endpoints[1])
         if self._settings.in_cluster:
             # The role comes from the agent's orders. Until then the workers keep theirs.
-            self._change(configured="", fence="")
+            self.update_identity(configured="", fence="")
             return done()
         if configured != self.identity.configured:
             before = self.identity
-            self._change(configured=configured, role="replica" if configured else "primary", upstream=configured)
+            self.update_identity(configured=configured, role="replica" if configured else "primary", upstream=configured)
             if configured:
                 told = done
 
                 def found(error: Exception | None) -> None:
                     if error is None:
-                        return self._tell_workers(told)
-                    self._change(configured=before.configured, role=before.role, upstream=before.upstream)
+                        return self.roles.tell_workers(told)
+                    self.update_identity(configured=before.configured, role=before.role, upstream=before.upstream)
                     refused(str(error))
 
                 self.lineage.look_into(configured, found)
-                done = _nothing
+                done = nothing
         elif configured and self.identity.role == "primary":
             self._log.warning("ignoring --replica-of: this instance was promoted and stays the primary", replica_of=configured, epoch=self.identity.epoch)
         if self.identity.role == "replica":
-            self._follow(self.identity.upstream)
+            self.follow(self.identity.upstream)
         elif self.identity.followed and not self._settings.peers:
             # A former replica that takes writes cannot resume from its old positions.
-            self._change(followed={})
+            self.update_identity(followed={})
         for address in self._settings.peers[:PEERS_MAX]:
             self._add_link(address, merge=True)
-        if self.identity.fence:
-            self._begin_fencing(self.identity.fence)
-        self._tell_workers(done)
+        self.roles.start_fencing()
+        self.roles.tell_workers(done)
 
     @property
     def lacks_data(self) -> str:
@@ -196,16 +176,6 @@ class Relay:
             self._say_by = inf
             ready(reason)
 
-    def _tell_workers(self, done: Callable[[], None] = _nothing) -> None:
-        arguments = {
-            "replica": self.identity.role == "replica",
-            "primary": self.identity.upstream,
-            "epoch": self.identity.epoch,
-            "paused": self.paused or self._is_promoting,
-            "stamp": self._stamp_floor,
-        }
-        self.applier.everywhere("role", arguments, done)
-
     def _note_needed(self, replicas: int, silence_ms: int) -> None:
         self.acks.silence_ms_max = silence_ms
         self.region.store(Word.REPLICAS_SILENCE_MS, silence_ms)
@@ -215,7 +185,7 @@ class Relay:
         """Have writes refused while fewer replicas are good, which no good one is after such a silence. `done` is called when all workers know it."""
         self._note_needed(replicas, silence_ms)
         self.acks.review(self.heads(), time.monotonic())
-        self._tell_workers(done)
+        self.roles.tell_workers(done)
 
     # --- links --------------------------------------------------------------------------------------
     def _add_link(self, address: str, *, merge: bool) -> Link:
@@ -259,21 +229,21 @@ class Relay:
                 self._timelines[shard].note(end, seqs[shard], now)
         return heads
 
-    def _follow(self, address: str, done: Callable[[], None] = _nothing) -> None:
+    def follow(self, address: str, done: Callable[[], None] = nothing) -> None:
         """Connect once every worker is a replica and has applied what it was given. Only then do the positions describe the data."""
-        self._drop_links()
+        self.drop_links()
         link = self._add_link(address, merge=False)
         link.is_held = True
         if self.region.word(Word.STALE_MARKS):
-            self._change(syncing=True)
+            self.update_identity(syncing=True)
 
         def told() -> None:
             link.is_held = False
             done()
 
-        self._tell_workers(told)
+        self.roles.tell_workers(told)
 
-    def _drop_links(self) -> None:
+    def drop_links(self) -> None:
         for link in self.links.values():
             link.close()
         self.links.clear()
@@ -284,17 +254,12 @@ class Relay:
             # Given up, but a worker still had something of it.
             return
         match name:
-            case "circle" if self._may_return:
-                # Whom it was told to follow did not answer then, and turns out to follow this instance.
-                self._log.error("staying the primary: the requested upstream is a replica of this instance", upstream=link.address)
-                self._may_return = False
-                self._drop_links()
-                self._change(role="primary", upstream="", syncing=False)
-                self._tell_workers()
+            case "circle":
+                self.roles.on_circle(link.address)
             case "greeting":
                 self.save()
             case "welcome":
-                self._may_return = False
+                self.roles.on_welcome()
                 welcome = fields["welcome"]
                 self._log.info(
                     "following", upstream=link.address, upstream_name=welcome.instance, epoch=welcome.epoch, copying=fields["copying"]
@@ -307,10 +272,10 @@ class Relay:
                     followed = link.followed()
                     if followed is not None:
                         # Before anything is applied: from then on the own logs go on past the fork.
-                        self._change(followed={link.address: followed})
+                        self.update_identity(followed={link.address: followed})
                     if welcome.epoch != self.identity.epoch:
-                        self._change(epoch=welcome.epoch)
-                        self._tell_workers()
+                        self.update_identity(epoch=welcome.epoch)
+                        self.roles.tell_workers()
             case "missed":
                 self._apply_missed(fields["catch_up"], fields["done"])
             case "copy" if not link.merge:
@@ -319,7 +284,7 @@ class Relay:
                 else:
                     self._log.info("full sync started", upstream=link.address, shards=fields["shards"], reason=fields.get("reason", "handshake"))
                 # Whoever follows this instance must not take this in-between for a state of anything.
-                self._change(syncing=True, followed={}, history=new_identity().history, fork=None)
+                self.update_identity(syncing=True, followed={}, history=new_identity().history, fork=None)
             case "copied":
                 self._log.info("full sync of a shard finished", upstream=link.address, **fields)
                 if not link.is_copying:
@@ -341,12 +306,12 @@ class Relay:
         address = next(address for address in self.identity.followed if address != INDIRECT)
         meanwhile = {address: replace(self.identity.followed[address], exact=False)}
         self.source = None
-        self._change(followed=meanwhile)
+        self.update_identity(followed=meanwhile)
         applied: list[Batch] = []
 
         def finished() -> None:
             if len(applied) == len(catch_up.records) and self.identity.followed is meanwhile:
-                self._change(followed={address: catch_up.after})
+                self.update_identity(followed={address: catch_up.after})
                 self._log.info("caught up from the new primary's backlog", bytes=catch_up.size)
             done()
 
@@ -361,11 +326,11 @@ class Relay:
         followed = link.followed()
         assert followed is not None
         if link.merge:
-            self._change(followed=self.identity.followed | {link.address: followed})
+            self.update_identity(followed=self.identity.followed | {link.address: followed})
             return
         self.region.store(Word.STALE_MARKS, 0)
         # What the own logs hold no longer leads from their beginning to these data: another lineage.
-        self._change(syncing=False, followed={link.address: followed}, history=new_identity().history, fork=None)
+        self.update_identity(syncing=False, followed={link.address: followed}, history=new_identity().history, fork=None)
 
     def _follows(self, history: int) -> bool:
         """Whether it has had data of that history already: then what its own logs hold behind the fork is not its own."""
@@ -383,196 +348,6 @@ class Relay:
             "writes that were never replicated are dropped",
             upstream=link.address, records=count, beyond_ring_bytes=missed_bytes, saved_to=str(path) if path else "",
         )  # fmt: skip
-
-    # --- changes of role ----------------------------------------------------------------------------
-    def told_to_replicate(self, address: str, done: Callable[[Exception | None], None]) -> None:
-        """Become a replica of `address`, unless that one follows this instance: `done` hears of it. Raises ConfigError."""
-        check_address(address)
-        if self._settings.peers:
-            raise ConfigError("this instance has active-active peers, so it cannot also be a replica")
-        self._admit_role_change()
-
-        def found(error: Exception | None) -> None:
-            if error is not None:
-                return done(error)
-            is_primary = self.identity.role == "primary"
-            self.replicate(address, self._barriers.add(lambda: done(None)))
-            self._may_return = is_primary
-
-        self.lineage.look_into(address, found)
-
-    def _admit_role_change(self) -> None:
-        if self._barriers.is_full:
-            raise LimitExceeded(f"{ROLE_CHANGES_MAX} role changes are already waiting for the workers (ROLE_CHANGES_MAX)")
-
-    def replicate(self, address: str, done: Callable[[], None] = _nothing, *, reconnect: bool = False) -> None:
-        """Become a replica of `address`, which is known to be no replica of this instance. `done` is called when all workers know.
-
-        With `reconnect`, a link to that address is connected again.
-        """
-        if not reconnect and self.identity.role == "replica" and self.identity.upstream == address and self.links and not self._is_promoting:
-            return self._tell_workers(done)
-        self._log.info("becoming a replica", upstream=address)
-        self._may_return = self._is_promoting = False
-        self._fencer = self._leading = None
-        # Before the router forwards anything: they are of another upstream, and of other shards.
-        self.arrivals.forget()
-        self.region.store(Word.UPSTREAM_SHARDS, 0)
-        self._change(role="replica", upstream=address, fence="")
-        self._follow(address, done)
-
-    def promote(self, done: Callable[[Exception | None], None], epoch: int | None = None) -> None:
-        """Become the primary with a new epoch, after the workers have applied what was received. Raises LimitExceeded."""
-        self._admit_role_change()
-
-        def applied() -> None:
-            if self._is_promoting:
-                self._become_primary(epoch or self.identity.epoch + 1)
-            if self.identity.role != "primary":
-                return done(ConfigError(f"the instance became a replica of {self.identity.upstream} during its promotion"))
-            self._tell_workers(self._barriers.add(lambda: done(None)))
-
-        if self.identity.role == "primary":
-            self._resume()
-            return applied()
-        for link in self.links.values():
-            link.close()
-        # The workers pause, so a write that overtakes the role change is retried instead of refused.
-        self._is_promoting = True
-        self._tell_workers(self._barriers.add(applied))
-
-    def lead(self, epoch: int, stamp: int, done: Callable[[], None], *, is_paused: bool) -> None:
-        """In a cluster: be the primary of this epoch, with stamps above `stamp`. `done` is called when all workers know."""
-        self.paused, self._stamp_floor, self.needs_sync = is_paused, stamp, False
-        self._leading = token = object()
-
-        def applied() -> None:
-            if self._leading is not token:
-                return
-            if self.identity.syncing:
-                self._log.warning("promoted during a full sync: the incomplete data are deleted")
-                return delete_all(self.applier, emptied)
-            if self.identity.role == "replica":
-                self._become_primary(epoch)
-            self._is_promoting = False
-            self._change(epoch=epoch, followed={})
-            self._tell_workers(done)
-
-        def emptied() -> None:
-            if self._leading is token:
-                self.source = None
-                self.region.store(Word.STALE_MARKS, 0)
-                self._change(syncing=False, followed={}, history=new_identity().history, fork=None)
-                applied()
-
-        if self.identity.role == "primary" and not self.identity.syncing:
-            return applied()
-        for link in self.links.values():
-            link.close()
-        self._is_promoting = True
-        self._tell_workers(applied)
-
-    def lower_epoch(self, epoch: int) -> None:
-        """In a cluster, etcd decides. A higher epoch, from before etcd lost data, would fence the set's primary."""
-        if self.identity.epoch > epoch:
-            self._log.warning("following a primary with a lower epoch than this node's data", epoch=epoch, own=self.identity.epoch)
-            self._change(epoch=epoch)
-
-    def stand_aside(self, done: Callable[[], None]) -> None:
-        """In a cluster: follow no instance. The workers keep their role, and have no lease."""
-        self._leading, self._is_promoting = None, False
-        self._drop_links()
-        self._tell_workers(done)
-
-    def _become_primary(self, epoch: int) -> None:
-        self.save()
-        upstream, followed, fork = self.identity.upstream, followed_directly(self.identity), self.identity.fork
-        if followed is not None:
-            fork = Fork(followed.history, epoch, followed.positions, self.heads(), followed.exact)
-        if self.identity.syncing:
-            self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")
-            self.region.store(Word.STALE_MARKS, 1)
-        self._drop_links()
-        self.source, self._is_promoting = None, False
-        # In a cluster the lease has fenced the former primary.
-        fence = "" if self._settings.in_cluster else upstream
-        self._change(role="primary", upstream="", epoch=epoch, followed={}, fork=fork, syncing=False, fence=fence)
-        self._log.info("promoted", epoch=epoch)
-        if fence:
-            self._begin_fencing(fence)
-
-    def _begin_fencing(self, address: str) -> None:
-        def arguments() -> dict[str, Any]:
-            return {"epoch": self.identity.epoch, "router": self._settings.announce, "replica": self.identity.replica_id}
-
-        self._fencer = Fencer(address, self._host.ask, arguments)
-
-    def fenced(self, epoch: int, router: str) -> bool:
-        """Another instance says that it has replaced this one. True if this one is no primary any more."""
-        if epoch <= self.identity.epoch and self.identity.role == "primary":
-            return False
-        if self.identity.role == "primary":
-            self._log.warning("replaced by another primary", primary=router, epoch=epoch)
-            switchover, self._switchover = self._switchover, None
-            self.paused = False
-            if switchover is not None and switchover.target.router == router:
-                # What it said itself was lost.
-                switchover.reply({"primary": router, "epoch": epoch})
-            if router:
-                self.replicate(router)
-            else:
-                self._change(role="replica", upstream="")
-                self._tell_workers()
-        return True
-
-    # --- planned switch-over ------------------------------------------------------------------------
-    def switchover(self, to: str, route: list[bytes], reply: Callable[[Any], None]) -> None:
-        """Hand the role over to a follower, by its name, id or address. Raises ConfigError."""
-        if self.identity.role != "primary":
-            raise ConfigError("only a primary can start a switchover")
-        found = [f for f in self.acks.followers.values() if to in (f.replica_id, f.name, f.router) and f.is_connected(time.monotonic())]
-        if len(found) != 1:
-            raise ConfigError(f"{len(found)} connected replicas are named {to!r}; a switchover needs exactly one")
-        if not found[0].router:
-            raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
-        self.paused = True
-        now, heads = time.monotonic(), self.heads()
-        close = [f for f in self.acks.followers.values() if f.is_connected(now) and self.acks.is_close(f, heads)]
-        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, reply, close)
-        self._log.info("switchover started", to=found[0].name)
-        self._tell_workers(self._switchover.writes_have_stopped)
-
-    def _resume(self) -> None:
-        if self.paused:
-            self.paused, self._switchover = False, None
-            self._tell_workers()
-
-    def promoted(self, replica_id: str, epoch: int) -> None:
-        """The follower that was asked has taken the role."""
-        switchover = self._switchover
-        if switchover is None or switchover.target.replica_id != replica_id:
-            return
-        self._switchover, self.paused = None, False
-        self.replicate(switchover.target.router)
-        switchover.reply({"primary": switchover.target.router, "epoch": epoch})
-
-    def _drive_switchover(self, now: float) -> None:
-        switchover = self._switchover
-        if switchover is None:
-            return
-        if switchover.ready_to_hand_over(self.heads(), now):
-            self._host.request(switchover.target.route, "promote", {"epoch": self.identity.epoch + 1, "libraries": self.libraries.digest()})
-            switchover.asked_at = now
-        if now > switchover.until:
-            if switchover.asked_at is not None:
-                # It may have taken the role: then it will say so, and only then does anyone know. No writes until then.
-                self._log.error("the replica has not answered the switchover request; writes are refused until its role is known", to=switchover.target.name)
-                switchover.reply(ResponseError("UNAVAILABLE", "the replica has not answered; `shmcache promote` makes this instance the primary again"))
-                self._switchover = None
-            else:
-                self._log.warning("switchover aborted: the replica did not catch up in time", to=switchover.target.name)
-                switchover.reply(ResponseError("TIMEOUT", "the replica did not catch up in time; nothing has changed"))
-                self._resume()
 
     # --- what others ask ----------------------------------------------------------------------------
     def hello(self, route: list[bytes], arguments: dict[str, Any], now: float) -> dict[str, Any]:
@@ -659,7 +434,7 @@ class Relay:
     # --- time ---------------------------------------------------------------------------------------
     def idle_ms(self, now: float) -> float:
         """For how long only a message needs `tick`. Not positive while records are applied or the role changes."""
-        if not self.applier.idle or self._barriers or self._switchover or self._fencer or self._ready:
+        if not self.applier.idle or self.roles.needs_ticks or self._ready:
             return 0.0
         return min(((link.idle_until - now) * 1000 for link in self.links.values()), default=RELAY_IDLE_MS)
 
@@ -676,14 +451,8 @@ class Relay:
 
     def _review(self, now: float) -> None:
         self.libraries.tick(self.links.values(), now)
-        if self._fencer is not None:
-            self._fencer.tick(now)
-            if self._fencer.done:
-                self._fencer = None
-                self._change(fence="")
-        self._barriers.tick(now)
+        self.roles.tick(now)
         self._say_ready(now)
-        self._drive_switchover(now)
         self.publisher.fetches.review(now)
         self.acks.review(self._note_logs(now) if self.acks.followers else {}, now)
         self.publisher.attend(self.acks.anyone(now), awaited=self._is_awaited(now))
@@ -705,7 +474,7 @@ class Relay:
         elif (followed := self.source.followed()) is not None:
             known = {self.source.address: followed} | ({INDIRECT: self.source.indirect} if self.source.indirect else {})
         if known != self.identity.followed:
-            self._change(followed=known)
+            self.update_identity(followed=known)
 
     def stop(self) -> None:
         """The process ends. With the links closed, the positions are exact unless a worker is still applying records."""

@@ -15,11 +15,12 @@ from shmcache.protocol.wire.slot_owners import text_of
 
 from .disk_watch import DiskWatch
 from .greeting import Welcome
-from .library_acks import LibraryAcks, Request
+from .library_acks import LibraryAcks
 from .memory_watch import MemoryWatch
 from .moving import MoveHost, Mover
 from .relay import Relay
 from .whole_slots import WholeSlots
+from .wires import Request
 
 
 class Steering:
@@ -42,6 +43,8 @@ class Steering:
         self._holds_replies = True
         self._stamp = -1
         self._is_asking = False
+        self._needs_sync = False
+        """The link waits with a full sync, because this node is the standby."""
         self._whole_slots_text = lru_cache(maxsize=1)(text_of)
         relay.objection = self._objection
         relay.is_read_replica = self._memory().node.is_read_replica
@@ -70,14 +73,15 @@ class Steering:
         relay.acks.require(standbys, len(orders.members))
         done = partial(self._ask_workers, partial(self._note_obeyed, orders.serial))
         if orders.role == "primary":
-            relay.lead(orders.epoch, orders.stamp, done, is_paused=orders.is_paused)
+            self._needs_sync = False
+            relay.roles.lead(orders.epoch, orders.stamp, done, is_paused=orders.is_paused)
         elif not orders.role:
-            relay.stand_aside(done)
+            relay.roles.stand_aside(done)
         else:
             is_other = (before.primary, before.epoch) != (orders.primary, orders.epoch)
-            relay.paused = False
-            relay.lower_epoch(orders.epoch)
-            relay.replicate(orders.upstream, done, reconnect=is_other or relay.needs_sync)
+            relay.roles.paused = False
+            relay.roles.lower_epoch(orders.epoch)
+            relay.roles.replicate(orders.upstream, done, reconnect=is_other or self._needs_sync)
 
     def _ask_workers(self, take: Callable[[list[dict[str, Any]]], None]) -> None:
         answers: list[dict[str, Any]] = []
@@ -96,9 +100,9 @@ class Steering:
         if (welcome.role, welcome.epoch) != ("primary", orders.epoch):
             return f"node {name_of(orders.primary)} is not the primary of epoch {orders.epoch} yet"
         if is_full_sync and orders.is_standby:
-            self._relay.needs_sync = True
+            self._needs_sync = True
             return "the standby needs a full sync, and waits until it is replaced"
-        self._relay.needs_sync = False
+        self._needs_sync = False
         return ""
 
     def report(self, *, wants_stamp: bool) -> RelayReport:
@@ -129,7 +133,7 @@ class Steering:
             is_replica=relay.identity.role == "replica",
             epoch=relay.identity.epoch,
             is_syncing=relay.identity.syncing,
-            needs_sync=relay.needs_sync,
+            needs_sync=self._needs_sync,
             link_error=shown(next((one.last_error for one in relay.links.values()), ""))[:500],
             disk_error=self._disk.error(heads, now),
             lacks_memory=self._memory_watch.lacks_memory(heads, now),

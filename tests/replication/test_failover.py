@@ -119,6 +119,28 @@ def test_a_switchover_that_the_replica_cannot_follow_changes_nothing():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_the_pause_after_an_unanswered_switchover_ends_with_the_next_role(is_reachable: bool):
+    with pair(second={"relay_listen": "tcp://127.0.0.1:0"}) as (one, two), primary() as three:
+        stopped = [relay_pid(two), *([] if is_reachable else [relay_pid(three)])]
+        try:
+            for pid in stopped:
+                os.kill(pid, signal.SIGSTOP)
+            with pytest.raises(ShmcacheError, match="has not answered"):
+                relay_call(one.name, "switchover", {"to": two.name}, 20)
+            assert status(one)["paused"]
+            relay_call(one.name, "replicate", {"primary": three.tcp}, 20)
+            if is_reachable:
+                wait_until(lambda: not status(one)["paused"], 10, "the pause ends")
+            assert not relay_call(one.name, "promote")["paused"]
+            with shmcache.connect(one.url) as client:
+                assert client.set("k", "v")
+        finally:
+            for pid in stopped:
+                os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.slow
 def test_roles_that_make_no_sense():
     with pair() as (one, two):
         for name, call, arguments in (

@@ -65,9 +65,9 @@ class RelayCalls:
             case "backlog" if relay.backlog is not None:
                 return relay.backlog.answer(*(int(arguments[name]) for name in ("history", "shard", "start", "end")))
             case "fence":
-                return {"understood": relay.fenced(int(arguments["epoch"]), str(arguments["router"]))}
+                return {"understood": relay.roles.fenced(int(arguments["epoch"]), str(arguments["router"]))}
             case "promoted":
-                relay.promoted(str(arguments["replica"]), int(arguments["epoch"]))
+                relay.roles.promoted(str(arguments["replica"]), int(arguments["epoch"]))
                 return None
             case "digests" | "entries" | "large_keys":
                 return verify_calls.answer(relay.logs.reader, self._shard(arguments), call, arguments)
@@ -91,7 +91,7 @@ class RelayCalls:
             case "replicate" | "demote":
                 if not arguments.get("primary"):
                     raise ConfigError("a replica needs a primary to follow")
-                relay.told_to_replicate(str(arguments["primary"]), lambda error: reply(error or self.status()))
+                relay.roles.demote(str(arguments["primary"]), lambda error: reply(error or self.status()))
                 return None
             case "need_replicas":
                 relay.need_replicas(int(arguments["replicas"]), int(arguments["silence_ms"]), lambda: reply(self.status()))
@@ -99,10 +99,10 @@ class RelayCalls:
             case "promote":
                 if arguments.get("needs_complete") and relay.identity.syncing:
                     raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: promote another replica, or add --accept-loss")
-                relay.promote(lambda error: reply(error or self.status()))
+                relay.roles.promote(lambda error: reply(error or self.status()))
                 return None
             case "switchover":
-                relay.switchover(str(arguments["to"]), route, reply)
+                relay.roles.switchover(str(arguments["to"]), reply)
                 return None
             case "forget":
                 if not relay.acks.forget(str(arguments["replica"])):
@@ -132,7 +132,7 @@ class RelayCalls:
             "log_bytes": sum(relay.heads().values()),
             "upstream": identity.upstream,
             "lacks_data": relay.lacks_data,
-            "paused": relay.paused,
+            "paused": relay.roles.paused,
             "relay": identity.relay_endpoint,
             "log": identity.log_endpoint,
             "lost_writes": relay.lost_writes,

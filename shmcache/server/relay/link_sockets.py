@@ -13,7 +13,7 @@ from ...protocol.connections.host_addresses import Unresolved
 from ...protocol.wire import codec, frames
 from ...protocol.wire.control import read_reply
 from ...replication.frames import topic
-from ...replication.link import Listener
+from ...replication.wires import Listener
 from ..common.connection import Connection, Network
 
 _NOW: Final = int(zmq.NOBLOCK)
@@ -21,7 +21,7 @@ _LATE_LINGER_MS: Final = 2000
 
 
 class SocketWires:
-    """Implements `link.Wires`. `link` returns the link, or None once the relay has dropped it."""
+    """Implements `Wires`. `link` returns the link, or None once the relay has dropped it."""
 
     def __init__(
         self,

@@ -47,12 +47,12 @@ from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
 from ...protocol.wire.needs import parse_ack
 from ...replication.applying import Applier, ApplyFailed
-from ...replication.link import Listener
 from ...replication.move_disk import Disk
 from ...replication.moving import MoveHost
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
 from ...replication.steering import Steering
+from ...replication.wires import Listener
 from ..common import exit_codes
 from ..common.callers import KeyedRouter
 from ..common.connection import Connection, Network
@@ -367,7 +367,7 @@ class RelayProcess:
             def promote() -> None:
                 # The primary asks again.
                 with contextlib.suppress(LimitExceeded):
-                    self.relay.promote(promoted, int(arguments["epoch"]))
+                    self.relay.roles.promote(promoted, int(arguments["epoch"]))
 
             self.relay.libraries.catch_up(self.relay.links.values(), arguments.get("libraries"), promote)
 
