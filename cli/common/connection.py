@@ -82,14 +82,15 @@ def open_client(url: str | None, timeout: float) -> Any:
 def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
     """The reply to one command as the protocol has it, not as a Python method returns it."""
     from shmcache.client.arguments import plain
-    from shmcache.client.session import command_steps
+    from shmcache.client.execution import execute_command
+    from shmcache.client.shards import command_steps
     from shmcache.errors import ResponseError
 
     with open_client(url, timeout).open() as client:
         name = words[0].decode("utf-8", "replace").upper()
         # The steps below the client's methods, because those turn statuses and texts into Python values.
         args, deadline = plain((name, *words[1:])), client._deadline(timeout)
-        steps = client._sets.command_steps(args, deadline) if client._sets else command_steps(client._route, args, deadline)
+        steps = execute_command(client._session, args, deadline) if client._sets else command_steps(client._route, args, deadline)
         reply = client._drive(steps)
         if not isinstance(reply, ResponseError):
             note_scope(client, url, args, timeout)
@@ -118,7 +119,7 @@ def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: flo
 def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
     """As `raw_reply`, for a pipeline on an open client's own set. Errors stand in their places."""
     from shmcache.client.arguments import plain
-    from shmcache.client.session import pipeline_steps
+    from shmcache.client.shards import pipeline_steps
 
     steps = pipeline_steps(client._route, [plain(tuple(command)) for command in commands], client._deadline(None))
     return list(client._drive(steps))

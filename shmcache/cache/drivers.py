@@ -169,14 +169,15 @@ class Driver(ABC):
                         await self._catch_up(target, slots)
                 return
             except WrongSet as error:
-                if self.client._is_pinned:
+                if self.client._session.is_pinned:
                     raise
-                await self._drive(self.client._follow(error, deadline, attempt))
+                session = self.client._session
+                await self._drive(session.follow_steps(error, deadline, attempt, session.used_routes()))
 
     async def refresh(self) -> None:
         """In a cluster: learn the present owners of the slots."""
-        if in_cluster(self.client) and not self.client._is_pinned:
-            await self._drive(self.client._refresh(self.client._deadline(None)))
+        if in_cluster(self.client) and not self.client._session.is_pinned:
+            await self._drive(self.client._session.refresh_steps(self.client._deadline(None)))
 
     async def _drive(self, steps: Steps) -> None:
         await self._ask(lambda client: client._drive(steps))

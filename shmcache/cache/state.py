@@ -69,7 +69,7 @@ def _send(client: Client, outage: Outage, commands: Sequence[Command]) -> list[A
 def _if_fresh(client: ClientCore, read: _Read, *arguments: Any) -> Any:
     """The driver knows what to answer while the node is further behind than `max_staleness`."""
     try:
-        client._check_fresh()
+        client._session.check_fresh()
     except TooStale:
         return UNSURE
     return read(*arguments)

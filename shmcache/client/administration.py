@@ -7,8 +7,7 @@ from typing import Any, Final
 from ..protocol.commands import Args
 from ..protocol.wire import frames
 from ..protocol.wire.codec import encode_control
-from .exchange import Deadline, Request, Step, exchange
-from .hub import sole
+from .exchange import Deadline, Request, Step, exchange, sole
 from .routes import LocalRoute, RouterRoute
 
 COMMANDS: Final = frozenset({"BGREWRITEAOF", "BGSAVE", "CONFIG", "LASTSAVE", "SAVE", "SLOWLOG"})

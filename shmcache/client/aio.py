@@ -12,8 +12,8 @@ from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
 from .arguments import Key, Value, key_list, plain
-from .calls import Rest
 from .core import NOT_READ, ClientCore
+from .detour import Rest
 from .exchange import Request, Steps
 from .hub import ShardRequest, asking_steps
 from .lock import AsyncLock
@@ -23,7 +23,6 @@ from .pipeline import PipelineCore
 from .pubsub_aio import PubSub
 from .script_methods import AsyncScript
 from .url import Url
-from .waiting import waiting_steps
 
 
 class Client(ClientCore):
@@ -47,7 +46,7 @@ class Client(ClientCore):
         **keys: str | None,
     ) -> None:
         super().__init__(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)
-        self._channels = LoopChannels(self._access)
+        self._use_channels(LoopChannels(self._access))
 
     def register_script(self, script: str | bytes) -> AsyncScript:
         """Return an `AsyncScript`, which is called with `keys=` and `args=`."""
@@ -86,7 +85,7 @@ class Client(ClientCore):
         return await self._run_async(("MGET", *wanted), timeout)
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args, self._route, self._database, self)
+        steps = self._waiting_steps(args)
         result = None
         while True:
             try:
@@ -109,7 +108,7 @@ class Client(ClientCore):
     async def _ask_hub_async(
         self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None
     ) -> Any:
-        return finish(await self._channels.run(asking_steps(self, request, self._deadline(timeout))))
+        return finish(await self._channels.run(asking_steps(self._session, request, self._deadline(timeout))))
 
     async def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None

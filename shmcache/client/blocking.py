@@ -10,9 +10,9 @@ from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
 from .arguments import Key, Value, key_list, plain
-from .calls import Rest
 from .channels import Channels
 from .core import NOT_READ, ClientCore
+from .detour import Rest
 from .exchange import Request, Step
 from .hub import ShardRequest, asking_steps
 from .lock import Lock
@@ -22,7 +22,6 @@ from .pubsub import PubSub
 from .routes import LocalRoute
 from .script_methods import Script
 from .url import Url
-from .waiting import waiting_steps
 
 _Result = TypeVar("_Result")
 
@@ -47,7 +46,7 @@ class Client(ClientCore):
         **keys: str | None,
     ) -> None:
         super().__init__(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)
-        self._channels = Channels(self._access)
+        self._use_channels(Channels(self._access))
 
     def register_script(self, script: str | bytes) -> Script:
         """Return a `Script`, which is called with `keys=` and `args=`."""
@@ -122,7 +121,7 @@ class Client(ClientCore):
         return self._drive(self._steps(args, timeout)) if result is NOT_READ else result
 
     def _run_waiting(self, args: tuple[Any, ...]) -> Any:
-        steps = waiting_steps(args, self._route, self._database, self)
+        steps = self._waiting_steps(args)
         result = None
         while True:
             try:
@@ -135,7 +134,7 @@ class Client(ClientCore):
                 result = error
 
     def _ask_hub(self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None) -> Any:
-        return finish(self._drive(asking_steps(self, request, self._deadline(timeout))))
+        return finish(self._drive(asking_steps(self._session, request, self._deadline(timeout))))
 
     def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None
@@ -167,7 +166,7 @@ class Client(ClientCore):
     def close(self) -> None:
         """Close sockets and unmap shared memory. The client reconnects if it is used again."""
         self._channels.close()
-        self._channels = Channels(self._access)
+        self._use_channels(Channels(self._access))
         self._leave_reader()
         self._route.detach()
 

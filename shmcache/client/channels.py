@@ -19,11 +19,11 @@ from ..protocol.wire.lines import same_path
 from ..protocol.wire.zmtp import SCHEMES as ZMTP
 from .access import Access
 from .budget import BUDGET
-from .endpoints import DATA, PROBE, REFUSED, unmarked
+from .endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
 from .exchange import Reply, Send, Step, refusal_of
 from .lines import LineChannel, Sent
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
-from .streams import SCHEME, StreamChannel
+from .streams import StreamChannel
 
 _Result = TypeVar("_Result")
 _POLL_S = CLIENT_POLL_MS / 1000
@@ -209,7 +209,7 @@ class Channels:
             self._close_predecessors(endpoint)
         if self.has_lines(endpoint):
             return LineChannel(endpoint)
-        return StreamChannel(endpoint) if endpoint.startswith(SCHEME) else _Channel(endpoint, self.access)
+        return StreamChannel(endpoint) if endpoint.startswith(UNIX) else _Channel(endpoint, self.access)
 
     def _close_predecessors(self, endpoint: str) -> None:
         """Lines to workers that this one has replaced will not be used again."""

@@ -12,30 +12,34 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Self
 
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired
-from ..errors import CommandFailed, ConfigError, ResponseError, TooStale, WrongSet
+from ..errors import CommandFailed, ConfigError
 from ..limits import CLIENT_TIMEOUT_S
-from ..protocol.commands import LOCAL, READ_ONLY, Args
+from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.wire.needs import Ack
-from .access import Access, find_access, settings_of
-from .calls import Call, Pools, Rest, calling, dispatcher, no_call
-from .cursors import CURSOR_AT, scan_steps
-from .databases import DatabaseReader, all_keys_steps, entered
-from .exchange import Deadline, Step
-from .hub import ChannelMethods, HubRoute, publisher
-from .local import read, read_steps
+from .access import Access, Network, find_access, settings_of
+from .calls import Call, Pools, calling, dispatcher, no_call
+from .databases import DatabaseReader
+from .detour import Rest
+from .exchange import Deadline, Step, Steps
+from .execution import execute_command
+from .hub import ChannelMethods, publisher
+from .hub_route import HubRoute
+from .local import read
 from .methods import CommandMethods
 from .options import NO_OPTIONS, RequestOptions
+from .parking import park_steps
 from .replies import finish
 from .routes import Attachment, LocalRoute, RouterRoute
 from .server_methods import ServerMethods
-from .session import command_steps
+from .session import Session
 from .unsupported import explain_missing
 from .url import OPTIONS, Url, given_url, parse
+from .waiting import waiting_steps
 
 if TYPE_CHECKING:
-    from .sets import Sets
+    from .pinned import PinnedClients
 
 if DEBUG_BUILD:
     warnings.warn("shmcache's engine is a debug build, which is many times slower", RuntimeWarning, stacklevel=2)
@@ -54,7 +58,7 @@ def _after_fork() -> None:
 os.register_at_fork(after_in_child=_after_fork)
 
 
-def _after_move(route: RouterRoute) -> None:
+def _after_move(route: object) -> None:
     """The native dispatchers of a client and its views still lead to the former node."""
     for reference in list(_clients):
         if (client := reference()) is not None and client._route is route:
@@ -92,10 +96,12 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _call_many: Callable[[list[Any], float, bool], list[Any]]
     _dispatcher: Dispatcher | None
     _channels: Pools
-    _known_sets: "Sets | None"
-    _set_name = ""
-    """The set of a pinned client that `Sets` has made."""
-    _after_move = staticmethod(_after_move)
+    _known_sets: "PinnedClients[Self] | None"
+    _session: Session
+    _route: LocalRoute | RouterRoute
+    """The session's fields, for the code that runs with every call."""
+    _options: RequestOptions
+    _database: int
 
     def __init__(
         self,
@@ -113,25 +119,22 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             raise TypeError(f"unknown arguments: {', '.join(sorted(keys.keys() - set(OPTIONS)))}")
         if db not in range(COUNT):
             raise ConfigError(f"db must be 0 to {COUNT - 1}")
-        self._options = options
         self._database = db
         url = given_url(url)
         address = parse(url)
         self._keys = keys
-        self._is_pinned = address.is_direct
-        """Whether all commands take `_route`, also in a cluster of several replica sets."""
         self.timeout = timeout
         self.decode_responses = decode_responses
         self._access: Access | None = None
-        self._route: LocalRoute | RouterRoute
+        route: LocalRoute | RouterRoute
         if address.instance is not None:
             instance = None if url is None else address.instance
-            self._route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
+            route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
         else:
             assert address.endpoint is not None
             accesses = {endpoint: find_access(endpoint, own, keys) for endpoint, own in address.routers.items()}
             self._access = accesses[address.endpoint]
-            self._route = RouterRoute(
+            route = RouterRoute(
                 address.endpoint,
                 secured=self._access is not None,
                 seeds={endpoint: access.server_key if access else None for endpoint, access in accesses.items()},
@@ -139,7 +142,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
                 only_loopback=self._access is None and settings_of(address.options, keys)["curve"] != "off",
                 changed=_after_move,
             )
-        self._hub = HubRoute(self._route)
+        self._use_session(Session(route, HubRoute(route), options, db, is_pinned=address.is_direct))
         self._number = next(_numbers)
         self._name: str | None = None
         """As `client_setname` says."""
@@ -186,9 +189,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """
         given: dict[str, Any] = {"ack": ack, "ack_timeout": ack_timeout, "max_staleness": max_staleness}
         given["read_from_replicas"] = read_from_replicas
-        view = copy.copy(self)
-        view._options = replace(self._options, **{name: value for name, value in given.items() if value is not None})
-        return view._as_new_view()
+        options = replace(self._options, **{name: value for name, value in given.items() if value is not None})
+        return self._view(replace(self._session, options=options))
 
     def _without_replicas(self) -> Self:
         """The client for reads on which a write depends."""
@@ -208,14 +210,6 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         publish = publisher(self, args)
         return super().execute_command(*args, timeout=timeout) if publish is None else publish(*args[1:], timeout=timeout)
 
-    def _check_fresh(self) -> None:
-        """Raises TooStale if this host's replica is further behind than this client takes."""
-        most = self._options.max_staleness
-        if most is not None and isinstance(self._route, LocalRoute):
-            age = self._route.replica_age()
-            if age is not None and age > most:
-                raise TooStale(f"this replica is {age:.3f} s behind; max_staleness allows {most:g} s")
-
     def _deadline(self, timeout: float | None) -> Deadline:
         return Deadline.after(self.timeout if timeout is None else timeout)
 
@@ -234,16 +228,12 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if args[0] in LOCAL_SWEEPS and not route.ready:
             return NOT_READ
         if args[0] in LOCAL and isinstance(route, LocalRoute) and route.attachment is not None:
-            self._check_fresh()
+            self._session.check_fresh()
             try:
-                return self._finished(args, read(route.attachment, self._entered(args)))
+                return self._finished(args, read(route.attachment, self._session.entered(args)))
             except EngineError:
                 pass
         return NOT_READ
-
-    def _entered(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
-        """A command with its keys as they are stored."""
-        return entered(self._database, args) if self._database else args
 
     def _finished(self, args: tuple[Any, ...], result: Any) -> Any:
         return finish(args, leave(args[0], result) if self._database else result, self.decode_responses)
@@ -256,125 +246,59 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """Run a command that `_read_now` did not; returns the finished result."""
         if args[0] == "CLIENT":
             return self._about_itself(args)
-        deadline = self._deadline(timeout)
-        route = self._route
-        if (route.layout is not None or not route.ready) and (sets := (yield from self._discover(deadline))):
+        deadline, session = self._deadline(timeout), self._session
+        if self._route.layout is not None or not self._route.ready:
+            yield from session.discover_steps(deadline)
+        try:
+            result = yield from execute_command(session, session.entered(args), deadline)
+        finally:
             self._use_reader()
-            return self._finished(args, (yield from sets.command_steps(args, deadline)))
-        if not self._is_pinned and route.set_epoch is not None:
-            from .redirects import one_set_steps
-
-            return self._finished(args, (yield from one_set_steps(self, args, deadline)))
-        if args[0] in CURSOR_AT and isinstance(route, RouterRoute):
-            return (yield from scan_steps(route, args, deadline, partial(self._remote_steps, deadline)))
-        return self._finished(args, (yield from self._raw_steps(args, deadline)))
-
-    def _raw_steps(self, args: Args, deadline: Deadline, *, is_entered: bool = False) -> Generator[Step, Any, Any]:
-        """Run a command on this client's own route. `is_entered`: it is a result of `_entered` already."""
-        route = self._route
-        if self._database and args[0] in OF_ALL_KEYS:
-            return (yield from all_keys_steps(route, args[0], self._database, deadline, self._options))
-        stored = args if is_entered else self._entered((*args,))
-        if args[0] in LOCAL and isinstance(route, LocalRoute):
-            yield from route.prepare(deadline)
-            self._check_fresh()
-            result = yield from read_steps(route, stored, deadline, self._options)
-        elif self._options.read_from_replicas and args[0] in READ_ONLY and isinstance(route, RouterRoute):
-            from .replica_reads import spread_steps
-
-            result = yield from spread_steps(route, stored, deadline, self._options)
-        else:
-            try:
-                result = yield from command_steps(route, stored, deadline, self._options)
-            except ResponseError as error:
-                if error.code != "DATABASES":
-                    raise
-                # Other databases have keys, which FLUSHDB must leave alone.
-                result = yield from all_keys_steps(route, args[0], self._database, deadline, self._options)
-        self._use_reader()
-        return result
+        return self._finished(args, result)
 
     def _rest_steps(self, args: tuple[Any, ...], rest: Rest) -> Generator[Step, Any, Any]:
         """Continue a command that the dispatcher has sent; returns the finished result."""
-        client = rest.client or self
+        client, session = rest.client or self, self._session
         try:
-            result = yield from rest.command_steps(client._route, self._entered(args), self._options)
-        except WrongSet as error:
-            if self._is_pinned:
-                raise
-            from .redirects import sets_steps
-
-            sets = yield from sets_steps(self, error, rest.deadline, client._route)
-            result = yield from sets.command_steps(args, rest.deadline)
+            result = yield from execute_command(session, session.entered(args), rest.deadline, (client._session, rest))
         finally:
             client._use_reader()
         return self._finished(args, result)
 
-    def _remote_steps(self, deadline: Deadline, args: tuple[Any, ...]) -> Generator[Step, Any, Any]:
-        result = yield from command_steps(self._route, self._entered(args), deadline, self._options)
-        self._use_reader()
-        return self._finished(args, result)
+    def _waiting_steps(self, args: tuple[Any, ...]) -> Generator[Args | Steps, Any, Any]:
+        return waiting_steps(args, self._session, partial(park_steps, timeout=self.timeout, finish=self._finished))
 
     @property
-    def _sets(self) -> "Sets | None":
-        """The routing among replica sets. None if there is only one, the client is pinned, or it is not connected."""
-        layout = self._route.layout
-        if layout is None or self._is_pinned:
+    def _sets(self) -> "PinnedClients[Self] | None":
+        """The clients of the replica sets. None if there is only one, the client is pinned, or it is not connected."""
+        layout, session = self._route.layout, self._session
+        if layout is None or session.is_pinned or session.network is None:
             return None
         sets = self._known_sets
         if sets is None or sets.layout is not layout:
             # Imported here, so that other clients do not pay for it.
-            from .sets import Sets
+            from .pinned import PinnedClients
 
-            sets = self._known_sets = Sets(self._pinned_to(self._route), layout)
+            sets = self._known_sets = PinnedClients(self, self._route, layout, session.network)
         return sets
 
-    def _discover(self, deadline: Deadline) -> Generator[Step, Any, "Sets | None"]:
-        """Return `_sets`, after connecting if necessary. Known sets stay usable while the first node is down."""
-        route = self._route
-        if not self._is_pinned:
-            if route.layout is not None and route.layout.is_outdated:
-                route.detach()
-                self._leave_reader()
-            if route.layout is None and not route.ready:
-                yield from route.prepare(deadline)
-            if (layout := route.layout) is not None:
-                layout.look()
-        return self._sets
-
-    def _refresh(self, deadline: Deadline) -> Generator[Step, Any, None]:
-        """In a cluster: learn the owners of the slots from the client's own set."""
-        from .redirects import refresh_steps
-
-        return refresh_steps(self, deadline)
-
-    def _follow(self, error: WrongSet, deadline: Deadline, attempt: int) -> Generator[Step, Any, None]:
-        """Prepare the retry of what any pinned client has refused. Raises Unavailable at the deadline."""
-        from .redirects import follow_steps
-
-        route, layout = self._route, self._route.layout
-        used = [] if layout is None else [one for one in list(layout.routes.values()) if one.ready]
-        is_used = layout is None or isinstance(route, LocalRoute)
-        return follow_steps(self, error, deadline, attempt, [route, *used] if is_used else used)
-
-    def _client_of(self, *keys: Any) -> Self:
-        """The pinned client of the keys' set, or this client if it does not route. Raises CrossSlot."""
-        sets = self._sets
-        return self if sets is None else sets.client_of(keys)
-
-    def _pinned_to(self, route: LocalRoute | RouterRoute) -> Self:
+    def _pinned_to(self, route: LocalRoute | RouterRoute, set_name: str = "") -> Self:
         """A view that sends everything by one route."""
-        view = copy.copy(self)
-        view._is_pinned = True
-        if route is not self._route:
-            view._route, view._hub = route, HubRoute(route)
-        return view._as_new_view()
+        return self._view(self._session.pinned_to(route, set_name))
 
-    def _as_new_view(self) -> Self:
-        self._leave_reader()
-        self._use_reader()
-        _clients.add(weakref.ref(self, _clients.discard))
-        return self
+    def _view(self, session: Session) -> Self:
+        view = copy.copy(self)
+        view._use_session(session)
+        view._leave_reader()
+        view._use_reader()
+        _clients.add(weakref.ref(view, _clients.discard))
+        return view
+
+    def _use_session(self, session: Session) -> None:
+        self._session, self._route, self._options = session, session.route, session.options
+
+    def _use_channels(self, channels: Pools) -> None:
+        self._channels = channels
+        self._use_session(replace(self._session, network=Network(self._keys, channels, _after_move)))
 
     def _about_itself(self, args: tuple[Any, ...]) -> Any:
         """CLIENT, of which the server knows nothing. Raises CommandFailed."""

@@ -14,7 +14,7 @@ from .exchange import Deadline, Step
 from .legacy import flush_steps
 from .options import RequestOptions
 from .routes import LocalRoute, RouterRoute
-from .session import command_steps
+from .shards import command_steps
 
 _STEP_KEYS: Final = 1_000
 _PLAIN: Final = SINGLE_KEY

@@ -8,6 +8,8 @@ a failover, whose host may have vanished, is not used after it.
 
 from typing import Final
 
+UNIX: Final = "unix://"
+"""The scheme of a plain socket to the hub on this host."""
 DATA: Final = "data"
 """A message is accepted only while the connection exists, so an unsent write can go to another node."""
 PROBE: Final = "probe"

@@ -17,7 +17,9 @@ from ..errors import (
     CacheTimeout,
     LimitExceeded,
     OutcomeUnknown,
+    ProtocolError,
     ReadOnly,
+    ResponseError,
     ShmcacheError,
     StalePlan,
     Unavailable,
@@ -285,6 +287,26 @@ def batch_bytes(route: Route) -> int:
 def answers(reply: Reply, header: bytes) -> bool:
     """Whether it is the plain reply to the message with that header, with which all is done."""
     return reply.header[8:16] == header[8:16] and not reply.header[1] & (frames.ERROR | frames.FORWARDED)
+
+
+def sole(request: Request) -> Any:
+    """The one result of a request. Raises what it failed with."""
+    return all_of(request)[0]
+
+
+def all_of(request: Request) -> list[Any]:
+    """The results of a request. Raises its failure, or the first error among them."""
+    outcome = request.outcome
+    if not isinstance(outcome, bytes):
+        assert outcome is not None
+        raise outcome
+    results = decode_results(outcome)
+    if not results:
+        raise ProtocolError("the reply contains no result")
+    for result in results:
+        if isinstance(result, ResponseError):
+            raise result
+    return results
 
 
 def refusal_of(number: int, code: str, text: str) -> Reply:

@@ -1,37 +1,31 @@
-"""The hub as a client sees it: where it is, and the commands that go to it instead of a shard."""
+"""The hub as a client sees it: the commands that go to it instead of a shard."""
 
 from abc import abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
-from itertools import count
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..errors import (
-    CacheTimeout,
     CommandFailed,
-    InstanceNotFound,
     LimitExceeded,
-    ProtocolError,
     ResponseError,
     ShmcacheError,
-    Unavailable,
-    WrongSet,
 )
-from ..limits import CHANNEL_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
+from ..limits import CHANNEL_MESSAGE_BYTES_MAX
 from ..protocol.commands import Args
-from ..protocol.shm.directory import DirectorySnapshot, Trait
 from ..protocol.wire import frames
-from ..protocol.wire.channels import CHANNEL, SHARD, check_name, seen_from, topic_of
+from ..protocol.wire.channels import CHANNEL, SHARD, check_name, topic_of
 from ..protocol.wire.codec import decode_results, encode_commands, encode_control
-from ..protocol.wire.streams import stream_path
 from .arguments import Key, Value, plain
-from .endpoints import DATA, marked
-from .exchange import Deadline, Request, Step, Target, exchange
-from .routes import LocalRoute, RouterRoute
-from .streams import SCHEME
+from .batches import Results
+from .exchange import Deadline, Request, Step, Steps, all_of, exchange
+from .hub_route import HubRoute
+from .redirects import OneRequest, SetPlanner
+from .retry import run_steps
+from .session import Session
+from .set_plans import Division
 
 if TYPE_CHECKING:
-    from .core import ClientCore
-    from .search import Search
     from .sets import Sets
 
 BATCH_BYTES_MAX = 256 * 1024
@@ -52,171 +46,6 @@ class ShardRequest(NamedTuple):
     make: Callable[[Sequence[bytes]], Request]
     is_query: bool = True
     """Hubs answer a query also for other sets' channels, so the client looks at the slot owners first."""
-
-
-class HubRoute:
-    """Where the hub of a route's instance is: in the directory on this host, else the router tells."""
-
-    epoch = 0
-    message_bytes = MESSAGE_BYTES_MAX
-    """The hub itself says what is too long."""
-
-    def __init__(self, route: LocalRoute | RouterRoute) -> None:
-        self.where = f"the hub of {route.where}"
-        self._route = route
-        # The hub is on the router's host.
-        self.clock = route.clock
-        self.sees_workers = isinstance(route, LocalRoute)
-        self._remote: tuple[str, str] | None = None
-        self._latest: tuple[DirectorySnapshot | None, Target | None] = None, None
-
-    @property
-    def messages(self) -> str:
-        """Endpoint of the messages. After `prepare`."""
-        if isinstance(self._route, LocalRoute):
-            return SCHEME + stream_path(self._route.attach().snapshot.hub_endpoints[1])
-        assert self._remote is not None
-        return self._remote[1]
-
-    @property
-    def set_epoch(self) -> int | None:
-        return None if self.sees_workers else self._route.set_epoch
-
-    def search(self) -> "Search | None":
-        return self._route.search()
-
-    def _follow(self, route: RouterRoute) -> Target | None:
-        """In a cluster: the hub of the node that the route uses now."""
-        router = route.target(0)
-        node = router and router.node
-        answer = node and node.answer
-        if not router or not node or not answer or len(answer.hub) != 2:
-            return None
-        control, messages = (marked(seen_from(one, node.address), DATA, node.server_key, router.epoch) for one in answer.hub)
-        self._remote = control, messages
-        return router._replace(endpoint=control)
-
-    def arrived(self, slot: int, stamp: int) -> bool:
-        """Messages have no stamps."""
-        return True
-
-    def target(self, slot: int, flags: int = 0) -> Target | None:
-        if isinstance(self._route, LocalRoute):
-            try:
-                snapshot = self._route.attach().snapshot
-            except (InstanceNotFound, Unavailable):
-                return None
-            seen, target = self._latest
-            if snapshot is not seen:
-                target = self._target_in(snapshot)
-                self._latest = snapshot, target
-            return target
-        if self._route.nodes is not None:
-            return self._follow(self._route)
-        return None if self._remote is None else Target(self._remote[0], (0, 0))
-
-    def _target_in(self, snapshot: DirectorySnapshot) -> Target | None:
-        if not snapshot.hub_pid or not snapshot.hub_endpoints:
-            return None
-        return Target(SCHEME + stream_path(snapshot.hub_endpoints[1]), (snapshot.hub_pid, snapshot.hub_generation))
-
-    def fits(self, plan: int, flags: int) -> bool:
-        return True
-
-    def wrote(self, *, forwarded: bool) -> None:
-        """Hubs have ways of their own to each other."""
-
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        return self.target(slot, flags) != target if self.sees_workers else self._route.replaced(target, slot, flags)
-
-    def forget(self) -> None:
-        """It did not answer: ask the router again where it is."""
-        if self.set_epoch is None:
-            self._remote = None
-
-    def revive(self, deadline: Deadline) -> Iterable[Step]:
-        yield from self._route.revive(deadline)
-        if isinstance(self._route, LocalRoute) and self._route.ready:
-            yield from _start_hub(self._route, deadline)
-
-    def prepare_subscriber(self, deadline: Deadline) -> Generator[Step, Any, None]:
-        """As `prepare`. A subscriber sends no request that would show that the server was killed."""
-        yield from self._route.revive(deadline)
-        yield from self.prepare(deadline)
-
-    def recheck(self, deadline: Deadline) -> Generator[Step, Any, None]:
-        """In a cluster: look for a failover, which a subscriber's connection does not show."""
-        assert isinstance(self._route, RouterRoute)
-        yield from self._route.find(deadline)
-        yield from self.prepare(deadline)
-
-    def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
-        """Find the hub. Raises Unavailable if the instance has none."""
-        route = self._route
-        if isinstance(route, LocalRoute):
-            yield from route.prepare(deadline)
-            self.where = f"the hub of {route.where}"
-            yield from _start_hub(route, deadline)
-            if not route.attach().snapshot.hub_endpoints:
-                raise Unavailable(f"pub/sub is turned off at {route.where} (--no-channels)")
-            return
-        if route.nodes is not None:
-            yield from route.prepare(deadline)
-            if route.nodes is not None:
-                if self._follow(route) is None:
-                    raise Unavailable(f"no node at {route.where} offers pub/sub to other hosts at present")
-                return
-            self._remote = None
-        if self._remote is not None:
-            return
-        request = Request(0, 0, frames.CONTROL, encode_control("channels", {}))
-        yield from exchange(route, [request], deadline)
-        answer = sole(request)
-        if isinstance(answer, dict) and answer.get("in_cluster"):
-            route.forget()
-            yield from route.prepare(deadline)
-            return (yield from self.prepare(deadline))
-        endpoints = answer.get("endpoints") if isinstance(answer, dict) else None
-        if endpoints == []:
-            raise Unavailable(f"the instance at {route.where} does not offer pub/sub to other hosts")
-        if (
-            not isinstance(endpoints, list)
-            or len(endpoints) != 2
-            or not all(isinstance(e, str) for e in endpoints)
-        ):
-            raise ProtocolError("malformed reply to the request for the hub's address")
-        control, messages = (seen_from(endpoint, route.endpoint) for endpoint in endpoints)
-        self._remote = control, messages
-
-
-def _start_hub(route: LocalRoute, deadline: Deadline) -> Generator[Step, Any, None]:
-    """A background server starts its hub when it is asked to. The directory tells whether it did."""
-    attachment = route.attachment
-    if attachment and not attachment.snapshot.hub_endpoints and Trait.BACKGROUND in attachment.directory.traits:
-        request = calling("administer", words=["START", "HUB"])
-        yield from exchange(route, [request], deadline)
-        if isinstance(request.outcome, Unavailable | CacheTimeout):
-            raise request.outcome
-
-
-def sole(request: Request) -> Any:
-    """The one result of a request. Raises what it failed with."""
-    return all_of(request)[0]
-
-
-def all_of(request: Request) -> list[Any]:
-    """The results of a request. Raises its failure, or the first error among them."""
-    outcome = request.outcome
-    if not isinstance(outcome, bytes):
-        assert outcome is not None
-        raise outcome
-    results = decode_results(outcome)
-    if not results:
-        raise ProtocolError("the reply contains no result")
-    for result in results:
-        if isinstance(result, ResponseError):
-            raise result
-    return results
 
 
 def publishing(commands: Sequence[Args]) -> Request:
@@ -249,74 +78,71 @@ def hub_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[
     return all_of(request)
 
 
-def asking_steps(client: "ClientCore", request: Request | ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+def asking_steps(session: Session, request: Request | ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
     """As `hub_steps`. The results of several hubs follow each other."""
     if isinstance(request, ShardRequest):
-        return _shard_steps(client, request, deadline)
-    if client._route.layout is not None and request.commands and (sets := client._sets) is not None:
-        return _keyless_steps(sets, request, deadline)
-    return hub_steps(client._hub, request, deadline)
+        return _shard_steps(session, request, deadline)
+    if session.route.layout is not None and request.commands and (sets := session.sets) is not None:
+        return _keyless_steps(session, sets, request, deadline)
+    return hub_steps(session.hub, request, deadline)
 
 
-def _keyless_steps(sets: "Sets", request: Request, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+def _keyless_steps(session: Session, sets: "Sets", request: Request, deadline: Deadline) -> Steps:
     """Publish to ordinary channels. Only a set that has left the cluster refuses that."""
-    while True:
+    name = ""
+
+    def attempt() -> Steps:
+        nonlocal name
         sets.layout.look()
         name = sets.keyless
-        try:
-            return (yield from hub_steps(sets.client(name)._hub, request, deadline))
-        except WrongSet:
-            if name == sets.keyless:
-                raise
-            request = Request(0, 0, 0, request.payload, request.commands)
+        return (yield from hub_steps(session.in_set(sets, name).hub, Request(0, 0, 0, request.payload, request.commands), deadline))
+
+    def follow(error: ResponseError, _attempt: int) -> Iterable[Step]:
+        if name == sets.keyless:
+            raise error
+        return ()
+
+    return OneRequest(attempt, follow).steps()
 
 
-def _shard_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-    attempts = count(1)
-    while True:
-        try:
-            return (yield from _shares_steps(client, request, deadline))
-        except WrongSet as error:
-            yield from refused_steps(client, request.channels or (), error, deadline, next(attempts))
+def _shard_steps(session: Session, request: ShardRequest, deadline: Deadline) -> Steps:
+    yield from _connect_steps(session, deadline)
+    if not session.follows_moves:
+        return (yield from hub_steps(session.hub, request.make(request.channels or ()), deadline))
+    follow = partial(refused_steps, session, request.channels or (), deadline)
+    return (yield from OneRequest(partial(_shares_steps, session, request, deadline), follow).steps())
 
 
-def _shares_steps(client: "ClientCore", request: ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-    sets = yield from sets_steps(client, deadline)
-    if request.is_query and not client._is_pinned:
-        yield from client._refresh(deadline)
-        sets = client._sets
-    if sets is None:
-        return (yield from hub_steps(client._hub, request.make(request.channels or ()), deadline))
+def _shares_steps(session: Session, request: ShardRequest, deadline: Deadline) -> Results:
+    yield from _connect_steps(session, deadline)
+    if request.is_query:
+        yield from session.refresh_steps(deadline)
+    if (sets := session.sets) is None:
+        return (yield from hub_steps(session.hub, request.make(request.channels or ()), deadline))
     shares: dict[str, list[bytes]] = {name: [] for name in sets.names} if request.channels is None else {}
     for channel in request.channels or ():
         shares.setdefault(sets.of_key(channel), []).append(channel)
     results = []
     for name, channels in shares.items():
-        results += yield from hub_steps(sets.client(name)._hub, request.make(channels), deadline)
+        results += yield from hub_steps(session.in_set(sets, name).hub, request.make(channels), deadline)
     return results
 
 
-def refused_steps(
-    client: "ClientCore", channels: Iterable[bytes], error: WrongSet, deadline: Deadline, attempt: int
-) -> Generator[Step, Any, None]:
+def refused_steps(session: Session, channels: Iterable[bytes], deadline: Deadline, error: ResponseError, attempt: int) -> Steps:
     """Ask the sets that have refused these shard channels for the owners. Raises the error for a pinned client."""
-    # Imported here, so that clients outside of clusters do not pay for it.
-    from .redirects import follow_steps
-
-    if client._is_pinned:
+    if session.is_pinned:
         raise error
-    sets = client._sets
-    clients = [client] if sets is None else [sets.client(name) for name in set(map(sets.of_key, channels))]
-    yield from follow_steps(client, error, deadline, attempt, [one._route for one in clients])
+    sets = session.sets
+    routes = [session.route] if sets is None else list(map(sets.route, set(map(sets.of_key, channels))))
+    yield from session.follow_steps(error, deadline, attempt, routes)
 
 
-def sets_steps(client: "ClientCore", deadline: Deadline) -> Generator[Step, Any, "Sets | None"]:
-    """The client's routing among replica sets, if it has any. Outside a cluster only the hub is looked up."""
-    if client._route.layout is not None:
-        return (yield from client._discover(deadline))
-    if not client._route.ready:
-        yield from client._hub.prepare(deadline)
-    return client._sets
+def _connect_steps(session: Session, deadline: Deadline) -> Steps:
+    """Learn whether there are several replica sets. Outside a cluster only the hub is looked up."""
+    if session.route.layout is not None:
+        yield from session.discover_steps(deadline)
+    elif not session.route.ready:
+        yield from session.hub.prepare(deadline)
 
 
 def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[Step, Any, None]:
@@ -329,47 +155,28 @@ def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Genera
         hub.forget()
 
 
-def publishing_steps(client: "ClientCore", commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+def publishing_steps(session: Session, commands: Sequence[Args], deadline: Deadline) -> Results:
     """Publish in order at each hub; the results, errors in their places: of a request that failed, in those of all its messages."""
-    results: list[Any] = [None] * len(commands)
-    places, attempts = list(range(len(commands))), count(1)
     try:
-        has_shards = any(command[0] == "SPUBLISH" for command in commands)
-        sets = (yield from sets_steps(client, deadline)) if has_shards else client._sets
-        while True:
-            if sets is not None:
-                sets.layout.look()
-            shares: dict[str, list[int]] = {}
-            for place in places:
-                shares.setdefault("" if sets is None else _set_of(sets, commands[place]), []).append(place)
-            for name, own in shares.items():
-                found = yield from _batch_steps(client, sets, name, [commands[place] for place in own], deadline)
-                for place, result in zip(own, found, strict=True):
-                    results[place] = result
-            places = [place for place in places if isinstance(results[place], WrongSet)]
-            if not places:
-                return results
-            channels = [as_bytes(commands[place][1]) for place in places]
-            yield from refused_steps(client, channels, results[places[0]], deadline, next(attempts))
-            sets = client._sets
+        if any(command[0] == "SPUBLISH" for command in commands):
+            yield from _connect_steps(session, deadline)
+        if not session.follows_moves:
+            return (yield from _batch_steps(session, commands, deadline))
+        return (yield from run_steps(SetPlanner(session, deadline, _divide, _batch_steps), commands))
     except ShmcacheError as error:
-        for place in places:
-            results[place] = error
-        return results
+        return [error] * len(commands)
 
 
-def _set_of(sets: "Sets", command: Args) -> str:
-    return sets.of_key(as_bytes(command[1])) if command[0] == "SPUBLISH" else sets.keyless
+def _divide(sets: "Sets", commands: list[Args]) -> Division:
+    sets.layout.look()
+    return Division(commands, [sets.of_key(as_bytes(one[1])) if one[0] == "SPUBLISH" else sets.keyless for one in commands])
 
 
-def _batch_steps(
-    client: "ClientCore", sets: "Sets | None", name: str, commands: Sequence[Args], deadline: Deadline
-) -> Generator[Step, Any, list[Any]]:
+def _batch_steps(session: Session, commands: Sequence[Args], deadline: Deadline) -> Results:
     results: list[Any] = []
     for request in batches(commands):
         try:
-            hub = (client if sets is None else sets.client(name))._hub
-            yield from _answer_steps(hub, request, deadline)
+            yield from _answer_steps(session.hub, request, deadline)
             outcome = request.outcome
         except ShmcacheError as error:
             outcome = error

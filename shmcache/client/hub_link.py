@@ -7,7 +7,7 @@ exchange with the hub. A subscription is in force when the hub has answered a pr
 import os
 import time
 from collections.abc import Callable, Collection, Generator, Iterable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, final
+from typing import Any, Final, NamedTuple, Protocol, final
 
 import zmq
 
@@ -15,14 +15,14 @@ from ..errors import CacheTimeout, LimitExceeded, ShmcacheError
 from ..limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX
 from ..protocol.connections.families import FollowingSocket
 from ..protocol.wire.channels import FOREIGN, name_of
-from .exchange import Deadline
-from .hub import HubRoute, calling, hub_steps
+from .endpoints import UNIX
+from .exchange import Deadline, Steps
+from .hub import calling, hub_steps
+from .hub_route import HubRoute
+from .session import Session
 from .sockets import leave_alone, open_sub
-from .streams import SCHEME, StreamSub
+from .streams import StreamSub
 from .subscriber import Entry, Subscriber
-
-if TYPE_CHECKING:
-    from .core import ClientCore
 
 HURRY_S: Final = 0.01
 """Between two looks at a plain socket that is not connected or takes nothing at present."""
@@ -53,8 +53,20 @@ class Call(NamedTuple):
 PubSubSteps = Generator[Readable | Call, Any, Any]
 
 
+class Subscribing(Protocol):
+    """What a subscriber needs of its client."""
+
+    decode_responses: bool
+    _session: Session
+
+    def _deadline(self, timeout: float | None) -> Deadline: ...
+
+    def _drive(self, steps: Steps) -> Any:
+        """The result of the steps, or an awaitable of it."""
+
+
 class HubLink:
-    def __init__(self, client: "ClientCore", hub: HubRoute, state: Subscriber) -> None:
+    def __init__(self, client: Subscribing, hub: HubRoute, state: Subscriber) -> None:
         self._client, self.hub, self.state = client, hub, state
         self.socket: zmq.Socket[bytes] | StreamSub | None = None
         self.before_close: Callable[[], None] | None = None
@@ -78,10 +90,11 @@ class HubLink:
             return self.socket
         self.disconnect()
         self._pid, self._endpoint = os.getpid(), endpoint
-        if endpoint.startswith(SCHEME):
+        if endpoint.startswith(UNIX):
             self.socket = StreamSub(endpoint)
         else:
-            self.socket = open_sub(endpoint, self._client._channels.access)
+            network = self._client._session.network
+            self.socket = open_sub(endpoint, network and network.channels.access)
         self.state.probes.clear()
         for topic in self.state.entries:
             self.socket.subscribe(topic)

@@ -46,18 +46,12 @@ from ..protocol.commands import (
 from ..protocol.databases import bare
 from ..protocol.wire import frames
 from ..protocol.wire.codec import decode_results, encode_commands, encode_control
+from .batches import Batch, Merge, batch_request, batch_results, merged
 from .exchange import Deadline, Receive, Request, Step, exchange
 from .options import NO_OPTIONS, RequestOptions
 from .policy import retry_delay
 from .routes import LocalRoute, RouterRoute
-from .session import (
-    Batch,
-    Merge,
-    batch_request,
-    batch_results,
-    command_steps,
-    merged,
-)
+from .shards import command_steps
 
 _GUARD: Final = "CHECKSTAMP"
 _SCAN_KEYS: Final = 1_000
@@ -108,7 +102,7 @@ def divide_by_shards(commands: Sequence[Args], slots: SlotMap, *, by_shard: bool
             batch.commands.append(part.args)
             batch.places.append(place)
             place += 1
-        merges.append((one, range(place - len(parts), place)))
+        merges.append((one.merge, range(place - len(parts), place)))
     if not commands:
         batches[home.shard] = Batch(home.shard, home.slot, [], [])
     return Divided([batches[shard] for shard in sorted(batches)], merges)
@@ -339,7 +333,7 @@ def swap_steps(
             batch = batches.setdefault(slots.shard_of[slot], Batch(slots.shard_of[slot], slot, [], []))
             batch.commands += _swap_key(key, where, first, second, slots)
         requests = [
-            batch_request(batch, NO_OPTIONS, slots, with_reads=False, transaction=True)
+            batch_request(batch, NO_OPTIONS, slots.tag, with_reads=False, transaction=True)
             for batch in batches.values()
         ]
         yield from exchange(route, requests, deadline())

@@ -22,7 +22,7 @@ from ..protocol.numbers import integer
 from .exchange import Deadline, Receive, Step
 from .options import NO_OPTIONS, RequestOptions
 from .routes import Attachment, LocalRoute, pause
-from .session import command_steps
+from .shards import command_steps
 
 
 def read(attachment: Attachment, args: Args) -> Any:

@@ -93,7 +93,7 @@ class LockCore:
             left = until - time.monotonic()
             if not (self.blocking if blocking is None else blocking) or left <= 0:
                 return False
-            route = self.client._client_of(self.name)._route
+            route = self.client._session.of_keys([self.name]).route
             if readiness is None or not readiness.is_at(route):
                 readiness = Readiness(route, self.client._database, [(self.name, "MISSING")], pause)
             yield self.client._drive(readiness.wait(left))

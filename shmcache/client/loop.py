@@ -19,13 +19,12 @@ from ..protocol.wire.lines import PARKED, Opening, same_path
 from ..protocol.wire.lines import SCHEME as LINE
 from .access import Access
 from .budget import BUDGET
-from .calls import Rest
-from .endpoints import DATA, PROBE, REFUSED, unmarked
+from .detour import Rest
+from .endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
 from .exchange import POLL_S, Reply, Send, Step, refusal_of
 from .lines import refusals
 from .loop_stream import LoopStream
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
-from .streams import SCHEME as STREAM
 
 _Result = TypeVar("_Result")
 _READABLE, _NOW = int(zmq.POLLIN), int(zmq.DONTWAIT)
@@ -414,7 +413,7 @@ class LoopChannels:
                     self._channels.pop(other).close()
             if is_line:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
-            elif endpoint.startswith(STREAM):
+            elif endpoint.startswith(UNIX):
                 channel = LoopStream(endpoint, loop)
             else:
                 channel = _Channel(endpoint, loop, self.access)

@@ -7,8 +7,9 @@ from ..errors import ProtocolError
 from ..limits import CHANNEL_STREAM_READ_BYTES, MESSAGE_BYTES_MAX
 from ..protocol.wire.frames import request_id_of
 from ..protocol.wire.streams import REPLY, REQUEST, Records, prefix, split_request
+from .endpoints import UNIX
 from .exchange import Reply
-from .streams import SCHEME, HubSocket, connect
+from .streams import HubSocket, connect
 
 
 class LoopStream:
@@ -20,7 +21,7 @@ class LoopStream:
     refused = False
 
     def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop) -> None:
-        self._path, self._loop = endpoint.removeprefix(SCHEME), loop
+        self._path, self._loop = endpoint.removeprefix(UNIX), loop
         self.waiting: dict[int, Any] = {}
         """By request id what takes the reply by `put`."""
         self._stream: HubSocket | None = None

@@ -2,9 +2,9 @@
 
 import logging
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..errors import OutcomeUnknown, ResponseError, ShmcacheError, Unblocked
 from ..limits import CLIENT_PARKED_POLL_MS
@@ -16,10 +16,8 @@ from .arguments import plain
 from .exchange import Deadline, Receive, Reply, Send, Step, Steps, next_request_id
 from .policy import tries_again
 from .routes import LocalRoute
-from .session import command_steps
-
-if TYPE_CHECKING:
-    from .core import ClientCore
+from .session import Session
+from .shards import command_steps
 
 _NOT_EXECUTED: Final = ("UNAVAILABLE", "LIMIT", "WIDER", "CROSSSLOT")
 
@@ -33,12 +31,15 @@ class NotServed(Enum):
     CANNOT_PARK = auto()
 
 
-def park_steps(client: "ClientCore", args: Args, until: float) -> Steps:
+def park_steps(
+    session: Session, args: Args, until: float, *, timeout: float, finish: Callable[[Any, Any], Any]
+) -> Steps:
     """Return the command's finished result, or a `NotServed`. `until`: when its own timeout ends.
 
+    `timeout`: the client's. `finish` takes the command and its raw result.
     If the wait is interrupted or cancelled, an element that was already popped is put back.
     """
-    route = client._route
+    route = session.route
     # A native wait would stop all greenlets. Only a wait that takes nothing can follow a cluster's failover.
     if (
         not isinstance(route, LocalRoute)
@@ -48,9 +49,9 @@ def park_steps(client: "ClientCore", args: Args, until: float) -> Steps:
     ):
         return NotServed.CANNOT_PARK
     args = plain((*args,))
-    wait = _Wait(route, client._entered(args), client.timeout)
+    wait = _Wait(route, session.entered(args), timeout)
     if not (
-        yield from wait.send(client._options.for_reads if wait.only_reads else client._options.for_writes)
+        yield from wait.send(session.options.for_reads if wait.only_reads else session.options.for_writes)
     ):
         return NotServed.CANNOT_PARK
     took_writes = route.takes_writes
@@ -73,7 +74,7 @@ def park_steps(client: "ClientCore", args: Args, until: float) -> Steps:
         if result is NotServed.TIMED_OUT and took_writes and not route.takes_writes:
             raise Unblocked.by_demotion()
         return result
-    return client._finished(args, result)
+    return finish(args, result)
 
 
 class _Wait:

@@ -1,41 +1,34 @@
 """Commands that are collected and sent together: the part without waiting."""
 
-import copy
-from collections.abc import Generator, Sequence, Set
+from collections.abc import Sequence, Set
 from functools import partial
-from itertools import chain, count, groupby
-from typing import TYPE_CHECKING, Any, Final, Self
+from itertools import chain
+from typing import Any, Final, Self
 
 from .._engine import Detour, EngineError
-from ..errors import DataError, ResponseError, ShmcacheError, WrongSet
+from ..errors import DataError, ResponseError, ShmcacheError
 from ..protocol.commands import LOCAL, SINGLE_KEY, Args
-from ..protocol.database_keys import OF_ALL_KEYS, leave
+from ..protocol.database_keys import leave
 from ..protocol.databases import bare
 from .arguments import Key, Value, all_plain
-from .calls import Rest
+from .batches import Results
 from .core import LOCAL_SWEEPS, ClientCore
 from .cursors import CURSOR_AT, for_server
-from .databases import all_keys_steps
-from .exchange import Deadline, Step
+from .detour import Rest
+from .exchange import Deadline
+from .execution import execute_batch
 from .hub import PUBLISHING, publish_command, publisher, publishing_steps
-from .local import read, reads_steps
+from .instance import counts_keys
+from .local import read
 from .methods import CommandMethods
 from .replies import finish_all
-from .routes import LocalRoute, RouterRoute
-from .session import pipeline_steps
-from .transactions import transaction_steps
+from .routes import LocalRoute
 from .unsupported import explain_missing
-from .watching import guarded_steps
-
-if TYPE_CHECKING:
-    from .sets import Sets
+from .watching import Watch
 
 
 class PipelineCore(CommandMethods):
     """Every method adds its command and returns the pipeline; `execute` runs them."""
-
-    _watched_in: tuple[LocalRoute | RouterRoute, dict[str, int]] | None = None
-    """The route of the watched keys' set, and the epochs of all sets, when the first key was watched."""
 
     def __init__(self, client: ClientCore, transaction: bool) -> None:
         self._client = client
@@ -45,8 +38,7 @@ class PipelineCore(CommandMethods):
         """Watched keys, and what tells whether they were changed."""
         self._is_guarded = False
         """Whether what is being executed begins with a look at them."""
-        self._epoch: int | None = None
-        """Of the replica set, when the first of them was watched."""
+        self._watch: Watch | None = None
 
     def __len__(self) -> int:
         return len(self._commands)
@@ -109,10 +101,10 @@ class PipelineCore(CommandMethods):
     def _watched(self, stamps: dict[Any, int]) -> None:
         if self._commands:
             raise DataError("Cannot issue a WATCH after a MULTI")
-        route = self._client._client_of(*self._stamps, *stamps)._route
+        route = self._client._session.of_keys([*self._stamps, *stamps]).route
         if not self._stamps:
             layout = self._client._route.layout
-            self._epoch, self._watched_in = route.set_epoch, (route, layout.epochs if layout else {})
+            self._watch = Watch(route, route.set_epoch, layout.epochs if layout else {})
         self._stamps |= stamps
         # The short ways do not look whether commands run at once; only a pipeline that watches pays for that.
         self.__dict__.update(get=partial(CommandMethods.get, self), set=partial(CommandMethods.set, self))
@@ -149,7 +141,7 @@ class PipelineCore(CommandMethods):
             raise DataError("PUBLISH cannot be part of a transaction in this client: publish after execute()")
         commands = all_plain(commands)
         if self._client._database:
-            commands = list(map(self._client._entered, commands))
+            commands = list(map(self._client._session.entered, commands))
         return commands, names
 
     @property
@@ -160,7 +152,7 @@ class PipelineCore(CommandMethods):
     def _read_now(self, commands: Sequence[Args], names: Set[str]) -> list[Any] | None:
         """Raw results if all commands are reads that the shared memory answers."""
         route = self._client._route
-        if not names <= LOCAL or self._is_whole or self._counts_keys(names):
+        if not names <= LOCAL or self._is_whole or counts_keys(self._client._session, names):
             return None
         if not isinstance(route, LocalRoute) or route.attachment is None:
             return None
@@ -170,7 +162,7 @@ class PipelineCore(CommandMethods):
         is_routed = route.layout is not None and self._client._sets is not None
         if is_routed and (not names <= SINGLE_KEY or self._client._options.max_staleness is not None):
             return None
-        self._client._check_fresh()
+        self._client._session.check_fresh()
         try:
             if names == {"GET"} and all(len(command) == 2 for command in commands):
                 return list(route.attachment.reader.mget([command[1] for command in commands]))
@@ -180,164 +172,50 @@ class PipelineCore(CommandMethods):
 
     def _call(self, commands: list[Any], names: Set[str], timeout: float) -> list[Any] | Rest | None:
         """Raw results by the native dispatcher, or what it has left to do; None if it has sent nothing."""
-        route = self._client._route
-        if route.layout is not None and (sets := self._client._sets) is not None:
-            name = self._sole_set(sets, commands, names)
-            return None if name is None else self._on(sets.client(name))._call(commands, names, timeout)
-        is_read = names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute)
-        if is_read or (self._is_guarded and self._epoch not in (None, route.set_epoch)):
+        client = self._client
+        if client._route.layout is not None and (sets := client._sets) is not None:
+            if not names.isdisjoint(PUBLISHING) or not names.isdisjoint(CURSOR_AT):
+                return None
+            if (name := sets.of_transaction(commands) if self._is_whole else sets.of_pipeline(commands)) is None:
+                return None
+            client = sets.client(name)
+        route = client._route
+        if names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute):
+            return None
+        if self._is_guarded and self._watch and self._watch.epoch_at(client._session) not in (None, route.set_epoch):
             return None
         try:
-            return self._client._call_many(commands, timeout, self._is_whole)
+            return client._call_many(commands, timeout, self._is_whole)
         except Detour as detour:
-            return Rest((*detour.args, self._client), timeout) if any(detour.args[:2]) else None
+            return Rest((*detour.args, client), timeout) if any(detour.args[:2]) else None
 
-    def _steps(
-        self, commands: Sequence[Args], names: Set[str], timeout: float, rest: Rest | None
-    ) -> Generator[Step, Any, list[Any]]:
-        client = self._client
+    def _steps(self, commands: Sequence[Args], names: Set[str], timeout: float, rest: Rest | None) -> Results:
+        client, route = self._client, self._client._route
         deadline = Deadline.after(timeout) if rest is None else rest.deadline
-        route = client._route
         if rest is None and (route.layout is not None or not route.ready) and not names <= PUBLISHING:
             try:
-                yield from client._discover(deadline)
+                yield from client._session.discover_steps(deadline)
             except ShmcacheError as error:
                 if self._is_whole or not names <= LOCAL or not isinstance(route, LocalRoute):
                     raise
                 return [error] * len(commands)
-        if client._is_pinned or (route.layout is None and route.set_epoch is None):
-            return (yield from self._own_steps(commands, names, deadline, rest))
         if not names.isdisjoint(PUBLISHING):
-            return (yield from self._steps_with_messages(commands, deadline))
-        return (yield from self._cluster_steps(commands, names, deadline, rest))
-
-    def _sole_set(self, sets: "Sets", commands: Sequence[Args], names: Set[str]) -> str | None:
-        """The set whose dispatcher can take all commands. Raises CrossSlot."""
-        if not names.isdisjoint(PUBLISHING) or not names.isdisjoint(CURSOR_AT):
-            return None
-        return sets.of_transaction(commands) if self._is_whole else sets.of_pipeline(commands)
-
-    def _on(self, client: ClientCore) -> Self:
-        """This pipeline on another view of its client."""
-        view = copy.copy(self)
-        view._client = client
-        if self._is_guarded and self._watched_in is not None and client._route is not self._watched_in[0]:
-            # The keys have moved with their stamps. A failover in either set still fails the watch.
-            former, epochs = self._watched_in
-            view._epoch = epochs.get(client._set_name, -1) if former.set_epoch == self._epoch else -1
-        return view
-
-    def _cluster_steps(
-        self, commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
-    ) -> Generator[Step, Any, list[Any]]:
-        """Run the commands, and again those that a set refuses because their slots have moved."""
-        from .divisions import to_repeat
-        from .redirects import sets_steps
-        from .set_plans import needs_all_sets
-
-        client = self._client
-        if rest is None and client._sets is None and not names <= SINGLE_KEY and needs_all_sets(commands):
-            yield from client._refresh(deadline)
-        if (sets := client._sets) is not None:
-            client._use_reader()
-            if rest is None:
-                return (yield from self._steps_in_sets(sets, commands, deadline))
-        own = self if rest is None or rest.client is client else self._on(rest.client)
-        try:
-            results = yield from own._own_steps(commands, names, deadline, rest)
-        except WrongSet as error:
-            results = [error] * len(commands)
-        if self._is_whole:
-            places = list(range(len(commands))) if type(results[0]) is WrongSet else []
+            results = yield from self._steps_with_messages(commands, deadline)
         else:
-            places = to_repeat(commands, results)
-        if not places:
-            return results
-        try:
-            sets = yield from sets_steps(client, results[places[0]], deadline, own._client._route)
-        except ShmcacheError as error:
-            again = [error] * len(places)
-        else:
-            again = yield from self._steps_in_sets(sets, [commands[place] for place in places], deadline)
-        for place, result in zip(places, again, strict=True):
-            results[place] = result
-        return results
-
-    def _steps_in_sets(self, sets: "Sets", commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        from .redirects import follow_steps
-
-        if not self._is_whole:
-            return (yield from sets.pipeline_steps(commands, deadline))
-        attempts = count(1)
-        while True:
-            own = self._on(sets.client(sets.of_transaction(commands)))
-            try:
-                results = yield from own._batch_steps(commands, deadline)
-            except WrongSet as error:
-                results = [error]
-            if type(results[0]) is not WrongSet:
-                return results
-            yield from follow_steps(self._client, results[0], deadline, next(attempts), [own._client._route])
-
-    def _batch_steps(self, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        """One set's part of a divided pipeline."""
-        names = {command[0] for command in commands}
-        if not names.isdisjoint(CURSOR_AT):
-            commands = [for_server(self._client._route, args) if args[0] in CURSOR_AT else args for args in commands]
-        return self._own_steps(commands, names, deadline, None)
-
-    def _own_steps(
-        self, commands: Sequence[Args], names: Set[str], deadline: Deadline, rest: Rest | None
-    ) -> Generator[Step, Any, list[Any]]:
-        """Run the commands on the client's own route."""
-        client = self._client
-        if rest is None:
-            steps = self._unguarded_steps(commands, names, deadline)
-        else:
-            steps = (rest.transaction_steps if self._is_whole else rest.pipeline_steps)(client._route, commands, client._options)
-        results = yield from guarded_steps(client._route, self._epoch, deadline, steps) if self._is_guarded else steps
+            sent = None if rest is None else (rest.client._session, rest)
+            watch = self._watch if self._is_guarded else None
+            results = yield from execute_batch(client._session, commands, deadline, sent, is_transaction=self._is_whole, watch=watch)
         client._use_reader()
+        if rest is not None and rest.client is not client:
+            rest.client._use_reader()
         return results
 
-    def _unguarded_steps(self, commands: Sequence[Args], names: Set[str], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        if not names.isdisjoint(PUBLISHING):
-            return self._steps_with_messages(commands, deadline)
-        if self._counts_keys(names):
-            return self._steps_in_database(commands, deadline)
-        route = self._client._route
-        if names <= LOCAL and not self._is_whole and isinstance(route, LocalRoute):
-            self._client._check_fresh()
-            return reads_steps(route, commands, deadline, self._client._options)
-        steps = transaction_steps if self._is_whole else pipeline_steps
-        return steps(self._client._route, commands, deadline, self._client._options)
-
-    def _counts_keys(self, names: Set[str]) -> bool:
-        """Whether a command is about all keys of a database of which the shards know nothing."""
-        return self._client._database != 0 and not names.isdisjoint(OF_ALL_KEYS)
-
-    def _steps_in_database(self, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
-        """Such commands in their places among the others."""
-        client = self._client
-        results: list[Any] = []
-        for is_whole, run in groupby(commands, lambda command: command[0] in OF_ALL_KEYS):
-            if not is_whole:
-                results += yield from pipeline_steps(client._route, list(run), deadline, client._options)
-                continue
-            for command in run:
-                results.append((yield from all_keys_steps(client._route, command[0], client._database, deadline, client._options)))
-        return results
-
-    def _steps_with_messages(self, commands: Sequence[Args], deadline: Deadline) -> Generator[Step, Any, list[Any]]:
+    def _steps_with_messages(self, commands: Sequence[Args], deadline: Deadline) -> Results:
         """The messages last: who receives one finds done what was asked for with it."""
         others = [command for command in commands if command[0] not in PUBLISHING]
         messages = [command for command in commands if command[0] in PUBLISHING]
-        done: list[Any] = []
-        client = self._client
-        if others and not client._is_pinned and (client._route.layout or client._route.set_epoch is not None):
-            done = yield from self._cluster_steps(others, {command[0] for command in others}, deadline, None)
-        elif others:
-            done = yield from pipeline_steps(self._client._route, others, deadline, self._client._options)
-        sent = yield from publishing_steps(self._client, messages, deadline)
+        done = (yield from execute_batch(self._client._session, others, deadline)) if others else []
+        sent = yield from publishing_steps(self._client._session, messages, deadline)
         left, met = iter(done), iter(sent)
         return [next(met) if command[0] in PUBLISHING else next(left) for command in commands]
 

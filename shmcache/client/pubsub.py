@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import zmq
 
@@ -20,14 +20,12 @@ from ..limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, C
 from ..protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from .arguments import Key
 from .exchange import Deadline
-from .hub import HubRoute, as_bytes, refused_steps
-from .hub_link import HURRY_S, Call, HubLink, PubSubSteps, Readable
+from .hub import as_bytes, refused_steps
+from .hub_link import HURRY_S, Call, HubLink, PubSubSteps, Readable, Subscribing
+from .hub_route import HubRoute
+from .session import Session
 from .streams import StreamSub
 from .subscriber import Entry, Events, Handler, Missed, Subscriber
-
-if TYPE_CHECKING:
-    from .blocking import Client
-    from .core import ClientCore
 
 __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
 
@@ -41,7 +39,7 @@ _VERBS = {
 class PubSubCore:
     """Everything but the waiting."""
 
-    def __init__(self, client: "ClientCore", ignore_subscribe_messages: bool = False) -> None:
+    def __init__(self, client: Subscribing, ignore_subscribe_messages: bool = False) -> None:
         self._client = client
         self._ignore = ignore_subscribe_messages
         self._events: Events = deque()
@@ -51,6 +49,10 @@ class PubSubCore:
         """In a cluster: when `_move_steps` is due, and how soon that is after a refusal."""
         self._version = 0
         """Of the slot owners by which the subscriptions are placed."""
+
+    @property
+    def _session(self) -> Session:
+        return self._client._session
 
     @property
     def subscribed(self) -> bool:
@@ -90,7 +92,7 @@ class PubSubCore:
     # --- hubs ------------------------------------------------------------------------------------
     def _set_for(self, topic: bytes, present: str | None = None) -> str | None:
         """The key in `_links` for a topic. An ordinary one stays at `present` while that set is in the cluster."""
-        if (sets := self._client._sets) is None:
+        if (sets := self._session.sets) is None:
             return present
         if topic[:1] == SHARD:
             name = sets.of_key(name_of(topic))
@@ -103,8 +105,8 @@ class PubSubCore:
     def _link(self, name: str | None) -> HubLink:
         """Raises ConfigError if the CURVE keys for that set are missing."""
         if (link := self._links.get(name)) is None:
-            client, sets = self._client, self._client._sets
-            route = client._route if sets is None else sets.client(name or sets.home)._route
+            client, sets = self._client, self._session.sets
+            route = self._session.route if sets is None else sets.route(name or sets.home)
             state = Subscriber(client.decode_responses, self._events)
             link = self._links[name] = HubLink(client, HubRoute(route), state)
         return link
@@ -134,10 +136,10 @@ class PubSubCore:
         fresh = [topic for topic in wanted if self._entry(topic) is None]
         if (before := self._count()) + len(fresh) > CHANNEL_SUBSCRIPTIONS_MAX:
             raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
-        if self._client._route.layout is None:
+        if self._session.route.layout is None:
             yield from self._link(None).open_steps(deadline)
         else:
-            yield Call(self._client._discover(deadline))
+            yield Call(self._session.discover_steps(deadline))
         for topic, handler in wanted.items():
             if (entry := self._entry(topic)) is not None:
                 entry.handler = handler
@@ -148,11 +150,11 @@ class PubSubCore:
                 if not (topics := (yield from self._add_steps(entries, replay, replay_seconds, deadline))):
                     break
                 self._forget(topics)
-                yield Call(refused_steps(self._client, map(name_of, topics), _wrong_set(topics[0]), deadline, attempt))
+                yield Call(refused_steps(self._session, map(name_of, topics), deadline, _wrong_set(topics[0]), attempt))
         except BaseException:
             self._forget(fresh)
             raise
-        if self._client._route.set_epoch is not None or self._client._sets is not None:
+        if self._session.route.set_epoch is not None or self._session.sets is not None:
             self._plan_move(CHANNEL_CHECK_S)
         for number, topic in enumerate(wanted, before + 1):
             self._tell(_VERBS[kind][0], topic, min(number, before + len(fresh)))
@@ -230,14 +232,14 @@ class PubSubCore:
 
     def _move_steps(self) -> PubSubSteps:
         """Follow the slot owners. It also runs without a refusal: no hub reports that its set was removed."""
-        client, deadline = self._client, Deadline.after(CHANNEL_REFRESH_S)
+        session, deadline = self._session, Deadline.after(CHANNEL_REFRESH_S)
         refused = [entry.topic for entry in self._entries() if entry.refused]
         with contextlib.suppress(ShmcacheError):
             if refused:
-                yield Call(refused_steps(client, map(name_of, refused), _wrong_set(refused[0]), deadline, 1))
-            elif self._count() and not client._is_pinned:
-                yield Call(client._refresh(deadline))
-        version = 0 if (sets := client._sets) is None else sets.layout.owners.version
+                yield Call(refused_steps(session, map(name_of, refused), deadline, _wrong_set(refused[0]), 1))
+            elif self._count() and not session.is_pinned:
+                yield Call(session.refresh_steps(deadline))
+        version = 0 if (sets := session.sets) is None else sets.layout.owners.version
         is_settled = not refused and version == self._version
         # The pause grows while hubs keep refusing.
         self._move_pause_s = min(2 * self._move_pause_s, CHANNEL_CHECK_S) if refused else CHANNEL_MOVE_RETRY_S
@@ -247,7 +249,7 @@ class PubSubCore:
 
     def _resubscribe_steps(self) -> PubSubSteps:
         """False if a hub was not reached. Raises WrongSet or ConfigError for subscriptions that have to end."""
-        client, is_done = self._client, True
+        session, is_done = self._session, True
         moves: dict[str | None, list[tuple[HubLink, Entry]]] = {}
         for present, link in self._links.items():
             for topic, entry in link.state.entries.items():
@@ -256,11 +258,11 @@ class PubSubCore:
                     moves.setdefault(name, []).append((link, entry))
         for name, own in moves.items():
             try:
-                if client._is_pinned:
+                if session.is_pinned:
                     raise _wrong_set(own[0][1].topic)
                 yield from self._link(name).open_steps(Deadline.after(CHANNEL_CHECK_S))
             except ShmcacheError as error:
-                if client._is_pinned or isinstance(error, ConfigError):
+                if session.is_pinned or isinstance(error, ConfigError):
                     self._forget([entry.topic for _, entry in own])
                     raise
                 is_done = False
@@ -309,8 +311,6 @@ def _flat(names: tuple[Any, ...]) -> Iterator[Any]:
 
 class PubSub(PubSubCore):
     """A subscriber with redis-py's methods, from `Client.pubsub`. Use it from one thread at a time."""
-
-    _client: "Client"
 
     def _drive(self, steps: PubSubSteps) -> Any:
         answer: Any = None

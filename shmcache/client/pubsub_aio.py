@@ -5,7 +5,7 @@ import inspect
 import time
 from collections.abc import AsyncIterator, Collection
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import zmq
 
@@ -18,9 +18,6 @@ from .pubsub import PubSubCore
 from .streams import StreamSub
 from .subscriber import Handler
 
-if TYPE_CHECKING:
-    from .aio import Client
-
 
 class PubSub(PubSubCore):
     """The methods of the sync `PubSub`, awaited, without `run_in_thread`. Use it from one task at a time.
@@ -28,7 +25,6 @@ class PubSub(PubSubCore):
     Use `async for` with `listen`. A handler may be a coroutine function.
     """
 
-    _client: "Client"
     _waiter: "asyncio.Future[None] | None" = None
     _watched: "tuple[asyncio.AbstractEventLoop, list[int]] | None" = None
 
@@ -80,7 +76,7 @@ class PubSub(PubSubCore):
                     step = steps.send(None)
                 else:
                     try:
-                        answer = await self._client._channels.run(step.steps)
+                        answer = await self._client._drive(step.steps)
                     except ShmcacheError as error:
                         step = steps.throw(error)
                     else:

@@ -14,11 +14,12 @@ from ..limits import CLIENT_POLL_FIRST_S, CLIENT_POLL_LAST_S, CLIENT_TURN_MS, CL
 from ..protocol.commands import Args, slot_of_key
 from ..protocol.connections.plain_sockets import is_monkey_patched
 from .arguments import plain
+from .batches import Batch, batch_request, batch_results
 from .databases import entered
 from .exchange import Deadline, Receive, Request, Steps, exchange
 from .options import RequestOptions
+from .retry import only_result
 from .routes import LocalRoute, RouterRoute
-from .session import one_request, sole_result
 
 Condition = tuple[Any, ...]
 """A key and the words after UNTIL, such as `("jobs", "EXISTS")`."""
@@ -97,12 +98,12 @@ class Readiness:
 
     def _request(self, args: Args) -> Request:
         slot = slot_of_key(args[1])
-        return one_request(self._route.slots.shard_of[slot], slot, args, _UNREPLICATED)
+        return batch_request(Batch(self._route.slots.shard_of[slot], slot, [args], []), _UNREPLICATED, 0)
 
     def _is_ready(self, request: Request) -> bool | None:
         """None if the wait failed."""
         try:
-            reply = sole_result(request)
+            reply = only_result(batch_results(request))
         except ShmcacheError as error:
             if isinstance(error, ReadOnly) or isinstance(request.outcome, bytes):
                 self.is_read_only = isinstance(error, ReadOnly)

@@ -1,120 +1,91 @@
-"""What a client does about WRONGSET: it asks the refusing node for the owners, and tries again. No I/O.
+"""The retry loop's planner for replica sets: it divides units among them, and follows WRONGSET. No I/O."""
 
-The steps here also serve a cluster of one set, which can become sharded at any time.
-"""
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-import time
-from collections.abc import Generator, Iterable
-from functools import partial
-from itertools import count
-from typing import TYPE_CHECKING, Any
-
-from ..errors import ProtocolError, Unavailable, WrongSet
-from ..limits import CLIENT_REDIRECT_DELAY_MS_MAX, CLIENT_REFRESH_S_MAX
-from ..protocol.commands import Args
-from ..protocol.wire import frames
-from ..protocol.wire.codec import encode_control
-from ..protocol.wire.slot_owners import Served
-from .cursors import CURSOR_AT, scan_steps
-from .exchange import Deadline, Receive, Request, Step, Steps, exchange
-from .hub import sole
+from ..errors import ResponseError, ShmcacheError, WrongSet
+from .batches import Results
+from .exchange import Deadline, Step, Steps
 from .parallel import parallel
-from .policy import refusal_error
+from .retry import Planning, Refresh, Wave, in_place, only_result, run_steps
 from .routes import LocalRoute, RouterRoute
-from .set_plans import SWEEPS, needs_all_sets
+from .session import Session
+from .set_plans import Division
 
 if TYPE_CHECKING:
-    from .core import ClientCore
     from .sets import Sets
 
-
-def served_steps(route: LocalRoute | RouterRoute, deadline: Deadline) -> Generator[Step, Any, Served]:
-    """The slots that the route's cluster node serves now. The client also learns the owners from it."""
-    yield from route.prepare(deadline)
-    if isinstance(route, LocalRoute):
-        return route.served()
-    request = Request(0, 0, frames.CONTROL, encode_control("topology", {}))
-    yield from exchange(route, [request], deadline)
-    try:
-        cluster = sole(request)["cluster"]
-        route.learn_layout(request.sent_to and request.sent_to.node, cluster)
-        return Served.from_json(cluster["served"])
-    except (KeyError, TypeError, ValueError):
-        raise ProtocolError("malformed topology reply") from None
+Sender = Callable[[Session, Sequence[Any], Deadline], Results]
+"""Executes parts in one replica set. The session is pinned, unless the cluster has only this set."""
+Divider = Callable[["Sets", list[Any]], Division | list[int]]
 
 
-def refresh_steps(client: "ClientCore", deadline: Deadline) -> Generator[Step, Any, None]:
-    """Learn the owners, and with them whether a cluster of one set has become sharded."""
-    if (sets := client._sets) is not None:
-        yield from sets.refresh_steps(deadline)
-    elif client._route.set_epoch is not None:
-        yield from served_steps(client._route, deadline)
+class SetPlanner:
+    refusals: frozenset[type[ShmcacheError]] = frozenset({WrongSet})
+
+    def __init__(self, session: Session, deadline: Deadline, divide: Divider, send: Sender) -> None:
+        self._session, self._deadline, self._divide, self._send = session, deadline, divide, send
+        self._route_of: Callable[[int], LocalRoute | RouterRoute]
+        """Of each part of the last wave."""
+
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        yield from ()
+        session = self._session
+        if (sets := session.sets) is None:
+            return self.undivided(session, units, self._send(session, units, self._deadline))
+        if isinstance(division := self._divide(sets, units), list):
+            return division
+        parts, names, merges = division
+        sessions = {name: session.in_set(sets, name) for name in dict.fromkeys(names)}
+        self._route_of = lambda part: sessions[names[part]].route
+        return Wave(parts, self._send_shares(parts, names, sessions), merges)
+
+    def undivided(self, session: Session, units: Sequence[Any], steps: Results) -> Wave:
+        """The wave of `steps` that execute all units by the route of `session`."""
+
+        def send() -> Results:
+            try:
+                return (yield from steps)
+            except WrongSet as error:
+                return [error] * len(units)
+
+        self._route_of = lambda _part: session.route
+        return Wave(units, send())
+
+    def _send_shares(self, parts: Sequence[Any], names: list[str], sessions: dict[str, Session]) -> Results:
+        """The sets work in parallel, each on its parts in order."""
+        shares: dict[str, list[Any]] = {name: [] for name in sessions}
+        for name, part in zip(names, parts, strict=True):
+            shares[name].append(part)
+        deadlines = {name: self._deadline.branch() for name in shares}
+        outcomes = yield from parallel(
+            [self._send(sessions[name], shares[name], deadlines[name]) for name in shares]
+        )
+        results = {}
+        for (name, own), outcome in zip(shares.items(), outcomes, strict=True):
+            found = [outcome] * len(own) if isinstance(outcome, ShmcacheError) else outcome
+            self._deadline.has_doubt |= deadlines[name].has_doubt and WrongSet in map(type, found)
+            results[name] = iter(found)
+        return [next(results[name]) for name in names]
+
+    def refresh(self, what: Refresh, error: ResponseError, parts: list[int], attempt: int) -> Iterable[Step]:
+        return self._session.follow_steps(error, self._deadline, attempt, set(map(self._route_of, parts)))
 
 
-def follow_steps(
-    client: "ClientCore",
-    error: WrongSet,
-    deadline: Deadline,
-    attempt: int,
-    routes: Iterable[LocalRoute | RouterRoute],
-) -> Generator[Step, Any, None]:
-    """Prepare the retry of what these routes have refused. Raises Unavailable at the deadline."""
-    layout = client._route.layout
-    known = layout and layout.owners
-    at = min(deadline.at, time.monotonic() + CLIENT_REFRESH_S_MAX)
-    # Errors are ignored, because the retry may not need these nodes.
-    yield from parallel([served_steps(route, Deadline(at, deadline.timeout)) for route in routes])
-    layout = client._route.layout
-    if (layout and layout.owners) is known:
-        yield from cutover_steps(attempt, deadline, error.message)
+class OneRequest(NamedTuple):
+    """The planner of a unit that finds its replica sets by itself, such as a request to their hubs."""
 
+    attempt: Callable[[], Steps]
+    follow: Callable[[ResponseError, int], Iterable[Step]]
+    """Prepares the retry after WRONGSET. It is also given the number of the attempt."""
+    refusals: frozenset[type[ShmcacheError]] = SetPlanner.refusals
 
-def cutover_steps(attempt: int, deadline: Deadline, why: str) -> Generator[Step, Any, None]:
-    """Pause while a slot changes its owner. Raises Unavailable at the deadline."""
-    until = time.monotonic() + min(attempt * attempt, CLIENT_REDIRECT_DELAY_MS_MAX) / 1000
-    if until >= deadline.at:
-        error = Unavailable(f"a slot move did not end within {deadline.timeout:g} s: {why}")
-        raise refusal_error(error, may_have_happened=deadline.has_doubt)
-    while time.monotonic() < until:
-        yield Receive(until)
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        yield from ()
+        return Wave(units, in_place(self.attempt()))
 
+    def refresh(self, what: Refresh, error: ResponseError, parts: list[int], attempt: int) -> Iterable[Step]:
+        return self.follow(error, attempt)
 
-def sets_steps(
-    client: "ClientCore", error: WrongSet, deadline: Deadline, route: LocalRoute | RouterRoute
-) -> Generator[Step, Any, "Sets"]:
-    """As `follow_steps`, for a client that may not know yet that its cluster is sharded."""
-    attempts = count(1)
-    while True:
-        yield from follow_steps(client, error, deadline, next(attempts), [route])
-        if (sets := client._sets) is not None:
-            client._use_reader()
-            return sets
-
-
-def part_steps(client: "ClientCore", args: Args, deadline: Deadline, *, is_entered: bool = False) -> Steps:
-    """The raw result of a command on the client's own route. `is_entered`: as in `_raw_steps`."""
-    run = partial(client._raw_steps, deadline=deadline, is_entered=is_entered)
-    if args[0] in CURSOR_AT and isinstance(client._route, RouterRoute):
-        return list((yield from scan_steps(client._route, args, deadline, run)))
-    return (yield from run(args))
-
-
-def one_set_steps(client: "ClientCore", args: Args, deadline: Deadline) -> Steps:
-    """The raw result of a command in a cluster that had one set when the client last looked.
-
-    No node refuses a command without keys, so the client has to ask whether there are more sets by now.
-    """
-    is_sweep = args[0] in SWEEPS
-    if not is_sweep and needs_all_sets([args]):
-        yield from refresh_steps(client, deadline)
-    if client._sets is None:
-        try:
-            result = yield from part_steps(client, args, deadline)
-        except WrongSet as error:
-            yield from sets_steps(client, error, deadline, client._route)
-        else:
-            if not is_sweep or (args[0] == "SCAN" and int(result[0])):
-                return result
-            yield from refresh_steps(client, deadline)
-    sets = client._sets
-    return result if sets is None else (yield from sets.command_steps(args, deadline))
+    def steps(self) -> Steps:
+        return only_result((yield from run_steps(self, [None])))

@@ -17,7 +17,7 @@ from .nodes import Answer, Choice, Node, Nodes
 from .options import RequestOptions
 from .routes import RouterRoute
 from .search import Search
-from .session import command_steps
+from .shards import command_steps
 
 _OF_PRIMARY: Final = frozenset(
     {"CHECKSTAMP", "GETSTAMP", "KEYSTAMP", "XREAD", *CURSOR_AT, *RUN_SCRIPTS}

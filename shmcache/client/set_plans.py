@@ -1,10 +1,10 @@
 """Which replica sets a command concerns, how it is split, and how the results are merged. No I/O."""
 
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from ..errors import CrossSlot, OutcomeUnknown
+from ..errors import CrossSlot, ResponseError
 from ..protocol.commands import (
     LOOK_FURTHER,
     TABLE,
@@ -17,22 +17,27 @@ from ..protocol.database_keys import stored_at
 from ..protocol.info import merge_info
 from ..protocol.scripts import merge_scripts
 from ..protocol.wire.slot_owners import SlotOwners
-
-Merge = Callable[[list[Any]], Any]
+from .batches import Combine, Merge, combined, have_one_key
 
 
 class SetPlan(NamedTuple):
     parts: dict[str, Args]
     """The command for each set."""
-    merge: Merge | None = None
-    """Takes the parts' raw results, none of which is an error. None: the only part is the command itself."""
+    merge: Combine | None = None
+    """None: the only part is the command itself."""
 
     def result(self, results: list[Any]) -> Any:
-        """The command's raw result, or an error: preferably one that leaves doubt about a write."""
-        errors = [result for result in results if isinstance(result, Exception)]
-        if errors:
-            return next((error for error in errors if isinstance(error, OutcomeUnknown)), errors[0])
-        return results[0] if self.merge is None else self.merge(results)
+        return combined(self.merge or _first, results)
+
+
+class Division(NamedTuple):
+    """Units divided among replica sets."""
+
+    parts: Sequence[Any]
+    names: list[str]
+    """The set of each part."""
+    merges: list[Merge] | None = None
+    """As in `retry.Wave`."""
 
 
 def _first(results: list[Any]) -> Any:
@@ -43,7 +48,7 @@ def _any_key(results: list[Any]) -> Any:
     return random.choice([key for key in results if key is not None] or [None])
 
 
-_OF_ALL_SETS: Final[dict[str, Merge]] = {
+_OF_ALL_SETS: Final[dict[str, Combine]] = {
     "BGREWRITEAOF": _first,
     "BGSAVE": _first,
     "DBSIZE": sum,
@@ -105,7 +110,7 @@ def set_of_keys(keys: Sequence[Any], owners: SlotOwners, what: str) -> str:
     return name
 
 
-def _merge_of_all_sets(args: Args) -> Merge | None:
+def _merge_of_all_sets(args: Args) -> Combine | None:
     if args[0] == "FUNCTION" and len(args) > 1 and word(args[1]).upper() in _FUNCTION_CHANGES:
         return _first
     return _OF_ALL_SETS.get(args[0])
@@ -162,3 +167,23 @@ def set_of_transaction(commands: Iterable[Args], owners: SlotOwners, home: str) 
             )
         keys += keys_of(args)
     return set_of_keys(keys, owners, "a transaction") if keys else home
+
+
+def divide_by_sets(commands: Sequence[Args], owners: SlotOwners, home: str) -> Division:
+    """A command for all sets stays whole, and counts as one of `home`."""
+    if have_one_key(commands):
+        slots = slots_of_keys([args[1] for args in commands])
+        return Division(commands, list(map(owners.by_slot.__getitem__, slots)))
+    parts: list[Args] = []
+    names: list[str] = []
+    merges: list[Merge] = []
+    for args in commands:
+        merge: Combine | ResponseError | None
+        try:
+            own, merge = ({home: args}, None) if concerns_all_sets(args) else plan_sets(args, owners, home)
+        except ResponseError as error:
+            own, merge = {}, error
+        merges.append((merge, range(len(parts), len(parts) + len(own))))
+        parts += own.values()
+        names += own
+    return Division(parts, names, merges if any(merge for merge, _ in merges) else None)

@@ -17,7 +17,7 @@ from .search import Search
 from .url import router_address
 
 if TYPE_CHECKING:
-    from .sweeps import Pass
+    from .scan_pass import Pass
 
 Addresses = Mapping[str, bytes | None]
 """Routers with their public keys."""

@@ -27,9 +27,9 @@ from ..protocol.wire.streams import (
     record,
     split_request,
 )
+from .endpoints import UNIX
 from .exchange import Reply
 
-SCHEME: Final = "unix://"
 _RECONNECT_S: Final = 0.02
 _POLL_S: Final = CLIENT_POLL_MS / 1000
 _POLL: Final = struct.pack("@ll", 0, CLIENT_POLL_MS * 1000)
@@ -78,7 +78,7 @@ class StreamChannel:
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
-        self._path = endpoint.removeprefix(SCHEME)
+        self._path = endpoint.removeprefix(UNIX)
         self._stream: HubSocket | None = None
         self._records = Records(2 * MESSAGE_BYTES_MAX)
         self._replies: deque[Reply] = deque()
@@ -160,7 +160,7 @@ class StreamSub:
     """Subscriptions, as a SUB socket has them."""
 
     def __init__(self, endpoint: str) -> None:
-        self._path = endpoint.removeprefix(SCHEME)
+        self._path = endpoint.removeprefix(UNIX)
         self._topics: dict[bytes, None] = {}
         self._stream: HubSocket | None = None
         self._records = Records(2 * MESSAGE_BYTES_MAX)

@@ -5,36 +5,33 @@ until a key is ready (`readiness`), and tries again.
 """
 
 import time
-from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Generator
+from typing import Any, Final
 
 from ..errors import ReadOnly, Unblocked
 from ..protocol import stream_reads
 from ..protocol.commands import BLOCKING_MOVES, READ_ONLY, TABLE, Args, keys_in
 from .exchange import Steps
-from .parking import NotServed, park_steps
+from .parking import NotServed
 from .readiness import Condition, Readiness
-from .routes import LocalRoute, RouterRoute
-
-if TYPE_CHECKING:
-    from .core import ClientCore
+from .session import Session
 
 WAITING: Final = frozenset(name for name, spec in TABLE.items() if "blocking" in spec.flags)
 """Commands whose nil is no answer yet."""
 
 
-def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int, client: "ClientCore | None" = None) -> Generator[Args | Steps, Any, Any]:
+def waiting_steps(args: Args, session: Session, park: Callable[[Session, Args, float], Steps] | None = None) -> Generator[Args | Steps, Any, Any]:
     """Execute a blocking command: yields commands and exchanges, and is sent their results. Returns the result.
 
     A `ReadOnly` error is sent like a result. Raises `Unblocked` if the instance becomes a replica meanwhile.
-    Without a `client`, the command is never parked.
+    `park`: `parking.park_steps`. Without it, the command is never parked.
     """
     if args[0] in stream_reads.NAMES:
         args, seconds = yield from _settled(stream_reads.StreamRead.of(args))
     else:
         seconds = _seconds_of(args)
     until = time.monotonic() + seconds if seconds else float("inf")
-    readiness = None
+    route, readiness = session.route, None
     took_writes = False
     while True:
         result = yield args
@@ -42,10 +39,10 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int, cl
             raise Unblocked.by_demotion() if took_writes else result
         if (result is not None and result != []) or until <= time.monotonic():
             return result
-        own = client and client._client_of(*keys_in(TABLE[args[0]], args))
-        if own is not None and own._route is not route:
-            route, readiness = own._route, None
-        parked = NotServed.CANNOT_PARK if own is None else (yield park_steps(own, args, until))
+        own = session.of_keys(keys_in(TABLE[args[0]], args))
+        if own.route is not route:
+            route, readiness = own.route, None
+        parked = NotServed.CANNOT_PARK if park is None else (yield park(own, args, until))
         if isinstance(parked, ReadOnly):
             raise parked
         if parked is NotServed.TRY_AGAIN:
@@ -54,7 +51,7 @@ def waiting_steps(args: Args, route: LocalRoute | RouterRoute, database: int, cl
         if parked is not NotServed.CANNOT_PARK:
             return result if parked is NotServed.TIMED_OUT else parked
         if readiness is None:
-            readiness = Readiness(route, database, _conditions(args))
+            readiness = Readiness(route, session.database, _conditions(args))
             if args[0] in READ_ONLY:
                 # XREAD also works on a replica, so only a wait shows the role.
                 yield readiness.wait(0)

@@ -1,11 +1,29 @@
 """WATCH across a failover, and across a repeated transaction. No I/O."""
 
 import contextlib
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..errors import OutcomeUnknown, ResponseError, ShmcacheError, WatchError
 from ..protocol.wire import frames
 from .exchange import Deadline, Route, Send, Steps
+from .session import Session
+
+
+class Watch(NamedTuple):
+    """The cluster as it was when a pipeline watched its first key."""
+
+    route: Route
+    """Of the keys' replica set."""
+    epoch: int | None
+    epochs: dict[str, int]
+    """Of all sets."""
+
+    def epoch_at(self, session: Session) -> int | None:
+        """The epoch that the session's set must still have."""
+        if session.route is self.route:
+            return self.epoch
+        # The keys have moved with their stamps. A failover in either set still fails the watch.
+        return self.epochs.get(session.set_name, -1) if self.route.set_epoch == self.epoch else -1
 
 
 def guarded_steps(route: Route, epoch: int | None, deadline: Deadline, steps: Steps) -> Steps:

@@ -12,7 +12,7 @@ import pytest
 
 import shmcache
 from shmcache import _engine
-from shmcache.client import core, pipeline
+from shmcache.client import core, execution
 from shmcache.errors import CommandFailed, NotEnoughReplicas, NotReplicated, WrongType
 from shmcache.limits import CLIENT_CALLS_PER_TURN_MAX
 from tests.support.instance import RunningInstance, running_instance, wait_until
@@ -142,7 +142,7 @@ def keys_of(instance: RunningInstance) -> tuple[str, str]:
 def forbid_planning(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only frames that the dispatcher has sent may be continued in Python."""
 
-    def forbid(owner: type, name: str) -> None:
+    def forbid(owner: object, name: str) -> None:
         plan = getattr(owner, name)
 
         def forbidden(*args: Any, **options: Any) -> Any:
@@ -153,7 +153,7 @@ def forbid_planning(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(owner, name, forbidden)
 
     forbid(core.ClientCore, "_steps")
-    forbid(pipeline.PipelineCore, "_unguarded_steps")
+    forbid(execution, "own_batch_steps")
 
 
 @pytest.mark.parametrize(("db", "decode"), [(0, False), (0, True), (3, False), (3, True)])

@@ -5,8 +5,10 @@ from typing import Any
 
 import pytest
 
+from shmcache.client.batches import batch_results
 from shmcache.client.exchange import Deadline, Reply, Request, Send, Steps, Target, exchange
-from shmcache.client.session import batch_results, command_steps, sole_result
+from shmcache.client.retry import only_result
+from shmcache.client.shards import command_steps
 from shmcache.errors import (
     CommandFailed,
     NotReplicated,
@@ -88,6 +90,10 @@ def ask(*answers: tuple[int, bytes], commands: Sequence[Args] = (("SET", "k", 1)
     request, route = Request(0, 0, flags, b"", commands), Replaced()
     drive(exchange(route, [request], Deadline.after(timeout)), route, answers)
     return request
+
+
+def sole_result(request: Request) -> Any:
+    return only_result(batch_results(request))
 
 
 READONLY = ReadOnly("READONLY", "this is a replica")

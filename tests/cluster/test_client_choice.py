@@ -8,7 +8,7 @@ from shmcache.client.endpoints import PROBE, unmarked
 from shmcache.client.exchange import Deadline, Reply, Send, refusal_of
 from shmcache.client.nodes import Nodes
 from shmcache.client.routes import RouterRoute
-from shmcache.client.session import command_steps
+from shmcache.client.shards import command_steps
 from shmcache.client.transactions import transaction_steps
 from shmcache.client.watching import guarded_steps
 from shmcache.errors import OutcomeUnknown, ReadOnly, ResponseError

@@ -11,7 +11,8 @@ import shmcache
 import shmcache.aio
 from shmcache._engine import key_slot
 from shmcache.client import set_routes
-from shmcache.client.divisions import runs_of, to_repeat
+from shmcache.client.ordering import set_runs
+from shmcache.client.retry import to_repeat
 from shmcache.errors import ConfigError, WatchError, WrongSet
 from shmcache.protocol.wire.membership import canonical
 from tests.support.instance import wait_until
@@ -186,14 +187,14 @@ def test_idle_clients_find_the_others_after_their_set_is_switched_off(cluster, c
 
 def test_a_command_with_several_slots_is_answered_before_the_next_on_its_keys():
     both, other, same = ("MSET", "a", 1, "b", 1), ("GET", "c"), ("GET", b"b")
-    assert runs_of([both, other, same, ("DBSIZE",), other]) == [[both, other], [same], [("DBSIZE",)], [other]]
-    assert len(runs_of([("MGET", "a", "b"), same, ("MSET", "{b}1", 1, "b", 1)])) == 2
+    assert set_runs([both, other, same, ("DBSIZE",), other]) == [2, 1, 1, 1]
+    assert len(set_runs([("MGET", "a", "b"), same, ("MSET", "{b}1", 1, "b", 1)])) == 2
 
 
 def test_a_refused_command_is_not_repeated_behind_a_later_one():
     refused = WrongSet("WRONGSET", "")
     commands = [("MSET", "a", 1, "b", 1), ("SET", "b", 2), ("SET", "c", 1)]
-    assert to_repeat(commands, [refused, "OK", refused]) == [2]
+    assert to_repeat(commands, [refused, "OK", refused], {WrongSet}) == [2]
 
 
 @pytest.mark.slow

@@ -10,9 +10,6 @@ import redis
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.client.session import _to_send_again, group
-from shmcache.errors import OutcomeUnknown
-from shmcache.protocol.commands import SlotMap
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
 
@@ -121,18 +118,6 @@ def test_writers_at_the_primary_see_no_error_during_a_switchover(instances):
             stop.set()
         for writer in writers:
             writer.result()
-
-
-def test_a_partly_executed_pipeline_repeats_only_what_was_refused():
-    slots = SlotMap.of([slot // 8192 for slot in range(16384)], 2, sweeps=False)
-    # `b` is in shard 0, and `a` in shard 1, which has refused its batch.
-    commands = [("DEL", "a", "b"), ("INCR", "b"), ("INCR", "a"), ("FLUSHALL",)]
-    batches, merges = group(commands, slots)
-    (refused,) = (batch for batch in batches if batch.shard == 1)
-    results = [None] * 6
-    stale = dict(zip(refused.places, refused.commands, strict=True))
-    assert list(_to_send_again(commands, merges, stale, results).values()) == [("DEL", "a"), ("INCR", "a")]
-    assert isinstance(results[refused.places[-1]], OutcomeUnknown)
 
 
 def test_a_tcp_client_after_a_restart_with_more_workers():

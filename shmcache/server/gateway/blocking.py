@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Generator
 from typing import Any
 
+from ...client.session import Session
 from ...client.waiting import waiting_steps
 from ...errors import ReadOnly, ResponseError, ShmcacheError, Unblocked
 from .connection import Connection
@@ -32,7 +33,7 @@ async def wait(client: Connection, args: list[Any], *, was_recalled: bool) -> An
 async def _tries(client: Connection, args: tuple[Any, ...]) -> Any:
     gateway = client.gateway
     ended: asyncio.Future[bool] = gateway.loop.create_future()
-    steps = waiting_steps(args, gateway.route, 0)
+    steps = waiting_steps(args, Session(gateway.route, gateway.hub))
     result: Any = None
     try:
         while True:

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ..._engine import EngineError, Port, Retired, TlsContext
 from ...client.exchange import Patience
-from ...client.hub import HubRoute, hub_steps
+from ...client.hub import hub_steps
+from ...client.hub_route import HubRoute
 from ...client.local import read
 from ...client.loop import LoopChannels
 from ...client.routes import Attachment
-from ...client.session import command_steps
+from ...client.shards import command_steps
 from ...errors import CommandFailed, InstanceNotFound, ReadOnly, ShmcacheError, Unavailable
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,

@@ -5,7 +5,7 @@ import contextlib
 from typing import Any, Final
 
 from ...client.exchange import Patience
-from ...client.session import command_steps, pipeline_steps
+from ...client.shards import command_steps, pipeline_steps
 from ...errors import ResponseError, ShmcacheError
 from ...limits import RESP_LEASES_MAX, RESP_TIMEOUT_S
 from ...protocol.numbers import integer

@@ -1,6 +1,6 @@
 """Executes the units that the port could not: after a refusal or a worker's end, or by forwarding.
 
-The client's `exchange` has the retries, timeouts and redirects. The port turns the results into replies.
+The client's retry loop repeats what the workers refuse. The port turns the results into replies.
 """
 
 from functools import partial
@@ -9,9 +9,8 @@ from typing import Any, Final
 
 from ...client.exchange import Deadline, Patience
 from ...client.hub import asking
-from ...client.legacy import over_shards
 from ...client.policy import Next, refusal_error, silence_error
-from ...client.session import pipeline_steps
+from ...client.shards import pipeline_steps
 from ...client.transactions import divide, transaction_steps
 from ...errors import (
     IN_MEMORY,
@@ -181,11 +180,9 @@ async def transaction(client: Connection, commands: list[list[Any]]) -> list[Any
     for (_, some), divided in zip(turns, parts, strict=True):
         if divided is None:
             results += [await _alone(client, command) for command in some]
-        elif len(divided.batches) > 1:
-            deadline = Deadline.after(RESP_TIMEOUT_S)
-            results += await gateway.run(over_shards(gateway.route, divided, gateway.slots, deadline))
         else:
-            deadline = Patience.after(RESP_TIMEOUT_S)
+            # Two phases lock shards, so they must not wait without limit for a busy one.
+            deadline = (Deadline if len(divided.batches) > 1 else Patience).after(RESP_TIMEOUT_S)
             results += await gateway.run(transaction_steps(gateway.route, some, deadline, by_shard=True))
         if is_conflict(results[0]):
             return results[:1] * len(commands)

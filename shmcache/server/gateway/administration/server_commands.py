@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from ....client.exchange import Deadline
-from ....client.session import command_steps
+from ....client.shards import command_steps
 from ....errors import CommandFailed, ReadOnly, ShmcacheError, Unblocked
 from ....limits import RESP_ROLE_POLL_MS, RESP_TIMEOUT_S
 from .. import asking

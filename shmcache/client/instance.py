@@ -1,0 +1,85 @@
+"""A session's commands at the instance of its own route: shared memory, replicas or workers. No I/O."""
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import groupby
+from typing import Any
+
+from ..errors import ResponseError
+from ..protocol.commands import LOCAL, READ_ONLY, Args
+from ..protocol.database_keys import OF_ALL_KEYS
+from .batches import Results
+from .cursors import CURSOR_AT, scan_steps
+from .databases import all_keys_steps
+from .exchange import Deadline, Steps
+from .local import read_steps, reads_steps
+from .routes import LocalRoute, RouterRoute
+from .session import Session
+from .shards import command_steps, pipeline_steps
+from .transactions import transaction_steps
+
+
+def own_command_steps(session: Session, args: Args, deadline: Deadline) -> Steps:
+    """The raw result of a command whose keys are as they are stored. Raises ShmcacheError."""
+    if args[0] in CURSOR_AT and isinstance(session.route, RouterRoute):
+        return _scan_steps(session, args, deadline)
+    return _command_steps(session, deadline, args)
+
+
+def _scan_steps(session: Session, args: Args, deadline: Deadline) -> Steps:
+    return list(
+        (yield from scan_steps(session.route, args, deadline, partial(_command_steps, session, deadline)))
+    )
+
+
+def _command_steps(session: Session, deadline: Deadline, args: Args) -> Steps:
+    route, options = session.route, session.options
+    if counts_keys(session, args[:1]):
+        return (yield from all_keys_steps(route, args[0], session.database, deadline, options))
+    if args[0] in LOCAL and isinstance(route, LocalRoute):
+        yield from route.prepare(deadline)
+        session.check_fresh()
+        return (yield from read_steps(route, args, deadline, options))
+    if options.read_from_replicas and args[0] in READ_ONLY and isinstance(route, RouterRoute):
+        # Imported here, so that other clients do not pay for it.
+        from .replica_reads import spread_steps
+
+        return (yield from spread_steps(route, args, deadline, options))
+    try:
+        return (yield from command_steps(route, args, deadline, options))
+    except ResponseError as error:
+        if error.code != "DATABASES":
+            raise
+    # Other databases have keys, which FLUSHDB must leave alone.
+    return (yield from all_keys_steps(route, args[0], session.database, deadline, options))
+
+
+def counts_keys(session: Session, names: Iterable[str]) -> bool:
+    """Whether a command is about all keys of a database of which the shards know nothing."""
+    return session.database != 0 and not OF_ALL_KEYS.isdisjoint(names)
+
+
+def own_batch_steps(
+    session: Session, commands: Sequence[Args], deadline: Deadline, is_transaction: bool
+) -> Results:
+    """The raw results of a pipeline or transaction."""
+    route, names = session.route, {command[0] for command in commands}
+    if counts_keys(session, names):
+        return _counting_steps(session, commands, deadline)
+    if names <= LOCAL and not is_transaction and isinstance(route, LocalRoute):
+        session.check_fresh()
+        return reads_steps(route, commands, deadline, session.options)
+    return (transaction_steps if is_transaction else pipeline_steps)(
+        route, commands, deadline, session.options
+    )
+
+
+def _counting_steps(session: Session, commands: Sequence[Args], deadline: Deadline) -> Results:
+    results: list[Any] = []
+    for is_counting, run in groupby(commands, lambda command: command[0] in OF_ALL_KEYS):
+        if not is_counting:
+            results += yield from pipeline_steps(session.route, list(run), deadline, session.options)
+            continue
+        for command in run:
+            results.append((yield from _command_steps(session, deadline, command)))
+    return results

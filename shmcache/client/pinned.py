@@ -1,0 +1,77 @@
+"""In a sharded cluster, a client passes commands to a pinned client of their replica set.
+
+A pinned client is a view with its own route and native dispatcher. It shares the channels of the
+application's client, and passes WRONGSET on.
+"""
+
+from typing import Any, Generic, Protocol, Self, TypeVar
+
+from .._engine import Detour, Dispatcher, key_slot
+from ..errors import ResponseError
+from ..protocol.commands import SINGLE_KEY, Args
+from .access import Network
+from .arguments import plain
+from .calls import Call
+from .cursors import CURSOR_AT
+from .routes import LocalRoute, RouterRoute
+from .set_plans import concerns_all_sets, plan_sets
+from .set_routes import Layout
+from .sets import Sets
+
+
+class Pinnable(Protocol):
+    _call: Call
+    _dispatcher: Dispatcher | None
+
+    def _pinned_to(self, route: LocalRoute | RouterRoute, set_name: str = "") -> Self: ...
+
+    def _use_reader(self) -> None: ...
+
+
+_Client = TypeVar("_Client", bound=Pinnable)
+
+
+class PinnedClients(Sets, Generic[_Client]):
+    def __init__(
+        self, client: _Client, home_route: LocalRoute | RouterRoute, layout: Layout, network: Network
+    ) -> None:
+        super().__init__(home_route, layout, network)
+        self._template = client._pinned_to(home_route)
+        """A copy, so that no reference cycle keeps the application's client alive."""
+        self._clients: dict[str, _Client] = {}
+
+    def client(self, name: str) -> _Client:
+        """Raises ConfigError if the set's CURVE keys are missing."""
+        route, client = self.route(name), self._clients.get(name)
+        if client is None:
+            client = self._clients[name] = self._template._pinned_to(route, name)
+        elif client._dispatcher is None or not client._dispatcher.is_current:
+            client._use_reader()
+        return client
+
+    def sole_client(self, args: Args) -> _Client | None:
+        """The pinned client that executes a plain command unchanged; None if there is none."""
+        if concerns_all_sets(args):
+            return None
+        try:
+            parts, merge = plan_sets(args, self.layout.owners, self.keyless)
+        except ResponseError:
+            return None
+        return self.client(*parts) if merge is None else None
+
+    def call(self, args: tuple[Any, ...], timeout: float) -> Any:
+        """As `Dispatcher.call`. A Detour that has sent something also names the pinned client."""
+        if self._home_route.layout is not self.layout or args[0] in CURSOR_AT:
+            raise Detour
+        client: _Client | None
+        if args[0] in SINGLE_KEY and len(args) > 1 and type(args[1]) in (str, bytes):
+            client = self.client(self.layout.owners.by_slot[key_slot(args[1])])
+        elif (client := self.sole_client(plain(args))) is None:
+            raise Detour
+        call = client._call
+        try:
+            return call(args, timeout)
+        except Detour as detour:
+            if detour.args:
+                detour.args += (client,)
+            raise
