@@ -65,7 +65,7 @@ def own_batch_steps(
     """The raw results of a pipeline or transaction."""
     route, names = session.route, {command[0] for command in commands}
     if counts_keys(session, names):
-        return _counting_steps(session, commands, deadline)
+        return _counting_steps(session, commands, deadline, is_transaction)
     if names <= LOCAL and not is_transaction and isinstance(route, LocalRoute):
         session.check_fresh()
         return reads_steps(route, commands, deadline, session.options)
@@ -74,7 +74,13 @@ def own_batch_steps(
     )
 
 
-def _counting_steps(session: Session, commands: Sequence[Args], deadline: Deadline) -> Results:
+def _counting_steps(
+    session: Session, commands: Sequence[Args], deadline: Deadline, is_transaction: bool
+) -> Results:
+    """A worker executes such commands only in a transaction, and only if it coordinates the shards."""
+    yield from session.route.prepare(deadline)
+    if is_transaction and session.route.write_slots.reaches:
+        return (yield from transaction_steps(session.route, commands, deadline, session.options))
     results: list[Any] = []
     for is_counting, run in groupby(commands, lambda command: command[0] in OF_ALL_KEYS):
         if not is_counting:

@@ -72,3 +72,19 @@ def test_there_are_sixteen(instance: RunningInstance):
     for db in (-1, 16):
         with pytest.raises(ConfigError, match="0 to 15"):
             shmcache.connect(instance.url, db=db)
+
+
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_a_transaction_with_a_command_about_all_keys_stays_one(instance: RunningInstance, way: str):
+    with shmcache.connect(getattr(instance, way), db=3) as ours, shmcache.connect(instance.url) as zero:
+        zero.flushall()
+        zero.set("other", 1)
+        pipeline = ours.pipeline(transaction=True)
+        pipeline.watch("a")
+        ours.set("a", 1)
+        pipeline.multi()
+        with pytest.raises(WatchError):
+            pipeline.set("b", 1).dbsize().execute()
+        assert ours.get("b") is None
+        assert pipeline.randomkey().set("b", 1).dbsize().flushdb().dbsize().execute() == [b"a", True, 2, True, 0]
+        assert zero.dbsize() == 1
