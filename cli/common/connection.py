@@ -119,9 +119,9 @@ def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: flo
 def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
     """As `raw_reply`, for a pipeline on an open client's own set. Errors stand in their places."""
     from shmcache.client.arguments import plain
-    from shmcache.client.shards import pipeline_steps
+    from shmcache.client.shards import ShardPlanner
 
-    steps = pipeline_steps(client._route, [plain(tuple(command)) for command in commands], client._deadline(None))
+    steps = ShardPlanner(client._route, client._deadline(None)).steps([plain(tuple(command)) for command in commands])
     return list(client._drive(steps))
 
 

@@ -1,9 +1,9 @@
 """With what keys a client connects to a router: from arguments, the URL, the environment, in that order."""
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING
 
 from ..errors import ConfigError
 from .url import OPTIONS
@@ -68,19 +68,3 @@ def find_access(
             "generate NAME`)"
         )
     return Access(load_keypair(found["client_key"]), public_key(found["server_key"]))
-
-
-class Secured(Protocol):
-    """A client's channels."""
-
-    access: Access | None
-
-
-class Network(NamedTuple):
-    """What a client needs to connect to other replica sets."""
-
-    keys: Mapping[str, str | None]
-    """The client's arguments for CURVE."""
-    channels: Secured
-    changed: Callable[[object], None]
-    """Called with a route that has moved to another node."""

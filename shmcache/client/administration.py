@@ -8,12 +8,12 @@ from ..protocol.commands import Args
 from ..protocol.wire import frames
 from ..protocol.wire.codec import encode_control
 from .exchange import Deadline, Request, Step, exchange, sole
-from .routes import LocalRoute, RouterRoute
+from .routes import AnyRoute
 
 COMMANDS: Final = frozenset({"BGREWRITEAOF", "BGSAVE", "CONFIG", "LASTSAVE", "SAVE", "SLOWLOG"})
 
 
-def administration_steps(route: LocalRoute | RouterRoute, args: Args, deadline: Deadline) -> Generator[Step, Any, Any]:
+def administration_steps(route: AnyRoute, args: Args, deadline: Deadline) -> Generator[Step, Any, Any]:
     """The finished result of one of them. After `prepare`. Raises ShmcacheError."""
     words = [part.decode("utf-8", "replace") if type(part) is bytes else str(part) for part in args]
     # A command, and the subcommand if there is one.

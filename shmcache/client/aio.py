@@ -13,12 +13,12 @@ from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
 from .arguments import Key, Value, key_list, plain
 from .core import NOT_READ, ClientCore
-from .detour import Rest
 from .exchange import Request, Steps
 from .hub import ShardRequest, asking_steps
+from .lines import Rest
 from .lock import AsyncLock
 from .loop import LoopChannels
-from .options import NO_OPTIONS, RequestOptions
+from .options import RequestOptions
 from .pipeline import PipelineCore
 from .pubsub_aio import PubSub
 from .script_methods import AsyncScript
@@ -33,20 +33,7 @@ class Client(ClientCore):
     """
 
     _channels: LoopChannels
-
-    def __init__(
-        self,
-        url: Url | None = None,
-        *,
-        decode_responses: bool = False,
-        timeout: float = CLIENT_TIMEOUT_S,
-        options: RequestOptions = NO_OPTIONS,
-        db: int = 0,
-        start: bool = False,
-        **keys: str | None,
-    ) -> None:
-        super().__init__(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)
-        self._use_channels(LoopChannels(self._access))
+    _new_channels = LoopChannels
 
     def register_script(self, script: str | bytes) -> AsyncScript:
         """Return an `AsyncScript`, which is called with `keys=` and `args=`."""
@@ -100,12 +87,7 @@ class Client(ClientCore):
     def _drive(self, steps: Steps) -> Coroutine[Any, Any, Any]:
         return self._channels.run(steps)
 
-    def _ask_hub(
-        self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None
-    ) -> Coroutine[Any, Any, Any]:
-        return self._ask_hub_async(request, finish, timeout)
-
-    async def _ask_hub_async(
+    async def _ask_hub(
         self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None
     ) -> Any:
         return finish(await self._channels.run(asking_steps(self._session, request, self._deadline(timeout))))
@@ -119,7 +101,7 @@ class Client(ClientCore):
         """
         counts: list[int] = []
         for request in self._batches(messages):
-            counts += await self._ask_hub_async(request, list, timeout)
+            counts += await self._ask_hub(request, list, timeout)
         return counts
 
     def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub:

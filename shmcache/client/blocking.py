@@ -12,11 +12,11 @@ from ..protocol.wire.needs import Ack
 from .arguments import Key, Value, key_list, plain
 from .channels import Channels
 from .core import NOT_READ, ClientCore
-from .detour import Rest
 from .exchange import Request, Step
 from .hub import ShardRequest, asking_steps
+from .lines import Rest
 from .lock import Lock
-from .options import NO_OPTIONS, RequestOptions
+from .options import RequestOptions
 from .pipeline import PipelineCore
 from .pubsub import PubSub
 from .routes import LocalRoute
@@ -33,20 +33,7 @@ class Client(ClientCore):
     """
 
     _channels: Channels
-
-    def __init__(
-        self,
-        url: Url | None = None,
-        *,
-        decode_responses: bool = False,
-        timeout: float = CLIENT_TIMEOUT_S,
-        options: RequestOptions = NO_OPTIONS,
-        db: int = 0,
-        start: bool = False,
-        **keys: str | None,
-    ) -> None:
-        super().__init__(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)
-        self._use_channels(Channels(self._access))
+    _new_channels = Channels
 
     def register_script(self, script: str | bytes) -> Script:
         """Return a `Script`, which is called with `keys=` and `args=`."""
@@ -166,7 +153,7 @@ class Client(ClientCore):
     def close(self) -> None:
         """Close sockets and unmap shared memory. The client reconnects if it is used again."""
         self._channels.close()
-        self._use_channels(Channels(self._access))
+        self._open_channels()
         self._leave_reader()
         self._route.detach()
 

@@ -4,8 +4,8 @@ The dispatcher raises `Detour` for everything unusual. The retry loop continues 
 """
 
 from array import array
-from collections.abc import Callable
-from typing import Any, NoReturn, Protocol
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from .._engine import Detour, Dispatcher, LinePool
 from ..protocol.commands import SINGLE_KEY
@@ -17,7 +17,7 @@ from .batches import BATCH_COMMANDS_MAX
 from .databases import entered
 from .exchange import batch_bytes
 from .replies import finish
-from .routes import LocalRoute, RouterRoute
+from .routes import AnyRoute, LocalRoute, RouterRoute
 
 Call = Callable[[tuple[Any, ...], float], Any]
 
@@ -35,12 +35,22 @@ class Pools(Protocol):
     def lines(self, endpoint: str) -> LinePool: ...
 
 
+class Network(NamedTuple):
+    """What a client needs to connect to other replica sets."""
+
+    keys: Mapping[str, str | None]
+    """The client's arguments for CURVE."""
+    channels: Pools
+    changed: Callable[[object], None]
+    """Called with a route that has moved to another node."""
+
+
 def no_call(*_: object) -> NoReturn:
     """Stands for a dispatcher's method where there is none."""
     raise Detour
 
 
-def dispatcher(route: LocalRoute | RouterRoute, pools: Pools, decode: bool) -> Dispatcher | None:
+def dispatcher(route: AnyRoute, pools: Pools, decode: bool) -> Dispatcher | None:
     """None if writes are forwarded, the instance is being replaced, or it has to be asked something first."""
     # Both are replaced whole.
     known = route.attachment if isinstance(route, LocalRoute) else route.known

@@ -18,20 +18,20 @@ from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.wire.needs import Ack
-from .access import Access, Network, find_access, settings_of
-from .calls import Call, Pools, calling, dispatcher, no_call
+from .access import Access, find_access, settings_of
+from .calls import Call, Network, Pools, calling, dispatcher, no_call
 from .databases import DatabaseReader
-from .detour import Rest
 from .exchange import Deadline, Step, Steps
 from .execution import execute_command
 from .hub import ChannelMethods, publisher
 from .hub_route import HubRoute
+from .lines import Rest
 from .local import read
 from .methods import CommandMethods
 from .options import NO_OPTIONS, RequestOptions
 from .parking import park_steps
 from .replies import finish
-from .routes import Attachment, LocalRoute, RouterRoute
+from .routes import AnyRoute, Attachment, LocalRoute, RouterRoute
 from .server_methods import ServerMethods
 from .session import Session
 from .unsupported import explain_missing
@@ -96,9 +96,10 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _call_many: Callable[[list[Any], float, bool], list[Any]]
     _dispatcher: Dispatcher | None
     _channels: Pools
+    _new_channels: Callable[[Access | None], Pools]
     _known_sets: "PinnedClients[Self] | None"
     _session: Session
-    _route: LocalRoute | RouterRoute
+    _route: AnyRoute
     """The session's fields, for the code that runs with every call."""
     _options: RequestOptions
     _database: int
@@ -126,7 +127,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self.timeout = timeout
         self.decode_responses = decode_responses
         self._access: Access | None = None
-        route: LocalRoute | RouterRoute
+        route: AnyRoute
         if address.instance is not None:
             instance = None if url is None else address.instance
             route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
@@ -143,6 +144,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
                 changed=_after_move,
             )
         self._use_session(Session(route, HubRoute(route), options, db, is_pinned=address.is_direct))
+        self._open_channels()
         self._number = next(_numbers)
         self._name: str | None = None
         """As `client_setname` says."""
@@ -281,7 +283,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             sets = self._known_sets = PinnedClients(self, self._route, layout, session.network)
         return sets
 
-    def _pinned_to(self, route: LocalRoute | RouterRoute, set_name: str = "") -> Self:
+    def _pinned_to(self, route: AnyRoute, set_name: str = "") -> Self:
         """A view that sends everything by one route."""
         return self._view(self._session.pinned_to(route, set_name))
 
@@ -296,9 +298,9 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     def _use_session(self, session: Session) -> None:
         self._session, self._route, self._options = session, session.route, session.options
 
-    def _use_channels(self, channels: Pools) -> None:
-        self._channels = channels
-        self._use_session(replace(self._session, network=Network(self._keys, channels, _after_move)))
+    def _open_channels(self) -> None:
+        self._channels = self._new_channels(self._access)
+        self._use_session(replace(self._session, network=Network(self._keys, self._channels, _after_move)))
 
     def _about_itself(self, args: tuple[Any, ...]) -> Any:
         """CLIENT, of which the server knows nothing. Raises CommandFailed."""

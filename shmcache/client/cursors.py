@@ -11,7 +11,7 @@ from .._engine import crc32c
 from ..errors import ResponseError
 from ..protocol.commands import Args, scan_rest
 from .exchange import Deadline, Steps, Target
-from .routes import LocalRoute, RouterRoute
+from .routes import AnyRoute, RouterRoute
 
 CURSOR_AT: Final = {"SCAN": 1, "HSCAN": 2, "SSCAN": 2, "ZSCAN": 2}
 _BITS: Final = 64
@@ -30,7 +30,7 @@ def read_cursor(cursor: Any) -> Any:
     return int(cursor) if is_number and len(cursor) <= _DIGITS_MAX else cursor
 
 
-def for_server(route: LocalRoute | RouterRoute, args: Args) -> Args:
+def for_server(route: AnyRoute, args: Args) -> Args:
     """The command with a cursor that the current node understands."""
     at = CURSOR_AT[args[0]]
     cursor = read_cursor(args[at]) if at < len(args) else 0
@@ -42,18 +42,16 @@ def for_server(route: LocalRoute | RouterRoute, args: Args) -> Args:
     return (*args[:at], position if mark == _mark(route.target(0)) else 0, *args[at + 1 :])
 
 
-def _step(route: LocalRoute | RouterRoute, args: Args, run: Callable[[Args], Steps]) -> Steps:
+def _step(route: AnyRoute, args: Args, run: Callable[[Args], Steps]) -> Steps:
     """Run a scan command. SCAN continues into the next shards until it has used its COUNT."""
     cursor, found = yield from run(args)
     while args[0] == "SCAN" and (rest := scan_rest(args, int(cursor), len(found), route.slots.shards)):
         cursor, more = yield from run(rest)
         found += more
-    return cursor, found
+    return [cursor, found]
 
 
-def scan_steps(
-    route: LocalRoute | RouterRoute, args: Args, deadline: Deadline, run: Callable[[Args], Steps]
-) -> Steps:
+def scan_steps(route: AnyRoute, args: Args, deadline: Deadline, run: Callable[[Args], Steps]) -> Steps:
     """One step of a scan. `run` executes a command and returns the cursor and the elements."""
     while True:
         yield from route.prepare(deadline)
@@ -68,4 +66,4 @@ def scan_steps(
                 raise
             continue
         if target is not None and route.target(0) == target:
-            return int(cursor) and int(cursor) | _mark(target) << _BITS, found
+            return [int(cursor) and int(cursor) | _mark(target) << _BITS, found]

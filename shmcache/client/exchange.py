@@ -39,14 +39,20 @@ from ..protocol.commands import READ_ONLY, Args, is_repeatable
 from ..protocol.waits import wait_ms, with_wait
 from ..protocol.wire import frames
 from ..protocol.wire.clocks import RemoteClock
-from ..protocol.wire.codec import decode_error, decode_results, encode_commands, encode_error, encode_options
+from ..protocol.wire.codec import (
+    decode_error,
+    decode_results,
+    encode_commands,
+    encode_control,
+    encode_error,
+    encode_options,
+)
 from ..protocol.wire.plans import with_epoch
 from .explanation import explanation
 from .policy import Next, Silence, after_silence, refusal_error, retry_delay, silence_error, tries_again
 
 if TYPE_CHECKING:
     from .nodes import Node
-    from .search import Search
 
 POLL_S = CLIENT_POLL_MS / 1000
 _CLOCK_SKEW_S_MIN = 0.1
@@ -105,6 +111,16 @@ class Target(NamedTuple):
     """The cluster node that a tcp client has chosen."""
 
 
+class Probes(Protocol):
+    """A call's search for the primary, as `search.Search` implements it."""
+
+    def ask(self, *, is_urgent: bool, also: "Node | None" = None) -> Generator[Step, Any, float]: ...
+    def take(self, reply: Reply | None) -> bool: ...
+    def departure(self) -> ShmcacheError | None: ...
+    def has_moved(self) -> bool: ...
+    def close(self) -> None: ...
+
+
 class Route(Protocol):
     """Knows where the shards are."""
 
@@ -123,7 +139,7 @@ class Route(Protocol):
     def set_epoch(self) -> int | None:
         """The epoch of the replica set; None outside a cluster."""
 
-    def search(self) -> "Search | None":
+    def search(self) -> Probes | None:
         """How a call that waits learns of a failover; None if it needs no probes for that."""
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
@@ -284,9 +300,9 @@ def batch_bytes(route: Route) -> int:
     return min(REQUEST_BYTES_SOFT_MAX, max(route.message_bytes - OPTIONS_BYTES_MAX - 64, route.message_bytes // 2))
 
 
-def answers(reply: Reply, header: bytes) -> bool:
-    """Whether it is the plain reply to the message with that header, with which all is done."""
-    return reply.header[8:16] == header[8:16] and not reply.header[1] & (frames.ERROR | frames.FORWARDED)
+def calling(call: str, **arguments: Any) -> Request:
+    """A control call."""
+    return Request(0, 0, frames.CONTROL, encode_control(call, arguments))
 
 
 def sole(request: Request) -> Any:
@@ -367,7 +383,7 @@ def exchange(
     yield from _see_own_writes(route, requests, deadline)
 
 
-def _watch_nodes(route: Route, search: "Search", idle: list[Request], waiting: dict[int, Request]) -> Generator[Step, Any, float]:
+def _watch_nodes(route: Route, search: Probes, idle: list[Request], waiting: dict[int, Request]) -> Generator[Step, Any, float]:
     """Probe the nodes if a request was not accepted or its reply is overdue. Returns when to look again."""
     now, due_at, former = _clock(), math.inf, None
     for request in waiting.values():

@@ -1,7 +1,6 @@
 """Where a client's Python path begins: a command, a pipeline or a transaction, in any replica set. No I/O.
 
-The commands have their keys as they are stored. `sent` is what the native dispatcher has begun, with the
-session of the client that it belongs to.
+The commands have their keys as they are stored.
 """
 
 import time
@@ -9,107 +8,81 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ..errors import WrongSet
-from ..protocol.commands import Args
+from ..protocol.commands import READ_ONLY, Args
 from ..protocol.waits import wait_ms, with_wait
 from .batches import Results, have_one_key
 from .cursors import CURSOR_AT, for_server
-from .detour import Rest
 from .exchange import Deadline, Steps
-from .instance import own_batch_steps, own_command_steps
+from .instance import own_batch_steps, own_command_steps, planner_of
+from .lines import Rest
 from .parallel import parallel
 from .redirects import SetPlanner
-from .retry import in_place, only_result, run_steps
+from .retry import in_place, only_result
 from .session import Session
 from .set_plans import SWEEPS, Division, concerns_all_sets, needs_all_sets, plan_sets
-from .shards import command_steps, pipeline_steps
-from .sweeps import set_scan_steps, sweep_steps
-from .transactions import as_unit, transaction_steps
+from .shards import CommandPlanner
+from .transactions import as_unit
 from .watching import Watch, guarded_steps
 
 if TYPE_CHECKING:
     from .sets import Sets
 
 Begun = tuple[Session, Rest] | None
+"""What a native dispatcher has begun, and the session of its client."""
 
 
-def execute_command(session: Session, args: Args, deadline: Deadline, sent: Begun = None) -> Steps:
+def execute_command(session: Session, args: Args, deadline: Deadline, begun: Begun = None) -> Steps:
     """The raw result. Raises ShmcacheError, also if only one of several sets fails."""
-    first = sent and command_steps(sent[0].route, args, deadline, session.options, rest=sent[1])
-    if not session.follows_moves:
-        return first or own_command_steps(session, args, deadline)
+    if begun is None and not session.follows_moves:
+        return (yield from own_command_steps(session, args, deadline))
 
     def send(own: Session, parts: Sequence[Args], deadline: Deadline) -> Results:
         results = []
         for part in parts:
-            if concerns_all_sets(part):
-                steps = _all_sets_steps(session, part, deadline)
-            else:
-                steps = own_command_steps(
-                    own, part if own is session else _shortened(part, deadline), deadline
-                )
-            results += yield from in_place(steps)
+            part = part if own is session else _shortened(part, deadline)
+            steps, at = (_all_sets_steps, session) if concerns_all_sets(part) else (own_command_steps, own)
+            results += yield from in_place(steps(at, part, deadline))
         return results
 
-    planner = SetPlanner(session, deadline, _divide, send)
-    wave = planner.undivided(sent[0], [args], in_place(first)) if sent and first else None
-    return _only(run_steps(planner, [args], wave))
+    sent = None
+    if begun is not None:
+        own, rest = begun
+        planner = CommandPlanner(own.route, deadline, own.options, args[0] not in READ_ONLY)
+        sent = own, planner.steps([args], rest)
+    among_sets = SetPlanner(session, deadline, lambda sets, units: sets.divide(units), send)
+    return only_result((yield from among_sets.steps([args], sent)))
 
 
 def execute_batch(
-    session: Session,
-    commands: Sequence[Args],
-    deadline: Deadline,
-    sent: Begun = None,
-    *,
-    is_transaction: bool = False,
-    watch: Watch | None = None,
+    session: Session, commands: Sequence[Args], deadline: Deadline, begun: Begun, atomic: bool | Watch
 ) -> Results:
-    """The raw results of a pipeline or transaction. Raises WatchError, and as `transaction_steps`."""
-
-    def in_set(
-        own: Session, commands: Sequence[Args], deadline: Deadline, rest: Rest | None = None
-    ) -> Results:
-        if rest is not None:
-            resume = transaction_steps if is_transaction else pipeline_steps
-            steps = resume(own.route, commands, deadline, own.options, rest=rest)
-        elif own is session:
-            steps = own_batch_steps(own, commands, deadline, is_transaction)
-        elif concerns_all_sets(commands[0]):
-            steps = in_place(_all_sets_steps(session, commands[0], deadline))
-        else:
-            commands = [for_server(own.route, args) if args[0] in CURSOR_AT else args for args in commands]
-            steps = own_batch_steps(own, commands, deadline, is_transaction)
-        if watch is not None:
-            steps = guarded_steps(own.route, watch.epoch_at(own), deadline, steps)
-        return (yield from steps)
+    """The raw results of a pipeline or, if `atomic`, of a transaction, which may have watched keys."""
 
     def send(own: Session, parts: Sequence[Any], deadline: Deadline, rest: Rest | None = None) -> Results:
-        if is_transaction:
-            return as_unit(in_set(own, parts[0], deadline, rest), SetPlanner.refusals)
-        return in_set(own, parts, deadline, rest)
+        batch = commands if atomic else parts
+        if rest is not None:
+            steps = planner_of(own, deadline, bool(atomic)).steps(batch, rest)
+        elif own is not session and concerns_all_sets(batch[0]):
+            steps = in_place(_all_sets_steps(session, batch[0], deadline))
+        else:
+            if own is not session:
+                batch = [for_server(own.route, args) if args[0] in CURSOR_AT else args for args in batch]
+            steps = own_batch_steps(own, batch, deadline, bool(atomic))
+        if isinstance(atomic, Watch):
+            steps = guarded_steps(own.route, atomic.epoch_at(own), deadline, steps)
+        refusals = SetPlanner.refusals if session.follows_moves else ()
+        return as_unit(steps, refusals) if atomic else steps
 
-    if not session.follows_moves:
-        own, rest = sent or (session, None)
-        return (yield from in_set(own, commands, deadline, rest))
-    if sent is None and session.sets is None and not have_one_key(commands) and needs_all_sets(commands):
+    def divide(sets: "Sets", units: list[Any]) -> Division | list[int]:
+        return Division(units, [sets.of_transaction(commands)]) if atomic else sets.divide(units)
+
+    is_one_set = begun is None and session.follows_moves and session.sets is None
+    if is_one_set and not have_one_key(commands) and needs_all_sets(commands):
         yield from session.refresh_steps(deadline)
-    units: Sequence[Any] = [commands] if is_transaction else commands
-    planner = SetPlanner(session, deadline, _divide_transaction if is_transaction else _divide, send)
-    wave = sent and planner.undivided(sent[0], units, send(sent[0], units, deadline, sent[1]))
-    results = yield from run_steps(planner, units, wave)
-    return list(only_result(results)) if is_transaction else results
-
-
-def _only(steps: Results) -> Steps:
-    return only_result((yield from steps))
-
-
-def _divide(sets: "Sets", commands: list[Args]) -> Division | list[int]:
-    return sets.divide(commands)
-
-
-def _divide_transaction(sets: "Sets", units: list[Sequence[Args]]) -> Division:
-    return Division(units, [sets.of_transaction(units[0])])
+    units: Sequence[Any] = [commands] if atomic else commands
+    sent = begun and (begun[0], send(begun[0], units, deadline, begun[1]))
+    results = yield from SetPlanner(session, deadline, divide, send).steps(units, sent)
+    return list(only_result(results)) if atomic else results
 
 
 def _shortened(args: Args, deadline: Deadline) -> Args:
@@ -136,9 +109,11 @@ def _all_sets_steps(session: Session, args: Args, deadline: Deadline) -> Steps:
         if (sets := session.sets) is None:
             return result
     if is_sweep:
-        return (
-            yield from (set_scan_steps if args[0] == "SCAN" else sweep_steps)(session, sets, args, deadline)
-        )
+        # Imported here, so that other clients do not pay for it.
+        from .sweeps import set_scan_steps, sweep_steps
+
+        steps = set_scan_steps if args[0] == "SCAN" else sweep_steps
+        return (yield from steps(session, sets, args, deadline))
     planned = plan_sets(args, sets.layout.owners, sets.keyless)
     sessions = [session.in_set(sets, name) for name in planned.parts]
     results = yield from parallel([own_command_steps(own, args, deadline.branch()) for own in sessions])

@@ -2,26 +2,19 @@
 
 from abc import abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..errors import (
-    CommandFailed,
-    LimitExceeded,
-    ResponseError,
-    ShmcacheError,
-)
+from ..errors import CommandFailed, LimitExceeded, ResponseError, ShmcacheError
 from ..limits import CHANNEL_MESSAGE_BYTES_MAX
 from ..protocol.commands import Args
-from ..protocol.wire import frames
 from ..protocol.wire.channels import CHANNEL, SHARD, check_name, topic_of
-from ..protocol.wire.codec import decode_results, encode_commands, encode_control
+from ..protocol.wire.codec import decode_results, encode_commands
 from .arguments import Key, Value, plain
 from .batches import Results
 from .exchange import Deadline, Request, Step, Steps, all_of, exchange
 from .hub_route import HubRoute
-from .redirects import OneRequest, SetPlanner
-from .retry import run_steps
+from .redirects import SetPlanner
+from .retry import in_place, only_result
 from .session import Session
 from .set_plans import Division
 
@@ -67,11 +60,6 @@ def asking(command: Args) -> Request:
     return Request(0, 0, 0, encode_commands((command,)))
 
 
-def calling(call: str, **arguments: Any) -> Request:
-    """A control call."""
-    return Request(0, 0, frames.CONTROL, encode_control(call, arguments))
-
-
 def hub_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
     """Results of one request to the hub. Raises its failure, or the first error among them."""
     yield from _answer_steps(hub, request, deadline)
@@ -80,43 +68,35 @@ def hub_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[
 
 def asking_steps(session: Session, request: Request | ShardRequest, deadline: Deadline) -> Generator[Step, Any, list[Any]]:
     """As `hub_steps`. The results of several hubs follow each other."""
-    if isinstance(request, ShardRequest):
-        return _shard_steps(session, request, deadline)
-    if session.route.layout is not None and request.commands and (sets := session.sets) is not None:
-        return _keyless_steps(session, sets, request, deadline)
-    return hub_steps(session.hub, request, deadline)
-
-
-def _keyless_steps(session: Session, sets: "Sets", request: Request, deadline: Deadline) -> Steps:
-    """Publish to ordinary channels. Only a set that has left the cluster refuses that."""
-    name = ""
-
-    def attempt() -> Steps:
-        nonlocal name
-        sets.layout.look()
-        name = sets.keyless
-        return (yield from hub_steps(session.in_set(sets, name).hub, Request(0, 0, 0, request.payload, request.commands), deadline))
-
-    def follow(error: ResponseError, _attempt: int) -> Iterable[Step]:
-        if name == sets.keyless:
-            raise error
-        return ()
-
-    return OneRequest(attempt, follow).steps()
+    if not isinstance(request, ShardRequest):
+        if session.route.layout is None or not request.commands:
+            return hub_steps(session.hub, request, deadline)
+        # Of ordinary channels, only a set that has left the cluster refuses a message.
+        payload, commands = request.payload, request.commands
+        request = ShardRequest((), lambda _: Request(0, 0, 0, payload, commands), is_query=False)
+    return _shard_steps(session, request, deadline)
 
 
 def _shard_steps(session: Session, request: ShardRequest, deadline: Deadline) -> Steps:
+    channels = request.channels or ()
+
+    def divide(sets: "Sets", units: list[ShardRequest]) -> Division:
+        sets.layout.look()
+        return Division(units, [sets.of_keys(channels[:1])])
+
+    def send(own: Session, _: object, deadline: Deadline) -> Results:
+        if request.is_query:
+            return in_place(_query_steps(session, request, deadline))
+        return in_place(hub_steps(own.hub, request.make(channels), deadline))
+
     yield from _connect_steps(session, deadline)
     if not session.follows_moves:
-        return (yield from hub_steps(session.hub, request.make(request.channels or ()), deadline))
-    follow = partial(refused_steps, session, request.channels or (), deadline)
-    return (yield from OneRequest(partial(_shares_steps, session, request, deadline), follow).steps())
+        return (yield from hub_steps(session.hub, request.make(channels), deadline))
+    return only_result((yield from SetPlanner(session, deadline, divide, send).steps([request])))
 
 
-def _shares_steps(session: Session, request: ShardRequest, deadline: Deadline) -> Results:
-    yield from _connect_steps(session, deadline)
-    if request.is_query:
-        yield from session.refresh_steps(deadline)
+def _query_steps(session: Session, request: ShardRequest, deadline: Deadline) -> Results:
+    yield from session.refresh_steps(deadline)
     if (sets := session.sets) is None:
         return (yield from hub_steps(session.hub, request.make(request.channels or ()), deadline))
     shares: dict[str, list[bytes]] = {name: [] for name in sets.names} if request.channels is None else {}
@@ -160,9 +140,7 @@ def publishing_steps(session: Session, commands: Sequence[Args], deadline: Deadl
     try:
         if any(command[0] == "SPUBLISH" for command in commands):
             yield from _connect_steps(session, deadline)
-        if not session.follows_moves:
-            return (yield from _batch_steps(session, commands, deadline))
-        return (yield from run_steps(SetPlanner(session, deadline, _divide, _batch_steps), commands))
+        return (yield from SetPlanner(session, deadline, _divide, _batch_steps).steps(commands))
     except ShmcacheError as error:
         return [error] * len(commands)
 

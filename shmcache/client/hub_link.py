@@ -16,8 +16,8 @@ from ..limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX
 from ..protocol.connections.families import FollowingSocket
 from ..protocol.wire.channels import FOREIGN, name_of
 from .endpoints import UNIX
-from .exchange import Deadline, Steps
-from .hub import calling, hub_steps
+from .exchange import Deadline, Steps, calling
+from .hub import hub_steps
 from .hub_route import HubRoute
 from .session import Session
 from .sockets import leave_alone, open_sub

@@ -1,21 +1,16 @@
 """The route to the pub/sub hub of an instance."""
 
 from collections.abc import Generator, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..errors import CacheTimeout, InstanceNotFound, ProtocolError, Unavailable
 from ..limits import MESSAGE_BYTES_MAX
 from ..protocol.shm.directory import DirectorySnapshot, Trait
-from ..protocol.wire import frames
 from ..protocol.wire.channels import seen_from
-from ..protocol.wire.codec import encode_control
 from ..protocol.wire.streams import stream_path
 from .endpoints import DATA, UNIX, marked
-from .exchange import Deadline, Request, Step, Target, exchange, sole
-from .routes import LocalRoute, RouterRoute
-
-if TYPE_CHECKING:
-    from .search import Search
+from .exchange import Deadline, Probes, Step, Target, calling, exchange, sole
+from .routes import AnyRoute, LocalRoute, RouterRoute
 
 
 class HubRoute:
@@ -25,7 +20,7 @@ class HubRoute:
     message_bytes = MESSAGE_BYTES_MAX
     """The hub itself says what is too long."""
 
-    def __init__(self, route: LocalRoute | RouterRoute) -> None:
+    def __init__(self, route: AnyRoute) -> None:
         self.where = f"the hub of {route.where}"
         self._route = route
         # The hub is on the router's host.
@@ -46,7 +41,7 @@ class HubRoute:
     def set_epoch(self) -> int | None:
         return None if self.sees_workers else self._route.set_epoch
 
-    def search(self) -> "Search | None":
+    def search(self) -> Probes | None:
         return self._route.search()
 
     def _follow(self, route: RouterRoute) -> Target | None:
@@ -141,7 +136,7 @@ class HubRoute:
             self._remote = None
         if self._remote is not None:
             return
-        request = Request(0, 0, frames.CONTROL, encode_control("channels", {}))
+        request = calling("channels")
         yield from exchange(route, [request], deadline)
         answer = sole(request)
         if isinstance(answer, dict) and answer.get("in_cluster"):
@@ -169,7 +164,7 @@ def _start_hub(route: LocalRoute, deadline: Deadline) -> Generator[Step, Any, No
         and not attachment.snapshot.hub_endpoints
         and Trait.BACKGROUND in attachment.directory.traits
     ):
-        request = Request(0, 0, frames.CONTROL, encode_control("administer", {"words": ["START", "HUB"]}))
+        request = calling("administer", words=["START", "HUB"])
         yield from exchange(route, [request], deadline)
         if isinstance(request.outcome, Unavailable | CacheTimeout):
             raise request.outcome

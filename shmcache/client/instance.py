@@ -15,21 +15,15 @@ from .exchange import Deadline, Steps
 from .local import read_steps, reads_steps
 from .routes import LocalRoute, RouterRoute
 from .session import Session
-from .shards import command_steps, pipeline_steps
-from .transactions import transaction_steps
+from .shards import ShardPlanner, command_steps
+from .transactions import TransactionPlanner
 
 
 def own_command_steps(session: Session, args: Args, deadline: Deadline) -> Steps:
     """The raw result of a command whose keys are as they are stored. Raises ShmcacheError."""
     if args[0] in CURSOR_AT and isinstance(session.route, RouterRoute):
-        return _scan_steps(session, args, deadline)
+        return scan_steps(session.route, args, deadline, partial(_command_steps, session, deadline))
     return _command_steps(session, deadline, args)
-
-
-def _scan_steps(session: Session, args: Args, deadline: Deadline) -> Steps:
-    return list(
-        (yield from scan_steps(session.route, args, deadline, partial(_command_steps, session, deadline)))
-    )
 
 
 def _command_steps(session: Session, deadline: Deadline, args: Args) -> Steps:
@@ -69,9 +63,11 @@ def own_batch_steps(
     if names <= LOCAL and not is_transaction and isinstance(route, LocalRoute):
         session.check_fresh()
         return reads_steps(route, commands, deadline, session.options)
-    return (transaction_steps if is_transaction else pipeline_steps)(
-        route, commands, deadline, session.options
-    )
+    return planner_of(session, deadline, is_transaction).steps(commands)
+
+
+def planner_of(session: Session, deadline: Deadline, is_transaction: bool) -> ShardPlanner:
+    return (TransactionPlanner if is_transaction else ShardPlanner)(session.route, deadline, session.options)
 
 
 def _counting_steps(
@@ -80,11 +76,11 @@ def _counting_steps(
     """A worker executes such commands only in a transaction, and only if it coordinates the shards."""
     yield from session.route.prepare(deadline)
     if is_transaction and session.route.write_slots.reaches:
-        return (yield from transaction_steps(session.route, commands, deadline, session.options))
+        return (yield from planner_of(session, deadline, True).steps(commands))
     results: list[Any] = []
     for is_counting, run in groupby(commands, lambda command: command[0] in OF_ALL_KEYS):
         if not is_counting:
-            results += yield from pipeline_steps(session.route, list(run), deadline, session.options)
+            results += yield from planner_of(session, deadline, False).steps(list(run))
             continue
         for command in run:
             results.append((yield from _command_steps(session, deadline, command)))

@@ -75,7 +75,7 @@ class Divided:
         return [merged(merge, found, places) for merge, places in self.merges]
 
 
-def divide_by_shards(commands: Sequence[Args], slots: SlotMap, *, by_shard: bool) -> Divided:
+def divide_by_shards(commands: Sequence[Args], slots: SlotMap, *, by_shard: bool = False) -> Divided:
     """`by_shard` as in `plan`. Raises `CommandFailed`, and `CrossSlot` if a command's keys must meet."""
     planned = [
         _plan(command, slots, by_shard, is_first=number == 0) for number, command in enumerate(commands)

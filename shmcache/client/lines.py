@@ -2,23 +2,26 @@
 
 import time
 from collections import deque
-from typing import Final, NamedTuple
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
 
 from .._engine import EngineError, Line, LineGone, is_interrupt
 from ..errors import NotAuthorized
 from ..limits import CLIENT_RETRY_DELAY_MAX_MS
 from ..protocol.commands import SlotMap
 from ..protocol.wire import frames
+from ..protocol.wire.codec import decode_results
 from ..protocol.wire.lines import PARKED, SCHEME, Opening
 from ..protocol.wire.zmtp import Dialing
 from .budget import BUDGET
 from .endpoints import unmarked
-from .exchange import Reply, Target, refusal_of
+from .exchange import Deadline, Reply, Target, refusal_of
 
 _GONE_PAUSE_S: Final = 0.002
 """Between two looks of a call whose worker has gone: the directory will tell who comes after it.
 
 It doubles: a thousand callers that look so often would leave the supervisor no time to start the next worker."""
+_DATA: Final = frozenset({bytes, str, int, list, type(None)})
 
 
 class Sent(NamedTuple):
@@ -34,6 +37,42 @@ class Sent(NamedTuple):
     number: int
     """0, and no line, if it could not be sent."""
     reply: tuple[bytes, bytes] | None
+
+
+class Rest:
+    """What a `Detour` has left of a call: the first results, and the frames in flight."""
+
+    __slots__ = ("client", "deadline", "done", "sent")
+
+    def __init__(self, detour: tuple[Any, ...], timeout: float) -> None:
+        """`detour`: the arguments of the exception, which are not empty."""
+        done, sent, until, *pinned = detour
+        self.client: Any = pinned[0] if pinned else None
+        """The pinned client that has sent the frames, in a cluster of several sets."""
+        self.done: list[Any] = done
+        self.sent = list(map(Sent._make, sent))
+        self.deadline = Deadline(until, timeout)
+
+    @property
+    def count(self) -> int:
+        """The number of commands that are done or in flight."""
+        return len(self.done) + sum(len(sent.places) for sent in self.sent)
+
+    def results(self, replies: Sequence[Reply], commands: int) -> list[Any] | None:
+        """The raw results of all commands, if these replies complete them without an error."""
+        if len(replies) < len(self.sent) or self.count < commands:
+            return None
+        results = self.done + [None] * (commands - len(self.done))
+        places = {sent.number: sent.places for sent in self.sent}
+        for header, payload in replies:
+            if header[1] & (frames.ERROR | frames.FORWARDED):
+                return None
+            found, wanted = decode_results(payload), places[frames.request_id_of(header)]
+            if len(found) != len(wanted) or not _DATA.issuperset(map(type, found)):
+                return None
+            for place, result in zip(wanted, found, strict=True):
+                results[place] = result
+        return results
 
 
 def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:

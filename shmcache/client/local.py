@@ -5,7 +5,7 @@ from collections.abc import Generator, Sequence
 from typing import Any, Final
 
 from .._engine import Busy, CommandError, EngineError, Retired
-from ..errors import CommandFailed, ShmcacheError, Unavailable, from_reply
+from ..errors import CommandFailed, Unavailable, from_reply
 from ..limits import READ_AGAIN_MS
 from ..protocol.commands import (
     Args,
@@ -21,6 +21,7 @@ from ..protocol.commands import (
 from ..protocol.numbers import integer
 from .exchange import Deadline, Receive, Step
 from .options import NO_OPTIONS, RequestOptions
+from .retry import in_place
 from .routes import Attachment, LocalRoute, pause
 from .shards import command_steps
 
@@ -90,7 +91,7 @@ def read_steps(
             looks += 1
             slots = route.attachment.slots
             if (slots.reaches and looks > _LOOKS) or not _is_spread(args, slots):
-                return (yield from command_steps(route, args, deadline, options, by_shard=True))
+                return (yield from command_steps(route, args, deadline, options))
             until = time.monotonic() + READ_AGAIN_MS / 1000
             if until >= deadline.at:
                 raise Unavailable(f"{args[0]} timed out after {deadline.timeout:g} s because its keys were being written") from None
@@ -114,8 +115,5 @@ def reads_steps(
     """Several reads, one after the other: none sees what is older than what one before it has seen. Errors in their places."""
     results = []
     for args in commands:
-        try:
-            results.append((yield from read_steps(route, args, deadline, options)))
-        except ShmcacheError as error:
-            results.append(error)
+        results += yield from in_place(read_steps(route, args, deadline, options))
     return results

@@ -19,10 +19,9 @@ from ..protocol.wire.lines import PARKED, Opening, same_path
 from ..protocol.wire.lines import SCHEME as LINE
 from .access import Access
 from .budget import BUDGET
-from .detour import Rest
 from .endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
 from .exchange import POLL_S, Reply, Send, Step, refusal_of
-from .lines import refusals
+from .lines import Rest, refusals
 from .loop_stream import LoopStream
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
 

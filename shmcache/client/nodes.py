@@ -283,3 +283,18 @@ def _recent(nodes: Iterable[Node], now: float) -> list[Choice]:
         and now - answer.at <= _AGE_S_MAX
         and not node.is_silent(now, CLIENT_HOLD_MS)
     ]
+
+
+class OneNode(Nodes):
+    """Stays at one node of a known set."""
+
+    def __init__(self, node: Node, identity: str, use: Callable[[Choice | None], None]) -> None:
+        super().__init__({node.address: node.server_key}, use, is_direct=True)
+        self._identity = identity
+
+    def _checked(self, node: Node, reply: Any, now: float) -> Answer:
+        if isinstance(reply, ShmcacheError):
+            raise reply
+        if (answer := Answer.read(reply, now)).cluster_id != self._identity:
+            raise ProtocolError(f"{node.address} belongs to another cluster or set")
+        return answer

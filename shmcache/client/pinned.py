@@ -9,13 +9,12 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 from .._engine import Detour, Dispatcher, key_slot
 from ..errors import ResponseError
 from ..protocol.commands import SINGLE_KEY, Args
-from .access import Network
 from .arguments import plain
-from .calls import Call
+from .calls import Call, Network
 from .cursors import CURSOR_AT
-from .routes import LocalRoute, RouterRoute
+from .layout import Layout
+from .routes import AnyRoute
 from .set_plans import concerns_all_sets, plan_sets
-from .set_routes import Layout
 from .sets import Sets
 
 
@@ -23,7 +22,7 @@ class Pinnable(Protocol):
     _call: Call
     _dispatcher: Dispatcher | None
 
-    def _pinned_to(self, route: LocalRoute | RouterRoute, set_name: str = "") -> Self: ...
+    def _pinned_to(self, route: AnyRoute, set_name: str = "") -> Self: ...
 
     def _use_reader(self) -> None: ...
 
@@ -32,9 +31,7 @@ _Client = TypeVar("_Client", bound=Pinnable)
 
 
 class PinnedClients(Sets, Generic[_Client]):
-    def __init__(
-        self, client: _Client, home_route: LocalRoute | RouterRoute, layout: Layout, network: Network
-    ) -> None:
+    def __init__(self, client: _Client, home_route: AnyRoute, layout: Layout, network: Network) -> None:
         super().__init__(home_route, layout, network)
         self._template = client._pinned_to(home_route)
         """A copy, so that no reference cycle keeps the application's client alive."""

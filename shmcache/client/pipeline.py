@@ -14,11 +14,11 @@ from .arguments import Key, Value, all_plain
 from .batches import Results
 from .core import LOCAL_SWEEPS, ClientCore
 from .cursors import CURSOR_AT, for_server
-from .detour import Rest
 from .exchange import Deadline
 from .execution import execute_batch
 from .hub import PUBLISHING, publish_command, publisher, publishing_steps
 from .instance import counts_keys
+from .lines import Rest
 from .local import read
 from .methods import CommandMethods
 from .replies import finish_all
@@ -203,8 +203,8 @@ class PipelineCore(CommandMethods):
             results = yield from self._steps_with_messages(commands, deadline)
         else:
             sent = None if rest is None else (rest.client._session, rest)
-            watch = self._watch if self._is_guarded else None
-            results = yield from execute_batch(client._session, commands, deadline, sent, is_transaction=self._is_whole, watch=watch)
+            atomic = self._watch if self._is_guarded and self._watch else self._transaction
+            results = yield from execute_batch(client._session, commands, deadline, sent, atomic)
         client._use_reader()
         if rest is not None and rest.client is not client:
             rest.client._use_reader()
@@ -214,7 +214,7 @@ class PipelineCore(CommandMethods):
         """The messages last: who receives one finds done what was asked for with it."""
         others = [command for command in commands if command[0] not in PUBLISHING]
         messages = [command for command in commands if command[0] in PUBLISHING]
-        done = (yield from execute_batch(self._client._session, others, deadline)) if others else []
+        done = (yield from execute_batch(self._client._session, others, deadline, None, False)) if others else []
         sent = yield from publishing_steps(self._client._session, messages, deadline)
         left, met = iter(done), iter(sent)
         return [next(met) if command[0] in PUBLISHING else next(left) for command in commands]

@@ -19,7 +19,7 @@ from .databases import entered
 from .exchange import Deadline, Receive, Request, Steps, exchange
 from .options import RequestOptions
 from .retry import only_result
-from .routes import LocalRoute, RouterRoute
+from .routes import AnyRoute
 
 Condition = tuple[Any, ...]
 """A key and the words after UNTIL, such as `("jobs", "EXISTS")`."""
@@ -35,7 +35,7 @@ class Readiness:
 
     def __init__(
         self,
-        route: LocalRoute | RouterRoute,
+        route: AnyRoute,
         database: int,
         conditions: Iterable[Condition],
         poll_s: float | None = None,
@@ -52,7 +52,7 @@ class Readiness:
         self.is_in_vain = False
         """Whether the workers answered the last wait, and no key was ready."""
 
-    def is_at(self, route: LocalRoute | RouterRoute) -> bool:
+    def is_at(self, route: AnyRoute) -> bool:
         return route is self._route
 
     def wait(self, seconds: float) -> Steps:

@@ -40,18 +40,10 @@ class Refresh(Enum):
     """Ask the refusing node which replica sets own the slots."""
 
 
-class Destination(Enum):
-    """Where a repeated unit goes."""
-
-    BY_KEYS = auto()
-    FIRST_SHARD = auto()
-    UNCHANGED = auto()
-    """To the first shard if it was sent there because of WIDER, else by its keys."""
-
-
 class Rule(NamedTuple):
     refresh: Refresh
-    destination: Destination
+    to_first_shard: bool = False
+    """The unit goes there from now on. Otherwise it is planned as before, with what was refreshed."""
     repeats_max: float = math.inf
     """In a row, while no other unit finishes. The deadline applies in any case."""
     may_be_overtaken: bool = False
@@ -59,11 +51,11 @@ class Rule(NamedTuple):
 
 
 RULES: Final[dict[type[ShmcacheError], Rule]] = {
-    Moved: Rule(Refresh.SLOT_MAP, Destination.BY_KEYS, repeats_max=2, may_be_overtaken=True),
-    Wider: Rule(Refresh.NOTHING, Destination.FIRST_SHARD, repeats_max=2),
-    StalePlan: Rule(Refresh.NEW_SLOT_MAP, Destination.BY_KEYS),
-    NotReached: Rule(Refresh.PAUSE, Destination.UNCHANGED),
-    WrongSet: Rule(Refresh.SLOT_OWNERS, Destination.BY_KEYS, may_be_overtaken=True),
+    Moved: Rule(Refresh.SLOT_MAP, repeats_max=2, may_be_overtaken=True),
+    Wider: Rule(Refresh.NOTHING, to_first_shard=True, repeats_max=2),
+    StalePlan: Rule(Refresh.NEW_SLOT_MAP),
+    NotReached: Rule(Refresh.PAUSE),
+    WrongSet: Rule(Refresh.SLOT_OWNERS, may_be_overtaken=True),
 }
 
 
@@ -83,9 +75,8 @@ Planning = Generator[Step, Any, Wave | list[int]]
 class Planner(Protocol):
     """Divides the units of one call among the shards of an instance, or among replica sets."""
 
-    @property
-    def refusals(self) -> frozenset[type[ShmcacheError]]:
-        """The rows of `RULES` that apply."""
+    refusals: frozenset[type[ShmcacheError]]
+    """The rows of `RULES` that apply."""
 
     def plan(self, units: list[Any], at_first: bool) -> Planning:
         """One wave of all these units, or else the lengths of runs to plan one after the other.
@@ -113,7 +104,8 @@ def run_steps(planner: Planner, units: Sequence[Any], sent: Wave | None = None) 
     try:
         while runs:
             places = runs[-1]
-            wave = sent or (yield from planner.plan(call.units_at(places), places[0] in call.at_first))
+            own = call.units if len(places) == len(call.units) else [call.units[at] for at in places]
+            wave = sent or (yield from planner.plan(own, places[0] in call.at_first))
             if isinstance(wave, list):
                 runs[-1:] = _cut(places, wave)
                 continue
@@ -121,14 +113,14 @@ def run_steps(planner: Planner, units: Sequence[Any], sent: Wave | None = None) 
             sent, has_results = None, True
             runs.pop()
             kinds = RULES.keys() & map(type, answers)
+            if not kinds and wave.merges is None and own is call.units:
+                return answers
             if WrongSet in kinds and WrongSet not in planner.refusals:
                 # The caller repeats these in another replica set, and nothing may overtake them.
                 error = held_back()
                 call.take(places, wave, [error if type(one) in planner.refusals else one for one in answers])
                 return call.finish(runs, error)
-            kinds = {
-                kind for kind in kinds & planner.refusals if repeats.get(kind, 0) < RULES[kind].repeats_max
-            }
+            kinds = {one for one in kinds & planner.refusals if repeats.get(one, 0) < RULES[one].repeats_max}
             refused = to_repeat(wave.parts, answers, kinds) if kinds else []
             runs += call.take(places, wave, answers, refused)
             if len(refused) < len(answers):
@@ -188,17 +180,12 @@ class _Call:
     the executed ones are not sent again.
     """
 
-    __slots__ = ("_count", "_results", "_splits", "_units", "at_first")
-
     def __init__(self, units: Sequence[Any]) -> None:
-        self._units, self._count = list(units), len(units)
+        self.units, self._count = list(units), len(units)
         self._results: list[Any] = [None] * len(units)
         self._splits: list[tuple[int, Merge]] = []
         self.at_first: set[int] = set()
         """The places of the units that go to the first shard."""
-
-    def units_at(self, places: Sequence[int]) -> list[Any]:
-        return list(map(self._units.__getitem__, places))
 
     def take(
         self, places: Sequence[int], wave: Wave, answers: list[Any], refused: Sequence[int] = ()
@@ -213,12 +200,12 @@ class _Call:
             is_refused = set(refused).__contains__
             for place, (merge, parts) in zip(places, wave.merges, strict=True):
                 own = list(filter(is_refused, parts))
-                args = self._units[place]
+                args = self.units[place]
                 if not own:
                     results[place] = merged(merge, answers, parts)
                 elif len(own) < len(parts) and keys_used(args):
                     moved_by = len(results) - parts[0]
-                    self._units += [wave.parts[part] for part in parts]
+                    self.units += [wave.parts[part] for part in parts]
                     results += [answers[part] for part in parts]
                     self._splits.append((place, (merge, [part + moved_by for part in parts])))
                     again += [part + moved_by for part in own]
@@ -229,16 +216,8 @@ class _Call:
                 else:
                     results[place] = answers[own[0]]
                     again.append(place)
-        return self._redirect(again) if again else []
-
-    def _redirect(self, places: list[int]) -> list[Sequence[int]]:
-        for place in places:
-            match RULES[type(self._results[place])].destination:
-                case Destination.FIRST_SHARD:
-                    self.at_first.add(place)
-                case Destination.BY_KEYS:
-                    self.at_first.discard(place)
-        runs = groupby(places, lambda place: place if place in self.at_first else None)
+        self.at_first.update(place for place in again if RULES[type(results[place])].to_first_shard)
+        runs = groupby(again, lambda place: place if place in self.at_first else None)
         return [*reversed([list(run) for _, run in runs])]
 
     def finish(self, unfinished: list[Sequence[int]], error: ShmcacheError | None) -> list[Any]:

@@ -9,6 +9,7 @@ import contextlib
 import time
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from .._engine import Pages, Reader
@@ -26,11 +27,11 @@ from ..protocol.shm.replication import ReplicationRegion, Word
 from ..protocol.shm.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
 from ..protocol.wire import frames
 from ..protocol.wire.clocks import RemoteClock
-from ..protocol.wire.codec import decode_results, encode_control
+from ..protocol.wire.codec import decode_results
 from ..protocol.wire.lines import endpoint_of
 from ..protocol.wire.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
 from .endpoints import DATA, marked
-from .exchange import Deadline, Receive, Request, Step, Target, exchange
+from .exchange import Deadline, Probes, Receive, Step, Target, calling, exchange
 from .explanation import explanation
 from .ignored_options import warn_of_ignored_options
 from .launcher import Launcher
@@ -38,11 +39,8 @@ from .policy import refusal_error, retry_delay
 
 if TYPE_CHECKING:
     from ..protocol.wire.slot_owners import Served
-    from .local_node import LocalNode
+    from .layout import Layout, LocalNode
     from .nodes import Choice, Node, Nodes
-    from .replica_reads import Replicas
-    from .search import Search
-    from .set_routes import Layout
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +89,7 @@ def _local_node(instance: str) -> "LocalNode | None":
     if owner_of(cluster_name(instance)) is None:
         return None
     # Imported here, so that clients outside a cluster do not pay for it.
-    from .local_node import LocalNode
+    from .layout import LocalNode
 
     return LocalNode(instance)
 
@@ -108,6 +106,8 @@ class LocalRoute:
     """An instance on this host, found by name."""
 
     sees_workers = True
+    by_shard = False
+    """As in `protocol.commands.plan`."""
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool = False) -> None:
@@ -404,7 +404,7 @@ class RouterRoute:
     In a cluster, `nodes` chooses the router.
     """
 
-    sees_workers = False
+    sees_workers = by_shard = False
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(
@@ -443,14 +443,15 @@ class RouterRoute:
     def _new_nodes(self) -> "Nodes":
         # Imported here, so that clients outside a cluster do not pay for it.
         from .nodes import Nodes
-        from .search import Search
 
-        self._search = Search
         return Nodes(self.seeds, self._use, is_direct=self._is_direct, only_loopback=self.only_loopback)
 
-    def search(self) -> "Search | None":
-        nodes = self.nodes
-        return None if nodes is None else self._search(nodes)
+    def search(self) -> Probes | None:
+        if (nodes := self.nodes) is None:
+            return None
+        from .search import Search
+
+        return Search(nodes)
 
     def _use(self, choice: "Choice | None") -> None:
         former = self._target
@@ -476,7 +477,7 @@ class RouterRoute:
         elif len(cluster["sets"]) < 2 and slots["version"] < 2:
             self.layout = None
         elif node is not None:
-            from .set_routes import Layout
+            from .layout import Layout
 
             self.layout = Layout.of_node(node, cluster)
             self._changed(self)
@@ -536,7 +537,7 @@ class RouterRoute:
             return
         if self.nodes is not None:
             return (yield from self.find(deadline))
-        request = Request(0, 0, frames.CONTROL, encode_control("topology", QUESTION))
+        request = calling("topology", **QUESTION)
         yield from exchange(self, [request], deadline)
         if not isinstance(request.outcome, bytes):
             assert request.outcome is not None
@@ -583,6 +584,51 @@ class RouterRoute:
             self._stale = True
         elif forwarded and self.nodes is not None and not self._is_direct and time.monotonic() >= self._recheck_at:
             self._stale = True
+
+
+class ReplicaRoute(RouterRoute):
+    """The route to one node of a set, for reads."""
+
+    def __init__(self, node: "Node", identity: str) -> None:
+        from .nodes import OneNode
+
+        super().__init__(node.address, is_direct=True)
+        self.nodes = OneNode(node, identity, self._use)
+        self.rests_until = 0.0
+        """After a failure it gets no reads until then."""
+
+    def learn_layout(self, node: "Node | None", cluster: dict[str, Any]) -> None:
+        """This route stays at its node."""
+
+
+class Replicas:
+    """The other nodes of the set that a route leads to."""
+
+    def __init__(self) -> None:
+        self._routes: dict[tuple[str, bytes | None, str], ReplicaRoute] = {}
+        self._choice: Choice | None = None
+        self._turns = count()
+
+    def next(self, nodes: "Nodes") -> ReplicaRoute | None:
+        """None if it is the turn of the node that the client uses anyway."""
+        if (choice := nodes.current) is None:
+            return None
+        if choice is not self._choice:
+            self._routes, self._choice = self._routes_beside(choice, nodes), choice
+        now = time.monotonic()
+        turns = [None, *(route for route in self._routes.values() if route.rests_until <= now)]
+        return turns[next(self._turns) % len(turns)]
+
+    def _routes_beside(self, choice: "Choice", nodes: "Nodes") -> dict[tuple[str, bytes | None, str], ReplicaRoute]:
+        (current, answer), routes = choice, {}
+        for node in list(nodes.known.values()):
+            if node.address in answer.members and node is not current:
+                key = node.address, node.server_key, answer.cluster_id
+                routes[key] = self._routes.get(key) or ReplicaRoute(node, answer.cluster_id)
+        return routes
+
+
+AnyRoute = LocalRoute | RouterRoute
 
 
 def pause(

@@ -8,17 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 from ..errors import ProtocolError, ResponseError, TooStale, Unavailable, WrongSet
 from ..limits import CLIENT_REDIRECT_DELAY_MS_MAX, CLIENT_REFRESH_S_MAX
-from ..protocol.wire import frames
-from ..protocol.wire.codec import encode_control
 from ..protocol.wire.slot_owners import Served
-from .access import Network
+from .calls import Network
 from .databases import entered
-from .exchange import Deadline, Receive, Request, Step, Steps, exchange, sole
+from .exchange import Deadline, Receive, Step, Steps, calling, exchange, sole
 from .hub_route import HubRoute
 from .options import NO_OPTIONS, RequestOptions
 from .parallel import parallel
 from .policy import refusal_error
-from .routes import LocalRoute, RouterRoute
+from .routes import AnyRoute, LocalRoute, RouterRoute
 
 if TYPE_CHECKING:
     from .sets import Sets
@@ -28,7 +26,7 @@ if TYPE_CHECKING:
 class Session:
     """Each view of a client has its own, and they share the routes."""
 
-    route: LocalRoute | RouterRoute
+    route: AnyRoute
     hub: HubRoute
     options: RequestOptions = NO_OPTIONS
     database: int = 0
@@ -70,7 +68,7 @@ class Session:
             sets = self._sets = Sets(self.route, layout, self.network)
         return sets
 
-    def pinned_to(self, route: LocalRoute | RouterRoute, set_name: str = "") -> "Session":
+    def pinned_to(self, route: AnyRoute, set_name: str = "") -> "Session":
         hub = self.hub if route is self.route else HubRoute(route)
         return replace(self, route=route, hub=hub, is_pinned=True, set_name=set_name)
 
@@ -116,7 +114,7 @@ class Session:
         error: ResponseError,
         deadline: Deadline,
         attempt: int,
-        routes: Iterable[LocalRoute | RouterRoute],
+        routes: Iterable[AnyRoute],
     ) -> Steps:
         """After WRONGSET: ask the refusing routes for the slot owners. Raises Unavailable at the deadline."""
         layout = self.route.layout
@@ -128,7 +126,7 @@ class Session:
         if (layout and layout.owners) is known:
             yield from cutover_steps(attempt, deadline, error.message)
 
-    def used_routes(self) -> list[LocalRoute | RouterRoute]:
+    def used_routes(self) -> list[AnyRoute]:
         """The routes that any pinned client may have used."""
         layout = self.route.layout
         routes = [] if layout is None else list(layout.routes.values())
@@ -136,12 +134,12 @@ class Session:
         return [self.route, *used] if layout is None or isinstance(self.route, LocalRoute) else [*used]
 
 
-def served_steps(route: LocalRoute | RouterRoute, deadline: Deadline) -> Generator[Step, Any, Served]:
+def served_steps(route: AnyRoute, deadline: Deadline) -> Generator[Step, Any, Served]:
     """The slots that the route's cluster node serves now. The client also learns the owners from it."""
     yield from route.prepare(deadline)
     if isinstance(route, LocalRoute):
         return route.served()
-    request = Request(0, 0, frames.CONTROL, encode_control("topology", {}))
+    request = calling("topology")
     yield from exchange(route, [request], deadline)
     try:
         cluster = sole(request)["cluster"]

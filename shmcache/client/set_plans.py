@@ -5,14 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..errors import CrossSlot, ResponseError
-from ..protocol.commands import (
-    LOOK_FURTHER,
-    TABLE,
-    Args,
-    has_arity,
-    key_positions,
-    slots_of_keys,
-)
+from ..protocol.commands import LOOK_FURTHER, TABLE, Args, has_arity, key_positions, slots_of_keys
 from ..protocol.database_keys import stored_at
 from ..protocol.info import merge_info
 from ..protocol.scripts import merge_scripts
@@ -155,18 +148,6 @@ def plan_sets(args: Args, owners: SlotOwners, home: str) -> SetPlan:
         return SetPlan({name: ("MSET", *own) for name, own in pairs.items()}, _first)
     parts: dict[str, Args] = {name: (args[0], *map(keys.__getitem__, own)) for name, own in places.items()}
     return SetPlan(parts, in_order if args[0] == "MGET" else sum)
-
-
-def set_of_transaction(commands: Iterable[Args], owners: SlotOwners, home: str) -> str:
-    """Raises CrossSlot."""
-    keys = []
-    for args in commands:
-        if concerns_all_sets(args):
-            raise CrossSlot(
-                "CROSSSLOT", f"{args[0]} concerns all replica sets, so it cannot be part of a transaction"
-            )
-        keys += keys_of(args)
-    return set_of_keys(keys, owners, "a transaction") if keys else home
 
 
 def divide_by_sets(commands: Sequence[Args], owners: SlotOwners, home: str) -> Division:

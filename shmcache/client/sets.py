@@ -3,23 +3,25 @@
 from collections.abc import Sequence
 from typing import Any
 
-from ..errors import ConfigError
+from ..errors import ConfigError, CrossSlot
 from ..protocol.commands import Args, slot_of_key
 from ..protocol.connections.curve import is_loopback
-from .access import Network, find_access, settings_of
+from .access import find_access, settings_of
 from .arguments import plain
+from .calls import Network
+from .layout import Layout
 from .ordering import set_runs
-from .routes import LocalRoute, RouterRoute
-from .set_plans import Division, concerns_all_sets, divide_by_sets, set_of_keys, set_of_transaction
-from .set_routes import Layout, SetRoute
+from .routes import AnyRoute, LocalRoute
+from .set_plans import Division, concerns_all_sets, divide_by_sets, keys_of, set_of_keys
+from .set_routes import SetRoute
 
 
 class Sets:
-    def __init__(self, home_route: LocalRoute | RouterRoute, layout: Layout, network: Network) -> None:
+    def __init__(self, home_route: AnyRoute, layout: Layout, network: Network) -> None:
         """`home_route`: the one by which the client has connected."""
         self.layout, self.home = layout, layout.home
         self._home_route, self._network = home_route, network
-        self._routes: dict[str, LocalRoute | RouterRoute] = {}
+        self._routes: dict[str, AnyRoute] = {}
 
     @property
     def names(self) -> list[str]:
@@ -34,13 +36,16 @@ class Sets:
     def of_key(self, key: Any) -> str:
         return self.layout.owners.by_slot[slot_of_key(plain((key,))[0])]
 
-    def of_keys(self, keys: Sequence[Any]) -> str:
+    def of_keys(self, keys: Sequence[Any], what: str = "one call") -> str:
         """Raises CrossSlot."""
-        return set_of_keys(plain((*keys,)), self.layout.owners, "one call") if keys else self.keyless
+        return set_of_keys(plain((*keys,)), self.layout.owners, what) if keys else self.keyless
 
     def of_transaction(self, commands: Sequence[Args]) -> str:
         """Raises CrossSlot."""
-        return set_of_transaction(commands, self.layout.owners, self.keyless)
+        if name := next((args[0] for args in commands if concerns_all_sets(args)), None):
+            text = f"{name} concerns all replica sets, so it cannot be part of a transaction"
+            raise CrossSlot("CROSSSLOT", text)
+        return self.of_keys([key for args in commands for key in keys_of(args)], "a transaction")
 
     def divide(self, commands: Sequence[Args]) -> Division | list[int]:
         """The commands by sets, or else the lengths of runs that have to be sent one after the other."""
@@ -54,7 +59,7 @@ class Sets:
             return None
         return division.names[0] if division.merges is None and len(set(division.names)) == 1 else None
 
-    def route(self, name: str) -> LocalRoute | RouterRoute:
+    def route(self, name: str) -> AnyRoute:
         """The route to a set, which is about to be used. Raises ConfigError if its CURVE keys are missing."""
         route = self._routes.get(name)
         if route is None:
@@ -63,7 +68,7 @@ class Sets:
             route.note_use()
         return route
 
-    def _open(self, name: str) -> LocalRoute | RouterRoute:
+    def _open(self, name: str) -> AnyRoute:
         home, layout, is_direct = self._home_route, self.layout, False
         if isinstance(home, LocalRoute):
             if name == layout.home:

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Generator, Iterable, Sequence
+from dataclasses import dataclass
 from itertools import chain, count
 from typing import Any, Final
 
@@ -19,49 +20,56 @@ from ..errors import (
     WrongSet,
 )
 from ..limits import REPLICAS_MAX, WAIT_MARGIN_MS
-from ..protocol.commands import READ_ONLY, Args, SlotMap
+from ..protocol.commands import LOCAL, READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
 from ..protocol.wire import frames
 from ..protocol.wire.codec import encode_commands, encode_control, encode_options
 from . import administration
-from .batches import Batch, Results, batch_request, batch_results, group, have_one_key, split
-from .detour import Rest
+from .batches import Batch, Results, batch_request, batch_results, group, split
 from .exchange import Deadline, Request, Step, Steps, batch_bytes, exchange, sole
+from .lines import Rest
 from .options import NO_OPTIONS, RequestOptions
 from .ordering import shard_runs
 from .retry import RULES, Planning, Refresh, Wave, held_back, in_place, only_result, run_steps
-from .routes import LocalRoute, RouterRoute, pause
+from .routes import AnyRoute, pause
 
 _OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
 _LOCAL_IN_BATCHES: Final = READ_ONLY - {"SCRIPT", "EVALSHA_RO"}
 """A forwarding replica answers a batch of these by itself. The primary's script cache is the complete one."""
+_NO_SLOTS: Final = SlotMap((), ())
 
 
+@dataclass
 class ShardPlanner:
-    """Plans commands. Subclasses plan other units."""
+    """Plans a pipeline: the shards work in parallel, each on its commands in order."""
 
+    route: AnyRoute
+    deadline: Deadline
+    options: RequestOptions = NO_OPTIONS
+    writes: bool = True
+    """Whether the last wave went where writes go: to the primary, if this instance forwards them."""
+    slots: SlotMap = _NO_SLOTS
+    """The map of the last wave."""
     refusals = frozenset(RULES.keys() - {WrongSet})
 
-    def __init__(
-        self,
-        route: LocalRoute | RouterRoute,
-        deadline: Deadline,
-        options: RequestOptions = NO_OPTIONS,
-        by_shard: bool = False,
-    ) -> None:
-        """`by_shard`: as in `protocol.commands.plan`."""
-        self.route, self.deadline, self.options, self.by_shard = route, deadline, options, by_shard
-        self.writes, self.tag = True, 0
-        """Whether the last wave went where writes go, and the tag of its slot map."""
+    def steps(self, commands: Sequence[Args], rest: Rest | None = None) -> Results:
+        """`rest`: the native dispatcher has sent the first commands."""
+        sent = None if rest is None else Wave(commands[: rest.count], self.resume(rest, commands))
+        return run_steps(self, commands, sent)
 
     def choose_slots(self, commands: Sequence[Args]) -> SlotMap:
-        """The slot map of the next wave. It is the primary's if the commands are forwarded."""
         self.writes = self.go_with_writes(commands)
-        slots = self.route.write_slots if self.writes else self.route.slots
-        self.tag = slots.tag
-        return slots
+        self.slots = self.route.write_slots if self.writes else self.route.slots
+        return self.slots
 
     def go_with_writes(self, commands: Sequence[Args]) -> bool:
         return not {command[0] for command in commands} <= _LOCAL_IN_BATCHES
+
+    def by_shard(self, commands: Sequence[Args]) -> bool:
+        return self.route.by_shard
+
+    def request(self, batch: Batch) -> Request:
+        # Reads that were divided by the primary's slots go there, too.
+        return batch_request(batch, self.options, self.slots.tag, with_reads=not self.slots.forwarded)
 
     def plan(self, units: list[Any], at_first: bool) -> Planning:
         yield from self.route.prepare(self.deadline)
@@ -69,24 +77,25 @@ class ShardPlanner:
         if slots.reaches and len(units) > 1 and len(runs := shard_runs(units, slots)) > 1:
             return runs
         if at_first:
-            return Wave(units, self._send([Batch(0, slots.slot_of[0], units, [0])], 1, slots))
-        batches, parts, merges = group(units, slots, self.by_shard)
+            return Wave(units, self.send_whole(slots.slot_of[0], units))
+        batches, parts, merges = group(units, slots, self.by_shard(units))
         is_cross_slot = slots.forwarded and any(type(merge) is CrossSlot for merge, _ in merges or ())
         if is_cross_slot and (yield from self.is_outdated()):
             return [len(units)]
-        return Wave(parts, self._send(batches, len(parts), slots), merges)
+        return Wave(parts, self._send(batches, len(parts)), merges)
 
-    def _send(self, batches: list[Batch], parts: int, slots: SlotMap) -> Results:
+    def send_whole(self, slot: int, commands: list[Args]) -> Results:
+        request = self.request(Batch(self.slots.shard_of[slot], slot, commands, []))
+        yield from exchange(self.route, [request], self.deadline)
+        return batch_results(request)
+
+    def _send(self, batches: list[Batch], parts: int) -> Results:
         """The frames of one shard go out one after the other, so that none overtakes a refused one."""
         results: list[Any] = [None] * parts
         queues = [split(batch, batch_bytes(self.route)) for batch in batches]
         while queues:
             sent = [queue.pop(0) for queue in queues]
-            # Reads that were divided by the primary's slots go there, too.
-            requests = [
-                batch_request(one, self.options, self.tag_of(one), with_reads=not slots.forwarded)
-                for one in sent
-            ]
+            requests = list(map(self.request, sent))
             yield from exchange(self.route, requests, self.deadline)
             for batch, request, queue in zip(sent, requests, queues, strict=True):
                 answers = batch_results(request)
@@ -99,14 +108,12 @@ class ShardPlanner:
             queues = list(filter(None, queues))
         return results
 
-    def resume(self, rest: Rest, commands: Sequence[Args], *, transaction: bool = False) -> Results:
+    def resume(self, rest: Rest, commands: Sequence[Args]) -> Results:
         """The results of all commands that the native dispatcher has sent."""
         self.writes, requests = self.go_with_writes(commands), []
         for sent in rest.sent:
-            target, slots = sent.known
-            batch = Batch(sent.shard, sent.slot, [commands[place] for place in sent.places], sent.places)
-            self.tag = slots.tag
-            request = batch_request(batch, self.options, self.tag_of(batch), transaction=transaction)
+            target, self.slots = sent.known
+            request = self.request(Batch(sent.shard, sent.slot, [commands[at] for at in sent.places], []))
             if sent.number:
                 request.number = sent.number
                 request.is_sent(target, self.deadline.at - self.deadline.timeout)
@@ -117,9 +124,6 @@ class ShardPlanner:
             for place, result in zip(sent.places, batch_results(request), strict=True):
                 results[place] = result
         return results
-
-    def tag_of(self, batch: Batch) -> int:
-        return self.tag
 
     def refresh(self, what: Refresh, error: ResponseError, parts: list[int], attempt: int) -> Iterable[Step]:
         if what is Refresh.SLOT_MAP:
@@ -137,7 +141,7 @@ class ShardPlanner:
         """Fetch the slot map, and tell whether it differs from that of the last wave."""
         self.route.forget()
         yield from self.route.prepare(self.deadline)
-        return (self.route.write_slots if self.writes else self.route.slots).tag != self.tag
+        return (self.route.write_slots if self.writes else self.route.slots).tag != self.slots.tag
 
 
 def _refusal_of_successors(answers: list[Any]) -> ResponseError | None:
@@ -148,18 +152,30 @@ def _refusal_of_successors(answers: list[Any]) -> ResponseError | None:
     return held_back() if type(refusal) is WrongSet else refusal
 
 
-class _OneCommand(ShardPlanner):
-    """`writes` is fixed for the call."""
+class CommandPlanner(ShardPlanner):
+    """Plans a single command. The caller sets `writes`."""
 
     def go_with_writes(self, commands: Sequence[Args]) -> bool:
         return self.writes
 
-    def tag_of(self, batch: Batch) -> int:
+    def by_shard(self, commands: Sequence[Args]) -> bool:
+        """A read that shared memory could not answer takes the same keys at the worker."""
+        return self.route.by_shard or (self.route.sees_workers and commands[0][0] in LOCAL)
+
+    def request(self, batch: Batch) -> Request:
         """The frame of a command with one key names the key's slot, so it fits every slot map."""
-        return 0 if have_one_key(batch.commands) else self.tag
+        tag = 0 if batch.commands[0][0] in SINGLE_KEY else self.slots.tag
+        return batch_request(batch, self.options, tag, with_reads=not self.slots.forwarded)
+
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        if at_first or units[0][0] not in SINGLE_KEY or len(units[0]) < 2:
+            return (yield from super().plan(units, at_first))
+        yield from self.route.prepare(self.deadline)
+        self.choose_slots(units)
+        return Wave(units, self.send_whole(slot_of_key(units[0][1]), units))
 
 
-class _Wait(_OneCommand):
+class _Wait(CommandPlanner):
     """WAIT replicas timeout_ms: the number of replicas that have all earlier writes of every shard."""
 
     def plan(self, units: list[Any], at_first: bool) -> Planning:
@@ -184,7 +200,7 @@ class _Wait(_OneCommand):
         else:
             flags, self.writes = frames.CONTROL, False
             payload = encode_control("wait", {"replicas": replicas, "timeout_ms": timeout_ms})
-        requests = [Request(*place, flags, payload, plan=self.tag) for place in enumerate(slots.slot_of)]
+        requests = [Request(*place, flags, payload, plan=slots.tag) for place in enumerate(slots.slot_of)]
         yield from exchange(self.route, requests, self.deadline)
         counts = []
         for request in sorted(requests, key=lambda request: type(request.outcome) is not StalePlan):
@@ -198,52 +214,25 @@ class _Wait(_OneCommand):
 
 
 def command_steps(
-    route: LocalRoute | RouterRoute,
-    args: Args,
-    deadline: Deadline,
-    options: RequestOptions = NO_OPTIONS,
-    *,
-    by_shard: bool = False,
-    rest: Rest | None = None,
+    route: AnyRoute, args: Args, deadline: Deadline, options: RequestOptions = NO_OPTIONS
 ) -> Steps:
-    """The raw result of one command. Raises ShmcacheError. `rest`: the native dispatcher has sent it."""
+    """The raw result of one command. Raises ShmcacheError."""
     name = args[0]
     if name in administration.COMMANDS:
         yield from route.prepare(deadline)
         return (yield from administration.administration_steps(route, args, deadline))
-    planner = (_Wait if name == "WAIT" else _OneCommand)(route, deadline, options, by_shard)
-    planner.writes = name not in READ_ONLY
-    units = [args]
-    sent = None if rest is None else Wave(units, planner.resume(rest, units))
-    results = yield from run_steps(planner, units, sent)
-    if (
-        name in _OF_SCRIPT_CACHE
-        and route.known
-        and route.write_slots.forwarded
-        and _needs_primary(name, *results)
-    ):
+    planner = (_Wait if name == "WAIT" else CommandPlanner)(route, deadline, options, name not in READ_ONLY)
+    results = yield from run_steps(planner, [args])
+    if name in _OF_SCRIPT_CACHE and _needs_primary(route, name, results[0]):
         planner.writes = True
-        results = yield from run_steps(planner, units)
+        results = yield from run_steps(planner, [args])
     return only_result(results)
 
 
-def _needs_primary(name: str, result: Any) -> bool:
+def _needs_primary(route: AnyRoute, name: str, result: Any) -> bool:
     """A forwarding replica has a script cache of its own, and gets function libraries a moment late."""
+    if route.known is None or not route.write_slots.forwarded:
+        return False
     if isinstance(result, ResponseError):
         return result.code == "NOSCRIPT" or result.reason == NO_FUNCTION
     return name == "SCRIPT" and not isinstance(result, ShmcacheError)
-
-
-def pipeline_steps(
-    route: LocalRoute | RouterRoute,
-    commands: Sequence[Args],
-    deadline: Deadline,
-    options: RequestOptions = NO_OPTIONS,
-    *,
-    by_shard: bool = False,
-    rest: Rest | None = None,
-) -> Results:
-    """The shards work in parallel, each on its commands in order. `rest`: the first ones are sent."""
-    planner = ShardPlanner(route, deadline, options, by_shard)
-    sent = None if rest is None else Wave(commands[: rest.count], planner.resume(rest, commands))
-    return run_steps(planner, commands, sent)

@@ -16,8 +16,8 @@ from ..protocol.wire.slot_owners import ALL_SLOTS, bitmap_of
 from .cursors import read_cursor
 from .exchange import Deadline, Step, Steps
 from .instance import own_command_steps
+from .layout import DIGEST_BYTES, Pass
 from .parallel import parallel
-from .scan_pass import DIGEST_BYTES, Pass
 from .session import Session, cutover_steps, served_steps
 from .set_plans import plan_sets
 

@@ -32,7 +32,7 @@ class Replaced:
     clock = RemoteClock()
     slots = write_slots = known = SlotMap.of([0] * 16384, 1)
     sends = 0
-    set_epoch = None
+    set_epoch, by_shard = None, False
 
     def search(self) -> None:
         return None

@@ -6,9 +6,9 @@ import pytest
 
 from shmcache.client import batches
 from shmcache.client.exchange import Deadline, Reply, Send, Target
-from shmcache.client.retry import RULES, Destination, Refresh
-from shmcache.client.shards import command_steps, pipeline_steps
-from shmcache.client.transactions import transaction_steps
+from shmcache.client.retry import RULES, Refresh
+from shmcache.client.shards import ShardPlanner, command_steps
+from shmcache.client.transactions import TransactionPlanner
 from shmcache.errors import (
     Moved,
     NotReached,
@@ -25,6 +25,14 @@ from tests.client.test_doubt import Replaced
 
 HALVES = [slot // 8192 for slot in range(16384)]
 assert [HALVES[slot_of_key(key)] for key in ("b", "a", "d")] == [0, 1, 1]
+
+
+def pipeline_steps(route, commands, deadline):
+    return ShardPlanner(route, deadline).steps(commands)
+
+
+def transaction_steps(route, commands, deadline):
+    return TransactionPlanner(route, deadline).steps(commands)
 
 
 def error(code: str) -> ResponseError:
@@ -70,11 +78,11 @@ class Shards(Replaced):
 
 def test_the_table():
     assert {kind: rule[:2] for kind, rule in RULES.items()} == {
-        Moved: (Refresh.SLOT_MAP, Destination.BY_KEYS),
-        Wider: (Refresh.NOTHING, Destination.FIRST_SHARD),
-        StalePlan: (Refresh.NEW_SLOT_MAP, Destination.BY_KEYS),
-        NotReached: (Refresh.PAUSE, Destination.UNCHANGED),
-        WrongSet: (Refresh.SLOT_OWNERS, Destination.BY_KEYS),
+        Moved: (Refresh.SLOT_MAP, False),
+        Wider: (Refresh.NOTHING, True),
+        StalePlan: (Refresh.NEW_SLOT_MAP, False),
+        NotReached: (Refresh.PAUSE, False),
+        WrongSet: (Refresh.SLOT_OWNERS, False),
     }
 
 

@@ -9,7 +9,7 @@ from shmcache.client.exchange import Deadline, Reply, Send, refusal_of
 from shmcache.client.nodes import Nodes
 from shmcache.client.routes import RouterRoute
 from shmcache.client.shards import command_steps
-from shmcache.client.transactions import transaction_steps
+from shmcache.client.transactions import TransactionPlanner
 from shmcache.client.watching import guarded_steps
 from shmcache.errors import OutcomeUnknown, ReadOnly, ResponseError
 from shmcache.protocol.wire import control, frames, plans
@@ -176,7 +176,7 @@ def test_a_repeated_write_that_is_refused_until_the_timeout_has_an_unknown_outco
 
 def test_a_watched_transaction_without_a_reply_is_not_reported_as_a_conflict():
     network, deadline = dying([ResponseError("ABORTED", "changed")] * 2), Deadline.after(60)
-    steps = transaction_steps(network.route, [("CHECKSTAMP", "a", 1), ("SET", "a", 2)], deadline)
+    steps = TransactionPlanner(network.route, deadline).steps([("CHECKSTAMP", "a", 1), ("SET", "a", 2)])
     with pytest.raises(OutcomeUnknown):
         network.run(guarded_steps(network.route, 1, deadline, steps))
     assert B not in network.sent

@@ -178,7 +178,7 @@ class Gateway:
 
     async def ask(self, *args: Any) -> Any:
         """The result of one command to the shards. It waits for an instance that restarts. Raises ShmcacheError."""
-        return await self.run(command_steps(self.route, args, Patience.after(RESP_TIMEOUT_S), by_shard=True))
+        return await self.run(command_steps(self.route, args, Patience.after(RESP_TIMEOUT_S)))
 
     async def run_script(self, args: list[Any]) -> Any:
         """The same for a command that may be a script: other clients are told if it takes long."""

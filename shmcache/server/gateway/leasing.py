@@ -5,7 +5,7 @@ import contextlib
 from typing import Any, Final
 
 from ...client.exchange import Patience
-from ...client.shards import command_steps, pipeline_steps
+from ...client.shards import ShardPlanner, command_steps
 from ...errors import ResponseError, ShmcacheError
 from ...limits import RESP_LEASES_MAX, RESP_TIMEOUT_S
 from ...protocol.numbers import integer
@@ -45,7 +45,7 @@ async def wait(client: Any, args: list[Any]) -> Any:
             return
         patience = Patience.after(RESP_TIMEOUT_S + wait_ms([args]) / 1000)
         try:
-            result = await gateway.run(command_steps(gateway.route, args, patience, by_shard=True))
+            result = await gateway.run(command_steps(gateway.route, args, patience))
         except ShmcacheError as error:
             result = error
         is_answered = True
@@ -83,4 +83,4 @@ def _is_granted(result: Any) -> bool:
 async def _send(gateway: Any, commands: list[Any]) -> None:
     # If this fails, leases and locks end by their time.
     with contextlib.suppress(ShmcacheError):
-        await gateway.run(pipeline_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S), by_shard=True))
+        await gateway.run(ShardPlanner(gateway.route, Patience.after(RESP_TIMEOUT_S)).steps(commands))

@@ -19,6 +19,8 @@ Guard = tuple[Pages, int, int]
 
 
 class GatewayRoute(LocalRoute):
+    by_shard = True
+
     def terms(self, attachment: Attachment) -> tuple[list[Guard], bool]:
         """Guards, and whether writes go to this host's workers as long as they hold."""
         guards = [attachment.directory.guard(attachment.version)]

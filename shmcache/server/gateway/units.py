@@ -9,9 +9,10 @@ from typing import Any, Final
 
 from ...client.exchange import Deadline, Patience
 from ...client.hub import asking
+from ...client.legacy import divide_by_shards
 from ...client.policy import Next, refusal_error, silence_error
-from ...client.shards import pipeline_steps
-from ...client.transactions import divide, transaction_steps
+from ...client.shards import ShardPlanner
+from ...client.transactions import TransactionPlanner
 from ...errors import (
     IN_MEMORY,
     CacheTimeout,
@@ -104,7 +105,7 @@ async def _pipeline(client: Connection, units: list[Unit]) -> None:
     gateway = client.gateway
     commands = [tuple(unit.commands[0]) for unit in units]
     try:
-        steps = pipeline_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S), by_shard=True)
+        steps = ShardPlanner(gateway.route, Patience.after(RESP_TIMEOUT_S)).steps(commands)
         results = await gateway.run(steps)
     except ShmcacheError as error:
         results = [error] * len(units)
@@ -171,19 +172,19 @@ async def transaction(client: Connection, commands: list[list[Any]]) -> list[Any
     """The results of a transaction. Raises ShmcacheError."""
     gateway = client.gateway
     if gateway.attachment() is None or gateway.slots.reaches:
-        steps = transaction_steps(gateway.route, commands, Patience.after(RESP_TIMEOUT_S))
+        steps = TransactionPlanner(gateway.route, Patience.after(RESP_TIMEOUT_S)).steps(commands)
         return list(await gateway.run(steps))
     # Earlier releases do not coordinate. A command for all shards runs between transactions of the rest.
     results: list[Any] = []
     turns = [(alone, [*some]) for alone, some in groupby(commands, key=lambda one: one[0] in _OF_ALL_SHARDS)]
-    parts = [None if alone else divide(some, gateway.slots, by_shard=True) for alone, some in turns]
+    parts = [None if alone else divide_by_shards(some, gateway.slots, by_shard=True) for alone, some in turns]
     for (_, some), divided in zip(turns, parts, strict=True):
         if divided is None:
             results += [await _alone(client, command) for command in some]
         else:
             # Two phases lock shards, so they must not wait without limit for a busy one.
             deadline = (Deadline if len(divided.batches) > 1 else Patience).after(RESP_TIMEOUT_S)
-            results += await gateway.run(transaction_steps(gateway.route, some, deadline, by_shard=True))
+            results += await gateway.run(TransactionPlanner(gateway.route, deadline).steps(some))
         if is_conflict(results[0]):
             return results[:1] * len(commands)
     return results
