@@ -12,14 +12,14 @@ import shmcache
 from shmcache import aio, errors
 from shmcache.cache.holds import BlockingLock, BlockingSemaphore
 from shmcache.cache.memoize import Memoized
-from shmcache.client.bit_methods import BitFieldOperation
-from shmcache.client.hub import ChannelMethods
+from shmcache.client.commands.bit_methods import BitFieldOperation
+from shmcache.client.commands.methods import CommandMethods
+from shmcache.client.commands.script_methods import Script
+from shmcache.client.commands.server_methods import ServerMethods
 from shmcache.client.lock import Lock
-from shmcache.client.methods import CommandMethods
 from shmcache.client.pubsub import PubSub
-from shmcache.client.script_methods import Script
-from shmcache.client.server_methods import ServerMethods
-from shmcache.client.subscriber import Missed
+from shmcache.client.pubsub.hub import ChannelMethods
+from shmcache.client.pubsub.subscriber import Missed
 
 HEAD: Final = """# Python API
 

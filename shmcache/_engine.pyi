@@ -284,7 +284,7 @@ class LineGone(EngineError):
 class Detour(Exception):
     """`Dispatcher` has not finished a call. `args` is empty, or what there is to continue with.
 
-    That is: the raw results of the first commands, the frames in flight (as `client.lines.Sent`), and the deadline in
+    That is: the raw results of the first commands, the frames in flight (as `client.transport.lines.Sent`), and the deadline in
     seconds of the monotonic clock.
     """
 

@@ -2,6 +2,6 @@
 
 from .cache.aio import Cache
 from .client.aio import Client, Pipeline, connect
-from .client.pubsub_aio import PubSub
+from .client.pubsub.pubsub_aio import PubSub
 
 __all__ = ["Cache", "Client", "Pipeline", "PubSub", "connect"]

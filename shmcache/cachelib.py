@@ -7,7 +7,7 @@ from typing import Any
 from cachelib import BaseCache
 
 from .cache.backend import BackendCache, namespace, pickle_errors
-from .client.url import Url
+from .client.routing.url import Url
 from .limits import CACHE_TTL_S_MAX
 
 __all__ = ["ShmCache"]

@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .cache.backend import BackendCache, namespace, pickle_errors, seal_keys
 from .cache.state import MISSING, UNSURE
-from .client.url import Url
+from .client.routing.url import Url
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 

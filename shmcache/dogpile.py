@@ -7,7 +7,7 @@ from typing import Any, Final, cast
 from dogpile.cache.api import NO_VALUE, CacheBackend, CachedValue, CacheMutex
 
 from .cache.backend import BackendCache, Mutex, ProjectCache, namespace
-from .client.url import OPTIONS
+from .client.routing.url import OPTIONS
 
 __all__ = ["Backend"]
 

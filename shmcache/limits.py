@@ -28,7 +28,7 @@ CLIENT_PARKED_POLL_MS: Final = 1_000
 CLIENT_CALLS_PER_TURN_MAX: Final = 32
 """Requests of an asyncio client that may be answered in a row before it yields to the event loop."""
 CLIENT_LINES_MAX: Final = 8_192
-"""Lines that a process keeps, at most half of its descriptor limit (client/budget.py)."""
+"""Lines that a process keeps, at most half of its descriptor limit (client/transport/budget.py)."""
 CLIENT_SHORTAGE_S: Final = 10.0
 """How long a process keeps fewer lines after it has run out of descriptors."""
 CLIENT_TURN_WAIT_S_MAX: Final = 1.0

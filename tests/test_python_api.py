@@ -10,7 +10,8 @@ import pytest
 import shmcache
 from shmcache import aio, errors
 from shmcache.cache import holds
-from shmcache.client import lock, pubsub
+from shmcache.client import lock
+from shmcache.client.pubsub import pubsub
 
 ROOT = Path(__file__).resolve().parents[1]
 GENERATOR = runpy.run_path(str(ROOT / "scripts/python_api.py"))

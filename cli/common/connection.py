@@ -52,12 +52,12 @@ def parse_target(url: str | None) -> Target:
     if not separator:
         return Target(url, None)
     if "," in rest:
-        from shmcache.client.url import parse
+        from shmcache.client.routing.url import parse
 
         return Target(None, ",".join(parse(url).routers), url)
     if scheme == "shm":
         if "?" in rest:
-            from shmcache.client.url import parse
+            from shmcache.client.routing.url import parse
 
             return Target(parse(url).instance, None, url)
         return Target(rest or DEFAULT_INSTANCE, None)
@@ -81,9 +81,9 @@ def open_client(url: str | None, timeout: float) -> Any:
 
 def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
     """The reply to one command as the protocol has it, not as a Python method returns it."""
-    from shmcache.client.arguments import plain
-    from shmcache.client.execution import execute_command
-    from shmcache.client.shards import command_steps
+    from shmcache.client.requests.arguments import plain
+    from shmcache.client.requests.execution import execute_command
+    from shmcache.client.requests.shards import command_steps
     from shmcache.errors import ResponseError
 
     with open_client(url, timeout).open() as client:
@@ -104,7 +104,7 @@ def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: flo
     is_direct = "direct=true" in (url or "")
     if not (client._sets or is_direct) or args[0] in _SAME_IN_ALL_SETS:
         return
-    from shmcache.client.set_plans import keys_of
+    from shmcache.client.requests.set_plans import keys_of
 
     from .sets import find_sets, note_one_set
 
@@ -118,8 +118,8 @@ def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: flo
 
 def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
     """As `raw_reply`, for a pipeline on an open client's own set. Errors stand in their places."""
-    from shmcache.client.arguments import plain
-    from shmcache.client.shards import ShardPlanner
+    from shmcache.client.requests.arguments import plain
+    from shmcache.client.requests.shards import ShardPlanner
 
     steps = ShardPlanner(client._route, client._deadline(None)).steps([plain(tuple(command)) for command in commands])
     return list(client._drive(steps))
@@ -183,7 +183,7 @@ def call_process(name: str, part: str, call: str, arguments: dict[str, Any] | No
 
 def _options_for(endpoint: str, url: str | None) -> dict[str, str]:
     """The URL's options for a router, or for another port of its host."""
-    from shmcache.client.url import parse
+    from shmcache.client.routing.url import parse
 
     address = parse(url)
     same_host = [own for router, own in address.routers.items() if router.rpartition(":")[0] == endpoint.rpartition(":")[0]]
@@ -212,7 +212,7 @@ class ControlChannel:
 
     def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):
-            from shmcache.client.access import find_access
+            from shmcache.client.routing.access import find_access
 
             access = find_access(endpoint, _options_for(endpoint, self._url), {})
             if access is not None:

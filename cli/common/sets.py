@@ -191,8 +191,8 @@ class Sets:
 
 def _url(target: Target, given: str, about: dict[str, Any] | None) -> str:
     """The URL of another node, or without `about` of the given one. Each node has its own server key."""
-    from shmcache.client.access import settings_of
-    from shmcache.client.url import parse
+    from shmcache.client.routing.access import settings_of
+    from shmcache.client.routing.url import parse
 
     options = settings_of(parse(target.url).routers.get(given, {}) if target.url else {}, {})
     if about and about["key"] and (options["server_key"] or options["client_key"]):
@@ -237,7 +237,7 @@ def find_sets(target: Target, timeout: float, *, this_node: bool = False) -> Set
 
     Also None, with a note on stderr, if `this_node` or `direct=true` asks for that node alone.
     """
-    from shmcache.client.url import parse
+    from shmcache.client.routing.url import parse
 
     if target.instance is not None:
         if this_node:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, cast
 from urllib.parse import quote
 
-from ..client.url import Url
+from ..client.routing.url import Url
 from ..errors import (
     ConfigError,
     DataError,

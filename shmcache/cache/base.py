@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, Unpack, overload
 
-from ..client.url import OPTIONS, Url, given_url
+from ..client.routing.url import OPTIONS, Url, given_url
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from .._engine import is_interrupt
 from ..client import aio
 from ..client.core import ClientCore
-from ..client.exchange import Steps
+from ..client.routing.exchange import Steps
 from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable, WrongSet
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
 from ..protocol.commands import SlotMap, slot_of_key

@@ -20,7 +20,7 @@ from uuid import UUID
 
 from .._engine import VALUE_MSGPACK, NearTable
 from ..client.blocking import Client
-from ..client.exchange import calling
+from ..client.routing.exchange import calling
 from ..errors import ConfigError, ProtocolError, ShmcacheError
 from ..limits import (
     NEAR_CALL_S,

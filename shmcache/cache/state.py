@@ -12,7 +12,7 @@ from typing import Any, Final
 from .._engine import Fetcher, Reader
 from ..client.blocking import Client
 from ..client.core import ClientCore
-from ..client.url import parse
+from ..client.routing.url import parse
 from ..errors import ConfigError, DataError, TooStale
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
 from ..protocol.shm.search import own_instance

@@ -11,18 +11,18 @@ from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
-from .arguments import Key, Value, key_list, plain
+from .commands.script_methods import AsyncScript
 from .core import NOT_READ, ClientCore
-from .exchange import Request, Steps
-from .hub import ShardRequest, asking_steps
-from .lines import Rest
 from .lock import AsyncLock
-from .loop import LoopChannels
-from .options import RequestOptions
 from .pipeline import PipelineCore
-from .pubsub_aio import PubSub
-from .script_methods import AsyncScript
-from .url import Url
+from .pubsub.hub import ShardRequest, asking_steps
+from .pubsub.pubsub_aio import PubSub
+from .requests.arguments import Key, Value, key_list, plain
+from .requests.options import RequestOptions
+from .routing.exchange import Request, Steps
+from .routing.url import Url
+from .transport.lines import Rest
+from .transport.loop import LoopChannels
 
 
 class Client(ClientCore):

@@ -9,19 +9,19 @@ from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
-from .arguments import Key, Value, key_list, plain
-from .channels import Channels
+from .commands.script_methods import Script
 from .core import NOT_READ, ClientCore
-from .exchange import Request, Step
-from .hub import ShardRequest, asking_steps
-from .lines import Rest
 from .lock import Lock
-from .options import RequestOptions
 from .pipeline import PipelineCore
-from .pubsub import PubSub
-from .routes import LocalRoute
-from .script_methods import Script
-from .url import Url
+from .pubsub.hub import ShardRequest, asking_steps
+from .pubsub.pubsub import PubSub
+from .requests.arguments import Key, Value, key_list, plain
+from .requests.options import RequestOptions
+from .routing.exchange import Request, Step
+from .routing.routes import LocalRoute
+from .routing.url import Url
+from .transport.channels import Channels
+from .transport.lines import Rest
 
 _Result = TypeVar("_Result")
 

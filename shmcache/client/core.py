@@ -18,25 +18,25 @@ from ..protocol.commands import LOCAL, Args
 from ..protocol.database_keys import OF_ALL_KEYS, leave
 from ..protocol.databases import COUNT
 from ..protocol.wire.needs import Ack
-from .access import Access, find_access, settings_of
-from .calls import Call, Network, Pools, calling, dispatcher, no_call
-from .databases import DatabaseReader
-from .exchange import Deadline, Step, Steps
-from .execution import execute_command
-from .hub import ChannelMethods, publisher
-from .hub_route import HubRoute
-from .lines import Rest
-from .local import read
-from .methods import CommandMethods
-from .options import NO_OPTIONS, RequestOptions
-from .parking import park_steps
-from .replies import finish
-from .routes import AnyRoute, Attachment, LocalRoute, RouterRoute
-from .server_methods import ServerMethods
-from .session import Session
+from .commands.methods import CommandMethods
+from .commands.server_methods import ServerMethods
+from .pubsub.hub import ChannelMethods, publisher
+from .requests.blocking_commands.parking import park_steps
+from .requests.blocking_commands.waiting import waiting_steps
+from .requests.calls import Call, Network, Pools, calling, dispatcher, no_call
+from .requests.databases import DatabaseReader
+from .requests.execution import execute_command
+from .requests.local import read
+from .requests.options import NO_OPTIONS, RequestOptions
+from .requests.replies import finish
+from .requests.session import Session
+from .routing.access import Access, find_access, settings_of
+from .routing.exchange import Deadline, Step, Steps
+from .routing.hub_route import HubRoute
+from .routing.routes import AnyRoute, Attachment, LocalRoute, RouterRoute
+from .routing.url import OPTIONS, Url, given_url, parse
+from .transport.lines import Rest
 from .unsupported import explain_missing
-from .url import OPTIONS, Url, given_url, parse
-from .waiting import waiting_steps
 
 if TYPE_CHECKING:
     from .pinned import PinnedClients
@@ -342,7 +342,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if own is not None:
             call = calling(own, self._database, self.decode_responses) if self._database else own.call
         if self._options.read_from_replicas and isinstance(self._route, RouterRoute) and self._route.nodes is not None:
-            from .replica_reads import without_reads
+            from .requests.replica_reads import without_reads
 
             call = without_reads(call)
         # One statement, so that no other thread comes between.

@@ -12,8 +12,8 @@ from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
 
 from ..errors import LockError, LockNotOwnedError, NotReplicated, OutcomeUnknown, ResponseError, ShmcacheError
-from .arguments import Key
-from .readiness import Readiness
+from .requests.arguments import Key
+from .requests.blocking_commands.readiness import Readiness
 
 _MS: Final = 1000
 

@@ -9,13 +9,13 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 from .._engine import Detour, Dispatcher, key_slot
 from ..errors import ResponseError
 from ..protocol.commands import SINGLE_KEY, Args
-from .arguments import plain
-from .calls import Call, Network
-from .cursors import CURSOR_AT
-from .layout import Layout
-from .routes import AnyRoute
-from .set_plans import concerns_all_sets, plan_sets
-from .sets import Sets
+from .requests.arguments import plain
+from .requests.calls import Call, Network
+from .requests.cursors import CURSOR_AT
+from .requests.set_plans import concerns_all_sets, plan_sets
+from .requests.sets import Sets
+from .routing.layout import Layout
+from .routing.routes import AnyRoute
 
 
 class Pinnable(Protocol):

@@ -10,21 +10,21 @@ from ..errors import DataError, ResponseError, ShmcacheError
 from ..protocol.commands import LOCAL, SINGLE_KEY, Args
 from ..protocol.database_keys import leave
 from ..protocol.databases import bare
-from .arguments import Key, Value, all_plain
-from .batches import Results
+from .commands.methods import CommandMethods
 from .core import LOCAL_SWEEPS, ClientCore
-from .cursors import CURSOR_AT, for_server
-from .exchange import Deadline
-from .execution import execute_batch
-from .hub import PUBLISHING, publish_command, publisher, publishing_steps
-from .instance import counts_keys
-from .lines import Rest
-from .local import read
-from .methods import CommandMethods
-from .replies import finish_all
-from .routes import LocalRoute
+from .pubsub.hub import PUBLISHING, publish_command, publisher, publishing_steps
+from .requests.arguments import Key, Value, all_plain
+from .requests.batches import Results
+from .requests.cursors import CURSOR_AT, for_server
+from .requests.execution import execute_batch
+from .requests.instance import counts_keys
+from .requests.local import read
+from .requests.replies import finish_all
+from .requests.watching import Watch
+from .routing.exchange import Deadline
+from .routing.routes import LocalRoute
+from .transport.lines import Rest
 from .unsupported import explain_missing
-from .watching import Watch
 
 
 class PipelineCore(CommandMethods):

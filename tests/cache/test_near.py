@@ -14,7 +14,7 @@ import redis
 
 import shmcache
 from shmcache.cache import near, near_copies
-from shmcache.client.exchange import calling
+from shmcache.client.routing.exchange import calling
 from shmcache.errors import ConfigError, DataError
 from shmcache.limits import NEAR_STALE_S_MAX, NEAR_VALUE_BYTES_MAX
 from tests.cache.conftest import Awaited

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 import pytest
 import zmq
 
-from shmcache.client.channels import Channels
-from shmcache.client.exchange import Deadline, Request, exchange
-from shmcache.client.routes import RouterRoute
+from shmcache.client.routing.exchange import Deadline, Request, exchange
+from shmcache.client.routing.routes import RouterRoute
+from shmcache.client.transport.channels import Channels
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import wait_until

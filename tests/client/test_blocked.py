@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import shmcache
-from shmcache.client import channels, readiness
+from shmcache.client.requests.blocking_commands import readiness
+from shmcache.client.transport import channels
 from shmcache.errors import OutcomeUnknown, ResponseError
 from shmcache.protocol.wire.lines import PARKED
 from tests.leases.callers import counted

@@ -12,7 +12,8 @@ import pytest
 
 import shmcache
 from shmcache import _engine
-from shmcache.client import core, execution
+from shmcache.client import core
+from shmcache.client.requests import execution
 from shmcache.errors import CommandFailed, NotEnoughReplicas, NotReplicated, WrongType
 from shmcache.limits import CLIENT_CALLS_PER_TURN_MAX
 from tests.support.instance import RunningInstance, running_instance, wait_until

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shmcache.client.policy import Next, Silence, after_silence, retry_delay
-from shmcache.client.url import Address, parse
+from shmcache.client.routing.policy import Next, Silence, after_silence, retry_delay
+from shmcache.client.routing.url import Address, parse
 from shmcache.errors import ConfigError, CrossSlot
 from shmcache.protocol.commands import SlotMap, is_repeatable, pack_cursor, plan, unpack_cursor
 

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from shmcache.client.batches import batch_results
-from shmcache.client.exchange import Deadline, Reply, Request, Send, Steps, Target, exchange
-from shmcache.client.retry import only_result
-from shmcache.client.shards import command_steps
+from shmcache.client.requests.batches import batch_results
+from shmcache.client.requests.retry import only_result
+from shmcache.client.requests.shards import command_steps
+from shmcache.client.routing.exchange import Deadline, Reply, Request, Send, Steps, Target, exchange
 from shmcache.errors import (
     CommandFailed,
     NotReplicated,

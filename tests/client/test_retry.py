@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from shmcache.client import batches
-from shmcache.client.exchange import Deadline, Reply, Send, Target
-from shmcache.client.retry import RULES, Refresh
-from shmcache.client.shards import ShardPlanner, command_steps
-from shmcache.client.transactions import TransactionPlanner
+from shmcache.client.requests import batches
+from shmcache.client.requests.retry import RULES, Refresh
+from shmcache.client.requests.shards import ShardPlanner, command_steps
+from shmcache.client.requests.transactions import TransactionPlanner
+from shmcache.client.routing.exchange import Deadline, Reply, Send, Target
 from shmcache.errors import (
     Moved,
     NotReached,

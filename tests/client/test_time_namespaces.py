@@ -41,7 +41,7 @@ assert call_process(sys.argv[1].removeprefix("shm://"), "w0", "stats", timeout={
 
 DEADLINE_OF_NOW = """
 import sys, time, shmcache
-from shmcache.client.exchange import Request
+from shmcache.client.routing.exchange import Request
 from shmcache.protocol.wire.frames import unpack_header
 
 with shmcache.connect(sys.argv[1]) as client:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import shmcache
-from shmcache.client.legacy import divide_by_shards as divide
+from shmcache.client.requests.legacy import divide_by_shards as divide
 from shmcache.errors import CrossSlot, ReadOnly
 from shmcache.protocol.commands import SlotMap, slot_of_key
 from tests.persistence.calls import begin_cold

@@ -14,8 +14,8 @@ import psutil
 import pytest
 
 import shmcache
-from shmcache.client import exchange
-from shmcache.client.routes import RouterRoute
+from shmcache.client.routing import exchange
+from shmcache.client.routing.routes import RouterRoute
 from shmcache.errors import WrongType
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import Opening

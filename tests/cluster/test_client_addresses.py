@@ -8,7 +8,7 @@ import pytest
 import shmcache
 import shmcache.aio
 from shmcache.cli.common.connection import parse_target
-from shmcache.client.url import parse
+from shmcache.client.routing.url import parse
 from shmcache.errors import ConfigError, Unavailable
 from tests.support.instance import free_port, running_instance, wait_until
 from tests.support.replica_set import replica_set

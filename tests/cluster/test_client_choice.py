@@ -4,13 +4,13 @@ import time
 
 import pytest
 
-from shmcache.client.endpoints import PROBE, unmarked
-from shmcache.client.exchange import Deadline, Reply, Send, refusal_of
-from shmcache.client.nodes import Nodes
-from shmcache.client.routes import RouterRoute
-from shmcache.client.shards import command_steps
-from shmcache.client.transactions import TransactionPlanner
-from shmcache.client.watching import guarded_steps
+from shmcache.client.requests.shards import command_steps
+from shmcache.client.requests.transactions import TransactionPlanner
+from shmcache.client.requests.watching import guarded_steps
+from shmcache.client.routing.endpoints import PROBE, unmarked
+from shmcache.client.routing.exchange import Deadline, Reply, Send, refusal_of
+from shmcache.client.routing.nodes import Nodes
+from shmcache.client.routing.routes import RouterRoute
 from shmcache.errors import OutcomeUnknown, ReadOnly, ResponseError
 from shmcache.protocol.wire import control, frames, plans
 from shmcache.protocol.wire.codec import encode_results

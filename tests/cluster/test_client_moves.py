@@ -10,9 +10,9 @@ import pytest
 import shmcache
 import shmcache.aio
 from shmcache._engine import key_slot
-from shmcache.client import set_routes
-from shmcache.client.ordering import set_runs
-from shmcache.client.retry import to_repeat
+from shmcache.client.requests.ordering import set_runs
+from shmcache.client.requests.retry import to_repeat
+from shmcache.client.routing import set_routes
 from shmcache.errors import ConfigError, WatchError, WrongSet
 from shmcache.protocol.wire.membership import canonical
 from tests.support.instance import wait_until

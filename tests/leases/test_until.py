@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import shmcache
-from shmcache.client import readiness
+from shmcache.client.requests.blocking_commands import readiness
 from shmcache.errors import ResponseError
 from tests.leases.callers import counted
 from tests.replication.pairs import replica, wait_caught_up

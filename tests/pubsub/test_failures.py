@@ -12,7 +12,7 @@ import pytest
 import zmq
 
 import shmcache
-from shmcache.client.subscriber import Missed
+from shmcache.client.pubsub.subscriber import Missed
 from shmcache.protocol.wire import frames
 from shmcache.protocol.wire.channels import pack_message, unpack_messages
 from shmcache.protocol.wire.codec import decode_results, encode_commands, encode_control
@@ -37,7 +37,7 @@ def test_slow_subscriber_loses_is_told_and_slows_nobody(way: str, monkeypatch: p
     payload = b"x" * 10_000
     total = 6_000
     # With a small queue in the subscriber, the hub's fills up.
-    monkeypatch.setattr("shmcache.client.sockets.CHANNEL_RECEIVE_MESSAGES", 10)
+    monkeypatch.setattr("shmcache.client.transport.sockets.CHANNEL_RECEIVE_MESSAGES", 10)
     with (
         running_instance(channels=True, channel_queue=100) as instance,
         shmcache.connect(instance.url) as client,

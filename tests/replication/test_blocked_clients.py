@@ -10,8 +10,8 @@ import redis
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.client.parking import _Wait
-from shmcache.client.readiness import Readiness
+from shmcache.client.requests.blocking_commands.parking import _Wait
+from shmcache.client.requests.blocking_commands.readiness import Readiness
 from shmcache.errors import ReadOnly
 from tests.cluster.redis_port import stopped
 from tests.replication.pairs import pair

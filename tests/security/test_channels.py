@@ -56,7 +56,7 @@ def test_others_get_no_message(carrying: RunningInstance, keys: Keys, as_who: st
     socket = context.socket(zmq.SUB)
     try:
         if as_who == "stranger":
-            from shmcache.client.access import find_access
+            from shmcache.client.routing.access import find_access
 
             access = find_access(carrying.tcp, {}, keys.of_client("stranger"), {})
             assert access is not None

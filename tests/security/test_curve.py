@@ -14,7 +14,7 @@ import pytest
 import zmq
 
 import shmcache
-from shmcache.client.sockets import open_dealer
+from shmcache.client.transport.sockets import open_dealer
 from shmcache.errors import CacheTimeout, ConfigError, NotAuthorized, Unavailable
 from shmcache.protocol.connections import curve
 from tests.security.conftest import Keys, make_keys, router_figures
@@ -124,7 +124,7 @@ def test_a_refusal_that_precedes_the_first_request_reaches_the_asyncio_client(se
         wait_until(watch.refusal, what="the refusal")
         return socket, watch
 
-    monkeypatch.setattr("shmcache.client.loop.open_dealer", open_until_refused)
+    monkeypatch.setattr("shmcache.client.transport.loop.open_dealer", open_until_refused)
     with pytest.raises(NotAuthorized, match="does not accept this client's key"):
         ask_async(secured.tcp, **keys.of_client("stranger"))
 
@@ -321,8 +321,8 @@ def test_connection_that_is_refused_when_it_comes_back(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_watch_that_nobody_reads_holds_up_nobody(secured: RunningInstance, keys: Keys) -> None:
     """Thousands of failed handshakes of a forgotten client do not stop the process' other clients."""
-    from shmcache.client.access import Access
-    from shmcache.client.sockets import close_dealer, open_dealer
+    from shmcache.client.routing.access import Access
+    from shmcache.client.transport.sockets import close_dealer, open_dealer
 
     wrong = Access(curve.load_keypair(keys.file("client")), keys.public("stranger").encode())
     forgotten = [open_dealer(secured.tcp, wrong)]

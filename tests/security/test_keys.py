@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from shmcache.client.access import find_access
-from shmcache.client.url import parse
+from shmcache.client.routing.access import find_access
+from shmcache.client.routing.url import parse
 from shmcache.errors import ConfigError
 from shmcache.protocol.connections import curve
 from shmcache.protocol.connections.allowed import AllowList

@@ -55,7 +55,7 @@ def test_get_raw_prints_the_stored_bytes(name, url, capfdbinary):
 
 def test_ignored_variables_are_logged(name, url, monkeypatch, caplog, tmp_path):
     def as_new_process():
-        monkeypatch.setattr("shmcache.client.ignored_options._checked", {})
+        monkeypatch.setattr("shmcache.client.routing.ignored_options._checked", {})
         caplog.clear()
 
     async def ping():

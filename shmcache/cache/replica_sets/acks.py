@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Final, TypeVar
 
 from ...client.core import ClientCore
-from ...client.options import NO_OPTIONS, RequestOptions
-from ...client.routes import LocalRoute, RouterRoute
+from ...client.requests.options import NO_OPTIONS, RequestOptions
+from ...client.routing.routes import LocalRoute, RouterRoute
 from ...errors import ConfigError, DataError
 from ...protocol.wire.needs import Ack
 from ..arguments import Seconds, milliseconds

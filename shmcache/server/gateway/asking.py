@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from typing import Any, Protocol
 
-from ...client.exchange import Deadline, Patience, Request, Target, calling, exchange
+from ...client.routing.exchange import Deadline, Patience, Request, Target, calling, exchange
 from ...errors import CommandFailed, ConfigError, InstanceNotFound, ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
 from ...protocol.wire import frames

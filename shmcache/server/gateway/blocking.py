@@ -7,8 +7,8 @@ import asyncio
 from collections.abc import Generator
 from typing import Any
 
-from ...client.session import Session
-from ...client.waiting import waiting_steps
+from ...client.requests.blocking_commands.waiting import waiting_steps
+from ...client.requests.session import Session
 from ...errors import ReadOnly, ResponseError, ShmcacheError, Unblocked
 from .connection import Connection
 

@@ -4,7 +4,7 @@ import time
 from functools import partial
 from typing import Any
 
-from ...client.hub import asking
+from ...client.pubsub.hub import asking
 from ...errors import ShmcacheError
 from ...protocol.database_keys import leave
 from ...protocol.subcommands import full_name

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
 from ..._engine import DATABASE_PREFIXES, EngineError
-from ...client.exchange import Patience
-from ...client.legacy import flush_steps
-from ...client.local import read
+from ...client.requests.legacy import flush_steps
+from ...client.requests.local import read
+from ...client.routing.exchange import Patience
 from ...errors import CommandFailed, ResponseError
 from ...limits import RESP_TIMEOUT_S
 from ...protocol import database_keys

@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ..._engine import EngineError, Port, Retired, TlsContext
-from ...client.exchange import Patience
-from ...client.hub import hub_steps
-from ...client.hub_route import HubRoute
-from ...client.local import read
-from ...client.loop import LoopChannels
-from ...client.routes import Attachment
-from ...client.shards import command_steps
+from ...client.pubsub.hub import hub_steps
+from ...client.requests.local import read
+from ...client.requests.shards import command_steps
+from ...client.routing.exchange import Patience
+from ...client.routing.hub_route import HubRoute
+from ...client.routing.routes import Attachment
+from ...client.transport.loop import LoopChannels
 from ...errors import CommandFailed, InstanceNotFound, ReadOnly, ShmcacheError, Unavailable
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,

@@ -4,8 +4,8 @@ import asyncio
 import contextlib
 from typing import Any, Final
 
-from ...client.exchange import Patience
-from ...client.shards import ShardPlanner, command_steps
+from ...client.requests.shards import ShardPlanner, command_steps
+from ...client.routing.exchange import Patience
 from ...errors import ResponseError, ShmcacheError
 from ...limits import RESP_LEASES_MAX, RESP_TIMEOUT_S
 from ...protocol.numbers import integer

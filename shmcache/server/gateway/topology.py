@@ -4,7 +4,7 @@ import contextlib
 from typing import TYPE_CHECKING, Any
 
 from ..._engine import EngineError, Pages
-from ...client.routes import Attachment, LocalRoute
+from ...client.routing.routes import Attachment, LocalRoute
 from ...errors import InstanceNotFound
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.shm.regions import opened

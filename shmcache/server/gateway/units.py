@@ -7,12 +7,12 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from ...client.exchange import Deadline, Patience
-from ...client.hub import asking
-from ...client.legacy import divide_by_shards
-from ...client.policy import Next, refusal_error, silence_error
-from ...client.shards import ShardPlanner
-from ...client.transactions import TransactionPlanner
+from ...client.pubsub.hub import asking
+from ...client.requests.legacy import divide_by_shards
+from ...client.requests.shards import ShardPlanner
+from ...client.requests.transactions import TransactionPlanner
+from ...client.routing.exchange import Deadline, Patience
+from ...client.routing.policy import Next, refusal_error, silence_error
 from ...errors import (
     IN_MEMORY,
     CacheTimeout,

@@ -1,4 +1,4 @@
-"""A background server's side of the start object (client/launcher.py)."""
+"""A background server's side of the start object (client/routing/launcher.py)."""
 
 import contextlib
 import fcntl

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Any
 
-from ....client.exchange import Deadline
-from ....client.shards import command_steps
+from ....client.requests.shards import command_steps
+from ....client.routing.exchange import Deadline
 from ....errors import CommandFailed, ReadOnly, ShmcacheError, Unblocked
 from ....limits import RESP_ROLE_POLL_MS, RESP_TIMEOUT_S
 from .. import asking

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ....client.hub import asking
+from ....client.pubsub.hub import asking
 from ....errors import CommandFailed, ShmcacheError
 from ..arguments import word
 from ..connection import Connection

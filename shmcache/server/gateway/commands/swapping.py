@@ -3,8 +3,8 @@
 from functools import partial
 from typing import Any
 
-from ....client.exchange import Patience
-from ....client.legacy import swap_steps
+from ....client.requests.legacy import swap_steps
+from ....client.routing.exchange import Patience
 from ....limits import RESP_TIMEOUT_S
 from ..databases import number_of, sweep
 from ..rows import answers

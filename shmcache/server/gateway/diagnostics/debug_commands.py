@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any, Final
 
-from ....client.local import read
+from ....client.requests.local import read
 from ....errors import CommandFailed, ResponseError, ShmcacheError
 from ....limits import RESP_DEBUG_SLEEP_S_MAX
 from ....protocol.subcommands import help_text

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from ....client.exchange import Request
-from ....client.routes import Attachment
+from ....client.routing.exchange import Request
+from ....client.routing.routes import Attachment
 from ....errors import OutcomeUnknown, ShmcacheError, Unavailable
 from ....protocol.commands import READ_ONLY
 from ....protocol.wire import frames

@@ -1,0 +1,1 @@
+"""The methods that build commands, for clients and pipelines."""

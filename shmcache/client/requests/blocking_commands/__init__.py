@@ -1,0 +1,1 @@
+"""BLPOP and the other commands that wait for a key."""

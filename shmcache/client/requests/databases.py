@@ -1,0 +1,93 @@
+"""Clients of another database than 0: their commands with keys as they are stored, and what concerns all keys of one database."""
+
+import random
+from collections.abc import Generator
+from typing import Any, Final
+
+from ..._engine import DATABASE_PREFIXES, Reader
+from ...protocol.commands import SINGLE_KEY, SWEEP, TABLE, has_arity
+from ...protocol.database_keys import OF_ALL_KEYS, RANDOM_CURSOR_BITS, enter
+from ...protocol.databases import bare
+from ...protocol.scripts import RUN_SCRIPTS, Requester, for_caller
+from ..routing.exchange import Deadline, Step
+from ..routing.routes import LocalRoute, RouterRoute
+from .cursors import scan_steps
+from .legacy import flush_steps
+from .options import RequestOptions
+from .shards import command_steps
+
+_STEP_KEYS: Final = 1_000
+_PLAIN: Final = SINGLE_KEY
+"""Commands that have nothing else to be named than the key at the beginning."""
+
+
+def _stored(prefix: bytes, key: Any) -> bytes:
+    """A key as it is stored. Raises TypeError for an unusual kind of key."""
+    kind = type(key)
+    if kind is bytes:
+        return prefix + key  # type: ignore[no-any-return]
+    if kind is str or kind is int:
+        return prefix + str(key).encode()
+    raise TypeError(kind)
+
+
+class DatabaseReader:
+    """The short ways of a reader (`_engine.Reader`) for the keys of one database."""
+
+    def __init__(self, reader: Reader, database: int) -> None:
+        self._reader, self._prefix = reader, DATABASE_PREFIXES[database]
+
+    def get(self, key: Any) -> Any:
+        return self._reader.get(_stored(self._prefix, key))
+
+    def mget(self, keys: Any) -> Any:
+        return self._reader.mget([_stored(self._prefix, key) for key in keys])
+
+    def hget(self, key: Any, field: Any) -> Any:
+        return self._reader.hget(_stored(self._prefix, key), field)
+
+    def sismember(self, key: Any, member: Any) -> Any:
+        return self._reader.sismember(_stored(self._prefix, key), member)
+
+    def zscore(self, key: Any, member: Any) -> Any:
+        return self._reader.zscore(_stored(self._prefix, key), member)
+
+
+def entered(database: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """A command as the server takes it; its arguments are plain."""
+    if args[0] in _PLAIN and len(args) > 1:
+        return (args[0], _stored(DATABASE_PREFIXES[database], args[1]), *args[2:])
+    spec = TABLE.get(args[0])
+    if spec is None or not has_arity(spec, args):
+        return args
+    if spec.name in RUN_SCRIPTS or spec.name in OF_ALL_KEYS:
+        # A worker does that itself: it is told the database.
+        return (*for_caller([*args], Requester(database=database)),)
+    words = [args[0], *(part if type(part) is bytes else str(part).encode() for part in args[1:])]
+    enter(database, spec, words)
+    return (*words,)
+
+
+def all_keys_steps(
+    route: LocalRoute | RouterRoute, name: str, database: int, deadline: Deadline, options: RequestOptions
+) -> Generator[Step, Any, Any]:
+    """The raw result of DBSIZE, RANDOMKEY or FLUSHDB in one database, put together from commands on its keys."""
+    yield from route.prepare(deadline)
+    if name == "FLUSHDB" and route.write_slots.sweeps:
+        return (yield from command_steps(route, (name, SWEEP, database), deadline, options))
+    if name == "FLUSHDB":
+        yield from flush_steps(route, database, lambda: deadline, options)
+        return "OK"
+    # RANDOMKEY starts anywhere and wraps around once, so that every key can be chosen.
+    wraps = name == "RANDOMKEY"
+    cursor, found = random.getrandbits(RANDOM_CURSOR_BITS) if wraps else 0, set()
+    while True:
+        scan = ("SCAN", cursor, "MATCH", DATABASE_PREFIXES[database] + b"*", "COUNT", _STEP_KEYS)
+        cursor, keys = yield from scan_steps(route, scan, deadline, lambda args: command_steps(route, args, deadline, options))
+        found.update(keys)
+        if int(cursor) == 0 and wraps:
+            wraps = False
+        elif name == "RANDOMKEY" and found:
+            return bare(random.choice([*found]))
+        elif int(cursor) == 0:
+            return len(found) if name == "DBSIZE" else None

@@ -1,0 +1,41 @@
+"""Results as redis-py gives them. No I/O.
+
+On the wire data is bytes and a status (`OK`, `PONG`, a type's name) is str. What becomes of a result stands in the command table.
+"""
+
+from collections.abc import Callable, Sequence, Set
+from typing import Any, Final
+
+from ... import _engine
+from ...protocol.info import parse_info
+
+
+def _script(result: Any) -> Any:
+    """SCRIPT: LOAD gives bytes, EXISTS a list of 0 and 1, FLUSH OK."""
+    if type(result) is list:
+        return [bool(found) for found in result]
+    return result.decode() if type(result) is bytes else _ok(result)
+
+
+def _ok(result: Any) -> Any:
+    return True if result == "OK" else result
+
+
+_OTHERS: Final[dict[str, Callable[[Any], Any]]] = {"FUNCTION": _ok, "INFO": parse_info, "SCRIPT": _script}
+"""Commands that the engine does not carry out, or whose result is text to be read."""
+
+
+def finish(args: Sequence[Any], result: Any, decode: bool) -> Any:
+    """The caller's result of a command's raw one. Errors pass through unchanged."""
+    other = _OTHERS.get(args[0])
+    if other is None or isinstance(result, Exception):
+        return _engine.finish(args, result, decode)
+    result = other(result)
+    return _engine.finish(args, result, True) if decode else result
+
+
+def finish_all(commands: Sequence[Sequence[Any]], distinct: Set[str], results: list[Any], decode: bool) -> list[Any]:
+    """`finish` for the results of many commands; `distinct` are their names, once each."""
+    if distinct.isdisjoint(_OTHERS):
+        return _engine.finish_all(commands, results, decode)
+    return [finish(command, result, decode) for command, result in zip(commands, results, strict=True)]

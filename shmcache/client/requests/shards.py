@@ -1,0 +1,238 @@
+"""Commands and pipelines for the shards of one instance: the retry loop's planner for them. No I/O."""
+
+import time
+from collections.abc import Generator, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import chain, count
+from typing import Any, Final
+
+from ...errors import (
+    NO_FUNCTION,
+    CommandFailed,
+    CrossSlot,
+    NotReached,
+    NotReplicated,
+    ResponseError,
+    ShmcacheError,
+    StalePlan,
+    Unavailable,
+    Wider,
+    WrongSet,
+)
+from ...limits import REPLICAS_MAX, WAIT_MARGIN_MS
+from ...protocol.commands import LOCAL, READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
+from ...protocol.wire import frames
+from ...protocol.wire.codec import encode_commands, encode_control, encode_options
+from ..routing.exchange import Deadline, Request, Step, Steps, batch_bytes, exchange, sole
+from ..routing.routes import AnyRoute, pause
+from ..transport.lines import Rest
+from . import administration
+from .batches import Batch, Results, batch_request, batch_results, group, split
+from .options import NO_OPTIONS, RequestOptions
+from .ordering import shard_runs
+from .retry import RULES, Planning, Refresh, Wave, held_back, in_place, only_result, run_steps
+
+_OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
+_LOCAL_IN_BATCHES: Final = READ_ONLY - {"SCRIPT", "EVALSHA_RO"}
+"""A forwarding replica answers a batch of these by itself. The primary's script cache is the complete one."""
+_NO_SLOTS: Final = SlotMap((), ())
+
+
+@dataclass
+class ShardPlanner:
+    """Plans a pipeline: the shards work in parallel, each on its commands in order."""
+
+    route: AnyRoute
+    deadline: Deadline
+    options: RequestOptions = NO_OPTIONS
+    writes: bool = True
+    """Whether the last wave went where writes go: to the primary, if this instance forwards them."""
+    slots: SlotMap = _NO_SLOTS
+    """The map of the last wave."""
+    refusals = frozenset(RULES.keys() - {WrongSet})
+
+    def steps(self, commands: Sequence[Args], rest: Rest | None = None) -> Results:
+        """`rest`: the native dispatcher has sent the first commands."""
+        sent = None if rest is None else Wave(commands[: rest.count], self.resume(rest, commands))
+        return run_steps(self, commands, sent)
+
+    def choose_slots(self, commands: Sequence[Args]) -> SlotMap:
+        self.writes = self.go_with_writes(commands)
+        self.slots = self.route.write_slots if self.writes else self.route.slots
+        return self.slots
+
+    def go_with_writes(self, commands: Sequence[Args]) -> bool:
+        return not {command[0] for command in commands} <= _LOCAL_IN_BATCHES
+
+    def by_shard(self, commands: Sequence[Args]) -> bool:
+        return self.route.by_shard
+
+    def request(self, batch: Batch) -> Request:
+        # Reads that were divided by the primary's slots go there, too.
+        return batch_request(batch, self.options, self.slots.tag, with_reads=not self.slots.forwarded)
+
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        yield from self.route.prepare(self.deadline)
+        slots = self.choose_slots(units)
+        if slots.reaches and len(units) > 1 and len(runs := shard_runs(units, slots)) > 1:
+            return runs
+        if at_first:
+            return Wave(units, self.send_whole(slots.slot_of[0], units))
+        batches, parts, merges = group(units, slots, self.by_shard(units))
+        is_cross_slot = slots.forwarded and any(type(merge) is CrossSlot for merge, _ in merges or ())
+        if is_cross_slot and (yield from self.is_outdated()):
+            return [len(units)]
+        return Wave(parts, self._send(batches, len(parts)), merges)
+
+    def send_whole(self, slot: int, commands: list[Args]) -> Results:
+        request = self.request(Batch(self.slots.shard_of[slot], slot, commands, []))
+        yield from exchange(self.route, [request], self.deadline)
+        return batch_results(request)
+
+    def _send(self, batches: list[Batch], parts: int) -> Results:
+        """The frames of one shard go out one after the other, so that none overtakes a refused one."""
+        results: list[Any] = [None] * parts
+        queues = [split(batch, batch_bytes(self.route)) for batch in batches]
+        while queues:
+            sent = [queue.pop(0) for queue in queues]
+            requests = list(map(self.request, sent))
+            yield from exchange(self.route, requests, self.deadline)
+            for batch, request, queue in zip(sent, requests, queues, strict=True):
+                answers = batch_results(request)
+                for place, answer in zip(batch.places, answers, strict=True):
+                    results[place] = answer
+                if queue and (refusal := _refusal_of_successors(answers)):
+                    for place in chain.from_iterable(unsent.places for unsent in queue):
+                        results[place] = refusal
+                    queue.clear()
+            queues = list(filter(None, queues))
+        return results
+
+    def resume(self, rest: Rest, commands: Sequence[Args]) -> Results:
+        """The results of all commands that the native dispatcher has sent."""
+        self.writes, requests = self.go_with_writes(commands), []
+        for sent in rest.sent:
+            target, self.slots = sent.known
+            request = self.request(Batch(sent.shard, sent.slot, [commands[at] for at in sent.places], []))
+            if sent.number:
+                request.number = sent.number
+                request.is_sent(target, self.deadline.at - self.deadline.timeout)
+            requests.append(request)
+        yield from exchange(self.route, requests, self.deadline)
+        results = rest.done + [None] * (rest.count - len(rest.done))
+        for sent, request in zip(rest.sent, requests, strict=True):
+            for place, result in zip(sent.places, batch_results(request), strict=True):
+                results[place] = result
+        return results
+
+    def refresh(self, what: Refresh, error: ResponseError, parts: list[int], attempt: int) -> Iterable[Step]:
+        if what is Refresh.SLOT_MAP:
+            self.route.forget()
+        elif what is Refresh.PAUSE and attempt > 1:
+            yield from pause(attempt - 1, self.deadline, Unavailable(str(error)))
+        elif what is Refresh.NEW_SLOT_MAP:
+            # A replica learns the map of its primary only with the next handshake.
+            attempts = count(1)
+            while not (yield from self.is_outdated()):
+                changing = Unavailable(f"the slot map of {self.route.where} is changing; not executed")
+                yield from pause(next(attempts), self.deadline, changing)
+
+    def is_outdated(self) -> Generator[Step, Any, bool]:
+        """Fetch the slot map, and tell whether it differs from that of the last wave."""
+        self.route.forget()
+        yield from self.route.prepare(self.deadline)
+        return (self.route.write_slots if self.writes else self.route.slots).tag != self.slots.tag
+
+
+def _refusal_of_successors(answers: list[Any]) -> ResponseError | None:
+    """The result of a shard's unsent commands, if its last frame has a refusal."""
+    refusal = next((answer for answer in answers if type(answer) in RULES), None)
+    if type(refusal) is Wider:
+        return NotReached(NotReached.default_code, "not executed: an earlier command has to be repeated")
+    return held_back() if type(refusal) is WrongSet else refusal
+
+
+class CommandPlanner(ShardPlanner):
+    """Plans a single command. The caller sets `writes`."""
+
+    def go_with_writes(self, commands: Sequence[Args]) -> bool:
+        return self.writes
+
+    def by_shard(self, commands: Sequence[Args]) -> bool:
+        """A read that shared memory could not answer takes the same keys at the worker."""
+        return self.route.by_shard or (self.route.sees_workers and commands[0][0] in LOCAL)
+
+    def request(self, batch: Batch) -> Request:
+        """The frame of a command with one key names the key's slot, so it fits every slot map."""
+        tag = 0 if batch.commands[0][0] in SINGLE_KEY else self.slots.tag
+        return batch_request(batch, self.options, tag, with_reads=not self.slots.forwarded)
+
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        if at_first or units[0][0] not in SINGLE_KEY or len(units[0]) < 2:
+            return (yield from super().plan(units, at_first))
+        yield from self.route.prepare(self.deadline)
+        self.choose_slots(units)
+        return Wave(units, self.send_whole(slot_of_key(units[0][1]), units))
+
+
+class _Wait(CommandPlanner):
+    """WAIT replicas timeout_ms: the number of replicas that have all earlier writes of every shard."""
+
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        yield from self.route.prepare(self.deadline)
+        self.writes = True
+        return Wave(units, in_place(self._ask(units[0], self.choose_slots(units))))
+
+    def _ask(self, args: Args, slots: SlotMap) -> Steps:
+        try:
+            replicas, timeout_ms = (int(part) for part in args[1:])
+        except ValueError:
+            raise CommandFailed("ERR", "WAIT takes a number of replicas and a timeout in ms") from None
+        left_ms = max(1, int((self.deadline.at - time.monotonic()) * 1000) - WAIT_MARGIN_MS)
+        # 0 means no limit but the call's own.
+        timeout_ms = min(timeout_ms or left_ms, left_ms)
+        if slots.forwarded:
+            # Control calls are not forwarded, so a batch asks for the acknowledgements. Its reply says only
+            # that there were enough, so the result is at most `replicas`.
+            replicas = min(max(0, replicas), REPLICAS_MAX)
+            flags, options = frames.OPTIONS, {"ack": replicas, "ack_timeout_ms": timeout_ms}
+            payload = encode_options(options) + encode_commands([("PING",)])
+        else:
+            flags, self.writes = frames.CONTROL, False
+            payload = encode_control("wait", {"replicas": replicas, "timeout_ms": timeout_ms})
+        requests = [Request(*place, flags, payload, plan=slots.tag) for place in enumerate(slots.slot_of)]
+        yield from exchange(self.route, requests, self.deadline)
+        counts = []
+        for request in sorted(requests, key=lambda request: type(request.outcome) is not StalePlan):
+            if slots.forwarded and isinstance(request.outcome, NotReplicated):
+                counts.append(min(replicas, request.outcome.acknowledged))
+            elif isinstance(request.outcome, ShmcacheError):
+                raise request.outcome
+            else:
+                counts.append(replicas if slots.forwarded else int(sole(request)))
+        return min(counts)
+
+
+def command_steps(
+    route: AnyRoute, args: Args, deadline: Deadline, options: RequestOptions = NO_OPTIONS
+) -> Steps:
+    """The raw result of one command. Raises ShmcacheError."""
+    name = args[0]
+    if name in administration.COMMANDS:
+        yield from route.prepare(deadline)
+        return (yield from administration.administration_steps(route, args, deadline))
+    planner = (_Wait if name == "WAIT" else CommandPlanner)(route, deadline, options, name not in READ_ONLY)
+    results = yield from run_steps(planner, [args])
+    if name in _OF_SCRIPT_CACHE and _needs_primary(route, name, results[0]):
+        planner.writes = True
+        results = yield from run_steps(planner, [args])
+    return only_result(results)
+
+
+def _needs_primary(route: AnyRoute, name: str, result: Any) -> bool:
+    """A forwarding replica has a script cache of its own, and gets function libraries a moment late."""
+    if route.known is None or not route.write_slots.forwarded:
+        return False
+    if isinstance(result, ResponseError):
+        return result.code == "NOSCRIPT" or result.reason == NO_FUNCTION
+    return name == "SCRIPT" and not isinstance(result, ShmcacheError)

@@ -1,0 +1,49 @@
+"""Warns when this process's SHMCACHE_* options have no effect because the auto-started server runs."""
+
+import logging
+import os
+from typing import Final
+
+from ...errors import ShmcacheError
+from ...limits import OPTIONS_CHECK_TIMEOUT_S
+from ...protocol.shm.directory import DirectorySnapshot
+from ...protocol.wire.supervisor_requests import ask_supervisor, socket_folder
+
+_CLIENT_VARIABLES: Final = frozenset(("SHMCACHE_URL", "SHMCACHE_CLIENT_KEY"))
+_checked: dict[str, int] = {}
+"""Instance -> pid of the supervisor that this process has asked."""
+
+
+def warn_of_ignored_options(snapshot: DirectorySnapshot) -> None:
+    """Once per process and server. The server compares, since only it can parse the options."""
+    instance = snapshot.instance
+    if _checked.get(instance) == snapshot.supervisor_pid:
+        return
+    _checked[instance] = snapshot.supervisor_pid
+    variables = {
+        name: value
+        for name, value in os.environ.items()
+        if name.startswith("SHMCACHE_") and name not in _CLIENT_VARIABLES
+    }
+    if not variables:
+        return
+    try:
+        reply = ask_supervisor(
+            socket_folder(snapshot),
+            instance,
+            "compare_options",
+            OPTIONS_CHECK_TIMEOUT_S,
+            variables=variables,
+            directory=os.getcwd(),
+        )
+    except (ShmcacheError, OSError):
+        # The server is gone, stopped, or of an earlier release.
+        return
+    if reply["ignored"]:
+        logging.getLogger("shmcache").warning(
+            "shmcache: instance %r is already running, so these variables have no effect: %s. "
+            "Run `shmcache stop %s`; the next call then starts a server with them",
+            instance,
+            "; ".join(reply["ignored"]),
+            instance,
+        )

@@ -1,0 +1,641 @@
+"""Where the shards are: from the directory region on this host, or through a router.
+
+Both are shared by all threads of a client: what changes is replaced whole. There is no lock: any line of Python may be interrupted by a signal's
+handler or a finalizer that calls the same client, and would wait for itself. Two threads may map an instance at once; the last one's mapping stays.
+"""
+
+import array
+import contextlib
+import time
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from ..._engine import Pages, Reader
+from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable, WrongSet
+from ...limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
+from ...protocol.attach import open_reader
+from ...protocol.commands import SlotMap
+from ...protocol.connections.host_addresses import hosts_of, prefetch
+from ...protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
+from ...protocol.shm.names import cluster_name, directory_name
+from ...protocol.shm.presence import is_running
+from ...protocol.shm.private_mark import CLEARED, SET, map_mark
+from ...protocol.shm.regions import check_owner, owner_of
+from ...protocol.shm.replication import ReplicationRegion, Word
+from ...protocol.shm.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
+from ...protocol.wire import frames
+from ...protocol.wire.clocks import RemoteClock
+from ...protocol.wire.codec import decode_results
+from ...protocol.wire.lines import endpoint_of
+from ...protocol.wire.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
+from .endpoints import DATA, marked
+from .exchange import Deadline, Probes, Receive, Step, Target, calling, exchange
+from .explanation import explanation
+from .ignored_options import warn_of_ignored_options
+from .launcher import Launcher
+from .policy import refusal_error, retry_delay
+
+if TYPE_CHECKING:
+    from ...protocol.wire.slot_owners import Served
+    from .layout import Layout, LocalNode
+    from .nodes import Choice, Node, Nodes
+
+
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """One mapping of an instance: its directory, the reader of its regions, the slot table."""
+
+    directory: Directory
+    snapshot: DirectorySnapshot
+    version: int
+    reader: Reader
+    slots: SlotMap
+    targets: tuple[Target | None, ...]
+    """By shard; None while it has no worker."""
+    mark: bytes
+    """A live view of the private mark."""
+
+    def is_private(self) -> bool:
+        """Whether only this user can have written the instance's data. Ask after reading a value."""
+        return self.mark[:1] == SET
+
+
+def most_of(message_bytes: int) -> int:
+    """The largest request that a server takes which says this; 0: an older one, which does not say it."""
+    return min(message_bytes or MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
+
+
+def _slot_map(snapshot: DirectorySnapshot) -> SlotMap:
+    reaches, sweeps = all(r.reaches for r in snapshot.shards), all(r.sweeps for r in snapshot.shards)
+    return SlotMap.of(array.array("H", snapshot.slots), len(snapshot.shards), reaches=reaches, sweeps=sweeps)
+
+
+def _target(record: ShardRecord) -> Target | None:
+    if not record.endpoints or record.owner_pid == 0 or record.state in ("down", "failed", "draining"):
+        return None
+    worker = (record.owner_pid, record.generation)
+    # ZeroMQ, the first of its endpoints, is for others.
+    return Target(endpoint_of(record.endpoints[-1], *worker), worker)
+
+
+def _same_regions(old: DirectorySnapshot, new: DirectorySnapshot) -> bool:
+    names = [[(r.data_name, r.hints_name, r.reaches, r.sweeps) for r in snapshot.shards] for snapshot in (old, new)]
+    return names[0] == names[1] and old.slots == new.slots
+
+
+def _local_node(instance: str) -> "LocalNode | None":
+    if owner_of(cluster_name(instance)) is None:
+        return None
+    # Imported here, so that clients outside a cluster do not pay for it.
+    from .layout import LocalNode
+
+    return LocalNode(instance)
+
+
+def _local_layout(instance: str, known: "Layout | None") -> "Layout | None":
+    try:
+        node = _local_node(instance)
+    except (InstanceNotFound, LayoutMismatch):
+        return None
+    return None if node is None else node.layout(known)
+
+
+class LocalRoute:
+    """An instance on this host, found by name."""
+
+    sees_workers = True
+    by_shard = False
+    """As in `protocol.commands.plan`."""
+    message_bytes = MESSAGE_BYTES_MAX
+
+    def __init__(self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool = False) -> None:
+        """Without `instance` it searches. `as_client`: it keeps the instance from ending idle. `start`: as `connect`."""
+        self._searches, self._as_client, self._start = instance is None, as_client, start
+        instance = instance or (own_instance() if start else DEFAULT_INSTANCE)
+        self.where = f"instance {instance!r}"
+        self.epoch = 0
+        self.clock = RemoteClock()
+        self.attachment: Attachment | None = None
+        self._replication: tuple[ReplicationRegion | None, int] = (None, -1)
+        """The region, and the directory's version at which it was looked for."""
+        self._node: LocalNode | None = None
+        """Opened with the replication region, for a client of a cluster node."""
+        self.known: SlotMap | None = None
+        """The slots of the attachment, which may be out of date: enough where `target` is asked next."""
+        self._forward_slots: SlotMap | None = None
+        self.layout: Layout | None = None
+        """For a client of a node whose cluster has several sets."""
+        self._instance = instance
+        self._decode = decode
+
+    @property
+    def ready(self) -> bool:
+        """Whether `slots` are known and up to date."""
+        attachment = self.attachment
+        return attachment is not None and attachment.directory.version == attachment.version
+
+    @property
+    def slots(self) -> SlotMap:
+        assert self.attachment is not None
+        return self.attachment.slots
+
+    @property
+    def write_slots(self) -> SlotMap:
+        """By which writes are split: the slots of the primary, if they are forwarded to one."""
+        region = self._replication_region()
+        if region is None or self.attachment is None or not self._forwards(self.attachment):
+            return self.slots
+        table = region.upstream_table()
+        slots = self._forward_slots
+        coordinates = bool(region.word(Word.UPSTREAM_COORDINATES))
+        if table.shards and (slots is None or (slots.table, slots.reaches) != (table, coordinates)):
+            slots = self._forward_slots = forwarded_slots(table, coordinates=coordinates)
+        return slots if table.shards and slots is not None else self.slots
+
+    def detach(self) -> None:
+        """Give up the mapping; it is unmapped when no other thread is in it any more."""
+        self.attachment = None
+        self.known = self.layout = None
+        self._replication = (None, -1)
+
+    def attach(self, *, regions_gone: bool = False) -> Attachment:
+        """The mapping as it should be now; opens the directory by name if there is none or it was retired.
+
+        `regions_gone`: a reader was told that its regions are retired. Raises what `Directory.open` does.
+        """
+        old = self.attachment
+        if old is not None and not regions_gone:
+            version = old.directory.version
+            if version == old.version:
+                return old
+            snapshot = old.directory.snapshot()
+            if snapshot.state != "retired" and _same_regions(old.snapshot, snapshot):
+                if snapshot.is_sharded and self.layout is None and self._as_client:
+                    self.layout = _local_layout(self._instance, None)
+                return self._adopt(old.directory, snapshot, version, old.reader, old.slots, old.mark)
+        instance = self._find()
+        directory = Directory.open(instance)
+        is_guarded = instance == own_instance() or (self._searches and self._start)
+        if is_guarded and not is_trusted(instance, directory.uid):
+            check_owner(directory_name(instance), directory.uid)
+        version = directory.version
+        snapshot = directory.snapshot()
+        if snapshot.state in ("starting", "retired"):
+            raise Unavailable(f"instance {instance!r} is {snapshot.state}")
+        self._replication = (None, -1)
+        # The mark comes first: it is cleared before other regions take these names.
+        mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
+        reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
+        self._instance, self.where = instance, f"instance {instance!r}"
+        self.layout = _local_layout(instance, self.layout) if self._as_client else None
+        if self._start and Trait.BACKGROUND in directory.traits:
+            warn_of_ignored_options(snapshot)
+        return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
+
+    def _find(self) -> str:
+        """A client of `default` waits for it over a restart, where its data are."""
+        if not self._searches or (self.attachment is not None and self._instance == DEFAULT_INSTANCE):
+            return self._instance
+        return find_or_own() if self._start else find_running()
+
+    def _may_start(self, instance: str) -> bool:
+        return self._start and not (self._searches and instance == DEFAULT_INSTANCE)
+
+    def _needs_server(self) -> bool:
+        return self._may_start(self._instance) and not is_running(self._instance)
+
+    def _is_serving(self) -> bool:
+        attachment = self.attachment
+        return self.ready and attachment is not None and attachment.snapshot.state == "serving"
+
+    def revive(self, deadline: Deadline) -> Iterable[Step]:
+        if self._needs_server() or (self._start and not self._is_serving()):
+            yield from self._start_steps(deadline, regions_gone=True)
+
+    def _start_steps(self, deadline: Deadline, *, regions_gone: bool) -> Generator[Step, Any, bool]:
+        """Attach to a server that is started if need be; False if the instance is not this client's to start.
+
+        The deadline moves by the time that this takes. Raises StartFailed, LayoutMismatch.
+        """
+        began, attempt, reason = time.monotonic(), 0, "its server is still starting or stopping"
+        with contextlib.closing(Launcher()) as launcher:
+            while self._may_start(instance := self._find()):
+                try:
+                    if launcher.poll(instance) and self.attach(regions_gone=regions_gone).snapshot.state == "serving":
+                        deadline.at += time.monotonic() - began
+                        return True
+                except StartFailed:
+                    raise
+                except LayoutMismatch as error:
+                    launcher.replace(instance, error)
+                except (InstanceNotFound, Unavailable) as error:
+                    reason = str(error)
+                if time.monotonic() > began + START_WAIT_S_MAX:
+                    raise StartFailed(f"instance {instance!r} is not ready after {START_WAIT_S_MAX:g} s: {reason}")
+                # Hundreds may wait, and the server needs the processor: only the starter checks often.
+                attempt = 1 if launcher.started else attempt + 1
+                yield Receive(time.monotonic() + retry_delay(attempt))
+        return False
+
+    def _adopt(
+        self, directory: Directory, snapshot: DirectorySnapshot, version: int, reader: Reader, slots: SlotMap, mark: bytes
+    ) -> Attachment:
+        targets = tuple(map(_target, snapshot.shards))
+        new = Attachment(directory, snapshot, version, reader, slots, targets, mark)
+        self.epoch = snapshot.epoch
+        self.clock.ahead_us = directory.clock_lead().monotonic_us
+        self.message_bytes = most_of(snapshot.shards[0].message_bytes)
+        self.attachment = new
+        self.known = slots
+        return new
+
+    def prepare(self, deadline: Deadline, *, regions_gone: bool = False) -> Generator[Step, Any, None]:
+        """Attach. An instance that is starting, or was there before, is waited for; one that never was is
+        not.
+        """
+        attempt = 0
+        while True:
+            may_be_gone = self._start and (regions_gone or not self._is_serving())
+            if may_be_gone and (yield from self._start_steps(deadline, regions_gone=regions_gone)):
+                return
+            try:
+                self.attach(regions_gone=regions_gone)
+                return
+            except StartFailed:
+                raise
+            except (InstanceNotFound, Unavailable) as error:
+                attempt += 1
+                never_seen = self.attachment is None and type(error) is InstanceNotFound and not self._start
+                yield from pause(attempt, deadline, self.given_up(error), now_or_never=never_seen)
+
+    def given_up(self, error: Exception) -> ShmcacheError:
+        """The one error when an instance does not come (back) in time."""
+        if self.attachment is None and isinstance(error, ShmcacheError):
+            return error
+        return Unavailable(f"{self.where} stopped and did not come back in time: {error}")
+
+    def replica_age(self) -> float | None:
+        """Seconds that this replica is behind its primary; None if it is no replica.
+
+        A cluster node is also current until the end of its primary lease, and no longer.
+        """
+        region = self._replication_region()
+        if region is None or not (self._node or region.word(Word.IS_REPLICA)):
+            return None
+        age = time.time() - region.word(Word.CURRENT_AS_OF_MS) / 1000
+        return age if self._node is None else min(age, self._node.region.lease_age_us() / 1e6)
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether the instance has had a relay, or waits for replicas. False before the first attachment."""
+        attachment = self.attachment
+        return attachment is not None and (Trait.ACKS in attachment.directory.traits or self._replication_region() is not None)
+
+    @property
+    def takes_writes(self) -> bool:
+        """Whether the instance is a primary, or a replica that forwards writes."""
+        region = self._replication_region()
+        return region is None or not region.word(Word.IS_REPLICA) or bool(region.word(Word.FORWARD_WRITES))
+
+    def fits(self, plan: int, flags: int) -> bool:
+        """Requests that go straight to a worker pass no router that would check this."""
+        return plan == (self.slots if flags & (frames.READ_ONLY | frames.CONTROL) else self.write_slots).tag
+
+    def _replication_region(self) -> ReplicationRegion | None:
+        attachment = self.attachment
+        if attachment is None:
+            return None
+        known, version = self._replication
+        # Looked for again when the directory changes: a relay may have been started meanwhile.
+        if known is None and version != attachment.version:
+            try:
+                known = ReplicationRegion.open(self._instance)
+                self._node = _local_node(self._instance) if self._as_client else None
+            except (InstanceNotFound, LayoutMismatch):
+                pass
+            self._replication = (known, attachment.version)
+        return known
+
+    @property
+    def set_epoch(self) -> int | None:
+        node = self._replication_region() and self._node
+        return node.epoch() if node else None
+
+    def served(self) -> "Served":
+        """The slots that this cluster node serves. It also updates `layout`. After `prepare`."""
+        node = self._replication_region() and self._node
+        if not node:
+            raise Unavailable(f"{self.where} is not running as a cluster node")
+        if self.layout is not None:
+            self.layout.look()
+        elif node.region.served().serial:
+            self.layout = node.layout(None)
+        return node.region.served()
+
+    def search(self) -> None:
+        """The router of this host follows a failover."""
+
+    def target(self, slot: int, flags: int = 0) -> Target | None:
+        attachment = self.attachment
+        if attachment is None or attachment.directory.version != attachment.version:
+            try:
+                attachment = self.attach()
+            except (InstanceNotFound, Unavailable):
+                return None
+        if not flags & (frames.READ_ONLY | frames.CONTROL) and self._forwards(attachment):
+            # The router passes it on to the primary.
+            return Target(attachment.snapshot.router_endpoints[-1], (0, 0), self.set_epoch)
+        return attachment.targets[attachment.slots.shard_of[slot]]
+
+    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
+        """A change of roles sends later writes elsewhere; a worker that lives still answers what it has, one that ends in order as well."""
+        if self._needs_server():
+            return True
+        if target.epoch is not None:
+            # A cluster node's router answers all that it has forwarded, also after a failover.
+            return False
+        # To a router: it forgets what it has forwarded when the role changes.
+        now = self.target(slot, flags if target.worker == (0, 0) else flags | frames.READ_ONLY)
+        if now is not None:
+            return now != target
+        attachment = self.attachment
+        if attachment is None or attachment.directory.version != attachment.version:
+            return True
+        record = attachment.snapshot.shards[attachment.slots.shard_of[slot]]
+        return record.state != "draining" or (record.owner_pid, record.generation) != target.worker
+
+    def _forwards(self, attachment: Attachment) -> bool:
+        region = self._replication_region()
+        return (
+            region is not None
+            and bool(region.word(Word.IS_REPLICA) and region.word(Word.FORWARD_WRITES))
+            and bool(attachment.snapshot.router_endpoints)
+        )
+
+    def guards(self) -> list[tuple[Pages, int, int]]:
+        """Words that stay as they are as long as the attachment is current and the shards take writes; none if they do not, or it is not."""
+        attachment = self.attachment
+        if attachment is None or self._forwards(attachment):
+            return []
+        region = self._replication_region()
+        return [attachment.directory.guard(attachment.version), *([] if region is None else region.guards(Word.IS_REPLICA, Word.FORWARD_WRITES))]
+
+    def arrived(self, slot: int, stamp: int) -> bool:
+        """Whether a write of the primary, which this instance forwards to, is here already. True where nothing is forwarded."""
+        attachment = self.attachment
+        if attachment is None or not self._forwards(attachment):
+            return True
+        region = self._replication_region()
+        assert region is not None
+        return region.has_arrived(slot, stamp)
+
+    def forget(self) -> None:
+        """The directory tells by itself when it has changed."""
+
+    def wrote(self, *, forwarded: bool) -> None:
+        """So does the replication region."""
+
+
+class RouterRoute:
+    """An instance behind a router, which forwards by slot: all shards have its one endpoint.
+
+    In a cluster, `nodes` chooses the router.
+    """
+
+    sees_workers = by_shard = False
+    message_bytes = MESSAGE_BYTES_MAX
+
+    def __init__(
+        self,
+        endpoint: str,
+        secured: bool = False,
+        *,
+        seeds: dict[str, bytes | None] | None = None,
+        is_direct: bool = False,
+        only_loopback: bool = False,
+        changed: Callable[["RouterRoute"], None] = lambda _route: None,
+    ) -> None:
+        """`seeds`, `is_direct`, `only_loopback`: as for `Nodes`. `changed` is called when a cluster's `target` has changed."""
+        self.seeds = seeds or {endpoint: None}
+        self.endpoint = endpoint
+        self.where = ",".join(self.seeds) + (" (with CURVE)" if secured else "")
+        self.epoch = 0
+        self.clock = RemoteClock()
+        self._target: Target | None = Target(endpoint, (0, 0))
+        self.known: SlotMap | None = None
+        self._write_slots: SlotMap | None = None
+        self._stale = False
+        """What is known may not be true any more."""
+        self._is_direct, self.only_loopback, self._changed = is_direct, only_loopback, changed
+        self._recheck_at = 0.0
+        self.set_epoch: int | None = None
+        self.is_replicated = False
+        """As in `LocalRoute`, by the latest `topology` reply."""
+        self.layout: Layout | None = None
+        """Once the router turns out to be of a cluster with several sets."""
+        self.replicas: Replicas | None = None
+        """Once a client with `read_from_replicas` has read."""
+        self.nodes = self._new_nodes() if len(self.seeds) > 1 else None
+        """With a single address, None until that turns out to be a cluster node."""
+
+    def _new_nodes(self) -> "Nodes":
+        # Imported here, so that clients outside a cluster do not pay for it.
+        from .nodes import Nodes
+
+        return Nodes(self.seeds, self._use, is_direct=self._is_direct, only_loopback=self.only_loopback)
+
+    def search(self) -> Probes | None:
+        if (nodes := self.nodes) is None:
+            return None
+        from .search import Search
+
+        return Search(nodes)
+
+    def _use(self, choice: "Choice | None") -> None:
+        former = self._target
+        if choice is None:
+            self._target, self._stale = None, True
+        else:
+            node, answer = choice
+            target = Target(marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node)
+            if target != former or not self.ready or self.forwards != ("write_slots" in answer.topology):
+                self.clock = node.clock
+                self.learn_layout(node, answer.topology["cluster"])
+                self._adopt(answer.topology)
+                self._target, self.set_epoch, self._stale = target, answer.epoch, False
+            self._recheck_at = time.monotonic() + CLIENT_RECHECK_S
+        if self._target != former:
+            self._changed(self)
+
+    def learn_layout(self, node: "Node | None", cluster: dict[str, Any]) -> None:
+        """Take the field `cluster` of the node's `topology` reply."""
+        known, slots = self.layout, cluster.get("slots") or {"version": 0}
+        if known is not None and known.describes(cluster["id"], known.home):
+            known.learn(cluster)
+        elif len(cluster["sets"]) < 2 and slots["version"] < 2:
+            self.layout = None
+        elif node is not None:
+            from .layout import Layout
+
+            self.layout = Layout.of_node(node, cluster)
+            self._changed(self)
+
+    def _adopt(self, answer: Any) -> int:
+        """Take the slot maps of a `topology` reply. Returns the clock there."""
+        known, self.epoch, clock_us = read_topology(answer)
+        self._write_slots = read_write_slots(answer)
+        self.is_replicated = self.forwards or answer.get("is_replicated") is True
+        self.message_bytes = most_of(answer.get("message_bytes", 0))
+        self.known = known
+        return clock_us
+
+    def find(self, deadline: Deadline) -> Generator[Step, Any, None]:
+        """In a cluster: confirm the current node, or move to a better one."""
+        from .search import find_steps
+
+        nodes = self.nodes
+        error = nodes and (yield from find_steps(nodes, deadline))
+        if nodes and nodes.is_dissolved:
+            self.nodes, self.layout, self.set_epoch, self._stale = None, None, None, True
+            self._target = Target(self.endpoint, (0, 0))
+            self._changed(self)
+            yield from self.prepare(deadline)
+        elif isinstance(error, WrongSet):
+            raise error
+        elif error:
+            raise refusal_error(error, may_have_happened=deadline.has_doubt)
+
+    @property
+    def ready(self) -> bool:
+        """Whether `slots` are known."""
+        return self.known is not None and not self._stale and self.clock.ahead_us is not None
+
+    @property
+    def slots(self) -> SlotMap:
+        assert self.known is not None
+        return self.known
+
+    @property
+    def write_slots(self) -> SlotMap:
+        """By which writes are split: the slots of the primary, if they are forwarded to one."""
+        return self._write_slots or self.slots
+
+    @property
+    def forwards(self) -> bool:
+        """Whether writes go on to a primary."""
+        return self._write_slots is not None
+
+    def detach(self) -> None:
+        """Ask for the topology again before the next command."""
+        self.known = self.layout = None
+
+    def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
+        """Ask the router for the topology and its clock, once, and again when an answer shows that one of them has changed."""
+        if self.ready:
+            return
+        if self.nodes is not None:
+            return (yield from self.find(deadline))
+        request = calling("topology", **QUESTION)
+        yield from exchange(self, [request], deadline)
+        if not isinstance(request.outcome, bytes):
+            assert request.outcome is not None
+            why = explanation(self.endpoint) or request.outcome
+            raise Unavailable(f"no router answers at {self.where}: {why}") from request.outcome
+        results = decode_results(request.outcome)
+        answer: Any = results[0] if results else None
+        if isinstance(answer, dict) and "cluster" in answer:
+            nodes = self.nodes or self._new_nodes()
+            self.nodes = nodes
+            nodes.note(nodes.seeds[0], answer, time.monotonic())
+            prefetch(hosts_of(nodes.known))
+            return (yield from self.prepare(deadline))
+        self.clock.learn(self._adopt(answer))
+        self._stale = False
+
+    def target(self, slot: int, flags: int = 0) -> Target | None:
+        return self._target
+
+    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
+        """Seen only in a cluster: there was a failover, and the former node does not answer."""
+        nodes, node = self.nodes, target.node
+        return bool(nodes and node and target.epoch != self.set_epoch and nodes.has_lost(node, time.monotonic()))
+
+    def revive(self, deadline: Deadline) -> Iterable[Step]:
+        """Nothing is started on other hosts."""
+        return ()
+
+    def fits(self, plan: int, flags: int) -> bool:
+        """The router checks it."""
+        return True
+
+    def arrived(self, slot: int, stamp: int) -> bool:
+        """Asked of the replica, if a reply says that the write was forwarded."""
+        return True
+
+    def forget(self) -> None:
+        """The router goes by the slot, so this is a needless split at worst; but for writes that are forwarded elsewhere since."""
+        self._stale = True
+
+    def wrote(self, *, forwarded: bool) -> None:
+        if forwarded != (self._write_slots is not None):
+            # The role of the instance is another one than when it was asked.
+            self._stale = True
+        elif forwarded and self.nodes is not None and not self._is_direct and time.monotonic() >= self._recheck_at:
+            self._stale = True
+
+
+class ReplicaRoute(RouterRoute):
+    """The route to one node of a set, for reads."""
+
+    def __init__(self, node: "Node", identity: str) -> None:
+        from .nodes import OneNode
+
+        super().__init__(node.address, is_direct=True)
+        self.nodes = OneNode(node, identity, self._use)
+        self.rests_until = 0.0
+        """After a failure it gets no reads until then."""
+
+    def learn_layout(self, node: "Node | None", cluster: dict[str, Any]) -> None:
+        """This route stays at its node."""
+
+
+class Replicas:
+    """The other nodes of the set that a route leads to."""
+
+    def __init__(self) -> None:
+        self._routes: dict[tuple[str, bytes | None, str], ReplicaRoute] = {}
+        self._choice: Choice | None = None
+        self._turns = count()
+
+    def next(self, nodes: "Nodes") -> ReplicaRoute | None:
+        """None if it is the turn of the node that the client uses anyway."""
+        if (choice := nodes.current) is None:
+            return None
+        if choice is not self._choice:
+            self._routes, self._choice = self._routes_beside(choice, nodes), choice
+        now = time.monotonic()
+        turns = [None, *(route for route in self._routes.values() if route.rests_until <= now)]
+        return turns[next(self._turns) % len(turns)]
+
+    def _routes_beside(self, choice: "Choice", nodes: "Nodes") -> dict[tuple[str, bytes | None, str], ReplicaRoute]:
+        (current, answer), routes = choice, {}
+        for node in list(nodes.known.values()):
+            if node.address in answer.members and node is not current:
+                key = node.address, node.server_key, answer.cluster_id
+                routes[key] = self._routes.get(key) or ReplicaRoute(node, answer.cluster_id)
+        return routes
+
+
+AnyRoute = LocalRoute | RouterRoute
+
+
+def pause(
+    attempt: int, deadline: Deadline, error: ShmcacheError, *, now_or_never: bool = False
+) -> Generator[Step, Any, None]:
+    """Wait before the next attempt; raises `error` when there is no time for one."""
+    until = time.monotonic() + retry_delay(attempt)
+    if now_or_never or until >= deadline.at:
+        raise refusal_error(error, may_have_happened=deadline.has_doubt)
+    yield Receive(until)

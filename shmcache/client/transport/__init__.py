@@ -1,0 +1,1 @@
+"""The code that waits: it executes the steps of an exchange, with threads or with asyncio."""

@@ -1,0 +1,457 @@
+"""Carries out the steps of an exchange in an asyncio loop: one socket per endpoint, shared by all tasks.
+
+A ZeroMQ socket tells of events through a descriptor that is edge-triggered: after every look at it, and after
+every send, whatever is there must be taken, because the loop is not told a second time.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar
+
+import zmq
+
+from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
+from ...errors import NotAuthorized
+from ...limits import CLIENT_CALLS_PER_TURN_MAX
+from ...protocol.wire.frames import request_id_of
+from ...protocol.wire.lines import PARKED, Opening, same_path
+from ...protocol.wire.lines import SCHEME as LINE
+from ..routing.access import Access
+from ..routing.endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
+from ..routing.exchange import POLL_S, Reply, Send, Step, refusal_of
+from .budget import BUDGET
+from .lines import Rest, refusals
+from .loop_stream import LoopStream
+from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
+
+_Result = TypeVar("_Result")
+_READABLE, _NOW = int(zmq.POLLIN), int(zmq.DONTWAIT)
+"""As int: combining pyzmq's enums takes a microsecond."""
+_OPEN_MS = 5
+"""How long a worker that is busy may keep the loop; then the request is tried again later."""
+
+
+class _Inbox:
+    """Replies of one call, and the future that it waits with."""
+
+    __slots__ = ("refusal", "replies", "waiter")
+
+    def __init__(self) -> None:
+        self.replies: list[Reply] = []
+        self.refusal: NotAuthorized | None = None
+        self.waiter: asyncio.Future[None] | None = None
+
+    def put(self, reply: Reply) -> None:
+        self.replies.append(reply)
+        self.wake()
+
+    def refuse(self, error: NotAuthorized) -> None:
+        self.refusal = error
+        self.wake()
+
+    def wake(self) -> None:
+        if self.waiter is not None and not self.waiter.done():
+            self.waiter.set_result(None)
+
+
+class _Channel:
+    """One DEALER in one loop, and who waits for which reply."""
+
+    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, access: Access | None) -> None:
+        self.socket, self.watch = open_dealer(endpoint, access)
+        self.use = unmarked(endpoint)[1]
+        self.waiting: dict[int, _Inbox] = {}
+        self.refused = False
+        """Dead for good: whoever begins a call needs a new one."""
+        self._loop = loop
+        if self.watch is not None:
+            loop.add_reader(self.watch.fd, self._look)
+        self._fd = self.socket.fileno()
+        loop.add_reader(self._fd, self.drain)
+
+    def send(self, request_id: int, header: bytes, payload: bytes, inbox: Any) -> bool:
+        if self.watch is not None and not self.watch.is_connected:
+            self._look()
+            # The refusal may have come before this request, and the dead socket may still accept it.
+            if self._report_refusal(request_id, inbox):
+                self.waiting[request_id] = inbox
+                return True
+            if not self.watch.is_connected:
+                self.socket.follow()
+        try:
+            self.socket.send(header, MORE_NOW)
+            self.socket.send(payload)
+        except zmq.Again:
+            if self.watch is not None:
+                self._look()
+            self.drain()
+            return False
+        self.waiting[request_id] = inbox
+        self.drain()
+        return True
+
+    def drain(self) -> None:
+        while self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
+            try:
+                frames = self.socket.recv_multipart(_NOW)
+            except zmq.Again:
+                return
+            inbox = self.waiting.pop(request_id_of(frames[0]), None)
+            if inbox is not None and len(frames) == 2:
+                inbox.put(Reply(frames[0], frames[1]))
+
+    def _look(self) -> None:
+        assert self.watch is not None
+        if self.watch.refusal() is not None and not self.refused:
+            self.refused = True
+            for request_id, inbox in self.waiting.items():
+                self._report_refusal(request_id, inbox)
+
+    def _report_refusal(self, request_id: int, inbox: _Inbox) -> bool:
+        """End a request if the server refuses the connection, unless a write may have got through."""
+        assert self.watch is not None
+        if not self.refused or (refusal := self.watch.refusal()) is None:
+            return False
+        if self.use == PROBE:
+            inbox.put(refusal_of(request_id, REFUSED, str(refusal)))
+        elif self.watch.connected_once:
+            return False
+        else:
+            inbox.refuse(refusal)
+        return True
+
+    def close(self) -> None:
+        if not self._loop.is_closed():
+            self._loop.remove_reader(self._fd)
+            if self.watch is not None:
+                self._loop.remove_reader(self.watch.fd)
+        close_dealer(self.socket, self.watch)
+
+
+class _LineChannel:
+    """One line in one loop, and who waits for which reply."""
+
+    refused = False
+
+    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool) -> None:
+        """`pool` lends the line to the dispatcher for as long as it is open."""
+        self._endpoint, self._loop, self._is_large, self._pool = endpoint, loop, is_large, pool
+        self._opening: Opening | None = None
+        self._line: Line | None = None
+        self.waiting: dict[int, _Inbox] = {}
+        self._ends: dict[int, int] = {}
+        """Where each request that is not answered ends in the line."""
+
+    @property
+    def has_line(self) -> bool:
+        return self._line is not None
+
+    @property
+    def has_descriptor(self) -> bool:
+        return self._line is not None or self._opening is not None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has a line that can be closed without losing a reply or a lease."""
+        return self._line is not None and not self._ends and not self._line.may_hold_leases
+
+    def send(self, request_id: int, header: bytes, payload: bytes, inbox: Any) -> bool:
+        if self._line is None and not self._open():
+            return False
+        assert self._line is not None
+        try:
+            is_whole = self._line.send(header, payload)
+        except LineGone:
+            self._hang_up()
+            return False
+        self.expect(request_id, inbox)
+        if not is_whole:
+            # The rest goes out when there is room: that is rung for, too.
+            self.drain()
+        return True
+
+    def expect(self, request_id: int, inbox: Any) -> None:
+        """Give `inbox` the reply to the request that was sent last."""
+        assert self._line is not None
+        self.waiting[request_id] = inbox
+        self._ends[request_id] = self._line.sent
+        self._line.is_awaited = True
+
+    def _open(self) -> bool:
+        try:
+            if self._opening is None:
+                self._opening = Opening(self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS)
+                BUDGET.count_opening(self._opening)
+            self._line = self._opening.line()
+        except BaseException as error:
+            self._give_up_opening()
+            if not isinstance(error, OSError | EngineError) or is_interrupt(error):
+                raise
+            BUDGET.note_failure()
+        if self._line is None:
+            return False
+        self._opening = None
+        self._ends.clear()
+        self._pool.give(self._line)
+        self._loop.add_reader(self._line.fileno(), self.drain)
+        # Having looked once, it is rung for.
+        self.drain()
+        return self._line is not None
+
+    def drain(self) -> None:
+        try:
+            while self._line is not None and (found := self._line.take()) is not None:
+                self._put(Reply(*found))
+        except LineGone:
+            # Who waits for more learns from the directory that the worker was replaced.
+            assert self._line is not None
+            refused = refusals(self._line, self._ends)
+            self._ends.clear()
+            self._hang_up()
+            for reply in refused:
+                self._put(reply)
+
+    def _put(self, reply: Reply) -> None:
+        number = request_id_of(reply.header)
+        self._ends.pop(number, None)
+        if self._line is not None and not self._ends:
+            self._line.is_awaited = False
+        inbox = self.waiting.pop(number, None)
+        if inbox is not None:
+            inbox.put(reply)
+
+    def _hang_up(self) -> None:
+        if self._line is not None:
+            self._pool.take()
+        if self._line is not None and not self._loop.is_closed():
+            self._loop.remove_reader(self._line.fileno())
+            for inbox in self.waiting.values():
+                if type(inbox) is _Inbox:
+                    inbox.wake()
+        self._line = None
+
+    def _give_up_opening(self) -> None:
+        if self._opening is not None:
+            self._opening.close()
+            self._opening = None
+
+    def close(self) -> None:
+        parked = {number: end for number, end in self._ends.items() if number & PARKED}
+        if parked and self._line is not None and not self._loop.is_closed():
+            # Nothing else would end their waits.
+            for reply in refusals(self._line, parked):
+                self._put(reply)
+        self._hang_up()
+        self._give_up_opening()
+
+
+Channel = _Channel | _LineChannel | LoopStream
+
+
+class LoopChannels:
+    """The channels of one asyncio client.
+
+    They belong to one loop; in another one (or a child) they are made anew.
+    """
+
+    in_loop = True
+
+    def __init__(self, access: Access | None = None, *, speaks_for_many: bool = False) -> None:
+        self.access, self._speaks_for_many = access, speaks_for_many
+        self._channels: dict[str, Channel] = {}
+        self._pools: dict[str, LinePool] = {}
+        self._calls = 0
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
+
+    def has_lines(self, endpoint: str) -> bool:
+        return endpoint.startswith(LINE)
+
+    def lines(self, endpoint: str) -> LinePool:
+        """Holds the line to one worker, if there is one."""
+        if endpoint not in self._pools:
+            self._pools = {known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)}
+        return self._pools.setdefault(endpoint, LinePool())
+
+    def owes_a_turn(self) -> bool:
+        """Count a request that was answered without suspending. True if the caller has to yield to the loop now."""
+        self._calls += 1
+        return not self._calls % CLIENT_CALLS_PER_TURN_MAX
+
+    async def resume(
+        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result]
+    ) -> _Result:
+        """Await the replies to the dispatcher's frames, and `finish` the results. `steps` handle any other outcome."""
+        inbox = _Inbox()
+        sent: list[tuple[Channel, int]] = []
+        used: dict[str, Channel] = {}
+        for one in rest.sent:
+            if one.reply is not None:
+                inbox.put(Reply(*one.reply))
+            elif one.number:
+                endpoint = one.known[0].endpoint
+                channel = used[endpoint] = self._channels[endpoint]
+                assert type(channel) is _LineChannel
+                channel.expect(one.number, inbox)
+                sent.append((channel, one.number))
+                # This also asks the worker to ring.
+                channel.drain()
+        until = min(rest.deadline.at, time.monotonic() + POLL_S)
+        try:
+            while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
+                await _wait(inbox, until)
+        except BaseException:
+            for channel, number in sent:
+                channel.waiting.pop(number, None)
+            raise
+        results = rest.results(inbox.replies, commands)
+        if results is None:
+            return await self._drive(steps, inbox, sent, used)
+        if self.owes_a_turn():
+            await asyncio.sleep(0)
+        return finish(results)
+
+    async def run(self, steps: Generator[Step, object, _Result]) -> _Result:
+        """Drive an exchange to its end."""
+        return await self._drive(steps, _Inbox(), [], {})
+
+    async def _drive(
+        self, steps: Generator[Step, object, _Result], inbox: _Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
+    ) -> _Result:
+        answer: object = None
+        try:
+            while True:
+                step = steps.send(answer)
+                if type(step) is Send:
+                    channel = used.get(step.endpoint)
+                    if channel is None or (type(channel) is _Channel and channel.socket.closed):
+                        channel = used[step.endpoint] = self.channel(step.endpoint)
+                    may_send = True
+                    if type(channel) is _LineChannel and not channel.has_descriptor:
+                        may_send = await self._make_room(used, inbox)
+                        # Another task may have replaced it meanwhile.
+                        channel = used[step.endpoint] = self.channel(step.endpoint)
+                    answer = may_send and channel.send(step.request_id, step.header, step.payload, inbox)
+                    if answer:
+                        sent.append((channel, step.request_id))
+                    elif channel.refused and not sent:
+                        # Nothing of this call is on its way: the next attempt may have a new channel.
+                        del used[step.endpoint]
+                elif inbox.replies:
+                    answer = inbox.replies.pop(0)
+                else:
+                    try:
+                        await _wait(inbox, _next_review(step.until, used))
+                        answer = inbox.replies.pop(0) if inbox.replies else None
+                    except asyncio.CancelledError as cancelled:
+                        if not step.catches:
+                            raise
+                        answer = cancelled
+                if inbox.refusal is not None:
+                    raise inbox.refusal
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
+        finally:
+            steps.close()
+            unanswered = [channel for channel, request_id in sent if channel.waiting.pop(request_id, None)]
+            if unanswered:
+                self._close_probes(unanswered)
+
+    def _close_probes(self, unanswered: list[Channel]) -> None:
+        """The next probe to a silent node connects again, and so resolves its name again."""
+        for endpoint, channel in list(self._channels.items()):
+            if type(channel) is _Channel and channel.use == PROBE and channel in unanswered and not channel.waiting:
+                self._channels.pop(endpoint).close()
+
+    async def _make_room(self, used: dict[str, Channel], inbox: _Inbox) -> bool:
+        """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
+        if self._speaks_for_many or BUDGET.make_room() or self._close_idle():
+            return True
+        lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
+        if any(inbox in channel.waiting.values() for channel in lines):
+            await _wait(inbox, time.monotonic() + POLL_S)
+        is_under_way = any(channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line) for channel in lines)
+        return self._close_idle() or BUDGET.is_below_ceiling() or not is_under_way
+
+    def _close_idle(self) -> bool:
+        for channel in self._channels.values():
+            if type(channel) is _LineChannel and channel.is_idle:
+                channel.close()
+                return True
+        return False
+
+    def withdraw(self, endpoint: str, request_id: int) -> None:
+        """The reply to that message is not wanted any more."""
+        channel = self._channels.get(endpoint)
+        if channel is not None:
+            channel.waiting.pop(request_id, None)
+
+    def channel(self, endpoint: str) -> Channel:
+        """The connection to that endpoint, for as long as it is not `refused`. Its `send(request_id, header, payload, inbox)` gives the reply to `inbox.put`, and is False if
+        the queue is full."""
+        loop = asyncio.get_running_loop()
+        if loop is not self.loop:
+            self.close()
+            self.loop = loop
+        channel = self._channels.get(endpoint)
+        if channel is not None and channel.refused:
+            self._channels.pop(endpoint).close()
+            channel = None
+        if channel is None:
+            is_line = endpoint.startswith(LINE)
+            for other in [known for known in self._channels if is_line and same_path(known, endpoint)]:
+                # Of a worker that this one has replaced.
+                gone = self._channels.pop(other)
+                # It may have answered, or refused, what this loop had no time to take.
+                gone.drain()
+                gone.close()
+            if unmarked(endpoint)[1] == DATA:
+                # Those of earlier epochs, unless a reply may still come.
+                for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
+                    self._channels.pop(other).close()
+            if is_line:
+                channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
+            elif endpoint.startswith(UNIX):
+                channel = LoopStream(endpoint, loop)
+            else:
+                channel = _Channel(endpoint, loop, self.access)
+            self._channels[endpoint] = channel
+        return channel
+
+    def after_fork(self) -> None:
+        """In a child: the parent's sockets stay the parent's."""
+        for pool in self._pools.values():
+            pool.take()
+        leave_alone(self._channels)
+        self._channels = {}
+        self.loop = None
+
+    def close(self) -> None:
+        for channel in self._channels.values():
+            channel.close()
+        self._channels.clear()
+        self.dispatchers = {}
+
+
+def _next_review(until: float, used: dict[str, Channel]) -> float:
+    """Nothing wakes a call whose line has ended: it polls the directory for the next worker."""
+    soon = time.monotonic() + POLL_S
+    if until > soon and any(type(channel) is _LineChannel and not channel.has_line for channel in used.values()):
+        return soon
+    return until
+
+
+async def _wait(inbox: _Inbox, until: float) -> None:
+    inbox.waiter = waiter = asyncio.get_running_loop().create_future()
+    timer = waiter.get_loop().call_later(max(0.0, until - time.monotonic()), _wake, waiter)
+    try:
+        await waiter
+    finally:
+        inbox.waiter = None
+        timer.cancel()
+
+
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)
