@@ -2,6 +2,7 @@
 
 import ast
 import functools
+import graphlib
 import subprocess
 import sys
 from pathlib import Path
@@ -112,6 +113,33 @@ def test_imports_go_one_way():
         assert own in ("server", "cli") or not [part for part in used if layer(part) == 2 == layer(own)], f"{name(path)}: from beside"
         assert own != "cache" or not used & {"server", "config", "replication", "persistence"}, name(path)
         assert own != "server" or "client" not in used or "gateway" in path.parts, name(path)
+
+
+CLIENT_LAYERS = ("routing", "transport", "requests", "pubsub", "commands", "")
+"""The folders of `client`, lowest first. The last stands for the modules directly in it."""
+
+
+def client_imports() -> dict[tuple[str, ...], set[tuple[str, ...]]]:
+    """For each module of the client, those that it imports: also in functions, or only for type checking."""
+    paths = {tuple(module_parts(path)): path for path in (ROOT / "shmcache/client").rglob("*.py")}
+    return {
+        module: {one for found in imported(path) for one in (found, found[:-1], (*found[:-1], "__init__")) if one in paths}
+        for module, path in paths.items()
+    }
+
+
+def test_the_layers_of_the_client_import_downwards():
+    def height(module: tuple[str, ...]) -> int:
+        return CLIENT_LAYERS.index(module[1] if len(module) > 2 else "")
+
+    assert not [(module, other) for module, used in client_imports().items() for other in used if height(other) > height(module)]
+
+
+def test_the_client_has_no_import_cycle():
+    """`CycleError` names the modules of one."""
+    graph = client_imports()
+    assert ("client", "pinned") in graph["client", "core"], "an import inside a function counts"
+    graphlib.TopologicalSorter(graph).prepare()
 
 
 def test_no_process_imports_another():

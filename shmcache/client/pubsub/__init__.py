@@ -1,5 +1,6 @@
 """Publishing and subscribing."""
 
-from .pubsub import Missed, PubSub, PubSubThread
+from .pubsub import PubSub, PubSubThread
+from .subscriber import Missed
 
 __all__ = ["Missed", "PubSub", "PubSubThread"]
