@@ -26,8 +26,8 @@ def restart(
     """Restart all processes of a local instance except the supervisor, one at a time, for example after an upgrade."""
     from shmcache.errors import ConfigError
     from shmcache.protocol.shm.directory import Directory
+    from shmcache.protocol.wire.supervisor_requests import ask_supervisor
     from shmcache.server.common.paths import socket_folder
-    from shmcache.server.common.supervisor_requests import ask_supervisor
 
     if not rolling:
         raise ConfigError(

@@ -84,8 +84,8 @@ def _use(snapshot: Any) -> dict[str, Any]:
     """Its clients, who has started it, and when it ends."""
     from shmcache.errors import ShmcacheError
     from shmcache.protocol.shm.presence import count_clients
+    from shmcache.protocol.wire.supervisor_requests import ask_supervisor
     from shmcache.server.common.paths import socket_folder
-    from shmcache.server.common.supervisor_requests import ask_supervisor
 
     found = {"client_processes": count_clients(snapshot.instance)}
     try:

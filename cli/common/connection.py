@@ -158,7 +158,7 @@ def process_endpoint(name: str, part: str) -> str:
 def start_process(name: str, part: str, timeout: float = 5.0) -> None:
     """Have an instance start its relay or keeper, if it did without so far. Raises InstanceNotFound, ConfigError, Unavailable."""
     from shmcache.errors import Unavailable
-    from shmcache.server.common.supervisor_requests import ask_supervisor
+    from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 
     folder = Path(process_endpoint(name, part).removeprefix("ipc://")).parent
     until = time.monotonic() + timeout

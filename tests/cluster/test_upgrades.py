@@ -9,7 +9,7 @@ import redis
 import shmcache
 from shmcache.errors import NotReplicated
 from shmcache.protocol.wire.membership import NO_STANDBY
-from shmcache.server.common.supervisor_requests import ask_supervisor
+from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 from shmcache.server.supervisor.processes import KINDS
 from tests.cluster.load import Load, assert_same, syncs
 from tests.replication.pairs import pair, replica, status

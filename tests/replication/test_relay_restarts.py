@@ -8,8 +8,8 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ShmcacheError
+from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 from shmcache.server.common.paths import socket_folder
-from shmcache.server.common.supervisor_requests import ask_supervisor
 from tests.replication.pairs import pair, relay_pid, status, wait_caught_up, wait_equal
 from tests.support.instance import RunningInstance, wait_until
 

@@ -18,7 +18,7 @@ import pytest
 import shmcache
 from shmcache.errors import ConfigError
 from shmcache.limits import RESTART_STEP_S_MAX
-from shmcache.server.common.supervisor_requests import ask_supervisor
+from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 from shmcache.server.supervisor.roll import Rolling
 from tests.chaos.accounts import check_contents
 from tests.chaos.crowd import Crowd

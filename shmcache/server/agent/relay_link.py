@@ -10,9 +10,9 @@ from ...limits import AGENT_RELAY_BUSY_S_MAX, AGENT_RELAY_POLL_MS, AGENT_RELAY_S
 from ...protocol.wire import control, frames
 from ...protocol.wire.membership import RelayReport
 from ...protocol.wire.moves import MoveReport
+from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.connection import Connection, Network
 from ..common.settings import AgentSettings
-from ..common.supervisor_requests import ask_supervisor
 
 
 class RelayLink:

@@ -10,10 +10,10 @@ from ...limits import MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
 from ...protocol.wire import frames
 from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results, encode_control
+from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.administration import Administration
 from ..common.paths import ipc_endpoint
 from ..common.settings import GatewaySettings
-from ..common.supervisor_requests import ask_supervisor
 from .topology import GatewayRoute
 
 

@@ -21,6 +21,7 @@ from ...limits import (
 )
 from ...protocol.connections.security import Security
 from ...protocol.shm.directory import Directory
+from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common import exit_codes
 from ..common.connection import Network
 from ..common.logs import configure_logs, logger
@@ -28,7 +29,6 @@ from ..common.paths import socket_folder
 from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import RouterSettings
-from ..common.supervisor_requests import ask_supervisor
 from .client_sockets import Fronts
 from .cluster_view import ClusterView
 from .forwarder import Primary, Wire

@@ -20,12 +20,12 @@ from ...protocol.shm.persistence import unsaved_message
 from ...protocol.shm.presence import count_clients, is_running
 from ...protocol.shm.search import DEFAULT_INSTANCE, own_instance
 from ...protocol.shown import shown
+from ...protocol.wire.supervisor_requests import requests_path
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile
 from ..common.logs import configure_logs, logger
 from ..common.operators import check_operator_keys
 from ..common.paths import figures_path, former_runtime_dirs, group_id, prepare_runtime_dir, runtime_dir
-from ..common.supervisor_requests import requests_path
 from ..common.systemd import is_journal, notify_ready, with_priority
 from . import unsaved
 from .cgroups import Allowance, allowance

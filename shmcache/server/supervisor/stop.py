@@ -12,8 +12,8 @@ from ...protocol.connections import kernel
 from ...protocol.shm.directory import Directory, DirectorySnapshot
 from ...protocol.shm.names import directory_name
 from ...protocol.shm.persistence import PersistenceRegion, Text, Word, unsaved_message
+from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.paths import socket_folder
-from ..common.supervisor_requests import ask_supervisor
 from .regions import SHM, supervisor_alive
 
 _LOOK_S = 0.05

@@ -15,10 +15,10 @@ from typing import Any
 from ...errors import CommandFailed, LimitExceeded, ResponseError, ShmcacheError, Unavailable
 from ...limits import ADMINISTRATION_CALLS_MAX, ADMINISTRATION_S
 from ...protocol.shm.directory import Directory, DirectorySnapshot
+from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common import administration, live_options
 from ..common.paths import ipc_endpoint
 from ..common.settings import WorkerSettings
-from ..common.supervisor_requests import ask_supervisor
 
 Reply = Callable[[Any], None]
 

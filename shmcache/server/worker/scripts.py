@@ -6,8 +6,8 @@ from typing import Any, Final
 from ..._engine import Owner, Scripts
 from ...limits import SCRIPT_HUB_START_S
 from ...protocol.shm.directory import Directory
+from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.settings import WorkerSettings
-from ..common.supervisor_requests import ask_supervisor
 from ..common.versions import REDIS_VERSION, run_id
 
 _LEVELS: Final = ("debug", "debug", "info", "warning")
