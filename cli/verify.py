@@ -27,7 +27,7 @@ from .common.sets import (
 )
 
 if TYPE_CHECKING:
-    from shmcache.replication.verifying import Comparison, Side
+    from shmcache.replication.verification.verifying import Comparison, Side
 
 Against = Annotated[
     str | None,
@@ -67,7 +67,7 @@ def _sets_of(target: Target, timeout: float) -> Sets | None:
 
 def _remote_side(channel: ControlChannel, router: str) -> "Side":
     from shmcache.replication.greeting import reachable
-    from shmcache.replication.verifying import Side
+    from shmcache.replication.verification.verifying import Side
 
     # Router and relay of an instance have the same keys.
     relay = reachable(channel.call(router, "replication")["relay"], router)
@@ -75,7 +75,7 @@ def _remote_side(channel: ControlChannel, router: str) -> "Side":
 
 
 def _verify_pair(name: str, against: str | None, most: int, as_json: bool, timeout: float) -> bool:
-    from shmcache.replication.verifying import compare, local_side
+    from shmcache.replication.verification.verifying import compare, local_side
 
     from .replication import relay_call
 
@@ -125,7 +125,7 @@ def _print(found: "Comparison", where: str, other: str) -> None:
 
 
 def _compare_nodes(sets: Sets, replica: Node, primary: Node, most: int) -> "Comparison":
-    from shmcache.replication.verifying import compare, local_side
+    from shmcache.replication.verification.verifying import compare, local_side
 
     def side(node: Node) -> "Side":
         with naming_set(node.set, node.name):

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from shmcache.errors import ResponseError, ShmcacheError
 from shmcache.limits import LIBRARIES_ASK_MS
 
-from .link import Link
+from .receiving.link import Link
 
 
 class Store(Protocol):

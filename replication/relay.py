@@ -27,14 +27,14 @@ from shmcache.protocol.shm.replication import INDIRECT, Fork, Identity, Replicat
 from shmcache.protocol.shm.slots import slot_ranges
 
 from .acks import Acknowledgements
-from .applying import Applier, Batch
-from .arrivals import Arrivals
 from .backlog import Backlog
 from .greeting import Welcome, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
-from .link import Link
 from .lost import Loss, save_lost
+from .receiving.applying import Applier, Batch
+from .receiving.arrivals import Arrivals
+from .receiving.link import Link
 from .roles import Roles, nothing
 from .settings import RelayOptions
 from .shipping import Copy, OwnLogs, Publisher

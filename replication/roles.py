@@ -20,14 +20,14 @@ from shmcache.protocol.shm.names import check_address
 from shmcache.protocol.shm.replication import Fork, Identity, ReplicationRegion, Word, new_identity
 
 from .acks import Acknowledgements
-from .applying import Applier, delete_all
-from .arrivals import Arrivals
 from .barriers import Barriers
 from .fencing import Ask, Fencer
 from .greeting import followed_directly
 from .libraries import Libraries
 from .lineage import Lineage
-from .link import Link
+from .receiving.applying import Applier, delete_all
+from .receiving.arrivals import Arrivals
+from .receiving.link import Link
 from .settings import RelayOptions
 from .switchover import Switchover
 from .wires import Request

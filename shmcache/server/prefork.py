@@ -1,7 +1,7 @@
 """`python -m shmcache.server.prefork MODULE TITLE FD [TITLE FD ...]`: successors that share memory.
 
 It imports the module, forks a successor (successor.py) for each FD, writes its pid to the FD, and exits.
-The supervisor adopts the successors (supervisor/prefork.py).
+The supervisor adopts the successors (supervisor/restarting/prefork.py).
 """
 
 import gc

@@ -13,8 +13,8 @@ from shmcache.protocol.shm.directory import new_snapshot
 from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.wire import codec, envelopes, frames
 from shmcache.protocol.wire.plans import plan_tag
-from shmcache.server.common.connection import Network
-from shmcache.server.common.poller import Selector
+from shmcache.server.common.network.connection import Network
+from shmcache.server.common.network.poller import Selector
 from shmcache.server.router.forwarder import Primary
 from shmcache.server.router.routing import Routing
 from shmcache.server.router.upstream_sockets import UpstreamSocket

@@ -10,7 +10,7 @@ from shmcache._engine import key_slot
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.wire.slot_owners import text_of
 from shmcache.server.common.slots_file import Provenance
-from shmcache.server.supervisor.partial_data import disown_data
+from shmcache.server.supervisor.startup_data.partial_data import disown_data
 from tests.cluster.test_joining import refusal
 from tests.cluster.test_repairs import replace_data
 from tests.support.etcd import etcd_cluster

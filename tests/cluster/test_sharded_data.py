@@ -7,7 +7,7 @@ import pytest
 import shmcache
 from shmcache.cli.common.sets import Sets
 from shmcache.cli.moving import cluster_reading
-from shmcache.replication import contents, verifying
+from shmcache.replication.verification import contents, verifying
 from tests.support.collections import collections
 from tests.support.instance import running_instance, wait_until
 from tests.support.real_redis import real_redis

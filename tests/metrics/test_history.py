@@ -22,7 +22,7 @@ from shmcache.observation.events import decide_events
 from shmcache.observation.history import DAY, HISTORY_BYTES, HOUR, Event, HistoryWriter, Row, read_history
 from shmcache.observation.vitals import Vitals, row_between
 from shmcache.server.supervisor.regions import purge
-from shmcache.server.supervisor.restarts import restart_delay_s
+from shmcache.server.supervisor.restarting.restarts import restart_delay_s
 from tests.support.instance import instance_folder, remove_objects, running_instance, wait_until
 from tests.support.owners import root_or_skip
 

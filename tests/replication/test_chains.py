@@ -12,7 +12,7 @@ import pytest
 import shmcache
 from shmcache.errors import CacheTimeout, ResponseError, TooStale
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
-from shmcache.replication.arrivals import Arrivals
+from shmcache.replication.receiving.arrivals import Arrivals
 from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding
 from tests.replication.test_own_writes_during_copies import Following

@@ -11,8 +11,8 @@ from shmcache._engine import pack_acks, unpack_acks
 from shmcache.errors import ProtocolError
 from shmcache.limits import FETCH_RETRY_MS, PENDING_BYTES_MAX
 from shmcache.replication import frames
-from shmcache.replication.following import ShardFollower
 from shmcache.replication.frames import Frame
+from shmcache.replication.receiving.following import ShardFollower
 
 
 def frame(start: int, end: int, records: bytes = b"r") -> Frame:

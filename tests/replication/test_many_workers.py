@@ -11,8 +11,8 @@ import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
 from shmcache.limits import ACK_PAUSE_MS_MAX, ANSWER_S_MAX, COPIES_MAX, HEARTBEAT_LATE_MS, SLICES_IN_FLIGHT
-from shmcache.replication.patience import Questions
-from shmcache.replication.window import Window
+from shmcache.replication.receiving.patience import Questions
+from shmcache.replication.receiving.window import Window
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.replication.test_full_sync import SlowWorkers
 from tests.replication.test_own_writes_during_copies import Following

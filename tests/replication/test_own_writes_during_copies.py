@@ -7,9 +7,9 @@ from typing import Any
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.directory import SHARDS_MAX
 from shmcache.protocol.shm.replication import Followed, Identity, ReplicationRegion, Word
-from shmcache.replication.applying import Batch
 from shmcache.replication.frames import Encoder, Frame
-from shmcache.replication.link import Link
+from shmcache.replication.receiving.applying import Batch
+from shmcache.replication.receiving.link import Link
 from tests.support.instance import remove_objects
 
 HISTORY, EPOCH, SHARDS = 77, 1, 2

@@ -11,10 +11,10 @@ from shmcache.limits import MOVE_LAG_BYTES_MAX
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import Orders, SetState
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, mask_of
-from shmcache.replication.move_source import SlotCopy, SlotFilter
-from shmcache.replication.move_throttle import Throttle
+from shmcache.replication.cluster_node.whole_slots import WholeSlots
 from shmcache.replication.shipping import OwnLogs
-from shmcache.replication.whole_slots import WholeSlots
+from shmcache.replication.slot_moves.move_source import SlotCopy, SlotFilter
+from shmcache.replication.slot_moves.move_throttle import Throttle
 from tests.support.instance import running_instance
 
 MOVING = mask_of("0-99,4000-9000,16383")

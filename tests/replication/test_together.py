@@ -8,7 +8,7 @@ import pytest
 from shmcache import _engine
 from shmcache.limits import TOGETHER_BEATS
 from shmcache.replication.frames import Frame
-from shmcache.replication.together import Together
+from shmcache.replication.receiving.together import Together
 from tests.engine.regions import regions
 from tests.support.disk_lives import Shards, span_key
 

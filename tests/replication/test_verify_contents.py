@@ -10,7 +10,7 @@ import shmcache
 from cli.replication import verify
 from shmcache.errors import ResponseError
 from shmcache.protocol.wire import codec
-from shmcache.replication import contents, verifying
+from shmcache.replication.verification import contents, verifying
 from tests.replication.pairs import pair, wait_equal
 from tests.support.peer_sites import Site, connect, heal
 

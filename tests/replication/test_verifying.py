@@ -4,7 +4,7 @@ import pytest
 
 from shmcache._engine import Busy
 from shmcache.errors import ResponseError
-from shmcache.replication import verifying
+from shmcache.replication.verification import verifying
 
 
 @pytest.mark.parametrize("busy", [Busy("a bucket is being changed"), ResponseError("BUSY", "the other one's is")])

@@ -12,7 +12,7 @@ from shmcache.errors import ConfigError, ResponseError, ShmcacheError
 from shmcache.protocol.connections import curve
 from shmcache.protocol.connections.security import Security
 from shmcache.protocol.wire import control
-from shmcache.server.common.operators import Operators, check_operator_keys
+from shmcache.server.common.network.operators import Operators, check_operator_keys
 from shmcache.server.supervisor.security_findings import findings
 from tests.replication.pairs import primary, replica, role, status, wait_caught_up
 from tests.support.etcd import etcd_cluster

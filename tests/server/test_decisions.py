@@ -14,9 +14,10 @@ from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
 from shmcache.protocol.wire import codec, frames
 from shmcache.server.common import paths
 from shmcache.server.router.routing import Routing
-from shmcache.server.supervisor import regions, restarts
+from shmcache.server.supervisor import regions
 from shmcache.server.supervisor.plan import make_plan, router_settings
 from shmcache.server.supervisor.regions import Leftover
+from shmcache.server.supervisor.restarting import restarts
 
 
 def test_first_restart_is_immediate_and_later_ones_back_off() -> None:

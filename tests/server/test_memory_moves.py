@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shmcache.server.supervisor import moves
-from shmcache.server.supervisor.moves import Move, Shard
-from shmcache.server.supervisor.pressure import Pressure, evictable_bytes
+from shmcache.server.supervisor.balancing import moves
+from shmcache.server.supervisor.balancing.moves import Move, Shard
+from shmcache.server.supervisor.balancing.pressure import Pressure, evictable_bytes
 
 MB = 1 << 20
 SHARE = 64 * MB

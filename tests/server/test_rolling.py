@@ -19,7 +19,7 @@ import shmcache
 from shmcache.errors import ConfigError
 from shmcache.limits import RESTART_STEP_S_MAX
 from shmcache.protocol.wire.supervisor_requests import ask_supervisor
-from shmcache.server.supervisor.roll import Rolling
+from shmcache.server.supervisor.restarting.roll import Rolling
 from tests.chaos.accounts import check_contents
 from tests.chaos.crowd import Crowd
 from tests.support import preloaded

@@ -27,7 +27,7 @@ OTHER_STORES = {
         "shmcache/persistence/locking.py",
         # The private mark is a single byte, and its object may have no memory yet.
         "shmcache/protocol/shm/regions.py",
-        "shmcache/server/supervisor/privacy.py",
+        "shmcache/server/supervisor/startup_data/privacy.py",
     },
 }
 VALUES = (0x0101010101010101, 0x0202020202020202)

@@ -13,8 +13,8 @@ import shmcache
 from shmcache.config import load
 from shmcache.errors import ConfigError, ShmcacheError
 from shmcache.observation.history import read_history
-from shmcache.server.supervisor import watchdog
-from shmcache.server.supervisor.watchdog import ThreadState, Watchdog
+from shmcache.server.supervisor.restarting import watchdog
+from shmcache.server.supervisor.restarting.watchdog import ThreadState, Watchdog
 from tests.support.instance import running_instance, wait_until
 
 KEYS = "b", "c", "a"  # Of shards 0, 1 and 2.

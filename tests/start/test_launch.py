@@ -22,7 +22,7 @@ from shmcache.errors import DataError, InstanceNotFound, LayoutMismatch, NoSpace
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.shm.presence import count_clients, is_running
 from shmcache.server import stop
-from shmcache.server.supervisor.background import memory_bytes
+from shmcache.server.supervisor.auto_start.background import memory_bytes
 from tests.support.instance import role_of, running_instance, wait_until
 
 MB = 1 << 20

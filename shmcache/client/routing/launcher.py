@@ -29,7 +29,7 @@ from ...protocol.shown import shown
 _PROGRAM: Final = (
     "import os; os.fork() and os._exit(0); os.setsid(); "
     "from shmcache.protocol.connections.descriptors import close_inherited; close_inherited(); "
-    "from shmcache.server.supervisor.background import main; main()"
+    "from shmcache.server.supervisor.auto_start.background import main; main()"
 )
 """The fork makes the server a child of init: the caller gets no zombie, and its `os.wait` does not hang."""
 _FORK_WAIT_S: Final = 1.0

@@ -105,7 +105,7 @@ class Memory:
     other_sets: dict[str, SetState] = field(default_factory=dict)
     """By name: the newest that etcd has had (cluster/other_sets.py)."""
     addresses: dict[str, list[str]] = field(default_factory=dict)
-    """By host name: the last known IP addresses (server/common/node_addresses.py)."""
+    """By host name: the last known IP addresses (server/common/network/node_addresses.py)."""
     pending: Pending | None = None
     heartbeat_us: int = 0
     """`Pending.sent_us` of this node's latest successful put."""

@@ -7,7 +7,7 @@ from typing import Any
 from ...limits import AGENT_CALL_BYTES_MAX, AGENT_RECONNECT_S
 from ...protocol.connections.host_addresses import Unresolved, hosts_of, prefetch
 from ...protocol.wire.control import read_reply
-from ..common.connection import OPEN_ERRORS, Connection, Network
+from ..common.network.connection import OPEN_ERRORS, Connection, Network
 
 
 class _Peer(Connection):

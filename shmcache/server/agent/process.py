@@ -37,15 +37,15 @@ from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
 from ...protocol.wire.slot_owners import text_of
 from ..common import exit_codes
-from ..common.callers import KeyedRouter
-from ..common.connection import Network
 from ..common.logs import configure_logs, logger
-from ..common.node_addresses import refresh_addresses
-from ..common.operators import Operators
-from ..common.poller import Selector
+from ..common.network.callers import KeyedRouter
+from ..common.network.connection import Network
+from ..common.network.node_addresses import refresh_addresses
+from ..common.network.operators import Operators
+from ..common.network.poller import Selector
+from ..common.network.sockets import keep_alive, limit_router, listen, send_now
 from ..common.role import StopFlag, report
 from ..common.settings import AgentSettings
-from ..common.sockets import keep_alive, limit_router, listen, send_now
 from ..common.stats import process_stats
 from ..common.versions import OWN_VERSION
 from .etcd_thread import EtcdThread

@@ -11,7 +11,7 @@ from ...protocol.wire import control, frames
 from ...protocol.wire.membership import RelayReport
 from ...protocol.wire.moves import MoveReport
 from ...protocol.wire.supervisor_requests import ask_supervisor
-from ..common.connection import Connection, Network
+from ..common.network.connection import Connection, Network
 from ..common.settings import AgentSettings
 
 

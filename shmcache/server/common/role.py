@@ -18,7 +18,7 @@ import setproctitle
 from ...limits import MALLOC_KEPT_BYTES
 from ...protocol.connections.host_addresses import set_fallback
 from .malloc import keep_memory
-from .node_addresses import stored_addresses
+from .network.node_addresses import stored_addresses
 from .settings import Settings
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)

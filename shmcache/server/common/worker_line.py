@@ -1,4 +1,4 @@
-"""A line from another process of the instance to a worker, for its loop (poller.py)."""
+"""A line from another process of the instance to a worker, for its loop (network/poller.py)."""
 
 from collections.abc import Callable
 

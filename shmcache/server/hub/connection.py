@@ -11,8 +11,8 @@ import zmq
 from ...limits import CHANNEL_LINK_LOST_S, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
 from ...protocol.wire.channels import seen_from
 from ...protocol.wire.control import read_reply
-from ..common.connection import OPEN_ERRORS, Connection, Network
-from ..common.poller import Take
+from ..common.network.connection import OPEN_ERRORS, Connection, Network
+from ..common.network.poller import Take
 
 
 class HubConnection:

@@ -11,10 +11,10 @@ import zmq
 
 from ...limits import CHANNEL_NAME_BYTES_MAX
 from ...protocol.connections.security import Security
+from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
+from ..common.network.unfinished import Unfinished
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
-from ..common.sockets import ConnectionCounter, keep_alive, limit_router, listen
-from ..common.unfinished import Unfinished
 
 BATCH_BYTES: Final = 1 << 20
 """What a request may be larger than a message: a batch of small ones."""

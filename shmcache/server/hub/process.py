@@ -24,13 +24,13 @@ from ...protocol.shm.directory import Directory
 from ...protocol.wire.channels import INVALIDATE_CHANNEL, probed_topic
 from ...protocol.wire.streams import split_request, stream_path
 from ..common import exit_codes
-from ..common.connection import Network
 from ..common.logs import configure_logs, logger, say_unaccepted
+from ..common.network.connection import Network
+from ..common.network.poller import Selector
+from ..common.network.sockets import send_now
 from ..common.paths import bell_path, remove_socket
-from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import HubSettings
-from ..common.sockets import send_now
 from ..common.stats import process_stats
 from .keyevents import TAILER_NAME, LogEvents
 from .listener import Side

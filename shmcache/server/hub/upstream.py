@@ -29,7 +29,7 @@ from ...protocol.wire.channels import (
     probed_topic,
     unpack_messages,
 )
-from ..common.connection import Connection, Network
+from ..common.network.connection import Connection, Network
 from .connection import HubConnection
 from .requests import Forwarded
 

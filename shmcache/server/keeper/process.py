@@ -57,11 +57,11 @@ from ...protocol.wire import codec, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
 from ..common.logs import configure_logs, logger
+from ..common.network.poller import Selector
+from ..common.network.sockets import limit_router, listen, send_now
 from ..common.paths import bell_path, remove_socket
-from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import KeeperSettings
-from ..common.sockets import limit_router, listen, send_now
 from ..common.stats import process_stats
 from .libraries import KeptLibraries
 from .move_save import MoveSave

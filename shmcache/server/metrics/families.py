@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, get_args
 from ...observation.cluster_status import ROLES, eligible_count, move_progress
 from ...observation.cluster_text import unstarted_sets
 from ...protocol.shm.persistence import State
-from ...replication.link import State as LinkState
+from ...replication.receiving.link import State as LinkState
 from ..common.gather import Figures
 
 PREFIX: Final = "shmcache_"

@@ -7,10 +7,10 @@ from typing import Any
 from ...errors import ConfigError, ResponseError
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.full_syncs import INCOMPLETE
-from ...replication import verify_calls
+from ...replication.cluster_node.steering import Steering
 from ...replication.relay import Relay
 from ...replication.siblings import PartialSync
-from ...replication.steering import Steering
+from ...replication.verification import verify_calls
 from ..common.stats import process_stats
 
 Reply = Callable[[Any], None]

@@ -14,7 +14,7 @@ from ...protocol.wire import codec, frames
 from ...protocol.wire.control import read_reply
 from ...replication.frames import topic
 from ...replication.wires import Listener
-from ..common.connection import Connection, Network
+from ..common.network.connection import Connection, Network
 
 _NOW: Final = int(zmq.NOBLOCK)
 _LATE_LINGER_MS: Final = 2000

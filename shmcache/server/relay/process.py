@@ -46,32 +46,32 @@ from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
 from ...protocol.wire.needs import parse_ack
-from ...replication.applying import Applier, ApplyFailed
-from ...replication.move_disk import Disk
-from ...replication.moving import MoveHost
+from ...replication.cluster_node.steering import Steering
+from ...replication.receiving.applying import Applier, ApplyFailed
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
-from ...replication.steering import Steering
+from ...replication.slot_moves.move_disk import Disk
+from ...replication.slot_moves.moving import MoveHost
 from ...replication.wires import Listener
 from ..common import exit_codes
-from ..common.callers import KeyedRouter
-from ..common.connection import Connection, Network
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.logs import configure_logs, logger
 from ..common.malloc import keep_memory
-from ..common.operators import Operators
-from ..common.paths import bell_path, ipc_endpoint, remove_socket
-from ..common.poller import Selector
-from ..common.role import StopFlag, report
-from ..common.settings import RelaySettings
-from ..common.sockets import (
+from ..common.network.callers import KeyedRouter
+from ..common.network.connection import Connection, Network
+from ..common.network.operators import Operators
+from ..common.network.poller import Selector
+from ..common.network.sockets import (
     ConnectionCounter,
     keep_alive,
     limit_router,
     listen,
     send_now,
 )
-from ..common.unfinished import Unfinished
+from ..common.network.unfinished import Unfinished
+from ..common.paths import bell_path, ipc_endpoint, remove_socket
+from ..common.role import StopFlag, report
+from ..common.settings import RelaySettings
 from ..common.worker_line import WorkerLine
 from .control_calls import READING_CALLS, RelayCalls
 from .link_sockets import SocketWires

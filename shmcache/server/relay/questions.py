@@ -10,7 +10,7 @@ from ...limits import DNS_REPEAT_S, LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
 from ...protocol.connections.host_addresses import Unresolved
 from ...protocol.wire.control import read_reply
 from ...replication.greeting import reachable
-from ..common.connection import Connection, Network
+from ..common.network.connection import Connection, Network
 
 
 class Question:

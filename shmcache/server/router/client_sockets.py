@@ -10,10 +10,10 @@ from typing import Any
 import zmq
 
 from ...protocol.connections.security import Security
+from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen, send_now
+from ..common.network.unfinished import Unfinished
 from ..common.paths import remove_socket
 from ..common.settings import RouterSettings
-from ..common.sockets import ConnectionCounter, keep_alive, limit_router, listen, send_now
-from ..common.unfinished import Unfinished
 
 Message = list[bytes]
 PLAIN, SECURED = b"p", b"s"

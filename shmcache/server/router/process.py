@@ -23,10 +23,10 @@ from ...protocol.connections.security import Security
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common import exit_codes
-from ..common.connection import Network
 from ..common.logs import configure_logs, logger
+from ..common.network.connection import Network
+from ..common.network.poller import Selector
 from ..common.paths import socket_folder
-from ..common.poller import Selector
 from ..common.role import StopFlag, report
 from ..common.settings import RouterSettings
 from .client_sockets import Fronts

@@ -6,9 +6,9 @@ from itertools import count
 import zmq
 
 from ...protocol.connections.families import FollowingSocket
-from ..common.connection import Connection, Network
-from ..common.poller import Take, receive
-from ..common.sockets import keep_alive, limit_router
+from ..common.network.connection import Connection, Network
+from ..common.network.poller import Take, receive
+from ..common.network.sockets import keep_alive, limit_router
 
 _numbers = count()
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from ... import _engine
 from ...limits import ROUTER_BACKLOG_BYTES_MAX, ROUTER_POLL_MS
 from ...protocol.wire.lines import Opening
-from ..common.poller import Selector
+from ..common.network.poller import Selector
 
 _OPEN_MS: Final = 5
 """How long a worker that is busy may keep this process."""

@@ -15,7 +15,7 @@ from ..common.settings import Settings
 from ..common.spawn import fork, may_fork, spawn
 from .ports import KeptPorts
 from .processes import Kind
-from .successors import Successor
+from .restarting.successors import Successor
 
 _REPORT_BYTES_MAX: Final = 65_536
 

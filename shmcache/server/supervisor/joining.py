@@ -32,7 +32,7 @@ from ..common.slots_file import Provenance
 from ..common.versions import OWN_VERSION
 from .node_names import node_name
 from .plan import Plan
-from .restored_slots import restored_provenance
+from .startup_data.restored_slots import restored_provenance
 
 _WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
 

@@ -159,7 +159,7 @@ def adoptable(found: list[Leftover]) -> frozenset[int]:
     """Shards that have data. Raises ConfigError when one is not whole."""
     formatted = [item for item in found if item.info is not None]
     for item in formatted:
-        # Those that are moving (resharding.py) have no log any more.
+        # Those that are moving (startup_data/resharding.py) have no log any more.
         if item.kinds != frozenset(REGION_KINDS) and item.shard < SHARDS_MAX:
             missing = ", ".join(sorted(set(REGION_KINDS) - item.kinds))
             raise ConfigError(

@@ -24,29 +24,17 @@ from ...protocol.wire.supervisor_requests import requests_path
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile
 from ..common.logs import configure_logs, logger
-from ..common.operators import check_operator_keys
+from ..common.network.operators import check_operator_keys
 from ..common.paths import figures_path, former_runtime_dirs, group_id, prepare_runtime_dir, runtime_dir
 from ..common.systemd import is_journal, notify_ready, with_priority
 from . import unsaved
+from .auto_start.launch import Launch
+from .auto_start.lifetime import Lifetime
 from .cgroups import Allowance, allowance
 from .children import Child
-from .data_source import (
-    add_region,
-    begin_as_replica,
-    find_data,
-    restore_epoch,
-    restore_libraries,
-    sign_off,
-    take_region,
-    with_slot_table,
-)
 from .early_stop import interrupt_at_signals, uninterrupted
 from .joining import check_cluster, ready_text, take_cluster_region, with_redis_port
-from .launch import Launch
-from .lifetime import Lifetime
-from .partial_data import check_partial_data, disown_data, forbidden_in_memory, with_forbidden_slots
 from .plan import Plan, data_folder, is_local_only, make_plan
-from .privacy import Privacy
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
 from .recorder import Recorder
 from .regions import (
@@ -63,6 +51,23 @@ from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
 from .security_findings import missing_files
 from .sizing import existing_sizes
+from .startup_data.data_source import (
+    add_region,
+    begin_as_replica,
+    find_data,
+    restore_epoch,
+    restore_libraries,
+    sign_off,
+    take_region,
+    with_slot_table,
+)
+from .startup_data.partial_data import (
+    check_partial_data,
+    disown_data,
+    forbidden_in_memory,
+    with_forbidden_slots,
+)
+from .startup_data.privacy import Privacy
 from .watch import Supervisor
 
 

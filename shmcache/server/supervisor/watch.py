@@ -26,21 +26,21 @@ from ..common.systemd import extend_timeout
 from ..common.thread_state import read_main_thread
 from ..layouts import check_installed
 from . import unsaved
-from .balancer import Balancer
+from .auto_start.lifetime import Lifetime
+from .auto_start.option_check import ignored_variables
+from .balancing.balancer import Balancer
 from .children import Child, reap_orphans
 from .control_socket import RequestServer
-from .lifetime import Lifetime
-from .option_check import ignored_variables
-from .prefork import Prefork
-from .privacy import Privacy
 from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .recorder import Recorder
-from .restarts import has_failed, recent, restart_delay_s
-from .roll import Rolling
+from .restarting.prefork import Prefork
+from .restarting.restarts import has_failed, recent, restart_delay_s
+from .restarting.roll import Rolling
+from .restarting.successors import Successor
+from .restarting.watchdog import Watchdog
 from .runtime_files import RuntimeFiles
 from .security_findings import findings
-from .successors import Successor
-from .watchdog import Watchdog
+from .startup_data.privacy import Privacy
 
 _LOOP_S_MAX: Final = 1.0
 

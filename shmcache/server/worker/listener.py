@@ -20,10 +20,10 @@ import zmq
 from ... import _engine
 from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS, TICK_MS_DORMANT, WORKER_WAKEUPS_MIN
 from ...protocol.wire.lines import SCHEME, accept_line, line_endpoint
+from ..common.network.sockets import ConnectionCounter, limit_router, listen, send_now
 from ..common.paths import remove_socket
 from ..common.role import raise_descriptor_limit
 from ..common.settings import WorkerSettings
-from ..common.sockets import ConnectionCounter, limit_router, listen, send_now
 
 Message = list[Any]
 
@@ -52,7 +52,7 @@ class Doors:
         self._epoll = select.epoll()
         self._heard: dict[int, Callable[[], None]] = {}
         self._is_router_unread = True
-        """The socket's descriptor tells of a change once: until the socket was found empty nothing is waited for (see common/poller.py)."""
+        """The socket's descriptor tells of a change once: until the socket was found empty nothing is waited for (see common/network/poller.py)."""
         self._is_routers_turn = False
         self.is_accepting = True
         self.served = 0

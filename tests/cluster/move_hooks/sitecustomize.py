@@ -34,9 +34,9 @@ def around(owner):
 def install_hooks():
     from shmcache.cluster.etcd import Etcd
     from shmcache.errors import Unavailable
-    from shmcache.replication.move_job import Drop
-    from shmcache.replication.move_source import Export
-    from shmcache.replication.move_target import Import
+    from shmcache.replication.slot_moves.move_job import Drop
+    from shmcache.replication.slot_moves.move_source import Export
+    from shmcache.replication.slot_moves.move_target import Import
 
     @around(Etcd)
     def swap(original, etcd, old, new, *given, **named):

@@ -1,0 +1,1 @@
+"""How a replica or peer follows an upstream: handshake, gaps, full syncs and applying records."""

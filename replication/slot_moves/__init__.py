@@ -1,0 +1,1 @@
+"""The relay's part in moving slots between replica sets (docs/internals/slot-moves.md)."""

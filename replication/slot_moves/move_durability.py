@@ -1,0 +1,116 @@
+"""When a slot move's target keeps the moving keys as safely as its own (docs/internals/slot-moves.md)."""
+
+from functools import partial
+from typing import Any, Final
+
+from shmcache.errors import ResponseError
+from shmcache.limits import MOVE_SAVE_POLL_MS
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.shm.replication import Word
+from shmcache.protocol.wire.membership import NO_STANDBY, name_of, replica_id_of
+from shmcache.protocol.wire.moves import SaveReport
+from shmcache.protocol.wire.needs import Ack, needed
+
+from ..acks import Follower
+from ..fencing import Ask
+from ..relay import Relay
+from .move_disk import Disk
+from .move_throttle import Ends, standbys_of
+
+_UNKNOWN_CALL: Final = "is allowed only from the instance's own host"
+"""How the relay of an earlier release refuses `move_save`. Such a node saves nothing for a move."""
+
+
+class Durability:
+    """Of one attempt."""
+
+    def __init__(self, relay: Relay, attempt: str, ack: Ack, disk: Disk, ask: Ask) -> None:
+        self._relay, self._attempt, self._ack, self._disk, self._ask = relay, attempt, ack, disk, ask
+        self._copied: Ends | None = None
+        """Where the logs ended when they had every moving key."""
+        self._saves: dict[str, SaveReport] = {}
+        """By node id."""
+        self._asked: set[str] = set()
+        self._poll_at = 0.0
+
+    def _members(self, memory: Memory, now: float) -> dict[str, Follower]:
+        """Those that are connected, by node id."""
+        followers = self._relay.acks.followers
+        found = {node_id: followers.get(replica_id_of(node_id)) for node_id in memory.orders.members}
+        return {node_id: one for node_id, one in found.items() if one is not None and one.is_connected(now)}
+
+    def _holders(self, memory: Memory, ends: Ends, now: float) -> set[str]:
+        """The connected members that have the logs up to there."""
+        return {
+            node_id
+            for node_id, follower in self._members(memory, now).items()
+            if all(follower.positions.get(shard, 0) >= end for shard, end in ends.items())
+        }
+
+    def _needed(self, memory: Memory) -> int:
+        return needed(self._ack, self._relay.region.word(Word.REPLICAS_KNOWN), memory.state.has_standby)
+
+    def missing_copies(self, memory: Memory, now: float) -> str:
+        """Why the set cannot hold enough copies at present; empty if it can."""
+        wanted, connected = self._needed(memory), len(self._members(memory, now))
+        # Any client may have written with `ack=1`, whatever the servers' option says.
+        if memory.state.standby == NO_STANDBY and (wanted or _source_has_standby(memory)):
+            return f"set {memory.set} has no standby: start its replicas, or run `shmcache cluster forget`"
+        if connected < wanted:
+            return f"set {memory.set} has {connected} of the {wanted} replica(s) that --ack {self._ack} needs"
+        return ""
+
+    def is_safe(self, memory: Memory, ends: Ends, now: float) -> bool:
+        """Whether the standbys, the replicas of `--ack` and this node's AOF have the logs up to there."""
+        is_synced, holders = self._disk.sync(ends), self._holders(memory, ends, now)
+        has_copies = standbys_of(memory) <= holders and len(holders) >= self._needed(memory)
+        return is_synced and has_copies and not self.missing_copies(memory, now)
+
+    def note_copied(self, ends: Ends) -> None:
+        """The logs have every moving key up to there. The first such position counts."""
+        self._copied = self._copied or ends
+
+    def _savers(self, memory: Memory, now: float) -> set[str]:
+        """After a reboot of all nodes, any of these may become the primary."""
+        if self._copied is None:
+            return set()
+        return {memory.node.id, *self._holders(memory, self._copied, now)}
+
+    def is_saved(self, memory: Memory, now: float) -> bool:
+        """Whether the nodes that have the copy also have it on their disks and in their archives."""
+        awaited = {memory.node.id, *standbys_of(memory), *self._savers(memory, now)}
+        return all(self._saves.get(node_id, SaveReport()).is_saved for node_id in awaited)
+
+    def poll_saves(self, memory: Memory, now: float) -> None:
+        if self._copied is None or now < self._poll_at:
+            return
+        self._poll_at = now + MOVE_SAVE_POLL_MS / 1000
+        for node_id in self._savers(memory, now) - self._asked:
+            if node_id == memory.node.id:
+                self._saves[node_id] = self._disk.save(self._attempt)
+            elif not self._saves.get(node_id, SaveReport()).is_saved and (node := memory.record_of(node_id)):
+                self._asked.add(node_id)
+                self._ask(node.router, "move_save", {"attempt": self._attempt}, partial(self._take, node_id))
+
+    def _take(self, node_id: str, result: Any) -> None:
+        self._asked.remove(node_id)
+        if isinstance(result, ResponseError) and _UNKNOWN_CALL in result.message:
+            self._saves[node_id] = SaveReport(is_saved=True)
+        elif isinstance(result, Exception):
+            self._saves[node_id] = SaveReport(trouble=f"its relay fails: {result}")
+        else:
+            self._saves[node_id] = SaveReport.from_json(result)
+
+    def obstacle(self, memory: Memory, now: float) -> str:
+        """What an operator may have to repair before the copy can become durable; empty if nothing."""
+        troubles = {one: self._saves.get(one, SaveReport()).trouble for one in self._savers(memory, now)}
+        if trouble := self._disk.trouble:
+            troubles[memory.node.id] = trouble
+        found = (f"node {name_of(one)} cannot save the keys: {why}" for one, why in troubles.items() if why)
+        return self.missing_copies(memory, now) or min(found, default="")
+
+
+def _source_has_standby(memory: Memory) -> bool:
+    move = memory.moves.running_at(memory.set)
+    state = memory.states().get(move.source) if move is not None else None
+    return state is None or state.has_standby

@@ -1,0 +1,1 @@
+"""Comparing the data of two instances, for `shmcache verify`."""

@@ -1,0 +1,1 @@
+"""Moving memory between shards (docs/internals/memory-limit.md)."""

@@ -1,0 +1,160 @@
+"""Data that an earlier run left in /dev/shm move into regions for another number of workers, or into larger ones, before any worker starts.
+
+What does not fit is set aside: its shards get numbers from SHARDS_MAX on, which no worker has. New regions are made, and the entries of each old one are
+copied part by part; a part's memory is given back when it is copied. Entries keep their stamps, so that one that is copied twice is there once: killed at
+any moment, the next start goes on with whatever is there.
+"""
+
+import contextlib
+import itertools
+import os
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any, Final
+
+from .... import _engine
+from ....config import Config
+from ....errors import NoSpace
+from ....limits import RESHARD_PARTS, RESHARD_SLICE_BYTES
+from ....protocol.shm.directory import SHARDS_MAX, even_slots
+from ....protocol.shm.names import REGION_KINDS, persistence_name, region_name
+from ....protocol.shm.regions import opened, remove_region, unlink_region
+from ....protocol.shm.replication import ReplicationRegion
+from ...common.settings import WorkerSettings
+from ...common.shard_regions import open_regions, own, was_decided
+from ..plan import Plan, worker_settings
+from ..regions import SHM, Leftover, fits
+
+_SAY_S: Final = 5.0
+
+
+def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, moves_all: bool = False) -> None:
+    """Move what was `found` and does not fit, or all of it. Raises NoSpace, EngineError, OSError."""
+    began = time.monotonic()
+    settings = [replace(worker_settings(config, plan, shard), create=False, data_dir="") for shard in range(plan.workers)]
+    unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.table, plan.shard_memory_bytes))]
+    is_replica = any(item.info is not None and item.info["is_replica"] for item in unfit)
+    log.info("moving the data of an earlier run to the new shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
+    repair(config, plan, unfit, log)
+    _forget_positions(plan)
+    _set_aside(plan.instance, [item.shard for item in unfit if item.shard < SHARDS_MAX])
+    there = {item.shard for item in found if item not in unfit and item.info is not None}
+    targets = [_target(replace(each, create=each.shard not in there), log) for each in settings]
+    try:
+        # What is above the limit is the workers' to say, or to evict.
+        for owner, _ in targets:
+            owner.configure(replica=True)
+        for shard in sorted(_numbers(plan.instance)):
+            _move(plan, shard, [owner for owner, _ in targets], log)
+        for owner, _ in targets:
+            owner.configure(replica=is_replica)
+    except _engine.EngineError as error:
+        raise NoSpace(f"the data of an earlier run could not all be moved to {plan.workers} worker(s), and are kept: {error}") from None
+    finally:
+        for owner, fd in targets:
+            owner.close()
+            os.close(fd)
+    log.info("data moved", seconds=round(time.monotonic() - began, 1))
+
+
+def _info(item: Leftover) -> dict[str, Any]:
+    assert item.info is not None
+    return item.info
+
+
+def repair(config: Config, plan: Plan, found: list[Leftover], log: Any) -> None:
+    """What a worker does first after a crash: nothing else reads the region's journal."""
+    for item in found:
+        if item.shard < SHARDS_MAX and not _info(item)["clean"]:
+            _repair(replace(worker_settings(config, plan, 0), shard=item.shard, create=False, data_dir=""), log)
+
+
+def _repair(settings: WorkerSettings, log: Any) -> None:
+    fds = open_regions(settings)
+    try:
+        _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log)).close()
+    finally:
+        for fd in fds:
+            os.close(fd)
+
+
+def _target(settings: WorkerSettings, log: Any) -> tuple[_engine.Owner, int]:
+    """A new shard, or one that an interrupted move has begun; and the descriptor that holds its lock."""
+    fds = open_regions(settings)
+    owner = own(settings, fds, log)
+    for fd in fds[1:]:
+        os.close(fd)
+    return owner, fds[0]
+
+
+def _numbers(instance: str) -> set[int]:
+    """Of the shards that are set aside."""
+    found = (int(path.name.split(".")[2]) for path in SHM.glob(f"shmcache.{instance}.*.data"))
+    return {number for number in found if number >= SHARDS_MAX}
+
+
+def _set_aside(instance: str, shards: Iterable[int]) -> None:
+    taken = _numbers(instance)
+    free = (number for number in itertools.count(SHARDS_MAX) if number not in taken)
+    for shard in shards:
+        number = next(free)
+        # The data last: with them the others are looked for.
+        for kind in reversed(REGION_KINDS):
+            with contextlib.suppress(FileNotFoundError):
+                (SHM / region_name(instance, shard, kind)[1:]).rename(SHM / region_name(instance, number, kind)[1:])
+
+
+def undo_half_set_aside(instance: str) -> None:
+    """A start that was killed between the renames of one shard has left its data in place without their log: the others come back to them."""
+    found: dict[int, set[str]] = {}
+    for path in SHM.glob(f"shmcache.{instance}.*.*"):
+        number, kind = path.name.split(".")[2:]
+        found.setdefault(int(number), set()).add(kind)
+    aside = [number for number, kinds in found.items() if number >= SHARDS_MAX and "data" not in kinds]
+    lacking = [shard for shard, kinds in found.items() if shard < SHARDS_MAX and "data" in kinds and "log" not in kinds]
+    if len(aside) == len(lacking) == 1:
+        for kind in REGION_KINDS:
+            if kind in found[aside[0]]:
+                (SHM / region_name(instance, aside[0], kind)[1:]).rename(SHM / region_name(instance, lacking[0], kind)[1:])
+
+
+def _forget_positions(plan: Plan) -> None:
+    """Of the old logs: the disk and other instances have to begin anew, who they are stays."""
+    with contextlib.suppress(FileNotFoundError):
+        unlink_region(persistence_name(plan.instance))
+    ReplicationRegion.reshard(plan.instance, plan.workers)
+
+
+def _move(plan: Plan, shard: int, targets: list[_engine.Owner], log: Any) -> None:
+    """One old shard, and remove it."""
+    data, hints, written = (region_name(plan.instance, shard, kind) for kind in REGION_KINDS)
+    with opened(data, writable=True) as data_fd, opened(hints, writable=True) as hints_fd:
+        with contextlib.suppress(FileNotFoundError):
+            remove_region(written)
+        _engine.retire_region(data_fd)
+        info = _engine.region_info(data_fd)
+        reader = _engine.Reader([(data_fd, hints_fd)], even_slots(1))
+        splitter = _engine.RecordSplitter(plan.table.packed, plan.workers)
+
+        def apply(records: bytes) -> None:
+            for owner, part in zip(targets, splitter.split(records), strict=True):
+                if part:
+                    owner.apply(part)
+
+        apply(reader.flush_records(0))
+        base, end = info["heap_base"], info["heap_end"]
+        step = max(RESHARD_SLICE_BYTES, -(-(end - base) // RESHARD_PARTS))
+        said = time.monotonic()
+        for start in range(base, end, step):
+            within = start, min(start + step, end)
+            cursor = -1
+            while cursor:
+                cursor, _, records = reader.sync_slice(0, max(cursor, 0), RESHARD_SLICE_BYTES, within)
+                apply(records)
+            _engine.release_entries(data_fd, hints_fd, *within)
+            if time.monotonic() - said > _SAY_S:
+                said = time.monotonic()
+                log.info("moving", shard=shard - SHARDS_MAX, percent=round(100 * (within[1] - base) / (end - base)))
+    for name in (hints, data):
+        remove_region(name)

@@ -1,0 +1,60 @@
+"""Whose data `--restore` is about to fetch, and the newest slot owners in the cluster's archives."""
+
+import contextlib
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ....config import Config
+from ....errors import ArchiveError, DamagedFile
+from ....limits import ARCHIVE_RETRIES
+from ...common.slots_file import Provenance
+from ..node_names import restore_url
+from ..regions import list_objects
+
+
+def restored_provenance(config: Config, log: Any) -> Provenance | None:
+    """None if this start fetches nothing, or the archive has no slots.
+
+    Raises ArchiveError, ConfigError, DamagedFile, OSError.
+    """
+    url, options = restore_url(config), config.persistence
+    if not url or not options.data_dir or _has_warm_data(config):
+        return None
+    # Most starts need neither these nor the library behind them.
+    from ....persistence.archive import Archive
+    from ....persistence.archived_slots import read_slots, read_slots_of_nodes
+    from ....persistence.fetching import is_empty, unfinished
+
+    if not is_empty(Path(options.data_dir)) and not unfinished(Path(options.data_dir)):
+        return None
+    if (data := read_slots(Archive(url, retries=ARCHIVE_RETRIES), options.until)) is None:
+        return None
+    try:
+        own = Provenance.parse(data)
+    except ValueError as error:
+        raise DamagedFile(
+            f"{url}/slots", 0, f"the newest object is no list of slot owners: {error}"
+        ) from None
+    if url == options.restore:
+        return own
+    # The nodes share a prefix. With the newest owners, this node never serves a slot that it has lost.
+    try:
+        others = read_slots_of_nodes(Archive(options.restore, retries=ARCHIVE_RETRIES), options.until)
+    except ArchiveError as error:
+        log.warning("cannot read the slot owners in the other nodes' archives", reason=str(error))
+        return own
+    for data in others:
+        with contextlib.suppress(ValueError):
+            other = Provenance.parse(data)
+            if (
+                other.is_in(own.cluster, own.cluster_id, other.set)
+                and other.owners.version > own.owners.version
+            ):
+                own = replace(own, owners=other.owners)
+    return own
+
+
+def _has_warm_data(config: Config) -> bool:
+    objects = () if config.instance.cold else list_objects(config.instance.name)
+    return any(one.name.endswith(".data") for one in objects)
