@@ -1,4 +1,4 @@
-"""The worker's part in moving memory (supervisor/balancing/balancer.py). Orders and reports are lines of JSON."""
+"""The worker's part in moving memory (supervisor/balancing/). Orders and reports are lines of JSON."""
 
 import contextlib
 import json
