@@ -2,7 +2,6 @@
 
 import json
 import sys
-from contextlib import closing
 
 import typer
 
@@ -23,8 +22,7 @@ def page(name: Instance = "default", as_json: Json = False) -> None:
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.metrics.page.address import HOST, AddressFile
 
-    with closing(Directory.open(name)) as directory:
-        snapshot = directory.snapshot()
+    snapshot = Directory.open(name).snapshot()
     check_running(name)
     try:
         address = AddressFile(socket_folder(snapshot), snapshot).read()

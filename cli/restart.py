@@ -34,9 +34,7 @@ def restart(
             "restart requires --rolling. To restart the supervisor too, run `shmcache stop`, then the command that started "
             "the instance; the data stays in shared memory"
         )
-    directory = Directory.open(name)
-    folder = socket_folder(directory.snapshot())
-    directory.close()
+    folder = socket_folder(Directory.open(name).snapshot())
     status = ask_supervisor(folder, name, "restart", timeout=_ASK_S)
     said: dict[str, str] = {}
     while True:

@@ -25,7 +25,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
     objects = regions.list_objects(name)
     if not objects:
         # Says whose it is, if it is there.
-        Directory.open(name).close()
+        Directory.open(name)
     found: dict[str, Any] = {
         "instance": name,
         "state": "not running",
@@ -34,11 +34,9 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         "regions": len(objects),
     }
     try:
-        directory = Directory.open(name)
+        snapshot = Directory.open(name).snapshot()
     except (InstanceNotFound, LayoutMismatch):
         return found
-    snapshot = directory.snapshot()
-    directory.close()
     # By their locks: their numbers may be those of another pid namespace.
     held = {item.name for item in objects if item.in_use}
     found |= {
@@ -67,16 +65,10 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
 
 def _stalled_s(region: str, now_s: float) -> int:
     """For how long a worker has given no sign of life; 0 if it runs."""
-    from shmcache import _engine
-    from shmcache.errors import ShmcacheError
     from shmcache.limits import HISTORY_STALL_S
-    from shmcache.protocol.shm.regions import opened
+    from shmcache.protocol.attach import header_of
 
-    try:
-        with opened(region) as fd:
-            seconds = now_s - _engine.region_info(fd)["heartbeat_ms"] / 1000
-    except (OSError, ShmcacheError, _engine.EngineError):
-        return 0
+    seconds = now_s - header["heartbeat_ms"] / 1000 if (header := header_of(region)) else 0
     return int(seconds) if seconds > HISTORY_STALL_S else 0
 
 

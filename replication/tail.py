@@ -49,9 +49,7 @@ def tail(
     The logs are registered with when this is called, not at the first step, so that `from_="end"` means now.
     `from_` is a position only together with `shard`. Raises InstanceNotFound, ConfigError, Overtaken if a position is gone.
     """
-    directory = Directory.open(instance)
-    records = [r for r in directory.snapshot().shards if shard is None or r.shard == shard]
-    directory.close()
+    records = [r for r in Directory.open(instance).snapshot().shards if shard is None or r.shard == shard]
     if not records:
         raise ConfigError(f"instance {instance!r} has no shard {shard}")
     if isinstance(from_, int) and shard is None:

@@ -1,6 +1,5 @@
 """`shmcache cluster probe`: Kubernetes' probes. They ask only this host, never etcd."""
 
-import contextlib
 from pathlib import Path
 
 from shmcache.errors import CacheTimeout, ConfigError
@@ -23,8 +22,7 @@ def check_live(instance: str, timeout_s: float) -> str:
 def check_ready(instance: str, timeout_s: float) -> str:
     """Raises ShmcacheError unless the node takes writes, or is a replica that keeps up."""
     state = call_agent(instance, "state", timeout_s)
-    with contextlib.closing(Directory.open(instance)) as directory:
-        snapshot = directory.snapshot()
+    snapshot = Directory.open(instance).snapshot()
     if snapshot.state != "serving":
         raise ConfigError(f"not ready: the instance is {snapshot.state}")
     if shards := [str(record.shard) for record in snapshot.shards if record.state != "serving"]:

@@ -149,9 +149,7 @@ def process_endpoint(name: str, part: str) -> str:
     from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import ipc_endpoint, socket_folder
 
-    directory = Directory.open(name)
-    snapshot = directory.snapshot()
-    directory.close()
+    snapshot = Directory.open(name).snapshot()
     return ipc_endpoint(socket_folder(snapshot), name, part)
 
 
@@ -250,9 +248,7 @@ def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddres
         return router_shards(target.endpoint, channel.call(target.endpoint, "topology"))
     from shmcache.protocol.shm.directory import Directory
 
-    directory = Directory.open(target.instance or DEFAULT_INSTANCE)
-    snapshot = directory.snapshot()
-    directory.close()
+    snapshot = Directory.open(target.instance or DEFAULT_INSTANCE).snapshot()
     check_running(snapshot.instance)
     if any(not record.endpoints for record in snapshot.shards):
         raise Unavailable(f"instance {snapshot.instance!r} is {snapshot.state}: not all of its workers are running")
@@ -270,7 +266,5 @@ def hub_address(target: Target, channel: ControlChannel) -> str | None:
         return seen_from(endpoints[0], target.endpoint) if endpoints else None
     from shmcache.protocol.shm.directory import Directory
 
-    directory = Directory.open(target.instance or DEFAULT_INSTANCE)
-    snapshot = directory.snapshot()
-    directory.close()
+    snapshot = Directory.open(target.instance or DEFAULT_INSTANCE).snapshot()
     return snapshot.hub_endpoints[0] if snapshot.hub_endpoints and snapshot.hub_pid else None

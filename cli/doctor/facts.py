@@ -123,7 +123,7 @@ def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]
     objects = regions.list_objects(only)
     if only and not objects:
         # Its error names the instances that there are.
-        Directory.open(only).close()
+        Directory.open(only)
     found: dict[str, list[Check]] = {name: [] for name in sorted({item.instance for item in objects})}
     running = []
     for name, own in found.items():

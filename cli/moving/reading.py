@@ -72,9 +72,7 @@ class LiveSource:
     """An instance of this host. Raises InstanceNotFound, LayoutMismatch, Unavailable."""
 
     def __init__(self, name: str) -> None:
-        directory = Directory.open(name)
-        snapshot = directory.snapshot()
-        directory.close()
+        snapshot = Directory.open(name).snapshot()
         self._reader, self._shards = open_reader(snapshot), len(snapshot.shards)
         self._name, self._client = name, Client(f"shm://{name}")
         self.about = f"instance {name}"

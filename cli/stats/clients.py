@@ -5,7 +5,7 @@ import os
 import socket
 import sys
 import time
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -36,8 +36,7 @@ def clients(
     from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import socket_folder
 
-    with closing(Directory.open(name)) as directory:
-        snapshot = directory.snapshot()
+    snapshot = Directory.open(name).snapshot()
     check_running(name)
     note_one_node(name)
     found = _redis_clients(socket_folder(snapshot), name, timeout) | _tcp_clients(snapshot, timeout)

@@ -1,13 +1,11 @@
 """Whether a node has lately refused writes with OOM."""
 
-import contextlib
 from collections.abc import Iterable
 from math import inf
 
-from shmcache import _engine
 from shmcache.limits import OOM_POLL_S, OOM_REPORTED_S
+from shmcache.protocol.attach import header_of
 from shmcache.protocol.shm.names import region_name
-from shmcache.protocol.shm.regions import opened
 
 
 class MemoryWatch:
@@ -27,11 +25,8 @@ class MemoryWatch:
 
     def _read(self, shard: int, now: float) -> None:
         # A worker may be replacing its region.
-        with (
-            contextlib.suppress(OSError, _engine.EngineError),
-            opened(region_name(self._instance, shard, "data")) as fd,
-        ):
-            count = _engine.region_info(fd)["out_of_memory"]
+        if header := header_of(region_name(self._instance, shard, "data")):
+            count = header["out_of_memory"]
             if count > self._refusals.get(shard, count):
                 self._refused_at = now
             self._refusals[shard] = count

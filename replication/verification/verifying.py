@@ -46,9 +46,7 @@ class Side:
 
 def local_side(instance: str) -> Side:
     """An instance of this host, read from shared memory. Raises ShmcacheError."""
-    directory = Directory.open(instance)
-    snapshot = directory.snapshot()
-    directory.close()
+    snapshot = Directory.open(instance).snapshot()
     reader = open_reader(snapshot)
     return Side(len(snapshot.shards), lambda call, arguments: verify_calls.answer(reader, arguments["shard"], call, arguments))
 

@@ -45,8 +45,7 @@ def survey(
     if len(globs) > SURVEY_GLOBS_MAX:
         raise ConfigError(f"a survey takes at most {SURVEY_GLOBS_MAX} patterns, not {len(globs)}")
     began, chance = time.monotonic(), random.Random(seed)
-    with closing(Directory.open(instance)) as directory:
-        snapshot = directory.snapshot()
+    snapshot = Directory.open(instance).snapshot()
     reader = open_reader(snapshot)
     headers = [reader.shard_info(record.shard) for record in snapshot.shards]
     entries = sum(header["keys"] + header["parts"] + header["tombstones"] for header in headers)

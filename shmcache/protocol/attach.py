@@ -5,11 +5,11 @@ import os
 import threading
 import weakref
 from collections.abc import Generator
-from typing import Literal
+from typing import Any, Literal
 
-from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader
+from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader, region_info
 from .._engine import LayoutMismatch as EngineLayoutMismatch
-from ..errors import InstanceNotFound, LayoutMismatch, Unavailable
+from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
 from .shm.directory import DirectorySnapshot
 from .shm.names import cluster_name
 from .shm.presence import join
@@ -44,6 +44,13 @@ def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client:
         raise LayoutMismatch(str(error)) from error
     except EngineError as error:
         raise Unavailable(f"instance {snapshot.instance!r}: {error}") from error
+
+
+def header_of(data_name: str) -> dict[str, Any]:
+    """`region_info` of a data region; empty if it is missing or unreadable, as while a worker replaces it."""
+    with contextlib.suppress(OSError, ShmcacheError, EngineError), opened(data_name) as fd:
+        return region_info(fd)
+    return {}
 
 
 def has_served_slots(instance: str) -> bool:

@@ -1,6 +1,5 @@
 """The hub's side of near caches, run in this process on the regions of a real instance."""
 
-import contextlib
 import math
 import os
 import signal
@@ -34,10 +33,10 @@ def instance():
 
 @pytest.fixture
 def hub(instance):
-    with contextlib.closing(Directory.open(instance.name)) as directory:
-        sessions = near.NearSessions(directory, logger())
-        yield sessions
-        sessions.close()
+    directory = Directory.open(instance.name)
+    sessions = near.NearSessions(directory, logger())
+    yield sessions
+    sessions.close()
 
 
 class Session:

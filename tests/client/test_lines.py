@@ -185,6 +185,4 @@ def test_a_server_without_lines_is_asked_by_zeromq() -> None:
 
 
 def test_the_directory_names_both(instance: RunningInstance) -> None:
-    directory = Directory.open(instance.name)
-    assert [name.partition(":")[0] for name in directory.snapshot().shards[0].endpoints] == ["ipc", "line"]
-    directory.close()
+    assert [name.partition(":")[0] for name in Directory.open(instance.name).snapshot().shards[0].endpoints] == ["ipc", "line"]

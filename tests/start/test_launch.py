@@ -31,8 +31,7 @@ HALF = Fraction(1, 2)
 
 
 def server_pid(name):
-    with contextlib.closing(Directory.open(name)) as directory:
-        return directory.snapshot().supervisor_pid
+    return Directory.open(name).snapshot().supervisor_pid
 
 
 def children(pid):

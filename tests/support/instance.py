@@ -119,11 +119,7 @@ class RunningInstance:
         return int(found[1])
 
     def snapshot(self) -> DirectorySnapshot:
-        directory = Directory.open(self.name)
-        try:
-            return directory.snapshot()
-        finally:
-            directory.close()
+        return Directory.open(self.name).snapshot()
 
     def worker_pid(self, shard: int = 0) -> int:
         return self.snapshot().shards[shard].owner_pid

@@ -56,8 +56,7 @@ def instance(
 
 
 def snapshot_of(name: str) -> DirectorySnapshot:
-    with contextlib.closing(Directory.open(name)) as directory:
-        return directory.snapshot()
+    return Directory.open(name).snapshot()
 
 
 def tcp_endpoint(name: str) -> str:

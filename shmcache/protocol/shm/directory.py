@@ -316,7 +316,10 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
 
 
 class Directory:
-    """Read-only view of an instance's directory. Stays readable, as `retired`, after the instance is gone."""
+    """Read-only view of an instance's directory. Stays readable, as `retired`, after the instance is gone.
+
+    It needs no closing: the mapping ends with its last reference.
+    """
 
     def __init__(self, instance: str, fd: int, *, writable: bool = False) -> None:
         """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
@@ -376,9 +379,6 @@ class Directory:
                 return replace(found, state="retired") if self.retired else found
             time.sleep(_READ_PAUSE_S)
         raise Unavailable(f"the directory of instance {self.instance!r} is corrupt")
-
-    def close(self) -> None:
-        """Nothing to release: the mapping ends with its last reference."""
 
 
 def _traits(fd: int) -> Trait:

@@ -16,13 +16,12 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from ... import _engine
 from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import METRICS_ANSWERS_S_MAX, METRICS_CACHE_S
 from ...observation.cluster_status import read_status
+from ...protocol.attach import header_of
 from ...protocol.shm.directory import Directory, DirectorySnapshot
 from ...protocol.shm.persistence import PersistenceRegion
-from ...protocol.shm.regions import opened
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.control import Call, Caller
 from .paths import figures_path, ipc_endpoint, socket_folder
@@ -184,7 +183,6 @@ class Gatherer:
     def close(self) -> None:
         with self._lock:
             self._caller.close()
-            self._directory.close()
             if self._region is not None:
                 self._region.close()
 
@@ -193,9 +191,8 @@ def silent_shards(snapshot: DirectorySnapshot, figures: Figures) -> dict[int, di
     """Region headers of the shards whose workers did not answer: their keys and memory still count."""
     headers = {}
     for record in snapshot.shards:
-        if record.shard not in figures.shards:
-            with suppress(OSError, ShmcacheError, _engine.EngineError), opened(record.data_name) as fd:
-                headers[record.shard] = _engine.region_info(fd)
+        if record.shard not in figures.shards and (header := header_of(record.data_name)):
+            headers[record.shard] = header
     return headers
 
 

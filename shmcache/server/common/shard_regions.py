@@ -6,8 +6,9 @@ import time
 from typing import Any, Final
 
 from ... import _engine
-from ...errors import InstanceNotFound, ShmcacheError
+from ...errors import InstanceNotFound
 from ...limits import HOLD_HEADROOM_DIVISOR, PREDECESSOR_WAIT_S, TRANSACTION_HELD_S_MAX, TRANSACTION_LOOK_MS
+from ...protocol.attach import header_of
 from ...protocol.shm.names import REGION_KINDS, region_name
 from ...protocol.shm.regions import create_region, open_region, opened, remove_region
 from .settings import WorkerSettings
@@ -85,10 +86,8 @@ def used_by_others(settings: WorkerSettings, *, with_tolerated: bool = False) ->
     """The bytes that the instance's other shards use. `with_tolerated`: also those that may exceed their limits."""
     used = 0
     for shard in set(range(settings.shards)) - {settings.shard}:
-        name = region_name(settings.instance, shard, "data")
         # At a start, its worker may not have made it yet.
-        with contextlib.suppress(OSError, ShmcacheError, _engine.EngineError), opened(name) as fd:
-            header = _engine.region_info(fd)
+        if header := header_of(region_name(settings.instance, shard, "data")):
             used += header["used_bytes"] - (0 if with_tolerated else header["tolerated_bytes"])
     return used
 

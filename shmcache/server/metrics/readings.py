@@ -46,7 +46,7 @@ class LocalSource:
         self._hot_keys: HotKeys | None = None
         self._unsampled: list[int] = []
         with ExitStack() as held:
-            self._directory = held.enter_context(closing(Directory.open(instance)))
+            self._directory = Directory.open(instance)
             self._check_running()
             self._gatherer = gatherer or held.enter_context(closing(Gatherer(instance, "", None)))
             # All other figures are of use without samples.

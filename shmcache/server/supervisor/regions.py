@@ -213,9 +213,7 @@ def bound_cores(instance: str) -> frozenset[int]:
     found: set[int] = set()
     for name in {item.instance for item in list_objects() if item.in_use} - {instance}:
         with contextlib.suppress(ShmcacheError):
-            directory = Directory.open(name)
-            records = directory.snapshot().shards
-            directory.close()
+            records = Directory.open(name).snapshot().shards
             for record in records:
                 with contextlib.suppress(OSError):
                     cores = os.sched_getaffinity(record.owner_pid) if record.owner_pid else set()

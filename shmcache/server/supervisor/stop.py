@@ -40,8 +40,7 @@ def stop(instance: str, timeout: float = 40.0) -> int:
 def _stop(instance: str, timeout: float) -> int:
     snapshot = None
     try:
-        with contextlib.closing(Directory.open(instance)) as directory:
-            snapshot = directory.snapshot()
+        snapshot = Directory.open(instance).snapshot()
         pid = snapshot.supervisor_pid
     except LayoutMismatch:
         if not (pid := _locker(instance)):

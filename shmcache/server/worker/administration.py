@@ -3,7 +3,6 @@
 They call other processes, so each runs in a thread of its own while the worker continues to serve.
 """
 
-import contextlib
 import os
 import threading
 import time
@@ -45,8 +44,7 @@ class _Commands(administration.Administration):
         self._keeper = ipc_endpoint(Path(self._folder), self._instance, "keeper")
 
     def _snapshot(self) -> DirectorySnapshot:
-        with contextlib.closing(Directory.open(self._instance)) as directory:
-            return directory.snapshot()
+        return Directory.open(self._instance).snapshot()
 
     async def call_workers(
         self, call: str, per_shard: list[dict[str, Any]] | None, /, **same: Any

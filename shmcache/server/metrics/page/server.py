@@ -6,7 +6,7 @@ import re
 import secrets
 import socket
 import time
-from contextlib import closing, suppress
+from contextlib import suppress
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final
@@ -57,7 +57,7 @@ class PageServer(Listener):
     def close(self) -> None:
         super().close()
         self.data.close()
-        with closing(self._directory), suppress(OSError, ShmcacheError):
+        with suppress(OSError, ShmcacheError):
             if self._directory.snapshot().state != "serving":
                 self._file.path.unlink()
 

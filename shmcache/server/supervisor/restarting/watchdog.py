@@ -8,22 +8,16 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from .... import _engine
-from ....errors import ShmcacheError
 from ....limits import WATCHDOG_CHECKS
+from ....protocol.attach import header_of
 from ....protocol.shm.names import region_name
-from ....protocol.shm.regions import opened
 from ...common.thread_state import ThreadState, read_main_thread
 from ..children import Child
 
 
 def read_heartbeat(instance: str, shard: int) -> int | None:
     """None if the region cannot be read."""
-    try:
-        with opened(region_name(instance, shard, "data")) as fd:
-            return int(_engine.region_info(fd)["heartbeat_ms"])
-    except (OSError, ShmcacheError, _engine.EngineError):
-        return None
+    return header_of(region_name(instance, shard, "data")).get("heartbeat_ms")
 
 
 @dataclass(slots=True)
