@@ -71,7 +71,7 @@ def execute_batch(
         if isinstance(atomic, Watch):
             steps = guarded_steps(own.route, atomic.epoch_at(own), deadline, steps)
         refusals = SetPlanner.refusals if session.follows_moves else ()
-        return as_unit(steps, refusals) if atomic else steps
+        return (yield from as_unit(steps, refusals) if atomic else steps)
 
     def divide(sets: "Sets", units: list[Any]) -> Division | list[int]:
         return Division(units, [sets.of_transaction(commands)]) if atomic else sets.divide(units)
