@@ -110,6 +110,8 @@ class CommandSpec(NamedTuple):
     access: str
     """What it does with its first key and, behind a comma, with the others if that is something else, in Redis' words (COMMAND GETKEYSANDFLAGS). Empty: it
     reads them, or changes them if it writes."""
+    uses: tuple[str, str]
+    """The same for its first key and for the others, never empty."""
     syntax: str
     """Its arguments, in the notation of docs/reference/commands.md."""
 
@@ -118,6 +120,37 @@ COMMANDS: Final[tuple[CommandSpec, ...]]
 OTHERS: Final[tuple[CommandSpec, ...]]
 """What Python answers, and subcommands (`CONFIG SET`). Flags are Redis' words, and `always` (subscribers may give it, too), `at_once` (MULTI does not queue it)
 and `nomonitor`. Some commands are in `COMMANDS`, too: the gateway answers them itself."""
+
+KEY_READ: Final[int]
+KEY_WRITE: Final[int]
+ANY_OTHER_DATABASE: Final[bytes]
+"""As the beginning of a pattern: any database but 0."""
+EXACT_KEYSPACE: Final[bytes]
+"""The section of a shard's INFO whose key counts are exact also just after a restart."""
+
+def key_positions(args: Sequence[Any]) -> list[int]:
+    """Indexes of a command's keys, also of one behind STORE. None if the command is unknown or its number of keys is wrong."""
+
+def pattern_positions(args: Sequence[Any]) -> list[int]:
+    """Indexes of the key patterns of SORT's BY and GET."""
+
+def option_position(args: Sequence[Any], name: str) -> int:
+    """The index of the argument of an option of SET, LEASE, XREAD or XREADGROUP; 0 if the option is not given."""
+
+def key_uses(args: Sequence[Any]) -> list[tuple[int, str, int]]:
+    """For each key: its index, its use as in `CommandSpec.access`, and the permissions that it needs (`KEY_READ`, `KEY_WRITE`)."""
+
+def is_repeatable(args: Sequence[Any]) -> bool:
+    """Whether the command may be sent again after its reply was lost."""
+
+def with_prefix(prefix: bytes, args: Sequence[Any]) -> list[Any]:
+    """The command with a prefix before each key and key pattern."""
+
+def without_prefixes(args: Sequence[Any], result: Any) -> Any:
+    """The command's result without the database prefixes of its keys."""
+
+def split_database(key: bytes) -> tuple[int, bytes]:
+    """The database of a stored key, and the key as its clients know it."""
 
 def key_slot(key: bytes | str | int) -> int:
     """Hash slot 0..16383 of a key or of its {hash tag}: CRC16/XMODEM mod 16384, as Redis Cluster."""
@@ -437,8 +470,8 @@ def finish(args: Sequence[Any], result: Any, decode: bool) -> Any:
 def finish_all(commands: Sequence[Sequence[Any]], results: list[Any], decode: bool) -> list[Any]:
     """The same for the results of many commands."""
 
-def encode_result(args: Sequence[Any], result: Any, resp3: bool) -> bytes:
-    """The same as a Redis client gets it. Raises TypeError for what no result of the engine has in it, such as an error."""
+def encode_reply(args: Sequence[Any], value: Any, resp3: bool, typed: Callable[[Any], tuple[str, Any]]) -> bytes:
+    """The same as a Redis client gets it; `args` may be empty. `typed` gives RESP3's mark and the content of a value that is no plain result."""
 
 @final
 class Dispatcher:

@@ -13,13 +13,20 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shmcache._engine import LIBRARIES_BYTES_MAX, CommandError, Owner, library_name, read_libraries
+from shmcache._engine import (
+    KEY_WRITE,
+    LIBRARIES_BYTES_MAX,
+    CommandError,
+    Owner,
+    key_uses,
+    library_name,
+    read_libraries,
+    with_prefix,
+)
 from shmcache.errors import CommandFailed
 from shmcache.limits import IMPORT_BATCH_COMMANDS
 from shmcache.protocol.commands import TABLE, has_arity
-from shmcache.protocol.database_keys import add_prefix
 from shmcache.protocol.scripts import RUN_SCRIPTS
-from shmcache.server.common.acl.keys import WRITE, uses
 
 from .aof_commands import (
     postpone_ttls,
@@ -138,7 +145,7 @@ class Replay:
             case _:
                 if not has_arity(TABLE[name], command):
                     raise ValueError(name)
-                add_prefix(prefix, TABLE[name], command)
+                command = with_prefix(prefix, command)
                 if name in RUN_SCRIPTS:
                     # Redis before 5.0 logs scripts, not their effects. They may write undeclared keys too.
                     self._lose_written(name, command, "key written by a script")
@@ -155,7 +162,7 @@ class Replay:
 
     def _lose_written(self, name: str, command: Command, reason: str) -> bool:
         """False if the command names no key that it writes."""
-        written = [key for key, use in uses(TABLE[name], command) if use.kind & WRITE]
+        written = [command[at] for at, _, needs in key_uses(command) if needs & KEY_WRITE]
         for key in written:
             self._lose(key, reason)
         return bool(written)

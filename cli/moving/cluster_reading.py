@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from shmcache._engine import read_dump, split_dump
+from shmcache._engine import ANY_OTHER_DATABASE, read_dump, split_dump
 from shmcache.errors import Unavailable, WrongSet
 from shmcache.limits import (
     EXPORT_BATCH_BYTES,
@@ -12,7 +12,6 @@ from shmcache.limits import (
     MOVED_PAGE_BYTES,
     MOVED_PAGE_ELEMENTS,
 )
-from shmcache.protocol.databases import ANY_OTHER
 
 from ..common.connection import open_client, router_shards
 from ..common.sets import Node, Primary, Sets, naming_set
@@ -60,7 +59,7 @@ def _key_count(primary: Primary) -> int:
 
 def _scanned(node: Node) -> Iterator[Record]:
     with open_client(node.url, max(node.timeout, EXPORT_TIMEOUT_S)) as client:
-        for pattern in (b"*", ANY_OTHER + b"*"):
+        for pattern in (b"*", ANY_OTHER_DATABASE + b"*"):
             cursor = None
             while cursor != 0:
                 cursor, keys = client.scan(cursor or 0, pattern, EXPORT_SCAN_KEYS)

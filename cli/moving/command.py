@@ -140,7 +140,7 @@ def import_(
 
 def report(loader: Any, as_json: bool, **more: Any) -> None:
     """What became of it, and the exit code."""
-    from shmcache.protocol.databases import split
+    from shmcache._engine import split_database
     from shmcache.protocol.shown import shown
 
     from ..common.reply import quoted
@@ -148,7 +148,7 @@ def report(loader: Any, as_json: bool, **more: Any) -> None:
 
     counts = loader.counts
     for stored, reason in loader.named:
-        database, key = split(stored)
+        database, key = split_database(stored)
         where = f" of database {database}" if database else ""
         print(f"shmcache: not copied: {quoted(key[:200])}{where}: {shown(reason)}", file=sys.stderr)
     if counts.other[EVICTED]:

@@ -13,10 +13,9 @@ from typing import Any, BinaryIO, Final
 import msgpack
 import zstandard
 
-from shmcache._engine import EngineError, make_dump, read_dump
+from shmcache._engine import EngineError, make_dump, read_dump, split_database
 from shmcache.errors import ShmcacheError
 from shmcache.limits import MOVED_READ_BYTES, MOVED_RECORD_BYTES_MAX
-from shmcache.protocol.databases import split
 
 from ..common.files import UNREADABLE
 from .records import COLLECTIONS, Record, stored_key
@@ -58,7 +57,7 @@ class StreamWriter:
     def write(self, record: Record) -> None:
         """One key, or one more page of its elements."""
         assert record.value is not None
-        database, key = split(record.key)
+        database, key = split_database(record.key)
         item: dict[str, Any] = {}
         self._put_bytes(item, "key", key)
         if database:
@@ -209,7 +208,7 @@ def _record(item: dict[str, Any], name: str, line: int) -> Record:
         raise BadStream(name, line, "db is not a database number")
     key = _data(item, "key", name, line)
     # Version 1 has keys of other databases as they are stored.
-    stored = stored_key(database, key) if database or not split(key)[0] else key
+    stored = stored_key(database, key) if database or not split_database(key)[0] else key
     if stored is None:
         return Record(key, f"{kind} of database {database}", None, 0)
     known, append = kind.strip().lower(), bool(item.get("append"))

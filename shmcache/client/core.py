@@ -11,12 +11,11 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self
 
-from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired
+from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired, without_prefixes
 from ..errors import CommandFailed, ConfigError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL, Args
-from ..protocol.database_keys import OF_ALL_KEYS, leave
-from ..protocol.databases import COUNT
+from ..protocol.databases import COUNT, OF_ALL_KEYS
 from ..protocol.wire.needs import Ack
 from .commands.methods import CommandMethods
 from .commands.server_methods import ServerMethods
@@ -238,7 +237,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         return NOT_READ
 
     def _finished(self, args: tuple[Any, ...], result: Any) -> Any:
-        return finish(args, leave(args[0], result) if self._database else result, self.decode_responses)
+        return finish(args, without_prefixes(args, result) if self._database else result, self.decode_responses)
 
     def _open_steps(self, timeout: float | None = None) -> Generator[Step, Any, None]:
         yield from self._route.prepare(self._deadline(timeout))

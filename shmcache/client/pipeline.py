@@ -5,10 +5,9 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, Self
 
-from .._engine import Detour, EngineError
+from .._engine import Detour, EngineError, without_prefixes
 from ..errors import DataError, ResponseError, ShmcacheError
 from ..protocol.commands import LOCAL, SINGLE_KEY, Args
-from ..protocol.database_keys import leave
 from ..protocol.databases import bare
 from .commands.methods import CommandMethods
 from .core import LOCAL_SWEEPS, ClientCore
@@ -226,7 +225,7 @@ class PipelineCore(CommandMethods):
         if self._is_guarded:
             commands, results = commands[1:], results[1:]
         if self._client._database:
-            results = [leave(command[0], result) for command, result in zip(commands, results, strict=True)]
+            results = [without_prefixes(command, result) for command, result in zip(commands, results, strict=True)]
         if raise_on_error and not _NO_ERRORS.issuperset(map(type, results)):
             for number, result in enumerate(results, 1):
                 if isinstance(result, Exception):

@@ -6,9 +6,9 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import Any
 
+from .._engine import split_database
 from ..errors import ShmcacheError
 from ..limits import HOT_KEYS_MAX
-from ..protocol import databases
 from ..protocol.shm.directory import Directory
 from .samples import open_samplers
 
@@ -106,7 +106,7 @@ class HotKeys:
             database, name = None, b"(missing key %016x)" % key_hash
             if (last := known.get(key) if stored is None else stored) is not None:
                 self._names[key] = last
-                database, name = databases.split(last)
+                database, name = split_database(last)
             rows.append({
                 "name": name, "database": database, "shard": shard, "missing": stored is None, "share": own / total,
                 "ops_per_s": own / total * rate, "write_share": writes / own, "samples": samples,

@@ -9,10 +9,9 @@ from contextlib import closing, suppress
 from operator import itemgetter
 from typing import Any, Final
 
-from .._engine import SURVEY_STRETCHES, Busy, Retired, Survey
+from .._engine import SURVEY_STRETCHES, Busy, Retired, Survey, split_database
 from ..errors import ConfigError, ShmcacheError, Unavailable
 from ..limits import SURVEY_GLOBS_MAX, SURVEY_IDS_MAX, SURVEY_PATTERNS_MAX, SURVEY_SAMPLE_ENTRIES
-from ..protocol import databases
 from ..protocol.attach import open_reader
 from ..protocol.shm.directory import Directory, ShardRecord
 from ..protocol.wire.control import Call, Caller
@@ -63,7 +62,7 @@ def survey(
     # A pattern that was asked for keeps its row, however small it is.
     groups.sort(key=lambda group: (group[1] not in globs, -sum(group[2][1]), group[:2]))
     listed = max(patterns, len(found["matched"]))
-    rows, measured = [], {databases.split(row[0]) for row in found["largest"]}
+    rows, measured = [], {split_database(row[0]) for row in found["largest"]}
     for database, name, tally in groups[:listed]:
         # A pattern without a wildcard is one key, whatever its chance to be in the sample was.
         is_key = b"*" not in name and (name not in globs or set(name).isdisjoint(b"?["))
@@ -114,7 +113,7 @@ def _figures(tallies: Iterable[Tally], step: int) -> dict[str, Any]:
 
 
 def _key(stored: bytes, kind: str, size: int, elements: int | None) -> dict[str, Any]:
-    database, name = databases.split(stored)
+    database, name = split_database(stored)
     return {"name": name, "database": database, "type": kind, "bytes": size, "elements": elements}
 
 

@@ -6,19 +6,17 @@ table.
 """
 
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from .. import _engine
-from .._engine import CommandSpec, key_slot, key_slots
+from .._engine import CommandSpec, key_positions, key_slot, key_slots
 from ..errors import CommandFailed, CrossSlot, ResponseError
 from .info import merge_info
 from .numbers import cursor as read_cursor
-from .numbers import integer
 from .scripts import RUN_SCRIPTS, SCRIPT_COMMANDS, merge_scripts
 from .shm.slot_table import SlotTable
-from .waits import wait_at
 from .wire import frames
 from .wire.plans import plan_tag
 
@@ -30,20 +28,11 @@ LOCAL: Final = frozenset(spec.name for spec in _engine.COMMANDS if "local" in sp
 BLOCKING_MOVES: Final = frozenset(name for name, spec in TABLE.items() if "blocking" in spec.flags and spec.last_key == 2)
 """They wait for their first key only, and push what they pop to the second."""
 READ_ONLY: Final = frozenset(spec.name for spec in TABLE.values() if "write" not in spec.flags)
-REPEATABLE: Final = READ_ONLY | {spec.name for spec in TABLE.values() if "idempotent" in spec.flags}
-"""Commands that may be sent again when their answer was lost."""
 LOOK_FURTHER: Final = frozenset(spec.name for spec in TABLE.values() if spec.named[0])
-"""Commands with more keys than their rows name."""
+"""Commands whose options name keys or key patterns."""
 SINGLE_KEY: Final = frozenset(
     spec.name for spec in TABLE.values() if spec.first_key == 1 and spec.last_key == 1 and not spec.numkeys and spec.name not in LOOK_FURTHER
 )
-
-_CONDITIONS: Final = frozenset(
-    spelling
-    for word in ("NX", "XX", "GET", "IFSTAMP", "IFEQ", "IFNE", "IFDEQ", "IFDNE")
-    for spelling in (word, word.encode(), word.lower().encode())
-)
-"""Options of SET that make a repetition answer, or do, something else."""
 
 FLUSHES: Final = frozenset({"FLUSHALL", "FLUSHDB"})
 SWEEP: Final = "SWEEP"
@@ -115,70 +104,9 @@ def lookup(name: str) -> CommandSpec:
         raise CommandFailed("ERR", f"unknown command '{name}'") from None
 
 
-def key_positions(spec: CommandSpec, args: Args) -> Sequence[int]:
-    """Indexes of the keys in `args`, whose index 0 is the name."""
-    fixed = range(0)
-    if spec.first_key:
-        last = spec.last_key if spec.last_key > 0 else len(args) + spec.last_key
-        fixed = range(spec.first_key, min(last, len(args) - 1) + 1, max(1, spec.key_step))
-    if spec.keys_after[0]:
-        return _all_after(spec, args) or fixed if spec.first_key else _half_after(spec, args)
-    if not spec.numkeys:
-        return fixed
-    count = integer(args[spec.numkeys]) or 0 if len(args) > spec.numkeys else 0
-    first, step = spec.numkeys + 1, max(1, spec.key_step)
-    # A map at the end is no argument (scripts.py).
-    end = len(args) - (type(args[-1]) is dict)
-    return [*fixed, *range(first, min(first + max(0, count) * step, end), step)]
-
-
-def options_of(spec: CommandSpec, args: Args, at: int = 1) -> Iterator[tuple[int, str]]:
-    """Indexes and names of the options of a command with `keys_after`, up to the word and that included; what follows may seem to be more of them."""
-    counts = dict(spec.keys_after[1])
-    while at < len(args):
-        word = args[at].upper() if type(args[at]) is str else args[at].upper().decode("latin-1") if type(args[at]) is bytes else ""
-        yield at, word
-        at += 1 + counts.get(word, 0)
-
-
-def _all_after(spec: CommandSpec, args: Args) -> range:
-    """Indexes of all that follows the word, which stands among options behind the arguments that there must be."""
-    begin = abs(spec.arity)
-    for at, word in options_of(spec, args, begin):
-        if word == spec.keys_after[0]:
-            return range(at + 1, len(args))
-    return range(0)
-
-
-def _half_after(spec: CommandSpec, args: Args) -> range:
-    """Indexes of the first half of what follows the word."""
-    for at, word in options_of(spec, args):
-        if word == spec.keys_after[0]:
-            return range(at + 1, at + 1 + (len(args) - at - 1) // 2)
-    return range(0)
-
-
-def keys_in(spec: CommandSpec, args: Args) -> list[Any]:
+def keys_in(args: Args) -> list[Any]:
     """The keys of a command; none where their number is wrong."""
-    return [args[at] for at in key_positions(spec, args)]
-
-
-def is_repeatable(args: Args) -> bool:
-    """Whether the command may be sent again when its answer was lost.
-
-    The table speaks of the worst options of a command; SET without a condition and without GET is harmless.
-    So is SET with WAIT, which knows its holder.
-    """
-    if args[0] in REPEATABLE:
-        # A second swap would undo the first.
-        return args[0] != "FLUSHDB" or len(args) < 4
-    return args[0] == "SET" and (
-        len(args) == 3
-        or _CONDITIONS.isdisjoint(
-            option.upper() if isinstance(option, str) else option for option in args[3:]
-        )
-        or wait_at("SET", args) > 0
-    )
+    return [args[at] for at in key_positions(args)]
 
 
 def request_flags(commands: Sequence[Sequence[Any]], *, only_reads: bool) -> int:
@@ -257,7 +185,7 @@ def plan(args: Args, slots: SlotMap, *, by_shard: bool = False) -> Plan:
     arguments is left to the server to refuse.
     """
     spec = lookup(args[0])
-    positions = key_positions(spec, args)
+    positions = key_positions(args)
     if spec.split == "cursor":
         return _plan_cursor(args, slots)
     if not positions or not has_arity(spec, args):

@@ -1,22 +1,29 @@
-"""Databases as the Redis port has them: names of their keys (engine/shm/src/databases.rs). No I/O."""
+"""Databases: all lie in one keyspace, and the keys of those after 0 have a prefix. No I/O.
 
-from typing import Final
+The engine adds and removes prefixes (`with_prefix`, `without_prefixes`, `split_database`).
+"""
 
-from .._engine import DATABASE_PREFIXES
+from typing import Any, Final
+
+from .._engine import DATABASE_PREFIXES, EXACT_KEYSPACE, split_database
+from .info import parse_info
 
 COUNT: Final = len(DATABASE_PREFIXES)
-ANY_OTHER: Final = DATABASE_PREFIXES[1].replace(b"\x01", b"?")
-"""As the beginning of a pattern: any database but 0."""
-_PREFIX_BYTES: Final = len(DATABASE_PREFIXES[1])
-_NUMBERS: Final = {prefix: number for number, prefix in enumerate(DATABASE_PREFIXES) if number}
-
-
-def split(key: bytes) -> tuple[int, bytes]:
-    """The database that a stored key is of, and the key as its clients know it."""
-    number = _NUMBERS.get(key[:_PREFIX_BYTES], 0)
-    return (number, key[_PREFIX_BYTES:]) if number else (0, key)
+OF_ALL_KEYS: Final = frozenset({"DBSIZE", "FLUSHDB", "RANDOMKEY"})
+"""Commands about a whole database, which a shard answers for database 0 only."""
+RANDOM_CURSOR_BITS: Final = 48
+"""Every number of this size is a valid SCAN cursor. RANDOMKEY in another database starts at a random one."""
+COUNT_KEYS: Final = ("INFO", EXACT_KEYSPACE)
+"""The command whose result `size_of` reads."""
 
 
 def bare(key: bytes) -> bytes:
     """A stored key as its clients know it."""
-    return split(key)[1]
+    return split_database(key)[1]
+
+
+def size_of(database: int, info: Any) -> int | None:
+    """The number of keys in a database. None if an older server does not count by database."""
+    found = parse_info(info)
+    sizes: list[int] = [found.get(f"db{number}", {"keys": 0})["keys"] for number in range(COUNT)]
+    return sizes[database] if sum(sizes) == found["keys"] else None

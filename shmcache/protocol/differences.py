@@ -186,11 +186,6 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "The expiry of a hash field does not count as a change, nor does a command that leaves the key as it "
         "was. Creating or deleting a stream's group or consumer (XGROUP, XREADGROUP) does count.",
     ),
-    (
-        "DBSIZE",
-        "On the Redis port, it counts key by key once a database other than 0 is in use. In database 0 of "
-        "the Python client, it counts the keys of all databases.",
-    ),
     ("FLUSHDB", "Once a database other than 0 is in use, it deletes key by key while all clients wait."),
     ("SWAPDB", "It moves key by key while all clients wait, with a keyspace notification for each key."),
     (

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .commands import TABLE, key_positions, options_of
+from .._engine import key_positions, option_position
+from .commands import TABLE
 from .numbers import integer
 
 NAMES: Final = frozenset(name for name, spec in TABLE.items() if spec.keys_after[0])
@@ -23,26 +24,20 @@ class StreamRead:
     @classmethod
     def of(cls, args: Sequence[Any]) -> "StreamRead":
         """Of one that is malformed as much as there is: the server says what is wrong with it."""
-        places = key_positions(TABLE[args[0]], args)
+        places = key_positions(args)
         first = places[0] if places else len(args)
         return cls((*args[:first],), (*args[first : first + len(places)],), (*args[first + len(places) :],))
 
     @property
     def block_ms(self) -> int | None:
         """How long it may wait, 0: for ever; None: not at all. What is no such number waits not at all: it is refused."""
-        for at, word in options_of(TABLE[self.options[0]], self.options):
-            if word == "BLOCK" and at + 1 < len(self.options):
-                ms = integer(self.options[at + 1])
-                return ms if ms is not None and ms >= 0 else None
-        return None
+        ms = integer(self.options[at]) if (at := option_position(self.args, "BLOCK")) else None
+        return ms if ms is not None and ms >= 0 else None
 
     @property
     def group(self) -> Any:
         """Whose members take entries from each other; None if it has none."""
-        for at, word in options_of(TABLE[self.options[0]], self.options):
-            if word == "GROUP" and at + 1 < len(self.options):
-                return self.options[at + 1]
-        return None
+        return self.options[at] if (at := option_position(self.args, "GROUP")) else None
 
     @property
     def unsettled(self) -> list[Any]:

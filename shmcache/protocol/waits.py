@@ -3,42 +3,28 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
-from .._engine import MAX_KEY_BYTES
+from .._engine import MAX_KEY_BYTES, option_position
 from ..errors import ProtocolError
 from .numbers import integer
 from .wire import codec, frames
 
 SUPERSEDED: Final = "SUPERSEDED"
 """Code of the reply to a waiting request whose holder has asked again."""
-_OPTIONS_FROM: Final = {"SET": 3, "LEASE": 4}
 _NEVER_WAIT: Final = frames.TRANSACTION | frames.READ_ONLY | frames.CONTROL | frames.SCRIPTS
 _REQUEST_BYTES: Final = 2 * MAX_KEY_BYTES
 _OPTIONS_BYTES: Final = 64
 """WAIT stands so close to a request's end, unless options are repeated."""
 
 
-def wait_at(name: str, args: Sequence[Any]) -> int:
-    """The index of the number behind WAIT; 0 if the command has none."""
-    found = 0
-    indexes = iter(range(_OPTIONS_FROM.get(name, len(args)), len(args) - 1))
-    for at in indexes:
-        word = args[at].decode("latin-1") if isinstance(args[at], bytes) else str(args[at])
-        if word.upper() in ("IFEQ", "IFNE", "IFDEQ", "IFDNE"):
-            next(indexes, None)
-        elif word.upper() == "WAIT":
-            found = at + 1
-    return found
-
-
 def wait_ms(commands: Sequence[Sequence[Any]]) -> int:
     """How long a batch may wait."""
-    at = wait_at(commands[0][0], commands[0]) if len(commands) == 1 else 0
+    at = option_position(commands[0], "WAIT") if len(commands) == 1 else 0
     return max(0, integer(commands[0][at]) or 0) if at else 0
 
 
 def with_wait(args: Sequence[Any], ms: int) -> tuple[Any, ...]:
     """A command that has WAIT, with another time."""
-    at = wait_at(args[0], args)
+    at = option_position(args, "WAIT")
     return (*args[:at], ms, *args[at + 1 :])
 
 

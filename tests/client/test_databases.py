@@ -88,3 +88,26 @@ def test_a_transaction_with_a_command_about_all_keys_stays_one(instance: Running
         assert ours.get("b") is None
         assert pipeline.randomkey().set("b", 1).dbsize().flushdb().dbsize().execute() == [b"a", True, 2, True, 0]
         assert zero.dbsize() == 1
+
+
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_dbsize_counts_one_database_without_a_scan(instance: RunningInstance, way: str):
+    def walks():
+        stats = port.info("commandstats")
+        return [stats.get(f"cmdstat_{name}") for name in ("scan", "keys")]
+
+    with (
+        redis.Redis(port=instance.resp_port, db=1) as port,
+        shmcache.connect(getattr(instance, way), db=1) as one,
+        shmcache.connect(getattr(instance, way)) as zero,
+    ):
+        zero.flushall()
+        zero.mset(dict.fromkeys(range(500), 0))
+        one.mset(dict.fromkeys(range(7), 1))
+        before = walks()
+        assert (zero.dbsize(), one.dbsize(), port.dbsize()) == (500, 7, 7)
+        assert one.pipeline(transaction=True).set("a", 1).set("b", 1).delete(0).dbsize().execute()[-1] == 8
+        assert one.eval("redis.call('DEL', 'a') return redis.call('DBSIZE')", 0) == 7
+        assert walks() == before
+        instance.kill_worker()
+        assert (zero.dbsize(), one.dbsize(), port.dbsize()) == (500, 7, 7)

@@ -4,10 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from shmcache._engine import is_repeatable
 from shmcache.client.routing.policy import Next, Silence, after_silence, retry_delay
 from shmcache.client.routing.url import Address, parse
 from shmcache.errors import ConfigError, CrossSlot
-from shmcache.protocol.commands import SlotMap, is_repeatable, pack_cursor, plan, unpack_cursor
+from shmcache.protocol.commands import SlotMap, pack_cursor, plan, unpack_cursor
 
 SLOTS = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
 
@@ -69,6 +70,10 @@ def test_repeatable() -> None:
     assert not is_repeatable(("SET", "k", 1, "NX"))
     assert not is_repeatable(("SET", "k", 1, b"get"))
     assert not is_repeatable(("INCR", "k"))
+    assert is_repeatable(("SET", "k", "holder", "nx", "Wait", 5))
+    assert not is_repeatable(("SET", "k", 1, "IFEQ", "wait"))
+    assert is_repeatable(("EVAL_RO", "return 1", 0)) and is_repeatable(("SCRIPT", "LOAD", "return 1"))
+    assert not is_repeatable(("EVAL", "return 1", 0)) and not is_repeatable(("NOSUCH",))
 
 
 def test_addresses() -> None:

@@ -359,3 +359,18 @@ def test_no_sockets_are_left(url: str) -> None:
             with pytest.raises(ShmcacheError):
                 cache.execute_command("GET")
     wait_until(lambda: descriptors() <= before + 3, 5, "descriptors are given back")
+
+
+@pytest.mark.parametrize("option", ["NX", "Nx", b"nX", b"Get"])
+def test_a_conditional_set_is_not_repeated_after_the_death_of_its_worker(option):
+    """The reply waits for a replica that does not exist, so the worker dies between the write and the reply."""
+    with (
+        running_instance(workers=1, relay_listen="tcp://127.0.0.1:0") as instance,
+        shmcache.connect(instance.url, ack=1, ack_timeout=60, timeout=60) as client,
+        shmcache.connect(instance.url) as reader,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        result = pool.submit(client.execute_command, "SET", "k", "v", option)
+        wait_until(lambda: reader.get("k"), 10, "the write")
+        instance.kill_worker()
+        assert isinstance(result.exception(20), OutcomeUnknown)

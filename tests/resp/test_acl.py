@@ -462,3 +462,13 @@ def test_a_change_costs_what_it_changes(tmp_path: Path):
     assert not {"half", "user7"} & other.users.keys()
     for shared in (one, other, late):
         shared.close()
+
+
+def test_each_key_is_checked_whatever_it_is_called(guarded: RunningInstance, admin: redis.Redis):
+    admin.execute_command("ACL", "SETUSER", "few", "on", ">pw", "+@all", "~a", "~v", "~store", "%W~w")
+    with connect(guarded, "few", "pw") as client:
+        for allowed in ("MSETEX 2 a secret v secret", "SORT store STORE store", "SET w get"):
+            assert "NoPermission" not in str(answer(client, *allowed.split())), allowed
+        for denied in ("MSETEX 2 a v secret v", "SORT store BY store STORE by", "SET w 1 IFDEQ 0123456789abcdef"):
+            assert "NoPermission" in answer(client, *denied.split()), denied
+    assert not admin.exists("secret", "by")

@@ -9,9 +9,8 @@ import msgpack
 import pytest
 import redis
 
-from shmcache._engine import Rights
+from shmcache._engine import Rights, key_positions
 from shmcache.errors import CommandFailed
-from shmcache.protocol.commands import TABLE, key_positions
 from shmcache.protocol.scripts import ANYBODY, Requester, for_caller, is_told, split_caller
 from shmcache.server.common.acl.passing import packed
 from shmcache.server.gateway.acl.users import User
@@ -272,9 +271,10 @@ def test_what_cannot_be_read_allows_nothing():
 
 
 def test_a_map_at_the_end_is_no_key():
-    plain = ["EVAL", b"return 1", b"9", b"a", b"b"]
+    plain = ["EVAL", b"return 1", b"2", b"a", b"b"]
     command = for_caller(plain, Requester(b"rights", 3, True))
-    assert list(key_positions(TABLE["EVAL"], command)) == [3, 4]  # type: ignore[arg-type]
+    assert list(key_positions(command)) == [3, 4]
+    assert key_positions([*command[:2], b"3", *command[3:]]) == []
     assert split_caller(command) == (plain, Requester(b"rights", 3, True)) and is_told(command)
     assert for_caller(plain, ANYBODY) == plain and split_caller(plain) == (plain, ANYBODY) and not is_told(plain)
     for wrong in ([{"as": b""}], ["EVAL", {"as": "text"}], ["EVAL", {"db": 16}], ["EVAL", {"db": "1"}], ["EVAL", {"tell": 1}], ["EVAL", {"other": 1}]):

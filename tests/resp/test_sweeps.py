@@ -10,7 +10,8 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.protocol.commands import SlotMap, is_repeatable, plan
+from shmcache._engine import is_repeatable
+from shmcache.protocol.commands import SlotMap, plan
 from tests.support.instance import RunningInstance, remove_objects, running_instance
 
 KEYS = [f"k{number}" for number in range(1500)]

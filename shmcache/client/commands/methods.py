@@ -372,7 +372,7 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
 
     # --- server -----------------------------------------------------------------------------------
     def dbsize(self, *, timeout: Timeout = None) -> Any:
-        """Return the number of keys. In database 0, the keys of all databases count."""
+        """Return the number of keys in the client's database."""
         return self._run(("DBSIZE",), timeout)
 
     def flushall(self, asynchronous: bool = False, *, timeout: Timeout = None) -> Any:

@@ -7,9 +7,8 @@ from array import array
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, NoReturn, Protocol
 
-from ..._engine import Detour, Dispatcher, LinePool
+from ..._engine import Detour, Dispatcher, LinePool, without_prefixes
 from ...protocol.commands import SINGLE_KEY
-from ...protocol.database_keys import leave
 from ...protocol.wire.plans import with_epoch
 from ..routing.access import Access
 from ..routing.exchange import batch_bytes
@@ -118,6 +117,6 @@ def calling(native: Dispatcher, database: int, decode: bool) -> Call:
         stored = entered(database, args := plain(args))
         if args[0] in SINGLE_KEY and not decode:
             return native.call(stored, timeout)
-        return finish(args, leave(args[0], native.call(stored, timeout, True)), decode)
+        return finish(args, without_prefixes(args, native.call(stored, timeout, True)), decode)
 
     return call

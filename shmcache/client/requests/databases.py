@@ -4,10 +4,9 @@ import random
 from collections.abc import Generator
 from typing import Any, Final
 
-from ..._engine import DATABASE_PREFIXES, Reader
+from ..._engine import DATABASE_PREFIXES, Reader, with_prefix
 from ...protocol.commands import SINGLE_KEY, SWEEP, TABLE, has_arity
-from ...protocol.database_keys import OF_ALL_KEYS, RANDOM_CURSOR_BITS, enter
-from ...protocol.databases import bare
+from ...protocol.databases import COUNT_KEYS, OF_ALL_KEYS, RANDOM_CURSOR_BITS, bare, size_of
 from ...protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from ..routing.exchange import Deadline, Step
 from ..routing.routes import LocalRoute, RouterRoute
@@ -63,9 +62,7 @@ def entered(database: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
     if spec.name in RUN_SCRIPTS or spec.name in OF_ALL_KEYS:
         # A worker does that itself: it is told the database.
         return (*for_caller([*args], Requester(database=database)),)
-    words = [args[0], *(part if type(part) is bytes else str(part).encode() for part in args[1:])]
-    enter(database, spec, words)
-    return (*words,)
+    return (*with_prefix(DATABASE_PREFIXES[database], args),)
 
 
 def all_keys_steps(
@@ -78,6 +75,10 @@ def all_keys_steps(
     if name == "FLUSHDB":
         yield from flush_steps(route, database, lambda: deadline, options)
         return "OK"
+    if name == "DBSIZE":
+        size = size_of(database, (yield from command_steps(route, COUNT_KEYS, deadline, options)))
+        if size is not None:
+            return size
     # RANDOMKEY starts anywhere and wraps around once, so that every key can be chosen.
     wraps = name == "RANDOMKEY"
     cursor, found = random.getrandbits(RANDOM_CURSOR_BITS) if wraps else 0, set()

@@ -7,7 +7,7 @@ from typing import Any
 
 from ...errors import ResponseError
 from ...protocol.commands import LOCAL, READ_ONLY, Args
-from ...protocol.database_keys import OF_ALL_KEYS
+from ...protocol.databases import OF_ALL_KEYS
 from ..routing.exchange import Deadline, Steps
 from ..routing.routes import LocalRoute, RouterRoute
 from .batches import Results

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
-from ..._engine import DATABASE_PREFIXES, MAX_DECISION_SHARDS, MAX_TRANSACTION_COMMANDS
+from ..._engine import DATABASE_PREFIXES, MAX_DECISION_SHARDS, MAX_TRANSACTION_COMMANDS, key_positions
 from ...errors import (
     CacheTimeout,
     LimitExceeded,
@@ -36,7 +36,6 @@ from ...protocol.commands import (
     SlotMap,
     cross_slot,
     has_arity,
-    key_positions,
     lookup,
     plan,
     request_flags,
@@ -114,7 +113,7 @@ def _is_anywhere(command: Args, planned: Plan) -> bool:
     return (
         len(planned.parts) == 1
         and spec.split != "cursor"
-        and not (has_arity(spec, command) and key_positions(spec, command))
+        and not (has_arity(spec, command) and key_positions(command))
     )
 
 

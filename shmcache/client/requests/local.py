@@ -12,7 +12,6 @@ from ...protocol.commands import (
     SlotMap,
     cursor_number,
     keys_in,
-    lookup,
     pack_cursor,
     scan_rest,
     slots_of_keys,
@@ -105,7 +104,7 @@ _LOOKS: Final = 10
 
 def _is_spread(args: Args, slots: SlotMap) -> bool:
     """Whether the keys lie in several shards."""
-    keys = keys_in(lookup(args[0]), args)
+    keys = keys_in(args)
     return slots.shards > 1 and len({slots.shard_of[slot] for slot in slots_of_keys(keys)}) > 1
 
 

@@ -4,9 +4,9 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
+from ..._engine import pattern_positions
 from ...errors import CrossSlot, ResponseError
-from ...protocol.commands import LOOK_FURTHER, TABLE, Args, has_arity, key_positions, slots_of_keys
-from ...protocol.database_keys import stored_at
+from ...protocol.commands import LOOK_FURTHER, TABLE, Args, has_arity, keys_in, slots_of_keys
 from ...protocol.info import merge_info
 from ...protocol.scripts import merge_scripts
 from ...protocol.wire.slot_owners import SlotOwners
@@ -81,17 +81,12 @@ def keys_of(args: Args) -> list[Any]:
     spec = TABLE.get(args[0])
     if spec is None or not has_arity(spec, args):
         return []
-    keys = [args[at] for at in key_positions(spec, args)]
-    if spec.name in LOOK_FURTHER:
-        words = list(map(word, args))
-        keys += [words[at] for at in stored_at(spec, words)]
-        begin, _, options = spec.named
-        for option, pattern in zip(words[begin:], words[begin + 1 :], strict=False):
-            if option.upper() in options and b"*" in pattern:
-                tag, brace, _ = pattern.partition(b"*")[0].partition(b"{")[2].partition(b"}")
-                if not (tag and brace):
-                    raise cross_sets(f"{spec.name} with a pattern")
-                keys.append(pattern)
+    keys = keys_in(args)
+    for pattern in [word(args[at]) for at in pattern_positions(args)] if spec.name in LOOK_FURTHER else ():
+        tag, brace, _ = pattern.partition(b"*")[0].partition(b"{")[2].partition(b"}")
+        if not (tag and brace):
+            raise cross_sets(f"{spec.name} with a pattern")
+        keys.append(pattern)
     return keys
 
 

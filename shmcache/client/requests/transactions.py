@@ -58,7 +58,7 @@ def _lowest_slot(commands: Sequence[Args], slots: SlotMap) -> int:
     of_keys: set[int] = set()
     for command in commands:
         spec = lookup(command[0])
-        of_keys.update(slots_of_keys(keys_in(spec, command) if has_arity(spec, command) else []))
+        of_keys.update(slots_of_keys(keys_in(command) if has_arity(spec, command) else []))
         if "all_shards" in spec.flags:
             of_keys.add(slots.slot_of[0])
     return min(of_keys, key=slots.shard_of.__getitem__, default=slots.slot_of[0])

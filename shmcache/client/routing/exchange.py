@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
+from ..._engine import is_repeatable
 from ...errors import (
     REPLICA,
     CacheTimeout,
@@ -35,7 +36,7 @@ from ...limits import (
     OPTIONS_BYTES_MAX,
     REQUEST_BYTES_SOFT_MAX,
 )
-from ...protocol.commands import READ_ONLY, Args, is_repeatable
+from ...protocol.commands import READ_ONLY, Args
 from ...protocol.waits import wait_ms, with_wait
 from ...protocol.wire import frames
 from ...protocol.wire.clocks import RemoteClock

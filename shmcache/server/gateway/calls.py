@@ -4,14 +4,14 @@ import time
 from functools import partial
 from typing import Any
 
+from ..._engine import DATABASE_PREFIXES, with_prefix, without_prefixes
 from ...client.pubsub.hub import asking
 from ...errors import ShmcacheError
-from ...protocol.database_keys import leave
 from ...protocol.subcommands import full_name
 from ...protocol.waits import wait_ms
 from . import busy, databases, leasing, monitoring, pausing
 from .connection import Connection
-from .replies import NO_REPLY, error_line, shaped
+from .replies import NO_REPLY, encode, error_line
 from .rows import Row, find
 
 
@@ -76,7 +76,7 @@ async def call(client: Connection, args: list[Any]) -> bytes:
     gateway, row = client.gateway, _row(args)
     gateway.guard.keep_up()
     if client.database:
-        databases.enter(client.database, row, args)
+        args = with_prefix(DATABASE_PREFIXES[client.database], args)
     if row.handler is None:
         args[0] = row.name
         return await _of_shards(client, row, args)
@@ -109,4 +109,4 @@ async def _of_shards(client: Connection, row: Row, args: list[Any]) -> bytes:
     result = await gateway.redirected(client, result, [(row, args)])
     if row.name in leasing.NAMES:
         leasing.note(client, args, result)
-    return shaped(client.resp, args, leave(row.name, result) if client.database else result)
+    return encode(without_prefixes(args, result) if client.database else result, client.resp, args)

@@ -4,7 +4,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD, compile_glob
-from .replies import ENCODERS
+from .replies import encode
 
 if TYPE_CHECKING:
     from .commands.tracking_commands import Tracking
@@ -83,7 +83,7 @@ class Connection:
         return found.get(self.id) or State(self.id, 0, 0, "NULL", 0, 0, 0, -1, 0, [], [[], [], []], None, None)
 
     def encode(self, value: Any) -> bytes:
-        return ENCODERS[self.resp](value)
+        return encode(value, self.resp)
 
     def push(self, value: Any) -> None:
         """Send what is no reply to a command."""

@@ -1,4 +1,4 @@
-"""Databases after 0 (protocol/database_keys.py) for connections: what the commands become of one that chose such a database, and what concerns all keys of one."""
+"""Commands that concern all keys of a connection's database."""
 
 import asyncio
 import contextlib
@@ -12,11 +12,9 @@ from ...client.requests.local import read
 from ...client.routing.exchange import Patience
 from ...errors import CommandFailed, ResponseError
 from ...limits import RESP_TIMEOUT_S
-from ...protocol import database_keys
 from ...protocol.commands import SWEEP, Args, scan_rest
-from ...protocol.databases import COUNT, bare
+from ...protocol.databases import COUNT, COUNT_KEYS, RANDOM_CURSOR_BITS, bare, size_of
 from .arguments import integer
-from .rows import Row
 
 _STEP_KEYS: Final = 1_000
 
@@ -29,12 +27,6 @@ def number_of(text: bytes, complaint: str = "value is not an integer or out of r
     return number
 
 
-def enter(database: int, row: Row, args: list[Any]) -> None:
-    """Give the keys of a command the names that they are stored by."""
-    database_keys.enter(database, row, args)
-
-
-# --- what concerns all keys of a database --------------------------------------------------------------
 async def scan(gateway: Any, args: Args) -> list[Any]:
     """The result of SCAN, from shared memory if possible. It continues into the next shards until it has used its COUNT."""
     if (attachment := gateway.attachment()) is not None:
@@ -64,6 +56,8 @@ async def _dbsize(gateway: Any, database: int, args: list[Any]) -> int:
     if not database and not gateway.has_databases():
         size: int = await gateway.ask(*args)
         return size
+    if (counted := size_of(database, await gateway.ask(*COUNT_KEYS))) is not None:
+        return counted
     found: set[bytes] = set()
     async for keys in keys_of(gateway, database):
         found.update(keys)
@@ -104,7 +98,7 @@ async def _randomkey(gateway: Any, database: int, args: list[Any]) -> bytes | No
         return found
     # One step from a random cursor and one from the start: together they cover a small database.
     candidates: set[bytes] = set()
-    for cursor in (random.getrandbits(database_keys.RANDOM_CURSOR_BITS), 0):
+    for cursor in (random.getrandbits(RANDOM_CURSOR_BITS), 0):
         async for keys in keys_of(gateway, database, cursor):
             candidates.update(keys)
             if candidates:

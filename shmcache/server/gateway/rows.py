@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from ..._engine import COMMANDS, OTHERS, CommandSpec
 from ...errors import CommandFailed
-from ...protocol.commands import has_arity, keys_in
+from ...protocol.commands import has_arity
 from ...protocol.scripts import RUN_SCRIPTS
 from ...protocol.subcommands import SUBCOMMANDS, help_lines
 
@@ -32,7 +32,6 @@ class Row(CommandSpec):
         """What answers its subcommands."""
 
     takes = has_arity
-    keys_in = keys_in
 
 
 ROWS: Final = {spec.name: Row(*spec) for spec in (*COMMANDS, *OTHERS) if " " not in spec.name}

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
+from ..._engine import is_repeatable
 from ...client.pubsub.hub import asking
 from ...client.requests.legacy import divide_by_shards
 from ...client.requests.shards import ShardPlanner
@@ -25,7 +26,7 @@ from ...errors import (
     WrongSet,
 )
 from ...limits import RESP_TIMEOUT_S
-from ...protocol.commands import READ_ONLY, SCRIPTED, is_repeatable, slot_of_key
+from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
 from ...protocol.scripts import split_caller
 from ...protocol.wire import codec
 from . import blocking, databases

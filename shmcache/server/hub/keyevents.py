@@ -7,10 +7,18 @@ import contextlib
 from operator import itemgetter
 from typing import Any, Final
 
-from ..._engine import EVENTS, PART_PREFIX, EngineError, LogRecord, LogTailer, Overtaken, decode_records
+from ..._engine import (
+    EVENTS,
+    PART_PREFIX,
+    EngineError,
+    LogRecord,
+    LogTailer,
+    Overtaken,
+    decode_records,
+    split_database,
+)
 from ...errors import InstanceNotFound
 from ...limits import CHANNEL_NAME_BYTES_MAX
-from ...protocol.databases import split
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.regions import opened
 from ...protocol.wire.channels import END, INVALIDATE_CHANNEL
@@ -66,7 +74,7 @@ def events_of(record: LogRecord, letters: str) -> list[tuple[bytes, bytes]]:
         return []
     messages = []
     names = _names(record)
-    database, name_of_key = split(key)
+    database, name_of_key = split_database(key)
     for letter, event in names:
         if letter in letters or ("A" in letters and letter != "n"):
             name = event.encode()

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from ....errors import OutcomeUnknown, ResponseError, ShmcacheError, Unblocked
 from ....limits import CLIENT_PARKED_POLL_MS
-from ....protocol.commands import READ_ONLY, TABLE, Args, keys_in, slot_of_key
+from ....protocol.commands import READ_ONLY, Args, keys_in, slot_of_key
 from ....protocol.connections.plain_sockets import is_monkey_patched
 from ....protocol.wire import codec, frames
 from ....protocol.wire.lines import PARKED, SCHEME
@@ -83,9 +83,7 @@ class _Wait:
     def __init__(self, route: LocalRoute, args: Args, timeout: float) -> None:
         self._route, self._args, self._timeout = route, args, timeout
         self._number = PARKED | next_request_id()
-        self._slot = min(
-            map(slot_of_key, keys_in(TABLE[args[0]], args)), key=route.slots.shard_of.__getitem__
-        )
+        self._slot = min(map(slot_of_key, keys_in(args)), key=route.slots.shard_of.__getitem__)
         self._endpoint = ""
         self.only_reads = args[0] in READ_ONLY
         self.reply: Reply | None = None

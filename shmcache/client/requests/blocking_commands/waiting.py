@@ -39,7 +39,7 @@ def waiting_steps(args: Args, session: Session, park: Callable[[Session, Args, f
             raise Unblocked.by_demotion() if took_writes else result
         if (result is not None and result != []) or until <= time.monotonic():
             return result
-        own = session.of_keys(keys_in(TABLE[args[0]], args))
+        own = session.of_keys(keys_in(args))
         if own.route is not route:
             route, readiness = own.route, None
         parked = NotServed.CANNOT_PARK if park is None else (yield park(own, args, until))
@@ -69,7 +69,7 @@ def waiting_steps(args: Args, session: Session, park: Callable[[Session, Args, f
 
 def _conditions(args: Args) -> list[Condition]:
     if args[0] not in stream_reads.NAMES:
-        keys = [args[1]] if args[0] in BLOCKING_MOVES else keys_in(TABLE[args[0]], args)
+        keys = [args[1]] if args[0] in BLOCKING_MOVES else keys_in(args)
         return [(key, "EXISTS") for key in keys]
     read = stream_reads.StreamRead.of(args)
     if read.group is not None:

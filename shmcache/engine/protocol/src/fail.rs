@@ -8,6 +8,31 @@ pub struct Fail {
     /// First word of the reply.
     pub code: &'static str,
     pub message: Cow<'static, str>,
+    pub reason: Option<Reason>,
+}
+
+/// Tells apart the errors of one code, so that no decision depends on a message (docs/internals/protocol.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    LargerThanMemory,
+    NoFunction,
+    Replica,
+}
+
+impl Reason {
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::LargerThanMemory => "too_large",
+            Reason::NoFunction => "no_function",
+            Reason::Replica => "replica",
+        }
+    }
+
+    pub fn named(name: &str) -> Option<Reason> {
+        [Reason::LargerThanMemory, Reason::NoFunction, Reason::Replica]
+            .into_iter()
+            .find(|reason| reason.name() == name)
+    }
 }
 
 impl Fail {
@@ -23,6 +48,14 @@ impl Fail {
         Fail {
             code,
             message: message.into(),
+            reason: None,
+        }
+    }
+
+    pub fn because(self, reason: Reason) -> Fail {
+        Fail {
+            reason: Some(reason),
+            ..self
         }
     }
 
@@ -46,7 +79,8 @@ impl From<Refused> for Fail {
             Refused::LargerThanMemory => Fail::new(
                 "OOM",
                 "the value is larger than its shard's memory: raise `maxmemory`, or `--memory` at the next start",
-            ),
+            )
+            .because(Reason::LargerThanMemory),
             Refused::NoSpace => Fail::new("NOSPACE", "the host has no memory left for the region (/dev/shm is full)"),
             Refused::NameTooLong => Fail::new(
                 "LIMIT",

@@ -19,9 +19,10 @@ pub mod reply_types;
 pub mod requests;
 mod resolve;
 pub mod resp;
+pub mod rows;
 pub mod scores;
 pub mod sockets;
 pub mod table;
 
-pub use fail::{unserved, Fail, Refused, ASK_OWNER, WIDER, WRONG_SET};
+pub use fail::{unserved, Fail, Reason, Refused, ASK_OWNER, WIDER, WRONG_SET};
 pub use resolve::{resolve, unknown_command, Args};

@@ -2,7 +2,8 @@
 //!
 //! A unit is what runs atomically: a command, a script or a transaction. The Redis port and the Python client share this module.
 
-use crate::number::parse_int;
+use crate::keys::{Words, SET_OPTIONS};
+use crate::rows::Row;
 use crate::table::{Command, Spec};
 use crate::{table, Args};
 use shm::layout::SLOT_COUNT;
@@ -115,16 +116,6 @@ impl SlotMap {
     }
 }
 
-/// Positions of the keys that EVAL, FCALL and their variants declare.
-#[inline]
-pub fn script_keys(args: &Args) -> std::ops::Range<usize> {
-    let count = args.get(2).and_then(|text| parse_int(text)).unwrap_or(0);
-    let keys = usize::try_from(count)
-        .ok()
-        .filter(|&count| count <= args.len().saturating_sub(3));
-    args.len().min(3)..args.len().min(3) + keys.unwrap_or(0)
-}
-
 /// The first units of a pipeline, which may be in flight together without losing their order. The rest waits for their replies.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Wave {
@@ -154,13 +145,16 @@ impl Wave {
 }
 
 /// Whether a command may be sent again after its reply was lost.
-pub fn is_repeatable(spec: &Spec, args: &Args) -> bool {
+pub fn is_repeatable<W: Words + ?Sized>(args: &W) -> bool {
     const CONDITIONS: [&str; 8] = ["NX", "XX", "GET", "IFSTAMP", "IFEQ", "IFNE", "IFDEQ", "IFDNE"];
-    let is_condition = |arg: &&[u8]| CONDITIONS.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()));
+    let Some(spec) = args.word(0, table::find).flatten() else {
+        return Row::named(args).is_some_and(|row| row.is_repeatable);
+    };
     match spec.command {
-        Command::Set => !args.iter().skip(3).any(is_condition),
+        // With WAIT the value names the holder, so the worker recognises a repetition.
+        Command::Set => !SET_OPTIONS.has_any(args, &CONDITIONS) || spec.option_at(args, "WAIT").is_some(),
         // FLUSHDB SWEEP with two databases swaps them.
-        Command::Flushdb => args.len() < 4,
+        Command::Flushdb => args.count() < 4,
         _ => spec.flags & (table::WRITE | table::IDEMPOTENT) != table::WRITE,
     }
 }
@@ -169,7 +163,7 @@ pub fn is_repeatable(spec: &Spec, args: &Args) -> bool {
 #[inline]
 pub fn needs_connection(spec: &Spec, args: &Args) -> bool {
     match spec.command {
-        Command::Set => args.len() > 5 && args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"wait")),
+        Command::Set => args.len() > 5 && spec.option_at(args, "WAIT").is_some(),
         command => matches!(command, Command::Lease | Command::Fill | Command::Leave),
     }
 }

@@ -1,5 +1,6 @@
 //! Replies are written into a sink as they arise: msgpack for the wire, Python objects in the bindings.
 
+use crate::{Fail, Reason};
 use rmp::encode as mp;
 
 pub trait Sink {
@@ -15,6 +16,15 @@ pub trait Sink {
     fn mark(&self) -> usize;
     fn rewind(&mut self, mark: usize);
 
+    /// An error with its reason, where the format has a place for one.
+    fn error_with(&mut self, code: &str, message: &str, _reason: Option<Reason>) {
+        self.error(code, message);
+    }
+
+    fn fail(&mut self, fail: &Fail) {
+        self.error_with(fail.code, &fail.message, fail.reason);
+    }
+
     fn ok(&mut self) {
         self.status("OK");
     }
@@ -26,6 +36,8 @@ pub trait Sink {
 
 /// Type of the msgpack extension that carries an error: data is msgpack `[code, message]`.
 pub const ERROR_EXTENSION: i8 = 1;
+/// The start of its optional third element, the map `{"reason": name}`.
+pub const REASON_FIELD: &[u8] = b"\x81\xa6reason";
 
 /// Whether every result in a batch's reply is an error.
 pub fn is_refused(mut reply: &[u8]) -> bool {
@@ -85,10 +97,18 @@ impl Sink for Vec<u8> {
     }
 
     fn error(&mut self, code: &str, message: &str) {
+        self.error_with(code, message, None);
+    }
+
+    fn error_with(&mut self, code: &str, message: &str, reason: Option<Reason>) {
         let mut data = Vec::with_capacity(code.len() + message.len() + 8);
-        data.array(2);
+        data.array(2 + usize::from(reason.is_some()));
         data.status(code);
         data.status(message);
+        if let Some(reason) = reason {
+            data.extend_from_slice(REASON_FIELD);
+            data.status(reason.name());
+        }
         mp::write_ext_meta(self, data.len() as u32, ERROR_EXTENSION).expect("a Vec takes everything");
         self.extend_from_slice(&data);
     }

@@ -3,6 +3,7 @@
 //!
 //! A type speaks of values of its own kind. Any other stays as it is: ZRANK gives a number, or a `Row` if it was asked for the score, too.
 
+use crate::keys::Words;
 use crate::number::parse_int;
 use crate::table::Spec;
 use Reply::{
@@ -143,28 +144,6 @@ pub const ABOUT_STREAM: Reply = Part(&[
         ]),
     ),
 ]);
-
-/// Arguments of a command, the name first.
-pub trait Words {
-    fn count(&self) -> usize;
-    /// Lend one of them; None if it is no text.
-    fn word<T>(&self, at: usize, take: impl FnOnce(&[u8]) -> T) -> Option<T>;
-
-    fn is(&self, at: usize, name: &str) -> bool {
-        self.word(at, |word| word.eq_ignore_ascii_case(name.as_bytes()))
-            .unwrap_or(false)
-    }
-}
-
-impl Words for [&[u8]] {
-    fn count(&self) -> usize {
-        self.len()
-    }
-
-    fn word<T>(&self, at: usize, take: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        self.get(at).map(|word| take(word))
-    }
-}
 
 impl Spec {
     /// What the result is with these arguments.

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 /// Writes replies as RESP2 or RESP3, each as its type says.
 pub struct RespSink {
     pub out: Vec<u8>,
-    resp3: bool,
+    pub resp3: bool,
     /// Of the reply that comes next, or is being written.
     reply: &'static Reply,
     /// Arrays that are not complete, unless all of the reply is plain.
@@ -52,6 +52,20 @@ impl RespSink {
             b'%' => self.line(b'*', 2 * length as i64),
             _ => self.line(b'*', length as i64),
         }
+    }
+
+    /// Bytes (`$`), verbatim text (`=`), a big number (`(`), an error (`-`) or an integer (`:`), already in its text form.
+    pub fn marked(&mut self, mark: u8, text: &[u8]) {
+        match (mark, self.resp3) {
+            (b'$', _) | (b'=' | b'(', false) => return self.text(text),
+            (b'=', true) => {
+                self.line(mark, text.len() as i64 + 4);
+                self.out.extend_from_slice(b"txt:");
+            }
+            _ => self.out.push(mark),
+        }
+        self.out.extend_from_slice(text);
+        self.out.extend_from_slice(b"\r\n");
     }
 
     pub fn nil_array(&mut self) {

@@ -8,6 +8,7 @@ mod dumps;
 mod errors;
 mod hub;
 mod interrupts;
+mod keys;
 mod line_pool;
 mod lines;
 mod log;
@@ -124,6 +125,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     reading::reader::register(module)?;
     results::register(module)?;
     rows::register(module)?;
+    keys::register(module)?;
     reading::curve::register(module)?;
     regions::register(module)?;
     reading::samples::register(module)?;

@@ -2,27 +2,15 @@
 //! Redis clients have them. What each becomes its type says (`reply_types`).
 
 use crate::convert::bytes_of;
+use crate::keys::{spec_of, PyWords};
 use protocol::reply::Sink;
-use protocol::reply_types::{Reply, Words};
+use protocol::reply_types::Reply;
 use protocol::resp::RespSink;
-use protocol::table::{self, Spec};
-use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
+use protocol::table::Spec;
+use pyo3::exceptions::{PyException, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PySequence, PySet, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PySet, PyString, PyTuple};
 use smallvec::SmallVec;
-
-/// A command as Python has it: a tuple or a list.
-struct PyWords<'a, 'py>(&'a Bound<'py, PyAny>);
-
-impl Words for PyWords<'_, '_> {
-    fn count(&self) -> usize {
-        self.0.len().unwrap_or(0)
-    }
-
-    fn word<T>(&self, at: usize, take: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        bytes_of(&self.0.get_item(at).ok()?, take).ok()
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum For {
@@ -149,10 +137,6 @@ pub fn result_of<'py>(
     }
 }
 
-fn spec_of(args: &Bound<PyAny>) -> Option<&'static Spec> {
-    PyWords(args).word(0, table::find).flatten()
-}
-
 #[pyfunction]
 fn finish<'py>(args: &Bound<'py, PyAny>, result: Bound<'py, PyAny>, decode: bool) -> PyResult<Bound<'py, PyAny>> {
     result_of(spec_of(args), args, result, decode)
@@ -183,32 +167,41 @@ fn finish_all<'py>(commands: &Bound<'py, PyAny>, results: &Bound<'py, PyList>, d
 }
 
 #[pyfunction]
-fn encode_result<'py>(args: &Bound<'py, PyAny>, result: &Bound<'py, PyAny>, resp3: bool) -> PyResult<Bound<'py, PyBytes>> {
+fn encode_reply<'py>(args: &Bound<'py, PyAny>, value: &Bound<'py, PyAny>, resp3: bool, typed: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
     let mut sink = RespSink::new(resp3, 0);
     if let Some(spec) = spec_of(args) {
         sink.expect(spec.reply_to(&PyWords(args)));
     }
-    write(result, &mut sink)?;
+    write(value, typed, &mut sink)?;
     Ok(PyBytes::new(args.py(), &sink.out))
 }
 
-fn write(value: &Bound<PyAny>, out: &mut impl Sink) -> PyResult<()> {
+fn write(value: &Bound<PyAny>, typed: &Bound<PyAny>, out: &mut RespSink) -> PyResult<()> {
+    let elements = |items: &Bound<PyAny>, out: &mut RespSink| items.try_iter()?.try_for_each(|item| write(&item?, typed, out));
     if let Ok(data) = value.cast_exact::<PyBytes>() {
         out.bytes(data.as_bytes());
     } else if value.is_none() {
         out.nil();
-    } else if let Ok(number) = value.cast_exact::<PyInt>() {
-        out.int(number.extract()?);
+    } else if let Some(number) = value.cast_exact::<PyInt>().ok().and_then(|number| number.extract().ok()) {
+        out.int(number);
     } else if let Ok(status) = value.cast_exact::<PyString>() {
         out.status(status.to_str()?);
     } else if value.is_exact_instance_of::<PyList>() || value.is_exact_instance_of::<PyTuple>() {
-        let items = value.cast::<PySequence>()?;
-        out.array(items.len()?);
-        for item in items.try_iter()? {
-            write(&item?, out)?;
-        }
+        out.array(value.len()?);
+        elements(value, out)?;
     } else {
-        return Err(PyTypeError::new_err(format!("not a result: {value:?}")));
+        let (mark, content): (char, Bound<PyAny>) = typed.call1((value,))?.extract()?;
+        match mark {
+            '_' => out.nil_array(),
+            '#' => out.boolean(content.extract()?),
+            ',' => out.float(content.extract()?),
+            '$' | '=' | '(' | '-' | ':' => bytes_of(&content, |text| out.marked(mark as u8, text))?,
+            '|' if !out.resp3 => write(&content.get_item(content.len()? - 1)?, typed, out)?,
+            _ => {
+                out.aggregate(mark as u8, content.len()? / if matches!(mark, '%' | '|') { 2 } else { 1 });
+                elements(&content, out)?;
+            }
+        }
     }
     Ok(())
 }
@@ -216,5 +209,5 @@ fn write(value: &Bound<PyAny>, out: &mut impl Sink) -> PyResult<()> {
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(finish, module)?)?;
     module.add_function(wrap_pyfunction!(finish_all, module)?)?;
-    module.add_function(wrap_pyfunction!(encode_result, module)?)
+    module.add_function(wrap_pyfunction!(encode_reply, module)?)
 }

@@ -1,6 +1,7 @@
 //! The rows of the command table, as `CommandSpec` (`_engine.pyi` says what the fields are).
 
 use protocol::keys::{KeysAfter, NamedKeys};
+use protocol::rows::ROWS;
 use protocol::table::{Other, Spec, COMMANDS, FAMILIES, FLAG_NAMES, OTHERS};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFrozenSet, PyTuple};
@@ -21,11 +22,12 @@ struct Row<'py> {
     named: (usize, Bound<'py, PyTuple>, Bound<'py, PyTuple>),
     group: &'static str,
     access: &'static str,
+    uses: (&'static str, &'static str),
     syntax: &'static str,
 }
 
 fn keys_after(py: Python, after: Option<KeysAfter>) -> PyResult<(&'static str, Bound<PyTuple>)> {
-    let (word, options) = after.map_or(("", [].as_slice()), |KeysAfter { word, options }| (word, options));
+    let (word, options) = after.map_or(("", [].as_slice()), |after| (after.word, after.options.1));
     Ok((word, PyTuple::new(py, options.iter().copied())?))
 }
 
@@ -33,8 +35,12 @@ fn named<'py>(py: Python<'py>, named: Option<&NamedKeys>) -> PyResult<(usize, Bo
     let words = |words: &[&str]| PyTuple::new(py, words.iter().map(|word| PyBytes::new(py, word.as_bytes())));
     named.map_or_else(
         || Ok((0, words(&[])?, words(&[])?)),
-        |named| Ok((named.begin, words(named.stores)?, words(named.reads)?)),
+        |named| Ok((named.options.0, words(named.stores)?, words(named.reads)?)),
     )
+}
+
+fn uses(name: &str) -> (&'static str, &'static str) {
+    ROWS.all[ROWS.by_name[name.replace(' ', "|").as_bytes()]].uses
 }
 
 fn of_engine<'py>(py: Python<'py>, spec: &Spec) -> PyResult<Row<'py>> {
@@ -57,6 +63,7 @@ fn of_engine<'py>(py: Python<'py>, spec: &Spec) -> PyResult<Row<'py>> {
         named: named(py, spec.named)?,
         group: spec.group,
         access: spec.access,
+        uses: uses(spec.name),
         syntax: spec.syntax,
     })
 }
@@ -82,6 +89,7 @@ fn of_python<'py>(py: Python<'py>, spec: &Other) -> PyResult<Row<'py>> {
         named: named(py, None)?,
         group: spec.group,
         access: spec.access,
+        uses: uses(spec.name),
         syntax: spec.syntax,
     })
 }

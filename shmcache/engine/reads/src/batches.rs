@@ -42,7 +42,7 @@ impl Shards {
                 Err(fail) if fail.code == ASK_OWNER => return false,
                 Err(fail) => {
                     out.rewind(mark);
-                    out.error(fail.code, &fail.message);
+                    out.fail(&fail);
                 }
                 Ok(()) => {}
             }

@@ -27,9 +27,9 @@ pub trait Walk {
     fn random(&mut self) -> u64;
     fn keys(&self) -> u64;
 
-    /// Those that DBSIZE counts.
-    fn size(&mut self) -> Result<u64, Busy> {
-        Ok(self.keys())
+    /// Those of database 0.
+    fn size(&mut self) -> u64 {
+        self.keys()
     }
 
     /// All keys of which `keep` says so, behind the names that are there.
@@ -120,7 +120,7 @@ pub fn step(
 pub fn run(walk: &mut impl Walk, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
         Command::Dbsize => {
-            out.int(walk.size()? as i64);
+            out.int(walk.size() as i64);
             Ok(())
         }
         Command::Randomkey => {

@@ -3,10 +3,10 @@
 import re
 from typing import Final
 
+from ...._engine import KEY_READ, KEY_WRITE
 from ....limits import ACL_RULES_MAX
 from ....protocol.databases import COUNT
 from ....protocol.subcommands import SUBCOMMANDS
-from ...common.acl import keys
 from ...common.acl.permissions import Permissions
 from . import categories
 from .foreign import is_foreign
@@ -92,12 +92,12 @@ class Rules(Permissions):
         self.begins_with_all, self.words, self.first_args = everything, [], {}
 
     def _add_key(self, rule: str) -> None:
-        kind, pattern = keys.READ | keys.WRITE, rule[1:]
+        kind, pattern = KEY_READ | KEY_WRITE, rule[1:]
         if rule[0] == "%":
             letters, tilde, pattern = rule[1:].partition("~")
             if not tilde or not letters or set(letters.upper()) - {"R", "W"}:
                 raise BadRule(SYNTAX)
-            kind = sum({"R": keys.READ, "W": keys.WRITE}[letter] for letter in set(letters.upper()))
+            kind = sum({"R": KEY_READ, "W": KEY_WRITE}[letter] for letter in set(letters.upper()))
         if _SPACES & set(pattern):
             raise BadRule(SYNTAX)
         if self.all_keys:
@@ -105,13 +105,13 @@ class Rules(Permissions):
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. "
                 "Try 'resetkeys' to start with an empty list of patterns"
             )
-        if pattern == "*" and kind == keys.READ | keys.WRITE:
+        if pattern == "*" and kind == KEY_READ | KEY_WRITE:
             self.all_keys, self.keys = True, {}
             return
-        for other in (keys.READ, keys.WRITE):
+        for other in (KEY_READ, KEY_WRITE):
             if kind != other and self.keys.pop((pattern, other), None) is not None:
                 kind |= other
-        if (pattern, keys.READ | keys.WRITE) not in self.keys:
+        if (pattern, KEY_READ | KEY_WRITE) not in self.keys:
             self.add_pattern(pattern, kind)
 
     def _add_channel(self, pattern: str) -> None:
@@ -168,7 +168,7 @@ class Rules(Permissions):
     def keys_text(self) -> str:
         if self.all_keys:
             return "~*"
-        shown = {keys.READ: "%R~", keys.WRITE: "%W~", keys.READ | keys.WRITE: "~"}
+        shown = {KEY_READ: "%R~", KEY_WRITE: "%W~", KEY_READ | KEY_WRITE: "~"}
         return " ".join(shown[kind] + pattern for pattern, kind in self.keys)
 
     @property

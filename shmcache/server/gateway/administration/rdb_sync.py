@@ -4,11 +4,10 @@ import asyncio
 from collections import deque
 from typing import Any, Final
 
-from ...._engine import DATABASE_PREFIXES
+from ...._engine import DATABASE_PREFIXES, split_database
 from ....client.blocking import Client
 from ....errors import CommandFailed
 from ....limits import EXPORT_TIMEOUT_S, RDB_REQUESTS_MAX, RDB_SYNC_BYTES_MAX
-from ....protocol.databases import split
 from ....protocol.shm.full_syncs import without_full_sync
 from ..arguments import syntax, word
 from ..rows import answers
@@ -44,7 +43,7 @@ class _RdbFile:
             raise CommandFailed("ERR", f"the RDB file would exceed {limit}: use `shmcache snapshot export`")
 
     def add_key(self, stored: bytes, payload: bytes, expiry_ms: int) -> None:
-        database, key = split(stored)
+        database, key = split_database(stored)
         if database != self._database:
             self._database = database
             self._data += _SELECT_DB + bytes([database])

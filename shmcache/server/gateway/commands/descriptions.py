@@ -3,7 +3,6 @@
 from typing import Any, Final
 
 from ....protocol.subcommands import SUBCOMMANDS, Subcommand
-from ...common.acl.keys import use_of, uses_of
 from ..acl import categories
 from ..replies import Members
 from ..rows import ROWS, Row
@@ -83,10 +82,10 @@ def _positions(row: Row, part: Subcommand | None) -> tuple[int, int, int]:
 # --- where keys stand, and what becomes of them ----------------------------------------------------------
 def _key_specs(row: Row, part: Subcommand | None) -> list[dict[bytes, Any]]:
     if part:
-        return [_spec(use_of(part.access).words, _at(2), _range(0))] if part.access else []
+        return [_spec((*part.access.split(),), _at(2), _range(0))] if part.access else []
     if _is_container(row):
         return []
-    first, rest = (use.words for use in uses_of(row))
+    first, rest = ((*use.split(),) for use in row.uses)
     if row.name in _BY_OPTIONS:
         first = rest = (*first, "variable_flags")
     specs = []

@@ -2,10 +2,10 @@
 
 from typing import Any
 
+from ...._engine import key_uses
 from ....errors import CommandFailed
 from ....protocol.scripts import RUN_SCRIPTS
 from ....protocol.wire.channels import compile_glob
-from ...common.acl.keys import Use, uses
 from ..acl import categories
 from ..arguments import syntax, word
 from ..connection import Connection
@@ -29,7 +29,7 @@ def command_(client: Connection, args: list[bytes]) -> Any:
         case "GETKEYS":
             return [key for key, _ in _keys(asked)]
         case "GETKEYSANDFLAGS":
-            return [[key, Members(use.words)] for key, use in _keys(asked)]
+            return [[key, Members(use.split())] for key, use in _keys(asked)]
     return _filtered(asked)
 
 
@@ -56,12 +56,12 @@ def _filtered(words: list[bytes]) -> list[bytes]:
     raise syntax()
 
 
-def _keys(args: list[bytes]) -> list[tuple[bytes, Use]]:
+def _keys(args: list[bytes]) -> list[tuple[bytes, str]]:
     row = ROWS.get(word(args[0]))
     if row is None:
         raise CommandFailed("ERR", "Invalid command specified")
     if not row.takes(args):
         raise CommandFailed("ERR", "Invalid number of arguments specified for command")
-    if not (found := list(uses(row, args))) and row.name not in RUN_SCRIPTS:
+    if not (found := [(args[at], use) for at, use, _ in key_uses(args)]) and row.name not in RUN_SCRIPTS:
         raise CommandFailed("ERR", "The command has no key arguments")
     return found

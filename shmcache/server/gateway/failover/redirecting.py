@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ShmcacheError
 from ....limits import RESP_REPLICAS_ASK_S
-from ....protocol.commands import slot_of_key
+from ....protocol.commands import keys_in, slot_of_key
 from ....protocol.wire.slot_owners import bitmap_of
 from ..arguments import word
 from ..replies import Redirect, Verbatim
@@ -63,7 +63,7 @@ class Redirector:
     def redirect(self, error: ShmcacheError, commands: Iterable[tuple[Row, Sequence[Any]]]) -> ShmcacheError:
         """The error for commands of this node's set that it has refused because of its role."""
         # In a transaction, the check of the watched keys comes first.
-        keys = [key for row, args in commands for key in row.keys_in(args)]
+        keys = [key for _, args in commands for key in keys_in(args)]
         if keys:
             return self.moved(slot_of_key(keys[-1]))
         return error if self._standing.memory.orders.role == "replica" else Redirect(*_DOWN)

@@ -134,7 +134,7 @@ impl Hub {
         for command in commands {
             match command.map(|(kind, channel, payload)| self.channels.publish(kind, channel, &payload, unix_ms)) {
                 Some(Ok(receivers)) => out.int(receivers as i64),
-                Some(Err(fail)) => out.error(fail.code, &fail.message),
+                Some(Err(fail)) => out.fail(&fail),
                 None => out.status("PONG"),
             }
         }

@@ -3,12 +3,10 @@
 use super::connection::{Connection, Flow};
 use super::rows::{is_one_of, Action, Row};
 use super::{Context, Question};
-use protocol::acl::named_positions;
-use protocol::keys::MIGRATED;
+use protocol::keys::script_keys;
 use protocol::number::parse_int;
-use protocol::plan::script_keys;
 use protocol::table::Command;
-use protocol::{Args, Fail};
+use protocol::{rows, Args, Fail};
 use shm::databases;
 use shm::layout::SLOT_COUNT;
 use shm::slots::slot_of;
@@ -112,31 +110,16 @@ impl Slots {
     #[inline]
     fn of(row: &Row, args: &Args) -> Slots {
         match row.action_for(args) {
-            Action::Data(spec) => {
-                let stored = spec
-                    .named
-                    .and_then(|named| named_positions(named, args).filter(|option| option.1).last());
-                Slots::at(args, spec.key_positions(args).chain(stored.map(|option| option.0)))
-            }
+            Action::Data(spec) => Slots::at(args, spec.key_positions(args)),
             Action::Script => Slots::at(args, script_keys(args)),
             Action::Watch | Action::Subscribe { kind: b's', .. } => Slots::at(args, 1..args.len()),
             Action::Publish { is_shard: true } => Slots::at(args, 1..2),
-            Action::Call if row.name == "MIGRATE" => Slots::at(args, migrated_keys(args)),
+            Action::Call if row.name == "MIGRATE" => {
+                rows::Row::of(args).map_or(Slots::None, |row| Slots::at(args, row.rule.positions(args)))
+            }
             _ => Slots::None,
         }
     }
-}
-
-fn migrated_keys(args: &Args) -> std::ops::Range<usize> {
-    let mut at = 6;
-    while let Some(arg) = args.get(at) {
-        if is_one_of(arg, &[MIGRATED.word]) {
-            return at + 1..args.len();
-        }
-        let option = MIGRATED.options.iter().find(|(name, _)| is_one_of(arg, &[name]));
-        at += 1 + option.map_or(0, |option| option.1);
-    }
-    3..4
 }
 
 impl Connection {

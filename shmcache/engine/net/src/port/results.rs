@@ -1,5 +1,6 @@
 //! The shards' msgpack results as RESP.
 
+use protocol::prefixes::KeysAt;
 use protocol::reply::{Sink, ERROR_EXTENSION};
 use protocol::resp::RespSink;
 use protocol::Fail;
@@ -38,13 +39,6 @@ impl Errors {
     pub fn fail(&mut self, fail: &Fail, out: &mut Vec<u8>) {
         self.write(fail.code, &fail.message, out);
     }
-}
-
-/// Where a result has keys, which lose their database prefix: at this depth, first in their array or everywhere in it.
-#[derive(Clone, Copy, Default)]
-pub struct KeysAt {
-    pub depth: u8,
-    pub is_first_only: bool,
 }
 
 pub enum Value<'a> {
@@ -166,7 +160,7 @@ impl<'a> Results<'a> {
         errors: &mut Errors,
     ) -> Result<(), Malformed> {
         let (depth, index) = place;
-        let is_key = depth > 0 && depth == keys.depth as usize && (index == 0 || !keys.is_first_only);
+        let is_key = keys.is_key(depth, index);
         let mut elements = |from: &mut Results, count: usize, out: &mut RespSink| match depth {
             DEPTH_MAX => Err(Malformed),
             _ => (0..count).try_for_each(|index| from.write_at((depth + 1, index), keys, out, errors)),

@@ -2,17 +2,18 @@
 
 use super::connection::{Connection, Flow};
 use super::redirects::Slots;
-use super::results::{KeysAt, Results, Value};
-use super::rows::{is_one_of, Row};
+use super::results::{Results, Value};
+use super::rows::Row;
 use super::stream::empty;
 use super::waves::{Failure, Known};
 use super::{Context, Request};
+use protocol::keys::script_keys;
 use protocol::lines::header::{ASKS_CONFINED, SCRIPTS};
-use protocol::plan::{script_keys, Reach};
-use protocol::prefixes::in_database;
+use protocol::plan::Reach;
+use protocol::prefixes::{in_database, KeysAt};
 use protocol::reply::Sink;
 use protocol::reply_types::{Reply, PLAIN};
-use protocol::table::{Command, Spec};
+use protocol::table::Spec;
 use protocol::{table, Args};
 use rmp::encode::{write_bool, write_map_len};
 use shm::databases;
@@ -199,20 +200,9 @@ pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
     args.iter().for_each(|arg| out.bytes(arg));
 }
 
-/// XREAD and XREADGROUP block only with BLOCK, which stands before their keys.
+/// XREAD and XREADGROUP block only with BLOCK.
 pub fn may_block(spec: &Spec, args: &Args) -> bool {
-    let options = &args[..spec.key_positions(args).next().unwrap_or(0)];
-    spec.keys_after.is_none() || options.iter().any(|arg| is_one_of(arg, &["BLOCK"]))
-}
-
-fn keys_in_reply(spec: &Spec) -> KeysAt {
-    let (depth, is_first_only) = match spec.command {
-        Command::Keys => (1, false),
-        Command::Scan => (2, false),
-        Command::Xread | Command::Xreadgroup => (2, true),
-        _ => (u8::from(spec.access == "RW access delete" && spec.keys.1 != 1), true),
-    };
-    KeysAt { depth, is_first_only }
+    spec.keys_after.is_none() || spec.option_at(args, "BLOCK").is_some()
 }
 
 /// The keys of a command (`spec`) or script (None), as they are stored.
@@ -295,11 +285,7 @@ impl Connection {
                 _ => slots.of_command(spec, args),
             }));
             in_database(database, spec, args, |args| write_command(spec.name, &args[1..], 0, out));
-            let keys = if database == 0 {
-                KeysAt::default()
-            } else {
-                keys_in_reply(spec)
-            };
+            let keys = if database == 0 { KeysAt::default() } else { KeysAt::of(spec) };
             return self.queue.forms.push(Form::Reply(spec.reply_to(args), keys));
         }
         // A function's name must not stand for a script.

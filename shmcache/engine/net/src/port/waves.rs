@@ -4,13 +4,14 @@
 //! and when there is no channel to a worker that takes units.
 
 use super::connection::{Closing, Connection, Verdict, Wait};
-use super::results::{KeysAt, Malformed, Results, Value};
+use super::results::{Malformed, Results, Value};
 use super::shards::{Item, Lane, Shard};
 use super::transactions::Step;
 use super::units::{write_command, Form, Kind, State, Unit, MULTI};
 use super::{rows, Context, Event};
 use protocol::lines::header::ASKS_CONFINED;
 use protocol::plan::{Reach, Wave};
+use protocol::prefixes::KeysAt;
 use protocol::reply::Sink;
 use protocol::reply_types::PLAIN;
 use protocol::resp::RespSink;

@@ -1,7 +1,8 @@
 //! A client's commands as units: what the planner needs to know of each, and the frames of a wave.
 
+use crate::keys::script_keys;
 use crate::lines::header::{READ_ONLY, SCRIPTS};
-use crate::plan::{script_keys, Reach, SlotMap, Wave};
+use crate::plan::{Reach, SlotMap, Wave};
 use crate::table::Spec;
 use crate::{table, Args};
 use smallvec::SmallVec;

@@ -126,7 +126,7 @@ impl<'a> Job<'a> {
 
     /// Answer the commands up to `end` with an error.
     pub(crate) fn fail_up_to(&mut self, end: usize, fail: &Fail) {
-        (self.next..end).for_each(|_| self.out.error(fail.code, &fail.message));
+        (self.next..end).for_each(|_| self.out.fail(&fail));
         (self.next, self.is_confined) = (end, false);
     }
 
@@ -458,7 +458,7 @@ impl Owner {
         }
         self.note_failure(&fail);
         let fail = self.explained(fail);
-        out.error(fail.code, &fail.message);
+        out.fail(&fail);
     }
 
     pub(crate) fn count_refusal(&mut self, fail: &Fail) {

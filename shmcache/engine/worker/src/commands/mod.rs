@@ -11,7 +11,7 @@ pub(crate) mod names;
 mod object;
 pub(crate) mod picks;
 pub(crate) mod readiness;
-mod server;
+pub mod server;
 mod runs;
 pub(crate) mod sets;
 pub mod slow;
@@ -33,7 +33,7 @@ use crate::owner::collections::large::WrongKind;
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec};
-use protocol::{unserved, Args, Fail};
+use protocol::{unserved, Args, Fail, Reason};
 use reads::read_local;
 use shm::slots::slot_of;
 
@@ -97,12 +97,9 @@ impl Owner {
                     elsewhere.get_or_insert(slot);
                 }
             }
-            if let Some(named) = spec.named {
-                self.check_served(named.stored(args))?;
-            }
         }
         if self.is_replica() && spec.flags & protocol::table::WRITE != 0 {
-            return Err(Fail::new("READONLY", self.refusal()));
+            return Err(Fail::new("READONLY", self.refusal()).because(Reason::Replica));
         }
         if let Some(slot) = elsewhere {
             return Err(Fail::new("MOVED", format!("slot {slot} belongs to another shard")));

@@ -23,16 +23,23 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         }
         Command::Info => {
             owner.publish_figures();
-            out.bytes(info(owner).as_bytes());
+            out.bytes(info(owner, args.get(1) == Some(&EXACT_KEYSPACE)).as_bytes());
         }
         other => unreachable!("{other:?} is no server command"),
     }
     Ok(())
 }
 
+/// The section of INFO by which DBSIZE counts: it includes an open transaction's writes, and waits for the counts after a restart.
+pub const EXACT_KEYSPACE: &[u8] = b"dbsize";
+
 /// This shard's part of INFO; clients add the shards up.
-fn info(owner: &Owner) -> String {
-    let stats = owner.stats();
+fn info(owner: &mut Owner, is_exact: bool) -> String {
+    let mut stats = owner.stats();
+    if is_exact {
+        (stats.databases.iter_mut().zip(0..)).for_each(|(counts, number)| counts[0] = owner.visible_keys_in(number));
+        stats.keys = stats.databases.iter().map(|counts| counts[0]).sum();
+    }
     let counters = &owner.counters;
     let (shard, shards) = owner.shard();
     let mut text = String::new();

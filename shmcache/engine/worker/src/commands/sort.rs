@@ -79,7 +79,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let is_ro = protocol::table::find(args[0]).is_some_and(|spec| spec.command == Command::SortRo);
     let mut options = parse(&args[2..], !is_ro)?;
     if let Some(target) = options.store {
-        check_target(owner, target)?;
+        owner.reach(target)?;
     }
     let (kind, mut elements) = elements_of(owner, args[1])?;
     let mut unsorted = options.by.is_some_and(|pattern| !pattern.contains(&b'*'));
@@ -132,17 +132,6 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         }
     }
     Ok(())
-}
-
-/// The key that gets the result is no key of the command's row.
-pub(super) fn check_target(owner: &mut Owner, target: &[u8]) -> Result<(), Fail> {
-    if is_reserved(target) {
-        return Err(Fail::new(
-            "LIMIT",
-            "keys that begin with ff 50 00 ff are kept for the parts of large collections",
-        ));
-    }
-    owner.reach(target)
 }
 
 fn elements_of(owner: &mut Owner, key: &[u8]) -> Result<(Option<Kind>, Vec<Vec<u8>>), Fail> {

@@ -8,7 +8,7 @@ use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::Entry;
 use protocol::decode::Unfit;
-use protocol::plan::script_keys;
+use protocol::keys::script_keys;
 use protocol::{table, Fail};
 use shm::databases;
 use std::collections::BTreeMap;
@@ -64,13 +64,7 @@ impl Job<'_> {
         for number in unit.commands.clone() {
             let args = self.batch.args(number);
             match table::find(args[0]) {
-                Some(spec) if spec.arity_fits(args.len()) => {
-                    let stored = spec.named.and_then(|named| named.stored(&args));
-                    spec.key_positions(&args)
-                        .map(|at| args[at])
-                        .chain(stored)
-                        .for_each(&mut visit);
-                }
+                Some(spec) if spec.arity_fits(args.len()) => spec.key_positions(&args).for_each(|at| visit(args[at])),
                 None if Entry::of(args[0]).is_some_and(Entry::runs_script) => {
                     let database = self
                         .batch

@@ -12,7 +12,6 @@ use reads::random::{Dice, Wanted};
 use reads::scan::{Names, Walk};
 use reads::view::{Busy, Elements, Part, Seen, View};
 use reads::zset_view::Scored;
-use shm::databases::is_shown;
 use shm::layout::roots::score_of;
 use shm::layout::{IndexState, Kind};
 use std::ops::Range;
@@ -113,22 +112,8 @@ impl Walk for Owner {
         self.visible_keys()
     }
 
-    /// Outside of transactions whoever asks counts the keys of several databases by itself.
-    fn size(&mut self) -> Result<u64, Busy> {
-        if self.is_sharded() {
-            // Only the walk after an attach tells how many keys are foreign. `tick` reports a damaged region.
-            let _ = self.finish_walk();
-        }
-        if let Some(keys) = if self.in_group() {
-            self.visible_keys_in(0)
-        } else {
-            Some(self.visible_keys())
-        } {
-            return Ok(keys);
-        }
-        let mut names = Names::default();
-        self.all(|key| is_shown(key, None), &mut names)?;
-        Ok(names.count() as u64)
+    fn size(&mut self) -> u64 {
+        self.visible_keys_in(0)
     }
 
     /// Nothing changes meanwhile, so the buckets are taken in the order in which they lie.

@@ -1,7 +1,7 @@
 //! Results of commands that another shard has run, as values.
 
-use protocol::reply::{Sink, ERROR_EXTENSION};
-use protocol::Fail;
+use protocol::reply::{Sink, ERROR_EXTENSION, REASON_FIELD};
+use protocol::{Fail, Reason};
 
 /// Arrays in arrays that a result may have.
 const DEPTH_MAX: usize = 32;
@@ -12,7 +12,7 @@ pub enum Answer {
     Int(i64),
     Bytes(Vec<u8>),
     Status(String),
-    Error(String, String),
+    Error(String, String, Option<Reason>),
     Array(Vec<Answer>),
 }
 
@@ -62,9 +62,9 @@ impl Answer {
     /// The answer, unless it is an error.
     pub fn checked(self) -> Result<Answer, Fail> {
         match self {
-            Answer::Error(code, message) => {
+            Answer::Error(code, message, reason) => {
                 let code = CODES.iter().find(|&&known| known == code).copied();
-                Err(Fail::new(code.unwrap_or("ERR"), message))
+                Err(Fail { reason, ..Fail::new(code.unwrap_or("ERR"), message) })
             }
             answer => Ok(answer),
         }
@@ -83,7 +83,7 @@ impl Answer {
             Answer::Int(value) => out.int(*value),
             Answer::Bytes(data) => out.bytes(data),
             Answer::Status(text) => out.status(text),
-            Answer::Error(code, message) => out.error(code, message),
+            Answer::Error(code, message, reason) => out.error_with(code, message, *reason),
             Answer::Array(answers) => {
                 out.array(answers.len());
                 answers.iter().for_each(|answer| answer.write(out));
@@ -164,13 +164,11 @@ impl<'a> Decoder<'a> {
                 let mut inner = Decoder {
                     data: self.take(length)?,
                 };
-                match inner.answer(DEPTH_MAX - 1)? {
-                    Answer::Array(words) => match <[Answer; 2]>::try_from(words) {
-                        Ok([Answer::Status(code), Answer::Status(message)]) => Answer::Error(code, message),
-                        _ => return Err(Malformed),
-                    },
-                    _ => return Err(Malformed),
-                }
+                let (0x92..=0x93, Answer::Status(code), Answer::Status(message)) = (inner.number(1)?, inner.answer(DEPTH_MAX)?, inner.answer(DEPTH_MAX)?) else {
+                    return Err(Malformed);
+                };
+                let name = inner.data.strip_prefix(REASON_FIELD).and_then(|name| rmp::decode::read_str_from_slice(name).ok());
+                Answer::Error(code, message, name.and_then(|(name, _)| Reason::named(name)))
             }
             _ => return Err(Malformed),
         })
@@ -188,7 +186,8 @@ mod tests {
             Answer::Int(i64::MAX),
             Answer::Nil,
             Answer::Bytes(vec![b'x'; 300]),
-            Answer::Error("WRONGTYPE".into(), "bad".into()),
+            Answer::Error("WRONGTYPE".into(), "bad".into(), None),
+            Answer::Error("READONLY".into(), "no".into(), Some(Reason::Replica)),
             Answer::Array(vec![Answer::Int(1), Answer::Array(vec![])]),
         ];
         let mut payload = Vec::new();

@@ -30,7 +30,7 @@ fn target<'a>(spec: &Spec, args: &Args<'a>) -> Option<&'a [u8]> {
         return None;
     }
     if let Some(named) = spec.named {
-        return named.stored(args);
+        return named.stored(args).map(|at| args[at]);
     }
     spec.key_positions(args).next().map(|at| args[at])
 }
@@ -84,7 +84,7 @@ fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sin
     let target = target(spec, args);
     let (result, stored, event) = owner.aside(|owner| {
         owner.gathers = true;
-        let keys: Vec<&[u8]> = spec.key_positions(args).map(|at| args[at]).chain(target).collect();
+        let keys: Vec<&[u8]> = spec.key_positions(args).map(|at| args[at]).collect();
         let done = fetch(owner, &keys).and_then(|()| {
             owner.event = spec.event;
             owner.try_run(spec, args, out)

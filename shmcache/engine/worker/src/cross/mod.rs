@@ -45,14 +45,14 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
     if owner.in_group() {
         return across(owner, spec, args, out);
     }
-    let mut keys = spec.key_positions(args).map(|at| owner.shard_of(args[at]));
-    let (Some(first), lowest) = (keys.next(), keys.min()) else {
-        return Err(moved());
-    };
     let own = owner.own_shard();
-    // The first shard also gets what others could not do with their keys alone.
-    let is_elsewhere = lowest.is_none() && first != own && !(own == 0 && spec.named.is_some());
-    if is_elsewhere || lowest.unwrap_or(first).min(first) < own {
+    let shards = || spec.key_positions(args).map(|at| owner.shard_of(args[at]));
+    let is_elsewhere = match spec.named {
+        // Older clients send it to the shard of its first key. The first shard also gets what others could not do with their keys alone.
+        Some(_) => own != 0 && shards().all(|shard| shard != own),
+        None => shards().min().is_none_or(|lowest| lowest < own || lowest != own && shards().count() == 1),
+    };
+    if is_elsewhere {
         // Its sender knows other owners than there are.
         return Err(moved());
     }

@@ -10,7 +10,7 @@ use crate::commands::leases::changes_leases;
 use crate::commands::timing::Watch;
 use crate::owner::Owner;
 use crate::scripting::Entry;
-use protocol::plan::script_keys;
+use protocol::keys::script_keys;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec, ALL_SHARDS, WRITE};
 use protocol::{resolve, table, Args, Fail, Refused, WIDER, WRONG_SET};
@@ -496,7 +496,7 @@ impl Owner {
                     if failed.fail.is_for_memory() {
                         self.count_refusal(&failed.fail);
                     }
-                    job.out.error(failed.fail.code, &failed.fail.message);
+                    job.out.fail(&failed.fail);
                 }
             }
         }

@@ -59,7 +59,7 @@ impl Owner {
             .and_then(|sweep| self.sweep_here(sweep))
         {
             Ok(()) => out.ok(),
-            Err(fail) => out.error(fail.code, &fail.message),
+            Err(fail) => out.fail(&fail),
         }
         out
     }

@@ -375,15 +375,19 @@ impl Owner {
         self.keys().saturating_add_signed(self.added_keys().iter().sum())
     }
 
-    /// The same for one database. None while the counts are rebuilt after an attach.
-    pub fn visible_keys_in(&mut self, database: usize) -> Option<u64> {
+    /// The same for one database.
+    pub fn visible_keys_in(&mut self, database: usize) -> u64 {
+        if self.has_databases() || self.is_sharded() {
+            // Only the walk after an attach counts by database and slot. `tick` reports a damaged region.
+            let _ = self.finish_walk();
+        }
         let added = self.added_keys();
         self.group.iter_mut().for_each(|group| group.added = Some(Box::new(added)));
         let stored = match self.has_databases() {
-            false if database == 0 => self.keys(),
-            _ => self.walk.is_none().then(|| self.served_databases()[database][0])?,
+            true => self.served_databases()[database][0],
+            false => self.keys() * u64::from(database == 0),
         };
-        Some(stored.saturating_add_signed(added[database]))
+        stored.saturating_add_signed(added[database])
     }
 
     fn linked(&self, key: &[u8]) -> Option<Offset> {

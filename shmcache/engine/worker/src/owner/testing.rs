@@ -61,7 +61,7 @@ pub fn run(owner: &mut Owner, args: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
     match resolve(args) {
         Ok(spec) => owner.run(spec, args, &mut out),
-        Err(fail) => out.error(fail.code, &fail.message),
+        Err(fail) => out.fail(&fail),
     }
     out
 }

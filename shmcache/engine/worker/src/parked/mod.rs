@@ -35,7 +35,7 @@ fn unavailable(reason: &str) -> Fail {
 
 fn encoded(fail: &Fail) -> Vec<u8> {
     let mut result = Vec::new();
-    result.error(fail.code, &fail.message);
+    result.fail(&fail);
     result
 }
 

@@ -23,7 +23,7 @@ pub fn command_of(mut batch: &[u8]) -> Option<&[u8]> {
 }
 
 /// The positions of the keys that a blocking command waits for: all of its keys except the target of a move.
-pub fn awaited_keys(spec: &Spec, args: &Args) -> impl Iterator<Item = usize> + use<> {
+pub fn awaited_keys<'a>(spec: &Spec, args: &Args<'a>) -> impl Iterator<Item = usize> + use<'a> {
     spec.key_positions(args).take(if is_move(spec) { 1 } else { usize::MAX })
 }
 

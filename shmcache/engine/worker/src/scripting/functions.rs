@@ -14,7 +14,7 @@ use crate::rdb;
 use hashlink::LinkedHashMap;
 use protocol::reply::Sink;
 use protocol::table::OTHERS;
-use protocol::{Args, Fail};
+use protocol::{Args, Fail, Reason};
 use shm::glob;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::Arc;
@@ -110,7 +110,7 @@ impl Functions {
         self.programs
             .get(&name.to_ascii_lowercase())
             .cloned()
-            .ok_or(Fail::err("Function not found"))
+            .ok_or(Fail::err("Function not found").because(Reason::NoFunction))
     }
 
     fn version(&self) -> Version {
@@ -245,7 +245,7 @@ impl Functions {
             return Err(Fail::new(fail.code, fail.message.clone()).into());
         }
         if owner.is_replica() {
-            return Err(Fail::new("READONLY", owner.refusal()).into());
+            return Err(Fail::new("READONLY", owner.refusal()).because(Reason::Replica).into());
         }
         if owner.in_group() && owner.reaches() {
             // No shard may call a function of a transaction that can still be abandoned.

@@ -3,11 +3,12 @@
 
 use super::calls::Session;
 use super::is;
+use crate::commands::server::EXACT_KEYSPACE;
 use crate::cross::Answer;
 use protocol::number::parse_int;
-use protocol::prefixes::in_database;
+use protocol::prefixes::{in_database, KeysAt};
 use protocol::reply::Sink;
-use protocol::table::{Command, Spec};
+use protocol::table::Spec;
 use protocol::{Args, Fail, Refused};
 use shm::databases::{self, bare, prefix};
 use shm::slots::slot_of;
@@ -43,21 +44,13 @@ fn keys(session: &mut Session, start: &[u8]) -> Result<Vec<Vec<u8>>, Fail> {
 pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), Fail> {
     let (name, own) = (args[0], prefix(session.database));
     if is(name, "DBSIZE") || is(name, "RANDOMKEY") {
-        // In a group, the engine counts database 0 alone.
-        let is_direct = own.is_empty() && (!session.owner.has_databases() || is(name, "DBSIZE") && session.owner.in_group());
-        if is_direct || args.len() > 1 {
+        if own.is_empty() && (!session.owner.has_databases() || is(name, "DBSIZE")) || args.len() > 1 {
             return session.run(args, out);
         }
-        let is_counted = is(name, "DBSIZE") && !session.owner.has_peers();
-        if let Some(count) = is_counted
-            .then(|| session.owner.visible_keys_in(session.database.into()))
-            .flatten()
-        {
-            out.int(count as i64);
-            return Ok(());
+        if is(name, "DBSIZE") {
+            return count(session).map(|keys| out.int(keys));
         }
         match keys(session, &own)? {
-            keys if is(name, "DBSIZE") => out.int(keys.len() as i64),
             keys if keys.is_empty() => out.nil(),
             keys => out.bytes(bare(&keys[session.owner.random() as usize % keys.len()])),
         }
@@ -87,6 +80,20 @@ pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), 
     }
     out.ok();
     Ok(())
+}
+
+/// The keys of the session's database in all shards.
+fn count(session: &mut Session) -> Result<i64, Fail> {
+    let Answer::Bytes(text) = session.ask(&[b"INFO", EXACT_KEYSPACE])? else {
+        return Ok(0);
+    };
+    let start = format!("db{}:keys=", session.database);
+    let row = text
+        .split(|&byte| byte == b'\n')
+        .find_map(|line| line.strip_prefix(start.as_bytes()));
+    Ok(row
+        .and_then(|row| parse_int(row.split(|&byte| byte == b',').next()?))
+        .unwrap_or(0))
 }
 
 fn delete(session: &mut Session, start: &[u8]) -> Result<(), Fail> {
@@ -137,27 +144,20 @@ fn swap(session: &mut Session, first: u8, second: u8) -> Result<(), Fail> {
 
 /// Runs a command in a database other than 0: adds the prefix to its keys and patterns, and removes it from the reply.
 pub fn run_in_database(session: &mut Session, spec: &Spec, args: &Args, out: &mut Vec<u8>) -> Result<(), Fail> {
-    use Command::*;
-    let database = session.database;
-    // The way to the keys in the reply: an element's position, or None for all elements.
-    let path: &[Option<usize>] = match spec.command {
-        Keys => &[None],
-        Scan => &[Some(1), None],
-        Xread | Xreadgroup => &[None, Some(0)],
-        Blpop | Brpop | Bzpopmin | Bzpopmax | Lmpop | Blmpop | Zmpop | Bzmpop => &[Some(0)],
-        _ => return in_database(database, spec, args, |args| session.run(args, out)),
-    };
+    let (database, keys) = (session.database, KeysAt::of(spec));
+    if keys.depth == 0 {
+        return in_database(database, spec, args, |args| session.run(args, out));
+    }
     let mut answer = in_database(database, spec, args, |args| session.ask(args))?;
-    remove_prefixes(&mut answer, path);
+    remove_prefixes(&mut answer, keys, 0, 0);
     answer.write(out);
     Ok(())
 }
 
-fn remove_prefixes(answer: &mut Answer, path: &[Option<usize>]) {
-    match (answer, path) {
-        (Answer::Bytes(key), []) => *key = bare(key).to_vec(),
-        (Answer::Array(elements), [None, rest @ ..]) => elements.iter_mut().for_each(|element| remove_prefixes(element, rest)),
-        (Answer::Array(elements), [Some(at), rest @ ..]) if *at < elements.len() => remove_prefixes(&mut elements[*at], rest),
+fn remove_prefixes(answer: &mut Answer, keys: KeysAt, depth: usize, index: usize) {
+    match answer {
+        Answer::Bytes(key) if keys.is_key(depth, index) => *key = bare(key).to_vec(),
+        Answer::Array(all) => (all.iter_mut().zip(0..)).for_each(|(one, index)| remove_prefixes(one, keys, depth + 1, index)),
         _ => {}
     }
 }

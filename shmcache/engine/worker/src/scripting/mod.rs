@@ -36,8 +36,8 @@ use functions::Functions;
 use protocol::acl::Rights;
 use protocol::calls::Calls;
 use protocol::decode::Requester;
+use protocol::keys::script_keys;
 use protocol::number::parse_int;
-use protocol::plan::script_keys;
 use protocol::reply::Sink;
 use protocol::{Args, Fail, WIDER};
 use publishing::Publisher;
@@ -356,7 +356,7 @@ impl Owner {
         } = *request;
         if self.is_sharded() && entry.runs_script() {
             if let Err(fail) = self.check_served(args[script_keys(args)].iter().copied()) {
-                out.error(fail.code, &fail.message);
+                out.fail(&fail);
                 return Instant::now();
             }
         }
@@ -408,10 +408,10 @@ impl Owner {
                 may_guess = false;
             } else if is_aborted && self.waits_instead(&fail, true) {
                 // It is counted when it runs again.
-                out.error(fail.code, &fail.message);
+                out.fail(&fail);
                 return Instant::now();
             } else {
-                out.error(fail.code, &fail.message);
+                out.fail(&fail);
                 break;
             }
             now = Instant::now();

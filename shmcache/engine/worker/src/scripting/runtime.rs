@@ -8,7 +8,7 @@ use super::sandbox::Slot;
 use super::shebang::Flags;
 use super::timer::Timer;
 use super::{errors, lossy, sandbox, values, Failure, Settings};
-use protocol::plan::script_keys;
+use protocol::keys::script_keys;
 use protocol::{Args, Fail};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! GEOADD, and the geospatial searches that can store their result.
 
 use super::changes::{element_of, set_scores, sort, Rules};
-use crate::commands::sort::check_target;
 use crate::owner::collections::large::Element;
 use crate::owner::Owner;
 use protocol::reply::Sink;
@@ -55,7 +54,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             let found = find(owner, args[1], &query)?;
             match query.target {
                 Some(target) => {
-                    check_target(owner, target)?;
+                    owner.reach(target)?;
                     store(owner, target, &query, found, out)
                 }
                 None => {

@@ -8,7 +8,7 @@
 use crate::owner::create::page_limit;
 use crate::owner::Owner;
 use protocol::table::Spec;
-use protocol::{Args, Fail, Refused};
+use protocol::{Args, Fail, Reason, Refused};
 use shm::layout::PAGE_BYTES;
 
 /// New data may exceed the limit by this fraction of it plus `GROWTH_BYTES`.
@@ -164,9 +164,11 @@ impl Owner {
             return;
         };
         if fail.is_for_memory() && (group.is_transaction || group.has_written || self.shortages.must_wait) {
-            let mut reasons = [Refused::NoSpace, Refused::LargerThanMemory].into_iter();
-            let reason = reasons.find(|&reason| fail.message.starts_with(&*Fail::from(reason).message));
-            group.refused.get_or_insert(reason.unwrap_or(Refused::OutOfMemory));
+            group.refused.get_or_insert(match (fail.code, fail.reason) {
+                ("NOSPACE", _) => Refused::NoSpace,
+                (_, Some(Reason::LargerThanMemory)) => Refused::LargerThanMemory,
+                _ => Refused::OutOfMemory,
+            });
         }
     }
 

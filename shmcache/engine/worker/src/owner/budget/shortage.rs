@@ -305,6 +305,9 @@ impl Owner {
         if !self.shortages.refusal.is_empty() {
             message += &format!(", and it cannot borrow enough: {}", self.shortages.refusal);
         }
-        Fail::new(fail.code, message)
+        Fail {
+            message: message.into(),
+            ..fail
+        }
     }
 }

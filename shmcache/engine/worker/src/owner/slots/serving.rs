@@ -135,13 +135,9 @@ impl Owner {
         self.served.as_ref().map_or(Ok(()), |served| check(served, keys))
     }
 
-    /// The same for the keys that a command names, also after STORE. SORT's patterns are checked as it follows them (`reach`).
+    /// The same for the keys that a command names. SORT's patterns are checked as it follows them (`reach`).
     pub(crate) fn check_command(&self, spec: &Spec, args: &Args) -> Result<(), Fail> {
-        self.check_served(
-            spec.key_positions(args)
-                .map(|at| args[at])
-                .chain(spec.named.and_then(|named| named.stored(args))),
-        )
+        self.check_served(spec.key_positions(args).map(|at| args[at]))
     }
 
     /// A sweep during a cutover would spare the keys that are between two replica sets.
