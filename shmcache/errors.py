@@ -58,8 +58,6 @@ REPLICA: Final = "replica"
 class ShmcacheError(Exception):
     """The base class of all shmcache errors."""
 
-    reason = ""
-
 
 class ConfigError(ShmcacheError):
     """An option or argument is invalid. The message names the option and where it came from."""
@@ -127,6 +125,8 @@ class NotDurable(ShmcacheError):
 
     The message says whether the write was applied in memory.
     """
+
+    reason = ""
 
 
 class WatchError(ShmcacheError):
@@ -216,6 +216,7 @@ class ResponseError(ShmcacheError):
     """An error reply to a command, with its `code` (such as `WRONGTYPE`) and `message`."""
 
     default_code = "ERR"
+    reason = ""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(code, message)
@@ -347,7 +348,7 @@ _REASONS_OF_OLDER_SERVERS: Final = {
 """By code: the words by which a server that sends no `reason` says it."""
 
 
-def _set_reason(error: ShmcacheError, code: str, message: str, fields: dict[str, Any] | None) -> None:
+def _set_reason(error: ResponseError | NotDurable, code: str, message: str, fields: dict[str, Any] | None) -> None:
     if fields and "reason" in fields:
         error.reason = fields["reason"]
     elif (older := _REASONS_OF_OLDER_SERVERS.get(code)) and older[0] in message:
@@ -369,5 +370,6 @@ def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) 
     if refusal is NotReplicated and fields:
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))
     error = refusal(message)
-    _set_reason(error, code, message, fields)
+    if isinstance(error, NotDurable):
+        _set_reason(error, code, message, fields)
     return error
