@@ -1,8 +1,8 @@
-"""Every command, with keys, members and patterns that are spelled like its options, answers and stores what Redis does.
+"""Every command acts as in Redis, with keys, members and patterns that are spelled like its options.
 
-The commands are generated from the `syntax` column of the command table. Each runs in databases 0 and 1, with one and
-three workers, through the Redis port and the Python client. Where the installed Redis lacks a command or option, the
-port with one worker is the reference.
+The commands are generated from the `syntax` column of the command table. Each runs in databases 0 and 1,
+with one and three workers, through the Redis port and the Python client. Where the installed Redis lacks a
+command or option, the port with one worker is the reference.
 """
 
 import random
