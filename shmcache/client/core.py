@@ -64,11 +64,7 @@ def _after_move(route: object) -> None:
             client._leave_reader()
 
 
-def _not_attached(_key: Any) -> Any:
-    raise Retired("not attached yet")
-
-
-def _no_pair_attached(_key: Any, _name: Any) -> Any:
+def _not_attached(*_: Any) -> Any:
     raise Retired("not attached yet")
 
 
@@ -323,7 +319,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
 
     def _leave_reader(self) -> None:
         self._reader_get = self._reader_mget = _not_attached
-        self._reader_hget = self._reader_sismember = self._reader_zscore = _no_pair_attached
+        self._reader_hget = self._reader_sismember = self._reader_zscore = _not_attached
         self._dispatcher, self._call, self._call_many = None, no_call, no_call
         self._known_sets = None
 

@@ -1,22 +1,17 @@
 """Strings as bitmaps, as fields of integers and as HyperLogLogs: commands as methods, with redis-py's names, arguments and results."""
 
-from abc import abstractmethod
 from collections.abc import Sequence
 from typing import Any, Self
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class BitMethods:
+class BitMethods(Methods):
     """Bitmaps and HyperLogLog."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     def getbit(self, name: Key, offset: int, *, timeout: Timeout = None) -> Any:
         """Return the bit at `offset`, or 0 beyond the end of the value."""

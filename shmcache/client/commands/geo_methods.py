@@ -1,22 +1,17 @@
 """Commands on places as methods, with redis-py's names, arguments and results. Longitudes and latitudes are degrees; `unit` is m, km, ft or mi."""
 
-from abc import abstractmethod
 from collections.abc import Sequence
 from typing import Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value, flags
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class GeoMethods:
+class GeoMethods(Methods):
     """Geospatial indexes. They are stored as sorted sets."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     def geoadd(
         self, name: Key, values: Sequence[Value], nx: bool = False, xx: bool = False, ch: bool = False, *, timeout: Timeout = None

@@ -1,6 +1,5 @@
 """Commands on hashes as methods, as `methods` has the others."""
 
-from abc import abstractmethod
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -18,20 +17,13 @@ from ..requests.arguments import (
     unix_milliseconds,
     unix_seconds,
 )
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class HashMethods:
+class HashMethods(Methods):
     """Hashes. As in redis-py, `name` is the hash and `key` is usually a field."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
-
-    @abstractmethod
-    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any: ...
 
     def hget(self, name: Key, key: Key, *, timeout: Timeout = None) -> Any:
         """Return the value of a field, or None."""

@@ -1,14 +1,12 @@
 """The commands on lists as methods, with redis-py's names, arguments and results."""
 
-from abc import abstractmethod
 from typing import Any
 
 from ..requests.arguments import Key, Value, key_list
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class ListMethods:
+class ListMethods(Methods):
     """Lists.
 
     In blocking methods, `timeout` is the time to block in seconds, as in redis-py; 0 or None means no limit.
@@ -16,12 +14,6 @@ class ListMethods:
     """
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
-
-    @abstractmethod
-    def _run_waiting(self, args: tuple[Any, ...]) -> Any: ...
 
     # --- one end ----------------------------------------------------------------------------------
     def lpush(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:

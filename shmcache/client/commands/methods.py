@@ -6,7 +6,6 @@ of it, a pipeline itself. The docstrings give the result. `timeout` is seconds f
 client's).
 """
 
-from abc import abstractmethod
 from collections.abc import Mapping
 from typing import Any
 
@@ -26,6 +25,7 @@ from ..requests.arguments import (
     unix_seconds,
 )
 from ..requests.blocking_commands.waiting import WAITING
+from .base import Timeout
 from .bit_methods import BitMethods
 from .geo_methods import GeoMethods
 from .hash_methods import HashMethods
@@ -36,16 +36,11 @@ from .stream_methods import StreamMethods
 from .value_methods import ValueMethods
 from .zset_methods import ZsetMethods
 
-Timeout = float | None
-
 
 class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMethods, SetMethods, StreamMethods, ValueMethods, ZsetMethods):
     """Strings, keys and expiry."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     def _run_waiting(self, args: tuple[Any, ...]) -> Any:
         """Run a command that waits for an element, which says itself how long."""

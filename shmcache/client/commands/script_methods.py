@@ -1,22 +1,17 @@
 """The commands for scripts and functions as methods, with redis-py's names and arguments, and scripts as objects."""
 
 import hashlib
-from abc import abstractmethod
 from typing import Any
 
 from ...errors import ResponseError
 from ..requests.arguments import Key, Value
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class ScriptMethods:
+class ScriptMethods(Methods):
     """Lua scripts and functions. They are atomic, also across shards (docs/guides/scripting.md)."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     def eval(self, script: Key, numkeys: int, *keys_and_args: Value, timeout: Timeout = None) -> Any:
         """Run a script and return its result. The first `numkeys` of `keys_and_args` are keys."""

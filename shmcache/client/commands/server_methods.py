@@ -1,21 +1,16 @@
 """Commands about the instance as methods of the clients, with redis-py's names, arguments and results."""
 
-from abc import abstractmethod
 from typing import Any
 
 from ...limits import ADMINISTRATION_SAVE_S
 from ..requests.arguments import Key, Value
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class ServerMethods:
+class ServerMethods(Methods):
     """Administration. Pipelines do not have these methods."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     # --- options -----------------------------------------------------------------------------------
     def config_get(self, pattern: Key = "*", *args: Key, timeout: Timeout = None) -> Any:

@@ -1,24 +1,16 @@
 """Commands on sets as methods, as `methods` has the others. The keys of one command share a slot."""
 
-from abc import abstractmethod
 from typing import Any
 
 from ..requests.arguments import Key, Value, key_list
+from .base import Methods, Timeout
 from .hash_methods import scan_options
 
-Timeout = float | None
 
-
-class SetMethods:
+class SetMethods(Methods):
     """Sets."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
-
-    @abstractmethod
-    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any: ...
 
     def sadd(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:
         """Add members and return the number of new ones."""

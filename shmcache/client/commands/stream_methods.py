@@ -3,27 +3,20 @@
 An entry is `(id, {field: value})`, an id text such as `"1700000000000-0"`.
 """
 
-from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value, flags
+from .base import Methods, Timeout
 
-Timeout = float | None
 Id = int | bytes | str
 
 
-class StreamMethods:
+class StreamMethods(Methods):
     """Streams. `block` is the time to wait for entries in milliseconds; 0 means no limit."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
-
-    @abstractmethod
-    def _run_waiting(self, args: tuple[Any, ...]) -> Any: ...
 
     # --- entries ----------------------------------------------------------------------------------
     def xadd(

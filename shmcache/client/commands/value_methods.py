@@ -1,22 +1,17 @@
 """Commands on values of every kind as methods: SORT, DUMP, RESTORE, what a key takes, its stamp. redis-py's names, arguments and results."""
 
-from abc import abstractmethod
 from collections.abc import Sequence
 from typing import Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Seconds, Value, flags, milliseconds
+from .base import Methods, Timeout
 
-Timeout = float | None
 
-
-class ValueMethods:
+class ValueMethods(Methods):
     """Sorting, serialization and inspection of keys."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
 
     def sort(
         self,

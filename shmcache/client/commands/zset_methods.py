@@ -4,31 +4,21 @@ Scores are floats. Bounds of scores are numbers, or text such as `"(1"` (without
 `"(a"`, `"-"`, `"+"`.
 """
 
-from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value, flags, key_list
+from .base import Methods, Timeout
 from .hash_methods import scan_options
 
-Timeout = float | None
 Bound = float | str | bytes
 
 
-class ZsetMethods:
+class ZsetMethods(Methods):
     """Sorted sets. Blocking methods treat `timeout` as those of lists do."""
 
     __slots__ = ()
-
-    @abstractmethod
-    def _run(self, args: tuple[Any, ...], timeout: Timeout = None) -> Any: ...
-
-    @abstractmethod
-    def _run_scan(self, args: tuple[Any, ...], timeout: Timeout) -> Any: ...
-
-    @abstractmethod
-    def _run_waiting(self, args: tuple[Any, ...]) -> Any: ...
 
     # --- single members ---------------------------------------------------------------------------
     def zadd(

@@ -147,6 +147,10 @@ class Nodes:
         """Take a node's `topology` reply, or the error that came instead."""
         node.heard()
         try:
+            if isinstance(reply, ShmcacheError):
+                raise reply
+            if not isinstance(reply, dict) or not isinstance(reply.get("clock_us"), int):
+                raise ProtocolError("malformed topology reply")
             answer = self._checked(node, reply, now)
         except ShmcacheError as error:
             node.answer, node.error = None, error
@@ -158,10 +162,6 @@ class Nodes:
         self.decide(now, node)
 
     def _checked(self, node: Node, reply: Any, now: float) -> Answer:
-        if isinstance(reply, ShmcacheError):
-            raise reply
-        if not isinstance(reply, dict) or not isinstance(reply.get("clock_us"), int):
-            raise ProtocolError("malformed topology reply")
         if "cluster" not in reply:
             raise ConfigError(
                 f"{node.address} is not a cluster node; several addresses need `serve --cluster`"
@@ -293,8 +293,6 @@ class OneNode(Nodes):
         self._identity = identity
 
     def _checked(self, node: Node, reply: Any, now: float) -> Answer:
-        if isinstance(reply, ShmcacheError):
-            raise reply
         if (answer := Answer.read(reply, now)).cluster_id != self._identity:
             raise ProtocolError(f"{node.address} belongs to another cluster or set")
         return answer

@@ -42,10 +42,6 @@ class _SetNodes(Nodes):
         return False
 
     def _checked(self, node: Node, reply: Any, now: float) -> Answer:
-        if isinstance(reply, ShmcacheError):
-            raise reply
-        if not isinstance(reply, dict) or not isinstance(reply.get("clock_us"), int):
-            raise ProtocolError("malformed topology reply")
         layout = self._layout
         answer = Answer.read(reply, now) if "cluster" in reply else None
         if answer is None or reply["cluster"]["id"] != layout.cluster_id:
