@@ -152,6 +152,12 @@ def without_prefixes(args: Sequence[Any], result: Any) -> Any:
 def split_database(key: bytes) -> tuple[int, bytes]:
     """The database of a stored key, and the key as its clients know it."""
 
+def glob_matches(pattern: bytes, text: bytes) -> bool:
+    """Whether all of the text matches a Redis glob pattern."""
+
+def merge_info(texts: Sequence[bytes | str]) -> bytes:
+    """One INFO text for several shards: counters are added up, and the sections Server and Clients are those of the first."""
+
 def key_slot(key: bytes | str | int) -> int:
     """Hash slot 0..16383 of a key or of its {hash tag}: CRC16/XMODEM mod 16384, as Redis Cluster."""
 
@@ -689,10 +695,6 @@ class Owner:
         before. Raises `EngineError` if one is open. Neither `execute` with FLAG_TRANSACTION nor `tick` nor `apply` may come before it is closed.
         `is_part`: of a transaction that others carry out over several shards: commands do not reach beyond this one.
         `is_transaction`: any command that is refused for memory makes the commit fail, also the first."""
-    def commit_group(self) -> None:
-        """Make the group's writes real, all or none. Raises `CommandError` (then nothing of it was done)."""
-    def abandon_group(self) -> None:
-        """Forget the group's writes; nothing happens if none is open."""
     def prepare(self, payload: bytes, token: int, decider: int, flags: int = 0) -> bytes:
         """As `execute` of a transaction that is not committed but prepared: committing it cannot be refused any more, and survives the owner. `token` names
         it, not 0; `decider` is the shard that decides. If the batch is refused as a whole all results say so and `prepared` is 0. Nothing but

@@ -532,9 +532,8 @@ CHANNEL_TOPICS_MAX: Final = 1_000_000
 CHANNELS_TRACKED_MAX: Final = 100_000
 """Channels whose sequence numbers a hub remembers beyond those that are subscribed to."""
 GLOBS_CACHED_MAX: Final = 10_000
-"""Patterns that a process keeps compiled: as many as there may be users with one of their own."""
 GLOB_CACHED_BYTES_MAX: Final = 64
-"""Longer ones are compiled anew by who does not keep them."""
+"""These two have no effect, because the engine matches patterns without compiling them. The names are released."""
 CHANNEL_MATCHES_CACHED_MAX: Final = 10_000
 """Channel names whose matching patterns are remembered."""
 CHANNEL_SEEN_MAX: Final = 65_536

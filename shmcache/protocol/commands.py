@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from .. import _engine
-from .._engine import CommandSpec, key_positions, key_slot, key_slots
+from .._engine import CommandSpec, key_positions, key_slot, key_slots, merge_info
 from ..errors import CommandFailed, CrossSlot, ResponseError
-from .info import merge_info
 from .numbers import cursor as read_cursor
 from .scripts import RUN_SCRIPTS, SCRIPT_COMMANDS, merge_scripts
 from .shm.slot_table import SlotTable

@@ -6,12 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shmcache._engine import HubCore
+from shmcache._engine import HubCore, glob_matches
 from shmcache.protocol.wire.channels import (
     CHANNEL,
     PATTERN,
     Message,
-    compile_glob,
     probe_topic,
     seen_from,
     topic_of,
@@ -46,8 +45,7 @@ def simple_match(pattern: bytes, name: bytes) -> bool:
 
 @given(st.text("ab*?", max_size=7), st.text("ab", max_size=8))
 def test_globs_match_as_defined(pattern: str, name: str) -> None:
-    """The atomic groups change the time that it takes, not the answer."""
-    matched = compile_glob(pattern.encode()).fullmatch(name.encode()) is not None
+    matched = glob_matches(pattern.encode(), name.encode())
     assert matched == simple_match(pattern.encode(), name.encode())
 
 
@@ -58,7 +56,7 @@ def test_globs_match_as_defined(pattern: str, name: str) -> None:
 )  # fmt: skip
 def test_globs_of_redis(pattern: bytes, name: bytes, matches: bool) -> None:
     """Classes, escapes, and what is malformed."""
-    assert (compile_glob(pattern).fullmatch(name) is not None) == matches
+    assert glob_matches(pattern, name) == matches
     core = hub()
     core.subscribe(topic_of(PATTERN, pattern))
     assert core.publish(False, name, b"") == matches

@@ -4,10 +4,9 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from ..._engine import pattern_positions
+from ..._engine import merge_info, pattern_positions
 from ...errors import CrossSlot, ResponseError
 from ...protocol.commands import LOOK_FURTHER, TABLE, Args, has_arity, keys_in, slots_of_keys
-from ...protocol.info import merge_info
 from ...protocol.scripts import merge_scripts
 from ...protocol.wire.slot_owners import SlotOwners
 from .batches import Combine, Merge, combined, have_one_key

@@ -22,13 +22,11 @@ One frame carries one or more messages of one topic:
     56     8     when it was published, unix ms
 """
 
-import re
 import struct
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from ...errors import BadChannel, LimitExceeded, ProtocolError
-from ...limits import CHANNEL_NAME_BYTES_MAX, GLOB_CACHED_BYTES_MAX, GLOBS_CACHED_MAX
+from ...limits import CHANNEL_NAME_BYTES_MAX
 
 CHANNEL: Final = b"c"
 PATTERN: Final = b"p"
@@ -183,75 +181,3 @@ def seen_from(endpoint: str, router: str) -> str:
     if endpoint.startswith("tcp://") and host in ("0.0.0.0", "*", "[::]", "::"):
         return f"{router.rpartition(':')[0]}:{port}"
     return endpoint
-
-
-def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
-    """A Redis glob (`*`, `?`, `[a-z]`, `[^a]`, `\\x`) as a regular expression for `fullmatch`.
-
-    Who asks for the same again and again keeps what it gets: long ones are not remembered here.
-    """
-    return _compiled_short(pattern) if len(pattern) <= GLOB_CACHED_BYTES_MAX else _compiled(pattern)
-
-
-def _compiled(pattern: bytes) -> re.Pattern[bytes]:
-    """Each `*` takes the first place where the next piece fits and keeps it (an atomic group): that is always
-    right, and it makes a match take at most pattern times name steps, whatever a stranger sends.
-    """
-    pieces: list[list[str]] = [[]]
-    at = 0
-    while at < len(pattern):
-        byte = pattern[at : at + 1]
-        at += 1
-        if byte == b"*":
-            if pieces[-1] or len(pieces) == 1:
-                pieces.append([])
-        elif byte == b"?":
-            pieces[-1].append(".")
-        elif byte == b"[":
-            text, at = _class(pattern, at)
-            pieces[-1].append(text)
-        else:
-            if byte == b"\\" and at < len(pattern):
-                byte = pattern[at : at + 1]
-                at += 1
-            pieces[-1].append(_literal(byte[0]))
-    first, *rest = ("".join(piece) for piece in pieces)
-    if not rest:
-        expression = first
-    else:
-        middle = "".join(f"(?>.*?{piece})" for piece in rest[:-1])
-        # The last piece has one place only: as many bytes as it has units, at the end of the name.
-        last = f"(?>.*(?=.{{{len(pieces[-1])}}}\\Z)){rest[-1]}" if rest[-1] else ".*"
-        expression = f"{first}{middle}{last}"
-    return re.compile(expression.encode("latin-1"), re.DOTALL)
-
-
-_compiled_short: Final = lru_cache(GLOBS_CACHED_MAX)(_compiled)
-
-
-def _literal(byte: int) -> str:
-    return f"\\x{byte:02x}"
-
-
-def _class(pattern: bytes, at: int) -> tuple[str, int]:
-    """The character class that begins behind a `[`, and where it ends. An unclosed one ends with the
-    pattern.
-    """
-    negated = pattern[at : at + 1] == b"^"
-    at += negated
-    parts: list[str] = []
-    while at < len(pattern) and pattern[at : at + 1] != b"]":
-        if pattern[at : at + 1] == b"\\" and at + 1 < len(pattern):
-            at += 1
-            parts.append(_literal(pattern[at]))
-            at += 1
-        elif pattern[at + 1 : at + 2] == b"-" and at + 2 < len(pattern):
-            low, high = sorted((pattern[at], pattern[at + 2]))
-            parts.append(f"{_literal(low)}-{_literal(high)}")
-            at += 3
-        else:
-            parts.append(_literal(pattern[at]))
-            at += 1
-    if parts:
-        return f"[{'^' if negated else ''}{''.join(parts)}]", at + 1
-    return "." if negated else "(?!)", at + 1

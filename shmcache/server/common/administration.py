@@ -10,10 +10,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
+from ..._engine import glob_matches
 from ...errors import CommandFailed, ConfigError, ProtocolError, ShmcacheError
 from ...limits import ADMINISTRATION_S, ADMINISTRATION_SAVE_S
 from ...protocol.numbers import integer
-from ...protocol.wire.channels import compile_glob
 from . import live_options
 
 _START_POLL_S: Final = 0.01
@@ -139,9 +139,8 @@ def matching(
     """The options that CONFIG GET returns. Only its exact name matches a `hidden` one."""
     found = {}
     for pattern in map(bytes.lower, patterns):
-        match = compile_glob(pattern).fullmatch
         for name, value in options.items():
-            if match(name.encode()) and (name.encode() == pattern or name not in hidden):
+            if glob_matches(pattern, name.encode()) and (name.encode() == pattern or name not in hidden):
                 found[name] = value
     return found
 

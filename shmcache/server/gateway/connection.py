@@ -3,7 +3,8 @@
 import asyncio
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD, compile_glob
+from ..._engine import glob_matches
+from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD
 from .replies import encode
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class State(NamedTuple):
         return [
             (kind, name)
             for kind, name in self.subscriptions
-            if (compile_glob(name).fullmatch(channel) if kind == PATTERN else (kind, name) == (CHANNEL, channel))
+            if (glob_matches(name, channel) if kind == PATTERN else (kind, name) == (CHANNEL, channel))
         ]
 
 

@@ -1,5 +1,6 @@
 //! Replies are written into a sink as they arise: msgpack for the wire, Python objects in the bindings.
 
+use crate::results::{Results, Value};
 use crate::{Fail, Reason};
 use rmp::encode as mp;
 
@@ -40,15 +41,9 @@ pub const ERROR_EXTENSION: i8 = 1;
 pub const REASON_FIELD: &[u8] = b"\x81\xa6reason";
 
 /// Whether every result in a batch's reply is an error.
-pub fn is_refused(mut reply: &[u8]) -> bool {
-    let results = rmp::decode::read_array_len(&mut reply).unwrap_or(0);
-    (0..results).all(|_| match rmp::decode::read_ext_meta(&mut reply) {
-        Ok(meta) if meta.typeid == ERROR_EXTENSION => {
-            reply = &reply[meta.size as usize..];
-            true
-        }
-        _ => false,
-    })
+pub fn is_refused(reply: &[u8]) -> bool {
+    let mut results = Results(reply);
+    (0..results.array().unwrap_or(0)).all(|_| matches!(results.value(), Ok(Value::Error(..))))
 }
 
 /// msgpack as `docs/internals/protocol.md` has it. Writing into a Vec cannot fail.

@@ -35,6 +35,17 @@ use shm::slots::slot_of;
 use shm::{databases, layout};
 use worker::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
 
+#[pyfunction]
+fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
+    shm::glob::matches(pattern, text)
+}
+
+#[pyfunction]
+fn merge_info(texts: Vec<Bound<PyAny>>) -> PyResult<Vec<u8>> {
+    let texts = texts.iter().map(|text| bytes_of(text, |text| String::from_utf8_lossy(text).into_owned()));
+    Ok(protocol::info::sum(&texts.collect::<PyResult<Vec<_>>>()?).into_bytes())
+}
+
 /// Arm, or with an empty name disarm, a fail point.
 #[pyfunction]
 #[pyo3(signature = (name, after = 0))]
@@ -102,6 +113,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("DATABASE_PREFIXES", PyTuple::new(py, prefixes)?)?;
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
     module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
+    module.add_function(wrap_pyfunction!(glob_matches, module)?)?;
+    module.add_function(wrap_pyfunction!(merge_info, module)?)?;
     module.add_function(wrap_pyfunction!(key_slot, module)?)?;
     module.add_function(wrap_pyfunction!(key_slots, module)?)?;
     module.add_function(wrap_pyfunction!(checksum, module)?)?;

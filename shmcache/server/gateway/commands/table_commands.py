@@ -2,10 +2,9 @@
 
 from typing import Any
 
-from ...._engine import key_uses
+from ...._engine import glob_matches, key_uses
 from ....errors import CommandFailed
 from ....protocol.scripts import RUN_SCRIPTS
-from ....protocol.wire.channels import compile_glob
 from ..acl import categories
 from ..arguments import syntax, word
 from ..connection import Connection
@@ -46,8 +45,7 @@ def _filtered(words: list[bytes]) -> list[bytes]:
         raise syntax()
     match word(words[1]):
         case "PATTERN":
-            match = compile_glob(words[2].lower()).fullmatch
-            return [name for name in names if match(name)]
+            return [name for name in names if glob_matches(words[2].lower(), name)]
         case "ACLCAT":
             members = categories.members(words[2].decode("latin-1").lower()) or frozenset()
             return [name.lower().encode() for name in sorted(members)]

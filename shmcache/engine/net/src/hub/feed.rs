@@ -7,6 +7,7 @@
 use protocol::hub_wire::{Records, FRAME, PROBE, PROBE_BYTES, REQUEST, SUBSCRIBE, UNSUBSCRIBE};
 use protocol::lines::Header;
 use protocol::reply::Sink;
+use protocol::results::{Results, Value};
 use protocol::{hub_wire, Fail};
 use shm::name_sets::NameHashes;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -383,7 +384,8 @@ impl Feed {
     }
 
     fn take_reply(&mut self, body: &[u8], on: &mut impl FnMut(Event)) -> Option<()> {
-        let (head, mut results) = body.split_first_chunk()?;
+        let (head, payload) = body.split_first_chunk()?;
+        let mut results = Results(payload);
         let id = hub_wire::request_id(head);
         // An older hub drops replies when its queue is full.
         while self.batches.front().is_some_and(|batch| batch.id < id) {
@@ -394,7 +396,7 @@ impl Feed {
         }
         let is_refused = head[1] & protocol::lines::header::ERROR != 0;
         if !is_refused {
-            rmp::decode::read_array_len(&mut results).ok()?;
+            results.array().ok()?;
         }
         let refusal = results;
         let next = || {
@@ -470,24 +472,11 @@ fn probe_topic(nonce: u64, topic: &[u8]) -> Vec<u8> {
 }
 
 /// Takes a count, PONG or an error from a reply.
-fn next_result(results: &mut &[u8]) -> Option<Result<i64, Fail>> {
-    if hub_wire::next_bytes(results).is_some() {
-        return Some(Ok(0));
-    }
-    if !matches!(results.first()?, 0xc7..=0xc9 | 0xd4..=0xd8) {
-        return rmp::decode::read_int(results).ok().map(Ok);
-    }
-    let bytes = rmp::decode::read_ext_meta(results).ok()?.size as usize;
-    let (mut error, after) = results.split_at_checked(bytes)?;
-    *results = after;
-    rmp::decode::read_array_len(&mut error).ok()?;
-    let code = if hub_wire::next_bytes(&mut error)? == b"LIMIT" {
-        "LIMIT"
-    } else {
-        "ERR"
-    };
-    Some(Err(Fail::new(
-        code,
-        String::from_utf8_lossy(hub_wire::next_bytes(&mut error)?).into_owned(),
-    )))
+fn next_result(results: &mut Results) -> Option<Result<i64, Fail>> {
+    Some(match results.value().ok()? {
+        Value::Int(count) => Ok(count),
+        Value::Bytes(_) | Value::Status(_) => Ok(0),
+        Value::Error(code, message, _) => Err(Fail::new(if code == "LIMIT" { "LIMIT" } else { "ERR" }, message.to_owned())),
+        _ => return None,
+    })
 }

@@ -4,13 +4,13 @@
 
 use super::connection::{Closing, Connection};
 use super::pubsub::hear_hub;
-use super::results::{Malformed, Results};
 use super::shards::{Frame, Lane, Shard, BACKLOG_TIME, GATHER_TIME};
 use super::tracking::Notice;
 use super::waves::{Failure, Known};
 use super::{lock, Context, Event, Map, Shared, Topology};
 use crate::hub::feed::Feed;
 use protocol::lines::{header as fields, Line};
+use protocol::results::{Malformed, Results};
 use protocol::sockets::{self, Epoll, Events, ENDED, READABLE, WRITABLE};
 use shm::layout::line::LARGE_RING_BYTES;
 use std::io;

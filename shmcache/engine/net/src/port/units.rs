@@ -2,7 +2,6 @@
 
 use super::connection::{Connection, Flow};
 use super::redirects::Slots;
-use super::results::{Results, Value};
 use super::rows::Row;
 use super::stream::empty;
 use super::waves::{Failure, Known};
@@ -13,6 +12,7 @@ use protocol::plan::Reach;
 use protocol::prefixes::{in_database, KeysAt};
 use protocol::reply::Sink;
 use protocol::reply_types::{Reply, PLAIN};
+use protocol::results::{Results, Value};
 use protocol::table::Spec;
 use protocol::{table, Args};
 use rmp::encode::{write_bool, write_map_len};

@@ -4,7 +4,7 @@
 //! and when there is no channel to a worker that takes units.
 
 use super::connection::{Closing, Connection, Verdict, Wait};
-use super::results::{Malformed, Results, Value};
+use super::results::write;
 use super::shards::{Item, Lane, Shard};
 use super::transactions::Step;
 use super::units::{write_command, Form, Kind, State, Unit, MULTI};
@@ -15,6 +15,7 @@ use protocol::prefixes::KeysAt;
 use protocol::reply::Sink;
 use protocol::reply_types::PLAIN;
 use protocol::resp::RespSink;
+use protocol::results::{Malformed, Results, Value};
 use protocol::WRONG_SET;
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -474,7 +475,7 @@ impl Connection {
         match &mut earlier[form] {
             Form::Reply(reply, keys) => {
                 sink.expect(reply);
-                return results.write(*keys, sink, &mut cx.counts.errors);
+                return write(results, *keys, sink, &mut cx.counts.errors);
             }
             Form::Watched(key) => match stamp()? {
                 Some(stamp) => self.watched.get_mut(key).into_iter().for_each(|watched| *watched = stamp),
@@ -493,7 +494,7 @@ impl Connection {
                     cx.changes.forget(self.id, fresh);
                 }
                 sink.expect(&PLAIN);
-                return results.write(KeysAt::default(), sink, &mut cx.counts.errors);
+                return write(results, KeysAt::default(), sink, &mut cx.counts.errors);
             }
             Form::Ignored | Form::Replayed(_) => results.skip(1)?,
         }

@@ -275,20 +275,6 @@ impl PyOwner {
         Ok(())
     }
 
-    fn commit_group(&mut self, py: Python<'_>) -> PyResult<()> {
-        let owner = self.get()?;
-        owner.commit_group().map_err(|refused| errors::fail(py, refused.into()))?;
-        owner.publish_gauges();
-        Ok(())
-    }
-
-    fn abandon_group(&mut self) -> PyResult<()> {
-        let owner = self.get()?;
-        owner.abandon_group();
-        owner.publish_gauges();
-        Ok(())
-    }
-
     #[pyo3(signature = (payload, token, decider, flags = 0))]
     fn prepare<'py>(
         &mut self,

@@ -314,10 +314,7 @@ impl PyReader {
     ) -> PyResult<(u64, Bound<'py, PyList>)> {
         let reader = self.shard(shard)?;
         let mut walk = ShardWalk::new(reader);
-        let step = scan::step(&mut walk, cursor, count, |key, code| {
-            scan::is_wanted(key, r#match)
-                && kind.is_none_or(|wanted| Kind::from_code(code).is_some_and(|kind| wanted.eq_ignore_ascii_case(kind.name())))
-        });
+        let step = scan::ScanArgs { cursor, pattern: r#match, count, kind: kind.map(str::as_bytes) }.step(&mut walk);
         let (next, keys) = step.map_err(|Busy| errors::unread(walk.failed.unwrap_or(Unread::Busy)))?;
         let keys = keys
             .iter()

@@ -11,7 +11,8 @@ use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
 use protocol::decode::{Batch, Unfit, FULL_REPLY_BYTES};
-use protocol::reply::{Sink, ERROR_EXTENSION};
+use protocol::reply::Sink;
+use protocol::results::error_code;
 use protocol::table::Spec;
 use protocol::{resolve, table, Args, Fail, Refused, WIDER};
 use smallvec::SmallVec;
@@ -144,17 +145,6 @@ impl<'a> Job<'a> {
             self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
         }
     }
-}
-
-/// The code of an encoded result that is an error.
-#[inline]
-pub(crate) fn error_code(mut result: &[u8]) -> Option<&str> {
-    if !matches!(result.first(), Some(0xc7..=0xc9 | 0xd4..=0xd8)) {
-        return None;
-    }
-    rmp::decode::read_ext_meta(&mut result).ok().filter(|meta| meta.typeid == ERROR_EXTENSION)?;
-    rmp::decode::read_array_len(&mut result).ok()?;
-    rmp::decode::read_str_from_slice(result).ok().map(|(code, _)| code)
 }
 
 /// Whether a batch contains a write command.

@@ -1,6 +1,7 @@
 //! Results of commands that another shard has run, as values.
 
-use protocol::reply::{Sink, ERROR_EXTENSION, REASON_FIELD};
+use protocol::reply::Sink;
+use protocol::results::{Malformed, Results, Value};
 use protocol::{Fail, Reason};
 
 /// Arrays in arrays that a result may have.
@@ -14,16 +15,6 @@ pub enum Answer {
     Status(String),
     Error(String, String, Option<Reason>),
     Array(Vec<Answer>),
-}
-
-/// The payload is none that a worker sends.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Malformed;
-
-impl From<Malformed> for Fail {
-    fn from(_: Malformed) -> Fail {
-        Fail::err("another shard's answer is malformed")
-    }
 }
 
 /// Codes of errors, for a `Fail` to name: all that the engine has.
@@ -47,16 +38,16 @@ const CODES: &[&str] = &[
 impl Answer {
     /// The results of a batch.
     pub fn all(payload: &[u8]) -> Result<Vec<Answer>, Malformed> {
-        let mut decoder = Decoder { data: payload };
-        match decoder.answer(0)? {
-            Answer::Array(answers) if decoder.data.is_empty() => Ok(answers),
+        let mut results = Results(payload);
+        match next(&mut results, 0)? {
+            Answer::Array(answers) if results.0.is_empty() => Ok(answers),
             _ => Err(Malformed),
         }
     }
 
     /// One encoded result.
     pub fn of(result: &[u8]) -> Result<Answer, Malformed> {
-        Decoder { data: result }.answer(0)
+        next(&mut Results(result), 0)
     }
 
     /// The answer, unless it is an error.
@@ -98,81 +89,22 @@ pub fn failure_in(result: &[u8]) -> Fail {
     answer.and_then(Answer::checked).err().unwrap_or_else(|| Fail::err("the transaction was aborted"))
 }
 
-struct Decoder<'a> {
-    data: &'a [u8],
-}
-
-impl<'a> Decoder<'a> {
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.data.split_at_checked(bytes).ok_or(Malformed)?;
-        self.data = rest;
-        Ok(taken)
-    }
-
-    fn number(&mut self, bytes: usize) -> Result<u64, Malformed> {
-        Ok(self.take(bytes)?.iter().fold(0, |number, &byte| number << 8 | byte as u64))
-    }
-
-    fn text(&mut self, bytes: usize) -> Result<String, Malformed> {
-        String::from_utf8(self.take(bytes)?.to_vec()).map_err(|_| Malformed)
-    }
-
-    fn array(&mut self, length: usize, depth: usize) -> Result<Answer, Malformed> {
-        if depth == DEPTH_MAX {
-            return Err(Malformed);
+fn next(results: &mut Results, depth: usize) -> Result<Answer, Malformed> {
+    Ok(match results.value()? {
+        Value::Nil => Answer::Nil,
+        Value::Int(number) => Answer::Int(number),
+        Value::Bytes(data) => Answer::Bytes(data.into()),
+        Value::Status(text) => Answer::Status(text.into()),
+        Value::Error(code, message, reason) => Answer::Error(code.into(), message.into(), reason),
+        Value::Array(length) if depth < DEPTH_MAX => {
+            let mut answers = Vec::with_capacity(length.min(results.0.len()));
+            for _ in 0..length {
+                answers.push(next(results, depth + 1)?);
+            }
+            Answer::Array(answers)
         }
-        let mut answers = Vec::with_capacity(length.min(self.data.len()));
-        for _ in 0..length {
-            answers.push(self.answer(depth + 1)?);
-        }
-        Ok(Answer::Array(answers))
-    }
-
-    fn answer(&mut self, depth: usize) -> Result<Answer, Malformed> {
-        Ok(match self.number(1)? as u8 {
-            0xc0 => Answer::Nil,
-            mark @ 0x00..=0x7f => Answer::Int(mark as i64),
-            mark @ 0xe0..=0xff => Answer::Int(mark as i8 as i64),
-            mark @ 0xcc..=0xcf => Answer::Int(i64::try_from(self.number(1 << (mark - 0xcc))?).map_err(|_| Malformed)?),
-            0xd0 => Answer::Int(self.number(1)? as i8 as i64),
-            0xd1 => Answer::Int(self.number(2)? as i16 as i64),
-            0xd2 => Answer::Int(self.number(4)? as i32 as i64),
-            0xd3 => Answer::Int(self.number(8)? as i64),
-            mark @ 0xc4..=0xc6 => {
-                let length = self.number(1 << (mark - 0xc4))? as usize;
-                Answer::Bytes(self.take(length)?.to_vec())
-            }
-            mark @ 0xa0..=0xbf => Answer::Status(self.text((mark & 31) as usize)?),
-            mark @ 0xd9..=0xdb => {
-                let length = self.number(1 << (mark - 0xd9))? as usize;
-                Answer::Status(self.text(length)?)
-            }
-            mark @ 0x90..=0x9f => self.array((mark & 15) as usize, depth)?,
-            mark @ (0xdc | 0xdd) => {
-                let length = self.number(2 << (mark - 0xdc))? as usize;
-                self.array(length, depth)?
-            }
-            mark @ (0xd4..=0xd8 | 0xc7..=0xc9) => {
-                let length = if mark >= 0xd4 {
-                    1 << (mark - 0xd4)
-                } else {
-                    self.number(1 << (mark - 0xc7))? as usize
-                };
-                if self.number(1)? as u8 as i8 != ERROR_EXTENSION {
-                    return Err(Malformed);
-                }
-                let mut inner = Decoder {
-                    data: self.take(length)?,
-                };
-                let (0x92..=0x93, Answer::Status(code), Answer::Status(message)) = (inner.number(1)?, inner.answer(DEPTH_MAX)?, inner.answer(DEPTH_MAX)?) else {
-                    return Err(Malformed);
-                };
-                let name = inner.data.strip_prefix(REASON_FIELD).and_then(|name| rmp::decode::read_str_from_slice(name).ok());
-                Answer::Error(code, message, name.and_then(|(name, _)| Reason::named(name)))
-            }
-            _ => return Err(Malformed),
-        })
-    }
+        _ => return Err(Malformed),
+    })
 }
 
 #[cfg(test)]

@@ -288,7 +288,7 @@ impl Owner {
         }
         self.flush_outboxes(event)?;
         let outbox = &mut self.peers().outboxes[shard as usize];
-        let answers = commands.iter().map(|_| Answer::of(outbox.next_result(false).ok_or(answer::Malformed)?)?.checked());
+        let answers = commands.iter().map(|_| Answer::of(outbox.next_result(false).ok_or(protocol::results::Malformed)?)?.checked());
         let answers = answers.collect::<Result<Vec<Answer>, Fail>>()?;
         if writes {
             self.note_write();

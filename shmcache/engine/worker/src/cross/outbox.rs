@@ -1,8 +1,8 @@
 //! The commands that a transaction has yet to send to one shard, as a batch, and that shard's latest results.
 
-use crate::commands::batch::error_code;
 use protocol::decode::Decoder;
 use protocol::reply::Sink;
+use protocol::results::error_code;
 use protocol::{Args, Fail};
 
 /// An outbox of this size is flushed before its unit goes on.

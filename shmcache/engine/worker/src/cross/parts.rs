@@ -6,6 +6,7 @@ use super::{split, Answer};
 use crate::commands::names::{copy_target, in_database};
 use crate::commands::streams::Reads;
 use crate::owner::Owner;
+use crate::scripting::info::text_of;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec};
 use protocol::{resolve, Args, Fail};
@@ -37,7 +38,7 @@ pub fn everywhere(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Si
         answers.push(owner.at(shard, args)?);
     }
     match spec.split {
-        "text" => out.bytes(crate::scripting::info::sum(&answers).as_bytes()),
+        "text" => out.bytes(protocol::info::sum(&answers.iter().map(text_of).collect::<Vec<_>>()).as_bytes()),
         "sum" => out.int(answers.iter().map(Answer::int).sum()),
         "concat" => {
             let lists = answers.into_iter().flat_map(|answer| match answer {
@@ -71,10 +72,10 @@ fn scan(owner: &mut Owner, args: &Args, shards: u16, out: &mut impl Sink) -> Res
         let left = (count - keys.len() as u64).to_string();
         let step = [&[args[0], inner.as_bytes()], &args[2..], &[b"COUNT", left.as_bytes()]].concat();
         let Answer::Array(mut answer) = owner.at(shard as u16, &step)? else {
-            return Err(super::answer::Malformed.into());
+            return Err(protocol::results::Malformed.into());
         };
         let (Some(Answer::Array(found)), Some(Answer::Bytes(next))) = (answer.pop(), answer.pop()) else {
-            return Err(super::answer::Malformed.into());
+            return Err(protocol::results::Malformed.into());
         };
         keys.extend(found);
         cursor = match reads::scan::cursor_arg(&next)? {

@@ -5,13 +5,14 @@
 
 use super::failure_in;
 use super::split::{is_one_shard, is_separable};
-use crate::commands::batch::{error_code, is_check, Job, Unit, FLAG_READ_ONLY, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use crate::commands::batch::{is_check, Job, Unit, FLAG_READ_ONLY, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
 use crate::commands::leases::changes_leases;
 use crate::commands::timing::Watch;
 use crate::owner::Owner;
 use crate::scripting::Entry;
 use protocol::keys::script_keys;
 use protocol::reply::Sink;
+use protocol::results::error_code;
 use protocol::table::{Command, Spec, ALL_SHARDS, WRITE};
 use protocol::{resolve, table, Args, Fail, Refused, WIDER, WRONG_SET};
 use shm::databases;

@@ -1,12 +1,12 @@
 //! Commands that each shard can execute without results from the others: those with all keys in one shard, and MSET, DEL and their kin.
 //! `defer` puts the parts into the outboxes; after a flush, `merge` makes one result of theirs.
 
-use super::answer::{failure_in, Malformed};
+use super::answer::failure_in;
 use super::peers::Peers;
 use super::Answer;
-use crate::commands::batch::error_code;
 use crate::owner::Owner;
 use protocol::reply::Sink;
+use protocol::results::{error_code, Malformed};
 use protocol::table::{Command, Spec, WRITE};
 use protocol::{Args, Fail};
 

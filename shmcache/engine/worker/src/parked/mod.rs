@@ -11,7 +11,7 @@ mod watches;
 pub use request::{awaited_keys, command_of};
 pub use table::{Origin, Parked, Reply, PARKED_BYTES_MAX, PARKED_MAX};
 
-use crate::commands::batch::{error_code, FLAG_READ_ONLY, FLAG_TRANSACTION};
+use crate::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::cross::peers::batch;
 use crate::cross::Answer;
@@ -20,6 +20,7 @@ use crate::owner::Owner;
 use protocol::decode::{Batch, Unfit};
 use protocol::lines::header;
 use protocol::reply::Sink;
+use protocol::results::error_code;
 use protocol::table::Command;
 use protocol::{resolve, Args, Fail};
 use request::{Request, Want};

@@ -27,7 +27,6 @@ mod timer;
 mod tokens;
 mod values;
 
-use crate::commands::batch::error_code;
 use crate::commands::latencies::Latencies;
 use crate::owner::Owner;
 use cache::Cache;
@@ -39,6 +38,7 @@ use protocol::decode::Requester;
 use protocol::keys::script_keys;
 use protocol::number::parse_int;
 use protocol::reply::Sink;
+use protocol::results::error_code;
 use protocol::{Args, Fail, WIDER};
 use publishing::Publisher;
 use runtime::{Context, Program, Runtime};

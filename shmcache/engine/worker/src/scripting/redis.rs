@@ -3,7 +3,7 @@
 use super::limits::{COMMAND_BYTES_MAX, LOG_LINE_BYTES_MAX};
 use super::lua::{write_number, Lua, Native, Type};
 use super::{lossy, values};
-use crate::commands::batch::error_code;
+use protocol::results::error_code;
 use protocol::rows::is_command;
 use smallvec::SmallVec;
 

@@ -1,8 +1,6 @@
 //! Tests that need no worker. tests/resp/test_script_libraries.py compares the libraries with Redis on random input.
 
 use super::dialect::rewrite;
-use super::info::sum;
-use crate::cross::Answer;
 
 fn rewritten(text: &str) -> String {
     String::from_utf8(rewrite(text.as_bytes()).into_owned()).unwrap()
@@ -59,19 +57,4 @@ fn rewriting_random_tokens_keeps_the_lines_and_all_but_backslashes() {
         );
     }
     assert!(changed > 1_000);
-}
-
-#[test]
-fn info_adds_the_shards_up() {
-    let shard = |number, rest| {
-        Answer::Bytes(format!("# Server\r\nshard:{number}\r\n\r\n# Keyspace\r\npolicy:lru\r\n{rest}\r\n\r\n").into())
-    };
-    let total = sum(&[
-        shard(1, "keys:2\r\ndb0:keys=2,expires=1"),
-        shard(2, "keys:4\r\ndb0:keys=3,expires=0\r\ndb5:keys=1,expires=1"),
-    ]);
-    assert_eq!(
-        Answer::Bytes(total.into()),
-        shard(1, "keys:6\r\ndb0:keys=5,expires=1\r\ndb5:keys=1,expires=1")
-    );
 }
