@@ -3,8 +3,11 @@
 import ast
 import functools
 import graphlib
+import re
 import subprocess
 import sys
+import tomllib
+from collections import Counter
 from pathlib import Path
 
 import shmcache
@@ -35,6 +38,15 @@ ENTRIES = {"__init__", "__main__", "child", "successor", "prefork", "layouts"}
 EXCEPTIONS = {
     ("supervisor/resp_address.py", "gateway"): "it checks certificates and users before a gateway starts, with the gateway's own code",
 }
+CRATES = {
+    "shm": set(),
+    "protocol": {"shm"},
+    "reads": {"shm", "protocol"},
+    "net": {"shm", "protocol", "reads"},
+    "worker": {"shm", "protocol", "reads", "luajit-src"},
+    "python": {"shm", "protocol", "reads", "net", "worker", "pyo3"},
+}
+"""What each crate of the engine may depend on, of the others, Lua and PyO3."""
 
 
 def name(path: Path) -> str:
@@ -165,3 +177,31 @@ def test_one_module_knows_shared_memory_objects():
     """How they are made, opened and removed, and what their errors are, is in `protocol/shm/regions.py`."""
     users = [name(path) for path in SOURCES if "posix_ipc" in path.read_text()]
     assert users == ["shmcache/protocol/shm/regions.py"]
+
+
+def test_crates_import_one_way():
+    """Also in tests and build scripts. The read path builds without Lua and PyO3."""
+    engine = ROOT / "shmcache/engine"
+    assert set(tomllib.loads((engine / "Cargo.toml").read_text())["workspace"]["members"]) == set(CRATES)
+    needs = {each["name"]: set(each.get("dependencies", ())) for each in tomllib.loads((engine / "Cargo.lock").read_text())["package"]}
+    assert {crate: needs[crate] & {*CRATES, "luajit-src", "pyo3"} for crate in CRATES} == CRATES
+
+
+def test_no_folder_has_over_25_source_files():
+    counts = Counter(name(path.parent) for path in SOURCES + RUST)
+    assert not {folder: count for folder, count in counts.items() if count > 25}, "group its files by subject"
+
+
+def test_the_owner_has_at_most_50_fields():
+    text = (ROOT / "shmcache/engine/worker/src/owner/mod.rs").read_text()
+    fields = re.findall(r"^    (?:pub\S* )?\w+: ", text.partition("pub struct Owner {")[2].partition("\n}")[0], re.MULTILINE)
+    assert 10 < len(fields) <= 50, "state with a subject of its own belongs in a struct, as in owner/budget/"
+
+
+def test_named_source_files_exist():
+    """A path in backticks, in a page or a comment, is the end of a real file's path."""
+    files = ["/" + path for path in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).split()]
+    ends = {path[at:] for path in files for at, letter in enumerate(path) if letter == "/"}
+    pages = [*(ROOT / "docs/internals").glob("*.md"), ROOT / "CONTRIBUTING.md"]
+    named = {(name(path), found) for path in SOURCES + RUST + pages for found in re.findall(r"`([\w/]+\.(?:rs|py))`", path.read_text())}
+    assert not sorted(pair for pair in named if "/" + pair[1] not in ends)

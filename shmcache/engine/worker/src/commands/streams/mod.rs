@@ -1,4 +1,4 @@
-//! Commands on streams. Consumer groups are in `stream_groups` and `stream_claims`, deletion is in `stream_deletion`, XINFO in `stream_info`.
+//! Commands on streams. Consumer groups are in `groups` and `claims`, deletion is in `deletion`, XINFO in `info`.
 
 pub(crate) mod args;
 mod claims;
