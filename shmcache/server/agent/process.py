@@ -1,7 +1,6 @@
 """The agent's loop and its control calls (docs/internals/cluster.md)."""
 
 import contextlib
-import os
 import time
 from dataclasses import replace
 from functools import partial
@@ -37,14 +36,13 @@ from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
 from ...protocol.wire.slot_owners import text_of
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger
 from ..common.network.callers import KeyedRouter
 from ..common.network.connection import Network
 from ..common.network.node_addresses import refresh_addresses
 from ..common.network.operators import Operators
 from ..common.network.poller import Selector
 from ..common.network.sockets import keep_alive, limit_router, listen, send_now
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import AgentSettings
 from ..common.stats import process_stats
 from ..common.versions import OWN_VERSION
@@ -317,22 +315,18 @@ class Agent:
         view.handover = Handover(others.get(name, ""), boot_us() + int(SWITCHOVER_S_MAX * 1e6))
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("agent", AgentSettings)
+def main(settings: AgentSettings, stop: StopFlag, log: Any) -> int:
     """Run until SIGTERM; returns the exit code."""
-    settings = AgentSettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="agent", instance=settings.instance, pid=os.getpid())
     try:
         agent = Agent(settings, log)
         endpoint = agent.bind()
     except (zmq.ZMQError, ShmcacheError, OSError) as error:
-        report(settings, error=f"agent: {error}", kind=type(error).__name__)
-        return exit_codes.START_FAILED
+        return start_failed(settings, f"agent: {error}")
     agent.announce(endpoint, stop)
     try:
         agent.run(endpoint, stop)
     except ConfigError as error:
-        report(settings, error=str(error), kind=type(error).__name__)
-        return exit_codes.START_FAILED
+        return start_failed(settings, str(error))
     agent.close()
     return exit_codes.STOPPED

@@ -10,13 +10,16 @@ import os
 import resource
 import signal
 import socket
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import setproctitle
 
 from ...limits import MALLOC_KEPT_BYTES
 from ...protocol.connections.host_addresses import set_fallback
+from . import exit_codes
+from .logs import configure_logs, logger
 from .malloc import keep_memory
 from .network.node_addresses import stored_addresses
 from .settings import Settings
@@ -27,6 +30,7 @@ STOP_ORDER: Final = b"!"
 """No other order contains this byte."""
 _ORDERS_BYTES_MAX: Final = 4_096
 _PR_SET_PDEATHSIG: Final = 1
+_Settings = TypeVar("_Settings", bound=Settings)
 
 
 class StopFlag:
@@ -91,6 +95,31 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
     set_fallback(partial(stored_addresses, settings.instance))
     code: int = importlib.import_module(module).main(found, stop)
     return code
+
+
+Main = Callable[[dict[str, Any], StopFlag], int]
+
+
+def process_main(
+    role: str, kind: type[_Settings]
+) -> Callable[[Callable[[_Settings, StopFlag, Any], int]], Main]:
+    """Decorates the `main` of a process, which then gets its parsed settings, the stop flag and its logger."""
+
+    def decorate(main: Callable[[_Settings, StopFlag, Any], int]) -> Main:
+        def begin(found: dict[str, Any], stop: StopFlag) -> int:
+            settings = kind.from_json(found)
+            configure_logs(settings.log_level, settings.log_format)
+            return main(settings, stop, logger(process=role, instance=settings.instance, pid=os.getpid()))
+
+        return begin
+
+    return decorate
+
+
+def start_failed(settings: Settings, reason: str) -> int:
+    """Tell the supervisor why this process cannot start. Returns the exit code."""
+    report(settings, error=reason)
+    return exit_codes.START_FAILED
 
 
 def report(settings: Settings, **fields: Any) -> None:

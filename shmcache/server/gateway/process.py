@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import signal
 import socket
 from typing import Any
@@ -13,8 +12,8 @@ from ..._engine import EngineError
 from ...errors import ShmcacheError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_BIND_S_MAX
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger, say_unaccepted
-from ..common.role import StopFlag, report
+from ..common.logs import say_unaccepted
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import GatewaySettings, TlsSettings
 from . import catalogue
 from .gateway import Gateway
@@ -105,8 +104,7 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
         try:
             listeners.append((await _bind(gateway, at), tls))
         except OSError as error:
-            report(settings, error=f"resp: cannot listen at {at.listen}: {error.strerror or error}", kind="Listen")
-            return exit_codes.START_FAILED
+            return start_failed(settings, f"resp: cannot listen at {at.listen}: {error.strerror or error}")
     for listener, tls in (*listeners, *((socket.socket(fileno=fd), None) for fd in settings.kept_fds)):
         listener.setblocking(False)
         listener.listen(LISTEN_BACKLOG_CONNECTIONS)
@@ -119,14 +117,11 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
     return exit_codes.STOPPED
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("gateway", GatewaySettings)
+def main(settings: GatewaySettings, stop: StopFlag, log: Any) -> int:
     """Serve until SIGTERM, which the event loop takes over; returns the exit code."""
-    settings = GatewaySettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="gateway", instance=settings.instance, pid=os.getpid())
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(_serve(settings, log, stop))
     except ShmcacheError as error:
-        report(settings, error=f"resp: {error}", kind="Start")
-        return exit_codes.START_FAILED
+        return start_failed(settings, f"resp: {error}")

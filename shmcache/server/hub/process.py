@@ -24,12 +24,12 @@ from ...protocol.shm.directory import Directory
 from ...protocol.wire.channels import INVALIDATE_CHANNEL, probed_topic
 from ...protocol.wire.streams import split_request, stream_path
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger, say_unaccepted
+from ..common.logs import say_unaccepted
 from ..common.network.connection import Network
 from ..common.network.poller import Selector
 from ..common.network.sockets import send_now
 from ..common.paths import bell_path, remove_socket
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import HubSettings
 from ..common.stats import process_stats
 from .keyevents import TAILER_NAME, LogEvents
@@ -310,18 +310,14 @@ class Hub:
         self._context.term()
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("hub", HubSettings)
+def main(settings: HubSettings, stop: StopFlag, log: Any) -> int:
     """Carry messages until SIGTERM; returns the exit code."""
-    settings = HubSettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="hub", instance=settings.instance, pid=os.getpid())
     try:
         hub = Hub(settings, log)
         endpoints = hub.bind()
     except (zmq.ZMQError, OSError, ConfigError) as error:
-        text = str(error) if isinstance(error, ConfigError) else error.strerror
-        report(settings, error=text, kind="Listen")
-        return exit_codes.START_FAILED
+        return start_failed(settings, str(error) if isinstance(error, ConfigError) else str(error.strerror))
     report(settings, ready=True, endpoints=endpoints, generation=hub.generation)
     log.debug("hub ready", endpoints=endpoints, generation=hub.generation)
     hub.run(stop)

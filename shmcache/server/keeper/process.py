@@ -56,11 +56,10 @@ from ...protocol.shm.rounds import Rounds, WholeRounds
 from ...protocol.wire import codec, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger
 from ..common.network.poller import Selector
 from ..common.network.sockets import limit_router, listen, send_now
 from ..common.paths import bell_path, remove_socket
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import KeeperSettings
 from ..common.stats import process_stats
 from .libraries import KeptLibraries
@@ -650,18 +649,15 @@ class Keeper:
         remove_socket(self._settings.endpoint)
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("keeper", KeeperSettings)
+def main(settings: KeeperSettings, stop: StopFlag, log: Any) -> int:
     """Keep until SIGTERM; returns the exit code."""
-    settings = KeeperSettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="keeper", instance=settings.instance, pid=os.getpid())
     try:
         keeper = Keeper(settings, log)
         if not keeper.start(stop):
             return exit_codes.STOPPED
     except (ShmcacheError, _engine.EngineError, OSError) as error:
-        report(settings, error=f"keeper: {error}", kind=type(error).__name__)
-        return exit_codes.START_FAILED
+        return start_failed(settings, f"keeper: {error}")
     report(settings, ready=True)
     log.debug("keeper ready")
     code = keeper.run(stop)

@@ -5,9 +5,7 @@ killed the others' figures go on being served (and `shmcache_up` says who is mis
 nobody else notices. In the supervisor it would survive as much, but there a fault of HTTP would end the instance.
 """
 
-import os
 import selectors
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +16,9 @@ from ...limits import METRICS_CONNECTIONS_MAX
 from ...protocol.connections.curve import is_loopback
 from ..common import exit_codes
 from ..common.gather import Gatherer
-from ..common.logs import configure_logs, logger
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import MetricsSettings
+from ..common.versions import OWN_VERSION
 from .exposition import Exposition
 from .families import collect
 from .listener import Handler, Listener
@@ -36,10 +34,6 @@ class MetricsServer(Listener):
     def __init__(self, host: str, port: int, gatherer: Gatherer, log: Any) -> None:
         """Listens. Raises OSError."""
         self.gatherer, self.exposition = gatherer, Exposition()
-        try:
-            self.version = metadata.version("shmcache")
-        except metadata.PackageNotFoundError:
-            self.version = "unknown"
         super().__init__(host, port, _Handler, METRICS_CONNECTIONS_MAX, log)
 
 
@@ -51,14 +45,12 @@ class _Handler(Handler):
             return self.refuse(404, "the metrics are at /metrics")
         encode, content_type = choose_encoder(self.headers.get("Accept", ""))
         server = self.server
-        self.answer_with(content_type, lambda: server.exposition.text(collect(server.gatherer.figures(), server.version), encode, content_type))
+        self.answer_with(content_type, lambda: server.exposition.text(collect(server.gatherer.figures(), OWN_VERSION), encode, content_type))
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("metrics", MetricsSettings)
+def main(settings: MetricsSettings, stop: StopFlag, log: Any) -> int:
     """Serve until SIGTERM; returns the exit code."""
-    settings = MetricsSettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="metrics", instance=settings.instance, pid=os.getpid())
     # By the setting that holds the port.
     servers: dict[str, Listener] = {}
     failure = "metrics: cannot read the instance"
@@ -72,8 +64,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
             servers["page_port"] = PageServer(settings.instance, Path(settings.folder), settings.page_port, gatherer, log)
     except (OSError, ShmcacheError) as error:
         reason = error.strerror if isinstance(error, OSError) and not error.filename else str(error)
-        report(settings, error=f"{failure}: {reason}", kind="Listen")
-        return exit_codes.START_FAILED
+        return start_failed(settings, f"{failure}: {reason}")
     if settings.listen and not is_loopback(f"tcp://{settings.listen}"):
         log.warning("metrics are unauthenticated and unencrypted: any client that reaches this address can read them", listen=settings.listen)
     report(settings, ready=True, **{"port": 0} | {name: server.server_port for name, server in servers.items()})

@@ -8,7 +8,6 @@
 """
 
 import contextlib
-import os
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -55,7 +54,6 @@ from ...replication.slot_moves.moving import MoveHost
 from ...replication.wires import Listener
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile, Watched
-from ..common.logs import configure_logs, logger
 from ..common.malloc import keep_memory
 from ..common.network.callers import KeyedRouter
 from ..common.network.connection import Connection, Network
@@ -70,7 +68,7 @@ from ..common.network.sockets import (
 )
 from ..common.network.unfinished import Unfinished
 from ..common.paths import bell_path, ipc_endpoint, remove_socket
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import RelaySettings
 from ..common.worker_line import WorkerLine
 from .control_calls import READING_CALLS, RelayCalls
@@ -434,22 +432,19 @@ def named_host(endpoints: tuple[str, ...]) -> str:
     return next((endpoint for endpoint in tcp if not endpoint.startswith(("tcp://0.0.0.0:", "tcp://[::]:"))), "")
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("relay", RelaySettings)
+def main(settings: RelaySettings, stop: StopFlag, log: Any) -> int:
     """Relay until SIGTERM; returns the exit code."""
-    settings = RelaySettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
     keep_memory(_KEPT_BYTES, _MAPPED_BYTES)
-    log = logger(process="relay", instance=settings.instance, pid=os.getpid())
     process = RelayProcess(settings, log)
     try:
         endpoints = process.bind()
         relay = process.start(stop)
     except (zmq.ZMQError, ShmcacheError, _engine.EngineError, OSError) as error:
-        report(settings, error=f"relay: {error}", kind=type(error).__name__)
-        return exit_codes.START_FAILED
+        return start_failed(settings, f"relay: {error}")
     if relay is not None:
         def refuse(reason: str) -> None:
-            report(settings, error=f"replica_of: {reason}", kind="ConfigError")
+            report(settings, error=f"replica_of: {reason}")
             stop.set = True
 
         relay.begin(endpoints, lambda lacks: report(settings, ready=True, endpoints=list(endpoints), lacks_data=lacks), refuse)

@@ -1,7 +1,6 @@
 """The router process: requests from anywhere to the worker of their slot."""
 
 import contextlib
-import os
 import threading
 import time
 from collections.abc import Callable
@@ -23,11 +22,10 @@ from ...protocol.connections.security import Security
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger
 from ..common.network.connection import Network
 from ..common.network.poller import Selector
 from ..common.paths import socket_folder
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import RouterSettings
 from .client_sockets import Fronts
 from .cluster_view import ClusterView
@@ -215,18 +213,16 @@ class Router:
             self._log.debug("reply dropped", reason=error.strerror)
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("router", RouterSettings)
+def main(settings: RouterSettings, stop: StopFlag, log: Any) -> int:
     """Route until SIGTERM; returns the exit code."""
-    settings = RouterSettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="router", instance=settings.instance, pid=os.getpid())
     router = Router(settings, log)
     try:
         endpoints = router.bind()
     except (zmq.ZMQError, ConfigError) as error:
-        report(settings, error=str(getattr(error, "strerror", error)), kind="Listen")
+        code = start_failed(settings, str(getattr(error, "strerror", error)))
         router.close()
-        return exit_codes.START_FAILED
+        return code
     report(settings, ready=True, endpoints=endpoints)
     log.debug("router ready", endpoints=endpoints)
     router.run(stop)

@@ -11,8 +11,7 @@ from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import opened
 from ...protocol.shm.slots import slot_bitmap, slot_ranges
 from ..common import exit_codes
-from ..common.logs import configure_logs, logger
-from ..common.role import StopFlag, report
+from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import open_regions, own
 from .limit import Limit
@@ -22,11 +21,10 @@ from .restore import begin_restoring, restore_shard
 from .time_slice import take_short_turns
 
 
-def main(found: dict[str, Any], stop: StopFlag) -> int:
+@process_main("worker", WorkerSettings)
+def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     """Own the shard and serve it until SIGTERM; returns the exit code."""
-    settings = WorkerSettings.from_json(found)
-    configure_logs(settings.log_level, settings.log_format)
-    log = logger(process="worker", instance=settings.instance, shard=settings.shard, pid=os.getpid())
+    log = log.bind(shard=settings.shard)
     take_short_turns()
     directory = Directory.open(settings.instance)
     snapshot = directory.snapshot()
@@ -41,8 +39,7 @@ def main(found: dict[str, Any], stop: StopFlag) -> int:
             owner.set_primary(settings.replica_of)
         loaded = restore_shard(owner, settings, slots, log)
     except (_engine.EngineError, ShmcacheError, OSError) as error:
-        report(settings, error=f"shard {settings.shard}: {error}", kind=type(error).__name__)
-        return exit_codes.START_FAILED
+        return start_failed(settings, f"shard {settings.shard}: {error}")
     # The data descriptor stays open: it holds the lock.
     for fd in fds[1:]:
         os.close(fd)
