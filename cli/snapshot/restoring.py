@@ -12,7 +12,7 @@ from typing import Final
 
 from shmcache.errors import ConfigError
 from shmcache.persistence.blocks import Cipher
-from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.files import OS_FILES, replace_durably, write_synced
 from shmcache.persistence.libraries import NAME as LIBRARIES
 from shmcache.persistence.origin import say_restored
 from shmcache.persistence.segments import FOLDER as LOG
@@ -109,14 +109,6 @@ def _without_log(folder: Path, manifest: Manifest, aside: Path) -> None:
     path = snapshot_folder(folder, manifest.number)
     kept = aside / SNAPSHOTS / path.name
     OS_FILES.make_folder(kept)
-    for target, data in ((kept / MANIFEST, (path / MANIFEST).read_bytes()), (path / "manifest.new", replace(manifest, first_segment=0).dump())):
-        target.unlink(missing_ok=True)
-        file = OS_FILES.create(target)
-        try:
-            file.write(data)
-            file.sync()
-        finally:
-            file.close()
+    write_synced(OS_FILES, kept / MANIFEST, (path / MANIFEST).read_bytes())
     OS_FILES.sync_folder(kept)
-    OS_FILES.rename(path / "manifest.new", path / MANIFEST)
-    OS_FILES.sync_folder(path)
+    replace_durably(OS_FILES, path / MANIFEST, replace(manifest, first_segment=0).dump())

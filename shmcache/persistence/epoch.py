@@ -8,8 +8,7 @@ import contextlib
 from pathlib import Path
 from typing import Final
 
-from .files import Files
-from .origin import replace_text
+from .files import Files, replace_durably
 from .snapshots import Manifest
 
 _FILE: Final = "epoch"
@@ -17,7 +16,7 @@ _FILE: Final = "epoch"
 
 def save_epoch(files: Files, folder: Path, epoch: int) -> None:
     """Raises OSError."""
-    replace_text(files, folder / _FILE, str(epoch))
+    replace_durably(files, folder / _FILE, b"%d" % epoch)
 
 
 def saved_epoch(folder: Path, snapshot: Manifest | None) -> int:

@@ -18,7 +18,7 @@ from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES, ARCHIVE_SAY_S
 from .archive import Archive, NoSuchObject, file_crc32
 from .archiving import numbers_in, segment_name, snapshot_name
-from .files import Files
+from .files import OS_FILES, Files, write_synced
 from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
 from .snapshots import MANIFEST, Manifest, snapshot_numbers
@@ -143,7 +143,7 @@ class Fetching:
         return plan
 
     def _write_plan(self, plan: Plan) -> None:
-        _write(self._into / (_PLAN + _PART), json.dumps(asdict(plan)).encode())
+        write_synced(OS_FILES, self._into / (_PLAN + _PART), json.dumps(asdict(plan)).encode())
         os.replace(self._into / (_PLAN + _PART), self._into / _PLAN)
         self._files.sync_folder(self._into)
 
@@ -179,7 +179,7 @@ class Fetching:
         if manifest is not None:
             path = self._into / snapshot_name(manifest.number)
             if not (self._folder / snapshot_name(manifest.number)).exists():
-                _write(path, plan.manifest.encode())
+                write_synced(OS_FILES, path, plan.manifest.encode())
 
     def _fetch(self, name: str, sizes: dict[str, int], crc32: int | None) -> None:
         path = self._into / name
@@ -238,7 +238,7 @@ class Fetching:
         if following not in sizes:
             return False
         header = self._into / (following + ".header")
-        _write(header, self._archive.read(following, 0, min(_HEADER_BYTES, sizes[following])))
+        write_synced(OS_FILES, header, self._archive.read(following, 0, min(_HEADER_BYTES, sizes[following])))
         with open_segment(header) as (meta, _):
             return not meta.continues
 
@@ -267,12 +267,5 @@ class _GivenUp(ArchiveError):
 
 def _private(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_CLOEXEC, 0o600)
-
-
-def _write(path: Path, data: bytes) -> None:
-    with open(path, "wb", opener=_private) as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
 
 

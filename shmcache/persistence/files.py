@@ -4,6 +4,7 @@ what was not synced (tests/support/torn_disk.py).
 
 import os
 import shutil
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -97,3 +98,20 @@ class OsFiles:
 
 
 OS_FILES = OsFiles()
+
+
+def write_synced(files: Files, path: Path, data: bytes) -> None:
+    """Write and sync a small file, in place of any that a crash left. Its directory is not synced. Raises OSError."""
+    with suppress(FileNotFoundError):
+        files.unlink(path)
+    with closing(files.create(path)) as file:
+        file.write(data)
+        file.sync()
+
+
+def replace_durably(files: Files, path: Path, data: bytes) -> None:
+    """Replace a small file atomically and durably. Raises OSError."""
+    fresh = path.with_name(f"{path.name}.new")
+    write_synced(files, fresh, data)
+    files.rename(fresh, path)
+    files.sync_folder(path.parent)

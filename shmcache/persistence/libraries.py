@@ -8,7 +8,6 @@ What they say themselves is not looked at here: bytes in, the same bytes out.
 
 import base64
 import binascii
-import contextlib
 import io
 import secrets
 from pathlib import Path
@@ -16,7 +15,7 @@ from typing import Final
 
 from ..errors import DamagedFile
 from .blocks import BlockKind, BlockReader, BlockWriter, Cipher, FileKind, Head
-from .files import Files
+from .files import Files, replace_durably
 from .snapshots import Manifest
 
 NAME: Final = "libraries"
@@ -59,17 +58,7 @@ def of_manifest(manifest: Manifest, cipher: Cipher | None) -> bytes | None:
 
 def save(files: Files, folder: Path, data: bytes, cipher: Cipher | None) -> None:
     """On the disk when it returns, whole. Raises OSError; then the ones before are still there."""
-    fresh = folder / f"{NAME}.new"
-    with contextlib.suppress(FileNotFoundError):
-        files.unlink(fresh)
-    file = files.create(fresh)
-    try:
-        file.write(pack(data, cipher))
-        file.sync()
-    finally:
-        file.close()
-    files.rename(fresh, folder / NAME)
-    files.sync_folder(folder)
+    replace_durably(files, folder / NAME, pack(data, cipher))
 
 
 def load(folder: Path, cipher: Cipher | None) -> tuple[bytes, str] | None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ..protocol.shm.persistence import PersistenceRegion, Word
-from .files import Files
+from .files import Files, replace_durably
 
 FILE: Final = "memory"
 SLOTS_FILE: Final = "slots"
@@ -24,7 +24,7 @@ def is_restored(folder: Path) -> bool:
 
 def say_restored(files: Files, folder: Path) -> None:
     """What is in /dev/shm is not the folder's any more. Raises OSError."""
-    replace_text(files, folder / FILE, _RESTORED)
+    replace_durably(files, folder / FILE, _RESTORED.encode())
 
 
 def is_of(region: PersistenceRegion, folder: Path) -> bool:
@@ -38,7 +38,7 @@ def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     """From now on they belong together. Raises OSError, with everything as it was."""
     token = secrets.randbits(63) | 1
     region.store(Word.NEXT_TOKEN, token)
-    replace_text(files, folder / FILE, _text(token))
+    replace_durably(files, folder / FILE, _text(token).encode())
     region.store(Word.TOKEN, token)
 
 
@@ -51,17 +51,3 @@ def _read(folder: Path) -> str:
     with contextlib.suppress(FileNotFoundError):
         return (folder / FILE).read_text("ascii", "replace").strip()
     return ""
-
-
-def replace_text(files: Files, path: Path, text: str) -> None:
-    """Replace a small file atomically and durably. Raises OSError."""
-    fresh = path.with_name(f"{path.name}.new")
-    fresh.unlink(missing_ok=True)
-    file = files.create(fresh)
-    try:
-        file.write(text.encode())
-        file.sync()
-    finally:
-        file.close()
-    files.rename(fresh, path)
-    files.sync_folder(path.parent)

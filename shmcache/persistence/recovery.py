@@ -36,9 +36,9 @@ from .snapshots import FOLDER as SNAPSHOT_FOLDER
 from .snapshots import (
     Manifest,
     ShardFile,
-    check_identity,
     open_shard,
     read_manifest,
+    shard_blocks,
     snapshot_folder,
     snapshot_numbers,
 )
@@ -195,7 +195,6 @@ def followed_from(restore: Restore, last: Scan | None) -> Followed | None:
 class Loaded:
     """What a shard has read."""
 
-    records_bytes: int = 0
     blocks: int = 0
     effective: int = 0
     snapshot: int = 0
@@ -227,7 +226,6 @@ def load(
             if isinstance(error, _engine.NoSpace) or is_over_limit(error):
                 raise
             raise DamagedFile(piece.name, piece.offset, f"its records cannot be applied: {error}") from None
-        loaded.records_bytes += len(piece.records)
         loaded.blocks += 1
         if progress is not None:
             progress(loaded)
@@ -317,13 +315,9 @@ def _own(pieces: Iterator[_Piece], shard: int, shards: int, slots: bytes, of_all
 
 def _snapshot_records(path: Path, number: int, part: ShardFile, cipher: Cipher | None) -> Iterator[_Piece]:
     with open_shard(path, cipher) as reader:
-        check_identity(reader, number, part)
-        block = None
-        for block in reader:
+        for block in shard_blocks(reader, number, part):
             if block.head.kind != BlockKind.END:
                 yield _Piece(reader.records(block), reader.name, block.offset)
-        if block is None or block.head.kind != BlockKind.END or block.head.number + 1 != part.blocks:
-            raise DamagedFile(reader.name, reader.at, "its last block is not an end marker")
 
 
 def _segment_records(

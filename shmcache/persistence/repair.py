@@ -6,6 +6,7 @@ them is the operator's to say: `inspect` tells what would go, `repair` does it. 
 """
 
 import secrets
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from pathlib import Path
@@ -50,8 +51,6 @@ class SegmentReport:
     """Log records in them. What the damaged bytes held nobody knows."""
     last_good_ms: int = 0
     """When the last block before the damage was written, unix ms."""
-    last_lost_ms: int = 0
-    """Newest time of a block that a repair cuts off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +151,7 @@ def _look(path: Path, number: int, cipher: Cipher | None) -> SegmentReport:
     lost = [block.head for block in later if block.head.kind == BlockKind.LOG]
     return SegmentReport(
         number, path, size, end, None if is_torn else damage, damage if is_torn else None, is_whole, meta.continues, good, len(lost),
-        sum(head.records for head in lost), last_ms, max((head.time_ms for head in lost), default=0),
+        sum(head.records for head in lost), last_ms,
     )  # fmt: skip
 
 
@@ -197,16 +196,13 @@ def _cut(files: Files, segment: SegmentReport, cipher: Cipher | None) -> None:
         while reader.at < segment.end:
             next(following)
             blocks += 1
-    file = files.open(segment.path)
-    try:
+    with closing(files.open(segment.path)) as file:
         file.truncate(segment.end)
         file.sync()
         if not segment.is_whole:
             head = Head(BlockKind.END, 0, 0, 0, 0, 0, time_ms=segment.last_good_ms, synced_to=segment.end)
             file.write(BlockWriter(reader.file_id, 0, cipher, blocks).block(head, b""))
             file.sync()
-    finally:
-        file.close()
 
 
 def _set_aside(files: Files, path: Path) -> Path:

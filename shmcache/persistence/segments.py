@@ -11,7 +11,7 @@ import contextlib
 import errno
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -282,17 +282,13 @@ def close_torn(files: Files, path: Path, cipher: Cipher | None = None) -> tuple[
     found = scan(path, cipher)
     if found.is_whole:
         # Its writer may have been killed between the end and the sync of it.
-        whole = files.open(path)
-        try:
+        with closing(files.open(path)) as whole:
             whole.sync()
-        finally:
-            whole.close()
         return found, None
     aside = None
     if found.torn is not None:
         aside = keep_aside(files, path, found.end)
-    file = files.open(path)
-    try:
+    with closing(files.open(path)) as file:
         if found.torn is not None:
             file.truncate(found.end)
         head = Head(BlockKind.END, 0, 0, 0, 0, 0, time_ms=found.last_ms, synced_to=found.end)
@@ -301,8 +297,6 @@ def close_torn(files: Files, path: Path, cipher: Cipher | None = None) -> tuple[
         file.sync()
         file.write(writer.block(head, b""))
         file.sync()
-    finally:
-        file.close()
     return found, aside
 
 
@@ -312,14 +306,11 @@ def keep_aside(files: Files, path: Path, offset: int) -> Path:
         aside = path.with_suffix(f".torn{number}")
         if not aside.exists():
             break
-    copy = files.create(aside)
-    try:
+    with closing(files.create(aside)) as copy:
         with path.open("rb") as source:
             source.seek(offset)
             while data := source.read(1 << 20):
                 copy.write(data)
         copy.sync()
-    finally:
-        copy.close()
     files.sync_folder(path.parent)
     return aside

@@ -21,8 +21,8 @@ from typing import Any, Final
 from .._engine import LogFrame
 from ..errors import ConfigError, DamagedFile
 from ..limits import MANIFEST_BYTES_MAX
-from .blocks import FORMAT_VERSION, BlockKind, BlockReader, BlockWriter, Cipher, FileKind, Head
-from .files import OS_FILES, File, Files
+from .blocks import FORMAT_VERSION, Block, BlockKind, BlockReader, BlockWriter, Cipher, FileKind, Head
+from .files import OS_FILES, File, Files, write_synced
 
 FOLDER: Final = "snapshots"
 MANIFEST: Final = "manifest.json"
@@ -206,12 +206,7 @@ class SnapshotWriter:
 
     def finish(self, manifest: Manifest) -> None:
         """Give it its name."""
-        file = self._files.create(self._path / MANIFEST)
-        try:
-            file.write(manifest.dump())
-            file.sync()
-        finally:
-            file.close()
+        write_synced(self._files, self._path / MANIFEST, manifest.dump())
         self._files.sync_folder(self._path)
         self._files.rename(self._path, snapshot_folder(self._folder, self.number))
         self._files.sync_folder(self._folder / FOLDER)
@@ -244,11 +239,16 @@ def open_shard(path: Path, cipher: Cipher | None = None) -> Iterator[BlockReader
         yield BlockReader(file, str(path), FileKind.SNAPSHOT, cipher)
 
 
-def check_identity(reader: BlockReader, number: int | None, expected: ShardFile) -> None:
-    """Raises DamagedFile if it is not the file that the manifest of snapshot `number` (None: of any) means."""
+def shard_blocks(reader: BlockReader, number: int | None, expected: ShardFile) -> Iterator[Block]:
+    """Raises DamagedFile if it is not all of the file that the manifest of snapshot `number` (None: of any) means."""
     found = reader.meta.get("snapshot") if number is not None else None, reader.meta.get("shard"), reader.file_id.hex()
     if found != (number, expected.shard, expected.id):
         raise DamagedFile(reader.name, 0, "this file does not match the manifest")
+    block = None
+    for block in reader:
+        yield block
+    if block is None or block.head.kind != BlockKind.END or block.head.number + 1 != expected.blocks:
+        raise DamagedFile(reader.name, reader.at, "its last block is not an end marker")
 
 
 def verify_shard(path: Path, expected: ShardFile, cipher: Cipher | None = None, progress: Callable[[int], None] | None = None) -> None:
@@ -257,12 +257,7 @@ def verify_shard(path: Path, expected: ShardFile, cipher: Cipher | None = None, 
     if size != expected.bytes:
         raise DamagedFile(str(path), min(size, expected.bytes), f"{size} bytes, the manifest says {expected.bytes}")
     with open_shard(path, cipher) as reader:
-        check_identity(reader, None, expected)
-        last = None
-        for block in reader:
+        for block in shard_blocks(reader, None, expected):
             reader.records(block)
-            last = block
             if progress is not None:
                 progress(block.end - block.offset)
-    if last is None or last.head.kind != BlockKind.END or last.head.number + 1 != expected.blocks:
-        raise DamagedFile(str(path), reader.at, "its last block is not an end marker")

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Self
 
 from ...errors import ConfigError
-from ...persistence.files import OS_FILES
-from ...persistence.origin import SLOTS_FILE, replace_text
+from ...persistence.files import OS_FILES, replace_durably
+from ...persistence.origin import SLOTS_FILE
 from ...protocol.shm.cluster import Memory
 from ...protocol.wire.membership import canonical
 from ...protocol.wire.slot_owners import SlotOwners
@@ -49,7 +49,9 @@ class Provenance:
     def store(self, data_dir: str) -> None:
         """Raises OSError."""
         names = {"cluster": self.cluster, "cluster_id": self.cluster_id, "set": self.set}
-        replace_text(OS_FILES, Path(data_dir, SLOTS_FILE), canonical(names | self.owners.to_json()))
+        replace_durably(
+            OS_FILES, Path(data_dir, SLOTS_FILE), canonical(names | self.owners.to_json()).encode()
+        )
 
     def is_in(self, cluster: str, cluster_id: str, set_name: str) -> bool:
         return bool(cluster_id) and (self.cluster, self.cluster_id, self.set) == (
