@@ -5,7 +5,6 @@ each call whether it is another one, the keeper and relays of replicas do so now
 """
 
 import hashlib
-import os
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,6 +12,7 @@ import msgpack
 
 from ..._engine import LIBRARIES_BYTES_MAX, LIBRARIES_MAX
 from ...errors import ConfigError
+from .paths import replace_file
 
 NONE: Final[bytes] = msgpack.packb([])
 """What stands for no libraries."""
@@ -55,16 +55,7 @@ class LibrariesFile:
 
     def write(self, data: bytes) -> None:
         """Raises OSError."""
-        fresh = self.path.with_suffix(f".functions.{os.getpid()}")
-        try:
-            fresh.write_bytes(data)
-            if self._gid >= 0:
-                os.chown(fresh, -1, self._gid)
-            fresh.chmod(0o640 if self._gid >= 0 else 0o600)
-            fresh.rename(self.path)
-        except OSError:
-            fresh.unlink(missing_ok=True)
-            raise
+        replace_file(self.path, data, self._gid)
 
     def remove(self) -> None:
         self.path.unlink(missing_ok=True)

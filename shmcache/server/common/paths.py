@@ -1,5 +1,6 @@
 """Where an instance keeps its unix sockets, and files that live as long as it runs."""
 
+import contextlib
 import grp
 import os
 import stat
@@ -78,17 +79,27 @@ def prepare_runtime_dir(folder: Path, gid: int) -> None:
         raise ConfigError(f"runtime_dir: {folder}: {error.strerror}") from None
 
 
-def ipc_endpoint(folder: Path, instance: str, part: str) -> str:
-    """`ipc://` endpoint of a worker (`w0`) or the router. Raises ConfigError when the path is too long for a
-    socket.
-    """
-    path = folder / f"{instance}.{part}.sock"
+def socket_path(folder: str | Path, instance: str, part: str) -> Path:
+    """The socket file of a process, such as `w0` or `router`. Raises ConfigError if the path is too long for a socket."""
+    path = Path(folder, f"{instance}.{part}.sock")
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
         raise ConfigError(
             f"runtime_dir: {path} is longer than the {SOCKET_PATH_BYTES_MAX} bytes that a Unix socket path "
             "can have: choose a shorter directory or instance name"
         )
-    return f"ipc://{path}"
+    return path
+
+
+def ipc_endpoint(folder: str | Path, instance: str, part: str) -> str:
+    """The `socket_path` for ZeroMQ."""
+    return f"ipc://{socket_path(folder, instance, part)}"
+
+
+def open_to_group(socket_file: str | Path, gid: int) -> None:
+    """Let the instance's group connect, if it has one."""
+    if gid >= 0:
+        os.chown(socket_file, -1, gid)
+        os.chmod(socket_file, 0o660)
 
 
 def remove_socket(endpoint: str) -> None:
@@ -108,4 +119,26 @@ def bell_path(folder: str | Path, instance: str, part: str) -> Path:
 
 def figures_path(folder: str, instance: str, number: int) -> Path:
     """Of the gateway with this number. Raises ConfigError if the path is too long for a socket."""
-    return Path(ipc_endpoint(Path(folder), instance, f"gateway{number}").removeprefix("ipc://"))
+    return socket_path(folder, instance, f"gateway{number}")
+
+
+def replace_file(path: Path, data: bytes, gid: int = -1, mode: int = 0o640, *, syncs: bool = False) -> None:
+    """Replace a file atomically. It is private, or has the group `gid` and `mode`.
+
+    `syncs`: the data are on disk before the file gets its name. Raises OSError.
+    """
+    fresh = path.with_name(f".{path.name}.{os.getpid()}.new")
+    try:
+        with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(data)
+            file.flush()
+            if syncs:
+                os.fsync(file.fileno())
+        if gid >= 0:
+            os.chown(fresh, -1, gid)
+            fresh.chmod(mode)
+        fresh.rename(path)
+    except BaseException:
+        with contextlib.suppress(OSError):
+            fresh.unlink()
+        raise

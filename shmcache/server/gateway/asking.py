@@ -12,7 +12,7 @@ from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results, encode_control
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.administration import Administration
-from ..common.paths import ipc_endpoint
+from ..common.paths import socket_path
 from ..common.settings import GatewaySettings
 from .topology import GatewayRoute
 
@@ -82,7 +82,7 @@ def is_there(gateway: Asker, part: str) -> bool:
 
 
 def _socket_of(gateway: Asker, part: str) -> Path:
-    return Path(ipc_endpoint(Path(gateway.settings.folder), gateway.settings.instance, part).removeprefix("ipc://"))
+    return socket_path(gateway.settings.folder, gateway.settings.instance, part)
 
 
 async def call_process(gateway: Asker, part: str, call: str, timeout: float = RESP_TIMEOUT_S, **arguments: Any) -> Any:

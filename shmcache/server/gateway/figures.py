@@ -3,12 +3,11 @@
 import asyncio
 import hashlib
 import json
-import os
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from ...limits import LISTED_CLIENTS_MAX
-from ..common.paths import figures_path
+from ..common.paths import figures_path, open_to_group
 from ..common.stats import process_stats
 from .commands.client_commands import fields_of, with_states
 
@@ -110,9 +109,8 @@ class Figures:
         path, gid = figures_path(settings.folder, settings.instance, settings.number), settings.gid
         path.unlink(missing_ok=True)
         self._server = await asyncio.start_unix_server(self._answer, path, limit=_REQUEST_BYTES_MAX)
-        if gid >= 0:
-            os.chown(path, -1, gid)
-        path.chmod(0o660 if gid >= 0 else 0o600)
+        path.chmod(0o600)
+        open_to_group(path, gid)
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

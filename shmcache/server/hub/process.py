@@ -3,7 +3,6 @@
 A process of its own, so that a flood of messages delays neither requests nor the shipping of the log.
 """
 
-import os
 import secrets
 import socket
 import time
@@ -28,7 +27,7 @@ from ..common.logs import say_unaccepted
 from ..common.network.connection import Network
 from ..common.network.poller import Selector
 from ..common.network.sockets import send_now
-from ..common.paths import bell_path, remove_socket
+from ..common.paths import bell_path, open_to_group, remove_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import HubSettings
 from ..common.stats import process_stats
@@ -166,9 +165,7 @@ class Hub:
         remove_socket(self._stream_path)
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(self._stream_path)
-            if self._settings.gid >= 0:
-                os.chown(self._stream_path, -1, self._settings.gid)
-                Path(self._stream_path).chmod(0o660)
+            open_to_group(self._stream_path, self._settings.gid)
             listener.listen(limits.LISTEN_BACKLOG_CONNECTIONS)
             self.core.listen(listener.fileno(), self._selector.fileno())
         return endpoints

@@ -4,7 +4,6 @@ For what only the supervisor can do, such as starting a process that the instanc
 """
 
 import json
-import os
 import selectors
 import socket
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...errors import ConfigError
+from ..common.paths import open_to_group
 
 _REQUEST_BYTES_MAX: Final = 4_096
 _CONNECTIONS_MAX: Final = 16
@@ -32,9 +32,8 @@ class RequestServer:
     def _listen(self) -> None:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         self._listener.bind(str(self._path))
-        if self._gid >= 0:
-            os.chown(self._path, -1, self._gid)
-        self._path.chmod(0o660 if self._gid >= 0 else 0o600)
+        self._path.chmod(0o600)
+        open_to_group(self._path, self._gid)
         self._listener.listen(_CONNECTIONS_MAX)
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
 

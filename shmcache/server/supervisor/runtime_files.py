@@ -9,7 +9,7 @@ from typing import Final
 
 from ...limits import RUNTIME_TOUCH_S
 from ..common.function_libraries import LibrariesFile
-from ..common.paths import remove_socket
+from ..common.paths import remove_socket, replace_file
 
 _KINDS: Final = ("functions", "users")
 
@@ -42,19 +42,13 @@ class RuntimeFiles:
             status = path.stat()
         except FileNotFoundError:
             if path in self._held:
-                self._write(path, *self._held[path])
+                data, former = self._held[path]
+                replace_file(path, data, former.st_gid, former.st_mode & 0o777)
             return
         version = status.st_ino, status.st_mtime_ns, status.st_size
         if version != self._seen.get(path):
             self._held[path] = path.read_bytes(), status
             self._seen[path] = version
-
-    def _write(self, path: Path, data: bytes, status: os.stat_result) -> None:
-        fresh = path.with_name(f".{path.name}.new")
-        fresh.write_bytes(data)
-        os.chown(fresh, -1, status.st_gid)
-        fresh.chmod(status.st_mode & 0o777)
-        fresh.rename(path)
 
 
 def remove_sockets(folder: Path, instance: str) -> None:

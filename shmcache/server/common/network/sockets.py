@@ -22,7 +22,7 @@ from ....limits import (
 from ....protocol.connections.families import bind
 from ....protocol.connections.host_addresses import Unresolved
 from ..logs import say_unaccepted
-from ..paths import remove_socket
+from ..paths import open_to_group, remove_socket
 
 _NOW: Final = int(zmq.NOBLOCK)
 _READABLE: Final = int(zmq.POLLIN)
@@ -61,10 +61,8 @@ def listen(socket: "zmq.Socket[bytes]", endpoint: str, gid: int) -> str:
         bind(socket, endpoint)
     except (zmq.ZMQError, Unresolved) as error:
         raise zmq.ZMQError(error.errno or errno.ENODEV, f"cannot listen at {endpoint}: {error.strerror}") from None
-    if is_local and gid >= 0:
-        path = endpoint.removeprefix("ipc://")
-        os.chown(path, -1, gid)
-        os.chmod(path, 0o660)
+    if is_local:
+        open_to_group(endpoint.removeprefix("ipc://"), gid)
     bound = socket.getsockopt(zmq.LAST_ENDPOINT)
     assert isinstance(bound, bytes)
     return bound.rstrip(b"\0").decode()

@@ -16,6 +16,7 @@ from ...._engine import EngineError, Pages
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
 from ....text_files import decoded
+from ...common.paths import replace_file
 from .users import DEFAULT, BadRule, User, default_user, parse
 
 _TURN_BYTES = 8
@@ -31,24 +32,6 @@ def users_path(folder: Path, instance: str) -> Path:
 
 def turn_file(folder: Path, instance: str) -> Path:
     return folder / f"{instance}.users-turn"
-
-
-def write_beside(path: Path, text: str, mode: int = 0o600, *, is_to_last: bool = True) -> None:
-    """Replace a file in one step; `is_to_last`: it has to outlive a power cut. Raises OSError."""
-    data = text.encode("utf-8", "surrogateescape")
-    new = path.with_name(f".{path.name}.{os.getpid()}.new")
-    try:
-        handle = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-        with open(handle, "wb") as file:
-            file.write(data)
-            file.flush()
-            if is_to_last:
-                os.fsync(file.fileno())
-        os.rename(new, path)
-    except BaseException:
-        with contextlib.suppress(OSError):
-            new.unlink()
-        raise
 
 
 def read_text(path: Path) -> str:
@@ -74,6 +57,11 @@ def text_of(users: dict[str, User]) -> str:
     return "".join(f"{user.line}\n" for user in users.values())
 
 
+def write_users(path: Path, users: dict[str, User], *, syncs: bool = True) -> None:
+    """Raises OSError."""
+    replace_file(path, text_of(users).encode("utf-8", "surrogateescape"), syncs=syncs)
+
+
 def _bytes_of(users: Iterable[User]) -> int:
     return sum(len(user.line) + 1 for user in users)
 
@@ -89,8 +77,8 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
         users = {DEFAULT: default_user(password)} | users
     path = users_path(folder, instance)
     try:
-        write_beside(path, text_of(users))
-        write_beside(turn_file(folder, instance), "\0" * _TURN_BYTES)
+        write_users(path, users)
+        replace_file(turn_file(folder, instance), bytes(_TURN_BYTES), syncs=True)
     except OSError as error:
         raise ConfigError(f"resp: {path}: {error.strerror}") from None
     return users[DEFAULT]
@@ -171,7 +159,7 @@ class SharedUsers:
         """Append what has changed, or write all anew if most of the file is outdated. Raises OSError."""
         data = lines.encode("utf-8", "surrogateescape")
         if self._read_bytes + len(data) > _OUTDATED_BYTES + 2 * self._live_bytes:
-            write_beside(self._path, text_of(users), is_to_last=False)
+            write_users(self._path, users, syncs=False)
             status = self._path.stat()
             self._inode, self._read_bytes = status.st_ino, status.st_size
             return

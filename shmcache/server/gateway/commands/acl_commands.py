@@ -8,7 +8,7 @@ from typing import Any, Final
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_GENPASS_BITS_MAX, ACL_LOG_SHOWN, ACL_USERS_MAX
 from ..acl import categories
-from ..acl.shared import read_users, text_of, write_beside
+from ..acl.shared import read_users, write_users
 from ..acl.users import DEFAULT, BadRule, User, check_name, default_user, merged
 from ..arguments import integer, word
 from ..connection import Connection
@@ -160,7 +160,7 @@ def _save(client: Connection, args: list[bytes]) -> Any:
     if not guard.acl_file:
         raise CommandFailed("ERR", _NO_FILE)
     try:
-        write_beside(Path(guard.acl_file), text_of(guard.users))
+        write_users(Path(guard.acl_file), guard.users)
     except OSError as error:
         client.gateway.log.error("the ACL file cannot be written", path=guard.acl_file, reason=error.strerror)
         raise CommandFailed("ERR", "There was an error trying to save the ACLs. Please check the server logs for more information") from None

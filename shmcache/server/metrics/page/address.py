@@ -1,13 +1,12 @@
 """The page's port and token, in a file of the runtime folder that only the instance's user may read."""
 
 import json
-import os
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from ....protocol.shm.directory import DirectorySnapshot
+from ...common.paths import replace_file
 
 HOST: Final = "127.0.0.1"
 
@@ -39,10 +38,4 @@ class AddressFile:
 
     def write(self, address: Address) -> None:
         """Raises OSError."""
-        fd, fresh = tempfile.mkstemp(prefix=f".{self.path.name}.", dir=self.path.parent)  # mode 0600
-        try:
-            with os.fdopen(fd, "w") as file:
-                json.dump(address._asdict() | {"run": self._run}, file)
-            Path(fresh).replace(self.path)
-        finally:
-            Path(fresh).unlink(missing_ok=True)
+        replace_file(self.path, json.dumps(address._asdict() | {"run": self._run}).encode())
