@@ -13,6 +13,7 @@ from ...errors import ShmcacheError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_BIND_S_MAX
 from ..common import exit_codes
 from ..common.logs import say_unaccepted
+from ..common.network.tcp import bound_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import GatewaySettings, TlsSettings
 from . import catalogue
@@ -40,14 +41,9 @@ async def _bind(gateway: Gateway, settings: GatewaySettings | TlsSettings) -> so
     """Raises OSError if the port stays taken."""
     until = gateway.loop.time() + RESP_BIND_S_MAX
     while True:
-        own = socket.socket(socket.AF_INET6 if ":" in settings.host else socket.AF_INET, socket.SOCK_STREAM)
         try:
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            own.bind((settings.host, settings.port))
-            return own
+            return bound_socket(settings.host, settings.port, shared=True)
         except OSError:
-            own.close()
             if gateway.loop.time() >= until:
                 raise
             await asyncio.sleep(0.1)

@@ -18,7 +18,7 @@ from ...limits import (
     CLIENT_BATCH_COMMANDS_MAX,
 )
 from ...option_values import NOTIFY_LETTERS
-from ...protocol.wire import codec, frames
+from ...protocol.wire import codec, control, frames
 from ...protocol.wire.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
 from .losses import Losses
 from .near import NearSessions
@@ -112,11 +112,7 @@ class Requests:
 
     def _refuse(self, message: list[bytes], request_id: int, code: str, text: str) -> list[bytes]:
         self._counts["refused"] += 1
-        return [
-            *message[:-2],
-            frames.pack_header(frames.ERROR, request_id=request_id),
-            codec.encode_error(code, text),
-        ]
+        return [*message[:-2], *control.reply(ResponseError(code, text), request_id)]
 
     # --- commands --------------------------------------------------------------------------------
     def _command(self, command: list[Any]) -> Any:

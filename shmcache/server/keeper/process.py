@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import zmq
 
 from ... import _engine
-from ...errors import DamagedFile, ProtocolError, ShmcacheError
+from ...errors import DamagedFile, ProtocolError, ResponseError, ShmcacheError
 from ...limits import (
     FRAME_BYTES_MAX,
     KEEPER_POLL_MS,
@@ -53,7 +53,7 @@ from ...protocol.shm.full_syncs import INCOMPLETE, FullSyncs
 from ...protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
 from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.rounds import Rounds, WholeRounds
-from ...protocol.wire import codec, frames
+from ...protocol.wire import codec, control, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
 from ..common.network.poller import Selector
@@ -565,13 +565,10 @@ class Keeper:
             header = frames.unpack_header(message[-2])
             call, arguments = codec.decode_control(message[-1])
         except ProtocolError as error:
-            return self._send([*route, frames.pack_header(frames.ERROR), codec.encode_error("PROTOCOL", str(error))])
+            return self._send([*route, *control.reply(ResponseError("PROTOCOL", str(error)), 0)])
 
         def reply(result: Any) -> None:
-            if isinstance(result, Exception):
-                head = frames.pack_header(frames.ERROR, 0, 0, header.request_id)
-                return self._send([*route, head, codec.encode_error("ERR", str(result))])
-            self._send([*route, frames.pack_header(0, 0, 0, header.request_id), codec.encode_results([result])])
+            self._send([*route, *control.reply(result, header.request_id)])
 
         match call:
             case "save":

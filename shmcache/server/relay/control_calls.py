@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import Any
 
 from ...errors import ConfigError, ResponseError
-from ...protocol.shm.directory import Directory
 from ...protocol.shm.full_syncs import INCOMPLETE
 from ...replication.cluster_node.steering import Steering
 from ...replication.relay import Relay
@@ -30,9 +29,9 @@ READING_CALLS = frozenset({"digests", "entries", "large_keys", "replicas", "serv
 class RelayCalls:
     """What admins on this host (trusted) and other instances may ask."""
 
-    def __init__(self, relay: Relay, directory: Directory, steering: Steering | None = None) -> None:
+    def __init__(self, relay: Relay, steering: Steering | None = None) -> None:
         """`steering`: of a cluster node."""
-        self._relay, self._directory, self._steering = relay, directory, steering
+        self._relay, self._steering = relay, steering
 
     def carry_out(self, call: str, arguments: dict[str, Any], route: list[bytes], reply: Reply, *, trusted: bool) -> Any:
         """The result; None if there is no answer or it comes later by `reply`. Raises ShmcacheError, KeyError, TypeError, ValueError."""

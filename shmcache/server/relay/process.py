@@ -162,7 +162,7 @@ class RelayProcess:
             disk = Disk(name, ipc_endpoint(Path(folder), name, "keeper"))
             moves = MoveHost(self._connect, self.ask, disk, parse_ack(settings.ack))
             self.steering = Steering(self.relay, ClusterRegion.open(name), self.request, moves)
-        self._calls = RelayCalls(self.relay, self._directory, self.steering)
+        self._calls = RelayCalls(self.relay, self.steering)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
         self.selector.add_bell(self._bell.fileno(), self._on_bell)
@@ -382,8 +382,7 @@ class RelayProcess:
             for shard in self.relay.acknowledged(message[:1], message[1], time.monotonic()):
                 self._ringer.ring(self._worker_bells[shard])
         except ResponseError as error:
-            head = frames.pack_header(frames.ERROR)
-            self._reply(self._peers, seal([message[0], head, codec.encode_error(error.code, error.message)]))
+            self._reply(self._peers, seal([message[0], *control.reply(error, 0)]))
 
     def _on_call(self, socket: Any, message: list[bytes]) -> None:
         # The other relays' calls come sealed, those of operators' tools do not.
@@ -395,19 +394,16 @@ class RelayProcess:
         self._carry_out(socket, inner, seal if is_sealed else list)
 
     def _carry_out(self, socket: Any, message: list[bytes], finished: Callable[[list[bytes]], list[bytes]]) -> None:
-        route = message[:-2]
+        route, request_id = message[:-2], 0
 
-        def send(head: bytes, payload: bytes) -> None:
-            self._reply(socket, finished([*route, head, payload]))
+        def reply(result: Any) -> None:
+            self._reply(socket, finished([*route, *control.reply(result, request_id)]))
 
         try:
             header = frames.unpack_header(message[-2])
         except ProtocolError as error:
-            return send(frames.pack_header(frames.ERROR), codec.encode_error("PROTOCOL", str(error)))
-
-        def reply(result: Any) -> None:
-            send(*control.reply(result, header.request_id))
-
+            return reply(ResponseError("PROTOCOL", str(error)))
+        request_id = header.request_id
         try:
             if not header.flags & frames.CONTROL:
                 raise ProtocolError("a relay answers control calls only")

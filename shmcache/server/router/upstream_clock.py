@@ -9,11 +9,9 @@ ours) lies between two bounds. With the lower one no request is executed late; i
 """
 
 import os
-from typing import Any
 
-from ...errors import ProtocolError
 from ...limits import CLOCK_ASK_MS, CLOCK_RETRY_MS
-from ...protocol.wire import codec, frames
+from ...protocol.wire import control, frames
 
 
 class UpstreamClock:
@@ -38,8 +36,7 @@ class UpstreamClock:
             return None
         self._number += 1
         self._asked_at, self._ask_at = now_us, now_us + CLOCK_RETRY_MS * 1000
-        head = frames.pack_header(frames.CONTROL, request_id=self._number)
-        return [self.route, head, codec.encode_control("clock", {})]
+        return [self.route, *control.request("clock", {}, self._number)]
 
     def answer(self, message: list[bytes], now_us: int) -> None:
         """Take an answer; one to an earlier question, or that is none, says nothing."""
@@ -70,9 +67,7 @@ def _read(message: list[bytes], number: int) -> int | None:
     if len(message) != 3 or frames.request_id_of(message[1]) != number:
         return None
     try:
-        if frames.unpack_header(message[1]).flags & frames.ERROR:
-            return None
-        results: list[Any] = codec.decode_results(message[2])
-        return int(results[0]["us"])
-    except (ProtocolError, LookupError, TypeError, ValueError):
+        return int(control.read_reply(message)["us"])
+    except (LookupError, TypeError, ValueError):
+        # Also an error reply.
         return None

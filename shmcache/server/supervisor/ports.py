@@ -8,6 +8,7 @@ from typing import Any
 
 from ...errors import ConfigError
 from ...limits import RESP_BIND_S_MAX
+from ..common.network.tcp import bound_socket
 from ..common.settings import MetricsSettings, Settings
 
 
@@ -31,7 +32,7 @@ class KeptPorts:
         for address in self._addresses - self._held.keys():
             # If somebody was quicker, the successor says so.
             with contextlib.suppress(OSError):
-                self._held[address] = _bound(*address, shared=False)
+                self._held[address] = bound_socket(*address, shared=False)
 
 
 def reserve_port(host: str, port: int) -> socket.socket:
@@ -43,23 +44,10 @@ def reserve_port(host: str, port: int) -> socket.socket:
     while True:
         try:
             # SO_REUSEPORT alone would let two instances of one user share a port, and their clients.
-            with _bound(host, port, shared=False) as sole:
+            with bound_socket(host, port, shared=False) as sole:
                 port = port or sole.getsockname()[1]
-            return _bound(host, port, shared=True)
+            return bound_socket(host, port, shared=True)
         except OSError as error:
             if time.monotonic() >= until:
                 raise ConfigError(f"resp: cannot listen at {host}:{port}: {error.strerror or error}") from None
             time.sleep(0.1)
-
-
-def _bound(host: str, port: int, *, shared: bool) -> socket.socket:
-    found = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
-    try:
-        found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if shared:
-            found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        found.bind((host, port))
-    except BaseException:
-        found.close()
-        raise
-    return found

@@ -1,1 +1,1 @@
-"""The ZeroMQ sockets of server processes: connecting, listening, polling and authorizing callers."""
+"""The sockets of server processes: connecting, listening, polling and authorizing callers."""
