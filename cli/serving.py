@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
+from .common.declarations import CONTEXT, declare, keyword
 from .common.instance import Instance, chosen, local_name
 from .common.options import finite
 
@@ -41,8 +42,7 @@ def _parameter(option: Any) -> inspect.Parameter:
     text += f" Default: {option.default_text}{unit}." if option.default_text else ""
     metavar = {"bytes": "SIZE", "ms": "DURATION", "s": "DURATION"}.get(option.unit) or {int: "N", tuple: "LIST"}.get(option.kind, "VALUE")
     declared = typer.Option(flags, metavar=metavar, help=text, show_default=False, rich_help_panel=option.group)
-    annotation = Annotated[kind, declared]
-    return inspect.Parameter(option.name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
+    return keyword(option.name, Annotated[kind, declared])
 
 
 def _serve_with_options() -> Any:
@@ -61,14 +61,7 @@ def _serve_with_options() -> Any:
         raise typer.Exit(run(load(arguments, config)))
 
     file_option = Annotated[str | None, typer.Option("--config", metavar="FILE", help="TOML configuration file.", show_default=False)]
-    parameters = [
-        inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context),
-        inspect.Parameter("config", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=file_option),
-        *map(_parameter, OPTIONS),
-    ]
-    serve.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    serve.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return serve
+    return declare(serve, [CONTEXT, keyword("config", file_option), *map(_parameter, OPTIONS)])
 
 
 def stop(

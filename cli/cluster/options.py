@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from ..common.declarations import declare, keyword
 from ..common.instance import Choice
 from ..common.options import ClientKey, ServerKey, finite
 
@@ -51,10 +52,5 @@ def with_access(function: Callable[..., None]) -> Callable[..., None]:
             function(access, **given)
 
     _, *parameters = inspect.signature(function).parameters.values()
-    parameters += [
-        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind)
-        for name, (kind, default) in _ACCESS.items()
-    ]
-    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return command
+    parameters += [keyword(name, kind, default) for name, (kind, default) in _ACCESS.items()]
+    return declare(command, parameters)

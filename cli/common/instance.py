@@ -19,6 +19,7 @@ import typer
 from shmcache.errors import ConfigError
 
 from .connection import parse_target
+from .declarations import CONTEXT, all_commands, declare, keyword
 
 VARIABLE: Final = "SHMCACHE_URL"
 
@@ -76,17 +77,14 @@ def local_name(command: str, url: str | None) -> str:
     return target.instance
 
 
-def add_choice(app: typer.Typer, words: str = "") -> None:
+def add_choice(app: typer.Typer) -> None:
     """Let every command of the app take its instance as this module says."""
-    for group in app.registered_groups:
-        if group.typer_instance is not None:
-            add_choice(group.typer_instance, f"{words}{group.name} ")
-    for command in app.registered_commands:
+    for words, command in all_commands(app):
         assert command.callback is not None
         for parameter in inspect.signature(command.callback).parameters.values():
             choice = next((part for part in get_args(parameter.annotation) if isinstance(part, Choice)), None)
             if choice is not None:
-                command.callback = _with_choice(command.callback, parameter.name, choice, f"{words}{command.name}")
+                command.callback = _with_choice(command.callback, parameter.name, choice, words)
                 break
 
 
@@ -102,8 +100,4 @@ def _with_choice(function: Callable[..., Any], name: str, choice: Choice, words:
     added: dict[str, Any] = {"instance_option": _NAME_OPTION, "instance_url": _URL_OPTION}
     if choice.has_argument:
         added = {"instance_argument": _NAME} | added
-    parameters = [inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context), *own]
-    parameters += [inspect.Parameter(each, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=kind) for each, kind in added.items()]
-    command.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
-    command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return command
+    return declare(command, [CONTEXT, *own, *(keyword(each, kind) for each, kind in added.items())])

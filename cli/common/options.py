@@ -9,6 +9,8 @@ from typing import Annotated, Any
 
 import typer
 
+from .declarations import all_commands, declare, keyword
+
 _WAIT_S_MAX = 2_000_000.0
 """poll(2) takes no more: 23 days."""
 
@@ -46,10 +48,7 @@ def add_key_options(app: typer.Typer) -> None:
 
     They set the variables that clients look at, so that no command has to pass them on.
     """
-    for group in app.registered_groups:
-        if group.typer_instance is not None:
-            add_key_options(group.typer_instance)
-    for command in app.registered_commands:
+    for _, command in all_commands(app):
         parameters = inspect.signature(command.callback).parameters.keys() if command.callback is not None else set()
         # Groups of commands are made once, and the app that they belong to anew for each call.
         if command.callback is not None and {"url", "against"} & parameters and not _KEYS.keys() & parameters:
@@ -65,13 +64,5 @@ def _with_keys(function: Callable[..., Any]) -> Callable[..., Any]:
                 os.environ[f"SHMCACHE_{name.upper()}"] = value
         return function(**given)
 
-    signature = inspect.signature(function)
-    added = [
-        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=kind)
-        for name, kind in _KEYS.items()
-    ]
-    command.__signature__ = signature.replace(  # type: ignore[attr-defined]
-        parameters=[*signature.parameters.values(), *added]
-    )
-    command.__annotations__ = function.__annotations__ | _KEYS
-    return command
+    added = (keyword(name, kind) for name, kind in _KEYS.items())
+    return declare(command, [*inspect.signature(function).parameters.values(), *added])

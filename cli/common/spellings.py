@@ -11,6 +11,8 @@ from typer.core import TyperCommand
 
 from shmcache.protocol.durations import milliseconds_of
 
+from .declarations import all_commands
+
 SECONDS_OPTIONS: Final = frozenset({"--timeout", "--wait", "--seconds", "--watch", "--interval", "--ex"})
 """In every command, these options take a number of seconds."""
 _TRUTHS: Final = dict.fromkeys(("yes", "true", "on", "1"), True) | dict.fromkeys(
@@ -65,10 +67,7 @@ class _Rewriting(TyperCommand):
 
 def add_spellings(app: typer.Typer) -> None:
     """Make every command accept them."""
-    for group in app.registered_groups:
-        if group.typer_instance is not None:
-            add_spellings(group.typer_instance)
-    for command in app.registered_commands:
+    for _, command in all_commands(app):
         own = command.cls or TyperCommand
         # Groups of commands are made once, but their app is rebuilt for each call.
         if not issubclass(own, _Rewriting):
