@@ -9,16 +9,12 @@ import typer
 from .common.instance import Url
 from .common.options import Json, Timeout
 from .common.pipe import end_with_reader
-from .common.words import DataCommand
+from .common.words import DataCommand, as_bytes
 
 
 def register(app: typer.Typer) -> None:
     app.command("publish", cls=DataCommand)(publish)
     app.command("subscribe", cls=DataCommand)(subscribe)
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
 
 
 def publish(
@@ -31,10 +27,10 @@ def publish(
     """Publish a message and print the number of subscriptions that received it."""
     from .common.connection import open_client
 
-    data = sys.stdin.buffer.read() if message == "-" else _bytes(message)
+    data = sys.stdin.buffer.read() if message == "-" else as_bytes(message)
     with open_client(url, timeout) as client:
         send = client.spublish if shard else client.publish
-        print(send(_bytes(channel), data))
+        print(send(as_bytes(channel), data))
 
 
 def subscribe(
@@ -55,7 +51,7 @@ def subscribe(
     from .common.connection import open_client
 
     end_with_reader()
-    names = [_bytes(channel) for channel in channels]
+    names = [as_bytes(channel) for channel in channels]
     with open_client(url, timeout) as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
         if pattern:
             subscriber.psubscribe(*names)

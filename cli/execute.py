@@ -7,7 +7,7 @@ import typer
 
 from .common.instance import Url
 from .common.options import Timeout
-from .common.words import AnyCommand
+from .common.words import AnyCommand, as_bytes
 
 
 def register(app: typer.Typer) -> None:
@@ -24,8 +24,7 @@ def execute(
     from .common import reply
     from .common.connection import raw_reply
 
-    # Arguments that are not UTF-8 reach Python as surrogates; this gives their bytes back.
-    result = raw_reply(url, [word.encode("utf-8", "surrogateescape") for word in words], timeout)
+    result = raw_reply(url, [as_bytes(word) for word in words], timeout)
     if raw:
         sys.stdout.buffer.write(reply.raw(result) + b"\n")
     elif words[0].upper() == "INFO":

@@ -8,7 +8,7 @@ import typer
 from .common.instance import Url
 from .common.options import Timeout
 from .common.pipe import end_with_reader
-from .common.words import DataCommand
+from .common.words import DataCommand, as_bytes
 
 
 def register(app: typer.Typer) -> None:
@@ -16,10 +16,6 @@ def register(app: typer.Typer) -> None:
     app.command("set", cls=DataCommand)(set_)
     app.command("del", cls=DataCommand)(delete)
     app.command("scan")(scan)
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
 
 
 def get(
@@ -35,11 +31,11 @@ def get(
     from .common.reply import write
 
     with open_client(url, timeout) as client:
-        value = client.get(_bytes(key))
+        value = client.get(as_bytes(key))
     if value is None:
         print("(nil)", file=sys.stderr)
         raise typer.Exit(REFUSED)
-    write(value if raw else readable(_bytes(key), value))
+    write(value if raw else readable(as_bytes(key), value))
 
 
 def set_(
@@ -56,10 +52,10 @@ def set_(
     from .common.connection import open_client
     from .common.outcome import REFUSED
 
-    data = sys.stdin.buffer.read() if value == "-" else _bytes(value)
+    data = sys.stdin.buffer.read() if value == "-" else as_bytes(value)
     with open_client(url, timeout) as client:
         px = None if ex is None else max(1, round(ex * 1000))
-        if not client.set(_bytes(key), data, px=px, nx=nx, xx=xx, keepttl=keepttl):
+        if not client.set(as_bytes(key), data, px=px, nx=nx, xx=xx, keepttl=keepttl):
             print("(nil)", file=sys.stderr)
             raise typer.Exit(REFUSED)
     print("OK")
@@ -72,7 +68,7 @@ def delete(
     from .common.connection import open_client
 
     with open_client(url, timeout) as client:
-        print(client.delete(*map(_bytes, keys)))
+        print(client.delete(*map(as_bytes, keys)))
 
 
 def scan(
@@ -90,7 +86,7 @@ def scan(
     end_with_reader()
     with open_client(url, timeout) as client:
         note_scope(client, url, ("SCAN", 0), timeout)
-        pattern = None if match is None else _bytes(match)
+        pattern = None if match is None else as_bytes(match)
         cursor, has_moved, first = None, False, dict[str, int]()
         while cursor != 0:
             cursor, keys = client.scan(cursor or 0, pattern, count, kind)

@@ -6,6 +6,7 @@ from typing import Any
 
 import typer
 
+from .common.connection import call_supervisor
 from .common.instance import InstanceOrAll, named_by_variable
 from .common.options import Json
 
@@ -60,7 +61,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
     }
     if found["running"] and (cluster := read_status(name)):
         found["cluster"] = cluster
-    return found | _disk(name) | (_use(snapshot) if found["running"] else {})
+    return found | _disk(name) | (_use(name) if found["running"] else {})
 
 
 def _stalled_s(region: str, now_s: float) -> int:
@@ -72,16 +73,14 @@ def _stalled_s(region: str, now_s: float) -> int:
     return int(seconds) if seconds > HISTORY_STALL_S else 0
 
 
-def _use(snapshot: Any) -> dict[str, Any]:
+def _use(name: str) -> dict[str, Any]:
     """Its clients, who has started it, and when it ends."""
     from shmcache.errors import ShmcacheError
     from shmcache.protocol.shm.presence import count_clients
-    from shmcache.protocol.wire.supervisor_requests import ask_supervisor
-    from shmcache.server.common.paths import socket_folder
 
-    found = {"client_processes": count_clients(snapshot.instance)}
+    found = {"client_processes": count_clients(name)}
     try:
-        return found | ask_supervisor(socket_folder(snapshot), snapshot.instance, "about", timeout=1.0)
+        return found | call_supervisor(name, "about", 1.0)
     except ShmcacheError:
         return found
 

@@ -1,21 +1,17 @@
 """`shmcache cluster probe`: Kubernetes' probes. They ask only this host, never etcd."""
 
-from pathlib import Path
-
 from shmcache.errors import CacheTimeout, ConfigError
 from shmcache.limits import STANDBY_LAG_BYTES_MAX
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.wire import control
-from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 
-from ..common.connection import process_endpoint
+from ..common.connection import call_supervisor, process_endpoint
 from .local import call_agent
 
 
 def check_live(instance: str, timeout_s: float) -> str:
     """The supervisor replaces every other process, so only its silence calls for a restart."""
-    directory = Path(process_endpoint(instance, "supervisor").removeprefix("ipc://")).parent
-    ask_supervisor(directory, instance, "about", timeout_s)
+    call_supervisor(instance, "about", timeout_s)
     return "live"
 
 

@@ -153,14 +153,20 @@ def process_endpoint(name: str, part: str) -> str:
     return ipc_endpoint(socket_folder(snapshot), name, part)
 
 
+def call_supervisor(name: str, call: str, timeout: float = 5.0, **arguments: Any) -> dict[str, Any]:
+    """A request to the supervisor of an instance on this host. Raises ShmcacheError."""
+    from shmcache.protocol.shm.directory import Directory
+    from shmcache.protocol.wire.supervisor_requests import ask_supervisor, socket_folder
+
+    return ask_supervisor(socket_folder(Directory.open(name).snapshot()), name, call, timeout, **arguments)
+
+
 def start_process(name: str, part: str, timeout: float = 5.0) -> None:
     """Have an instance start its relay or keeper, if it did without so far. Raises InstanceNotFound, ConfigError, Unavailable."""
     from shmcache.errors import Unavailable
-    from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 
-    folder = Path(process_endpoint(name, part).removeprefix("ipc://")).parent
     until = time.monotonic() + timeout
-    while not ask_supervisor(folder, name, "start", role=part)["ready"]:
+    while not call_supervisor(name, "start", role=part)["ready"]:
         if time.monotonic() > until:
             raise Unavailable(f"the {part} of instance {name!r} did not start: see the instance's log")
         time.sleep(0.05)

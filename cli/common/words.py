@@ -54,3 +54,8 @@ class AnyCommand(DataCommand):
     """Its first argument is the name of another command, and what follows belongs to that one."""
 
     any_word = True
+
+
+def as_bytes(argument: str) -> bytes:
+    """Arguments that are not UTF-8 reach Python as surrogates; this gives their bytes back."""
+    return argument.encode("utf-8", "surrogateescape")

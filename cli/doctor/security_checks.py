@@ -5,17 +5,15 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from shmcache.errors import ShmcacheError
-from shmcache.protocol.shm.directory import Directory
-from shmcache.protocol.wire.supervisor_requests import ask_supervisor, socket_folder
 
+from ..common.connection import call_supervisor
 from .checks import Check, quoted
 
 
 def read_findings(instance: str, timeout_s: float) -> dict[str, Any]:
     """Empty if the supervisor does not answer, or is of a release without this request."""
     try:
-        folder = socket_folder(Directory.open(instance).snapshot())
-        return ask_supervisor(folder, instance, "security", timeout_s)
+        return call_supervisor(instance, "security", timeout_s)
     except ShmcacheError:
         return {}
 

@@ -13,11 +13,12 @@ import typer
 
 from shmcache.protocol.shown import shown
 
+from ..common import reply
 from ..common.connection import ControlChannel, check_running
 from ..common.instance import Instance
 from ..common.options import Json, Timeout
 from ..common.sets import note_one_node
-from .columns import print_columns, with_text
+from .columns import print_columns
 
 if TYPE_CHECKING:
     from shmcache.protocol.shm.directory import DirectorySnapshot
@@ -42,7 +43,7 @@ def clients(
     found = _redis_clients(socket_folder(snapshot), name, timeout) | _tcp_clients(snapshot, timeout)
     local = _local_processes(snapshot)
     if as_json:
-        print(json.dumps({"instance": name, "local": [with_text(row, "name") for row in local]} | found))
+        print(json.dumps({"instance": name, "local": [reply.as_json(row) for row in local]} | found))
     else:
         _print(local, found, top)
     for number in found["silent_gateways"]:
@@ -118,27 +119,23 @@ def _tcp_clients(snapshot: "DirectorySnapshot", timeout: float) -> dict[str, Any
         return {"tcp": [], "tcp_count": None}
 
 
-def _duration(seconds: int) -> str:
-    units = (("d", 86_400), ("h", 3600), ("min", 60))
-    return next((f"{seconds // length} {unit}" for unit, length in units if seconds >= 2 * length), f"{seconds} s")
-
-
 def _print(local: list[dict[str, Any]], found: dict[str, Any], top: int) -> None:
     from shmcache.config import format_size
+    from shmcache.observation.cluster_text import span_text
 
     rows = [["PID", "AGE", "READS", "READS/S", "COMMAND"]]
     for row in local[:top]:
         reads = f"{row['reads']:,}", f"{row['reads_per_s']:,.0f}"
-        rows.append([str(row["pid"]), _duration(row["age"]), *reads, shown(row["name"], _NAME_CELLS) or "-"])
+        rows.append([str(row["pid"]), span_text(row["age"]), *reads, shown(row["name"], _NAME_CELLS) or "-"])
     _print_table("Local processes", len(local), rows, ">>>><")
     rows = [["ADDRESS", "AGE", "IDLE", "REQUESTS", "REPLIES"]]
     for row in found["tcp"][:top]:
-        rows.append([row["addr"], _duration(row["age"]), _duration(row["idle"]), format_size(row["bytes_in"]), format_size(row["bytes_out"])])
+        rows.append([row["addr"], span_text(row["age"]), span_text(row["idle"]), format_size(row["bytes_in"]), format_size(row["bytes_out"])])
     if found["tcp_count"] is not None:
         _print_table("\nConnections over tcp://", found["tcp_count"], rows, "<>>>>")
     rows = [["ID", "ADDRESS", "USER", "DB", "AGE", "IDLE", "FLAGS", "LAST", "NAME"]]
     for row in found["redis"][:top]:
-        cells = row["id"], row["addr"], row["user"], row["db"], _duration(row["age"]), _duration(row["idle"])
+        cells = row["id"], row["addr"], row["user"], row["db"], span_text(row["age"]), span_text(row["idle"])
         rows.append([shown(str(cell), _NAME_CELLS) for cell in (*cells, row["flags"], row["cmd"], row["name"])])
     _print_table("\nRedis clients", found["redis_count"], rows, "><<>>><<<")
 

@@ -1,9 +1,8 @@
-"""Plain tables and JSON for the subcommands of `stats`."""
+"""Plain tables for the subcommands of `stats`."""
 
 import shutil
 import sys
 from collections.abc import Sequence
-from typing import Any
 
 from shmcache.protocol.shown import shown
 
@@ -26,9 +25,3 @@ def print_columns(rows: Sequence[Sequence[str]], aligns: str, cut: int) -> None:
         gaps = (" " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=True))
         cells = (cell + gap if align == "<" else gap + cell for cell, gap, align in zip(row, gaps, aligns, strict=True))
         print("  ".join(cells).rstrip())
-
-
-def with_text(row: dict[str, Any], field: str) -> dict[str, Any]:
-    """The row with a field of bytes as text, and as `<field>_hex` too if it is no UTF-8."""
-    text = row[field].decode("utf-8", "replace")
-    return row | {field: text} | ({} if text.encode() == row[field] else {f"{field}_hex": row[field].hex()})

@@ -7,11 +7,12 @@ from typing import Annotated, Any
 
 import typer
 
+from ..common import reply
 from ..common.connection import check_running
 from ..common.instance import Instance
 from ..common.options import Json, Timeout
 from ..common.sets import note_one_node
-from .columns import print_columns, with_text
+from .columns import print_columns
 
 _NAME_CELLS = 120
 
@@ -44,7 +45,7 @@ def hot(
                 await_sampling(name, keys.poll, timeout)
         rows, rate = keys.top(count), keys.ops_per_s
     if as_json:
-        print(json.dumps({"ops_per_s": rate, "keys": [with_text(row, "name") for row in rows]}))
+        print(json.dumps({"ops_per_s": rate, "keys": [reply.as_json(row) for row in rows]}))
     else:
         _print(rows, rate)
 

@@ -10,10 +10,11 @@ import typer
 from shmcache.limits import SURVEY_PATTERNS_MAX, SURVEY_SAMPLE_ENTRIES
 from shmcache.protocol.shown import shown
 
+from ..common import reply
 from ..common.instance import Instance
 from ..common.options import Json, Timeout
 from ..common.sets import note_one_node
-from .columns import print_columns, with_text
+from .columns import print_columns
 from .curve import show_curve
 
 _NAME_CELLS = 120
@@ -47,8 +48,8 @@ def memory(
     size = None if everything else sample
     found = survey(name, globs=asked, sample=size, patterns=top, largest=largest, timeout=timeout)
     if as_json:
-        found["patterns"] = [with_text(row, "pattern") for row in found["patterns"]]
-        found["largest"] = [with_text(row, "name") for row in found["largest"]]
+        found["patterns"] = [reply.as_json(row) for row in found["patterns"]]
+        found["largest"] = [reply.as_json(row) for row in found["largest"]]
         print(json.dumps(found))
     else:
         _print(found, asked)

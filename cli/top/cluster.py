@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from shmcache.protocol.shown import shown
-from shmcache.server.metrics.view import Reading, Row, view
+from shmcache.server.metrics.view import Reading, Row, hit_ratio, view
 
 from ..common.sets import Primary, Sets
 from .remote import read_overview
@@ -43,8 +43,7 @@ def _total(rows: list[Row]) -> Row:
     """A figure is unknown if it is unknown for any set."""
     columns = {name: [row[name] for row in rows] for name in (*_SUMMED, "busy")}
     total: Row = {name: None if None in found else round(sum(found), 1) for name, found in columns.items()}
-    lookups = (total["hits_per_s"] or 0) + (total["misses_per_s"] or 0)
     return total | {
-        "hit_ratio": round((total["hits_per_s"] or 0) / lookups, 4) if lookups else None,
+        "hit_ratio": hit_ratio(total),
         "busy": None if None in columns["busy"] else max(columns["busy"]),
     }

@@ -254,7 +254,4 @@ def _clock(when: float, now: float = 0.0) -> str:
 def _duration(seconds: float | None) -> str:
     if seconds is None:
         return "-"
-    for unit, size in (("d", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{round(seconds * 1000, 2):.3g} ms" if 0 < seconds < 0.999 else f"{round(seconds, 1 if seconds < 10 else 0):g} s"
+    return f"{round(seconds * 1000, 2):.3g} ms" if 0 < seconds < 0.999 else cluster_text.span_text(seconds)

@@ -52,7 +52,7 @@ def troubles(status: Status, now_s: float) -> Iterator[Trouble]:
     """The gravest first."""
     if not status["has_agent"]:
         silent_s = status["agent_silent_s"]
-        since = "has not started" if silent_s is None else f"has not run for {_span(silent_s)}"
+        since = "has not started" if silent_s is None else f"has not run for {span_text(silent_s)}"
         yield Trouble("agent_stalled", f"the agent {since}: the roles shown may be outdated")
     elif status["is_superseded"]:
         yield Trouble("superseded", _EVENTS["superseded"].format_map(status))
@@ -90,7 +90,7 @@ def _role_troubles(status: Status) -> Iterator[Trouble]:
     elif status["primary_silent_s"] is None:
         yield Trouble("no_primary", f"the primary, node {status['primary']}, has not reached this node yet")
     elif not status["hears_primary"]:
-        silence = _span(status["primary_silent_s"])
+        silence = span_text(status["primary_silent_s"])
         yield Trouble("no_primary", f"no primary: node {status['primary']} has been silent for {silence}")
     # A router of an earlier release has no such field.
     if error := status.get("write_error"):
@@ -131,12 +131,12 @@ def node_text(status: Status) -> str:
 def fact_lines(status: Status) -> list[str]:
     """Roles, contacts and counts. `fenced_writes` and `move_progress` are optional: the region lacks them."""
     left_s, heard_s, etcd_s = status["lease_left_s"], status["primary_silent_s"], status["etcd_silent_s"]
-    contacts = ["etcd has never answered" if etcd_s is None else f"etcd answered {_span(etcd_s)} ago"]
+    contacts = ["etcd has never answered" if etcd_s is None else f"etcd answered {span_text(etcd_s)} ago"]
     if status["role"] == "primary":
-        lease = "not needed" if left_s is None else f"{_span(left_s)} left"
+        lease = "not needed" if left_s is None else f"{span_text(left_s)} left"
         contacts.insert(0, f"lease {lease if status['has_lease'] else 'ended'}")
     elif heard_s is not None:
-        contacts.insert(0, f"primary heard {_span(heard_s)} ago")
+        contacts.insert(0, f"primary heard {span_text(heard_s)} ago")
     roles = f"primary {status['primary'] or 'none'}   standby {status['standby'] or 'none'}"
     failovers = f"failovers {status['planned_failovers']} planned, {status['unplanned_failovers']} unplanned"
     fenced = "" if status.get("fenced_writes") is None else f"{status['fenced_writes']:,} fenced, "
@@ -175,10 +175,10 @@ def report(status: Status, now_s: float) -> list[str]:
 
 
 def _dated(event: Mapping[str, Any], now_s: float) -> str:
-    return f"{_span(max(0, round(now_s - event['at'])))} ago: {event_text(event)}"
+    return f"{span_text(max(0, round(now_s - event['at'])))} ago: {event_text(event)}"
 
 
-def _span(seconds: float) -> str:
+def span_text(seconds: float) -> str:
     for unit, size in (("d", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * size:
             return f"{seconds // size:.0f} {unit}"

@@ -52,7 +52,7 @@ def view(before: Reading, after: Reading) -> Row:
         # It counts the evictions of its primary, whose age it does not know.
         ages = [age for age in ages if age]
     total |= {
-        "hit_ratio": _hit_ratio(total),
+        "hit_ratio": hit_ratio(total),
         "busy": max((shard["busy"] for shard in shards if shard["busy"] is not None), default=None),
         "eviction_age_s": min(ages, default=None),
         "local_clients": after.local_clients,
@@ -93,7 +93,7 @@ def _sum(values: list[float | None]) -> float | None:
     return round(sum(known), 1) if known else None
 
 
-def _hit_ratio(row: Row) -> float | None:
+def hit_ratio(row: Row) -> float | None:
     lookups = (row["hits_per_s"] or 0) + (row["misses_per_s"] or 0)
     return round((row["hits_per_s"] or 0) / lookups, 4) if lookups else None
 
@@ -121,7 +121,7 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
         "memory_bytes": gauges.get("limit_bytes", gauges.get("memory_bytes")),
         "busy": None if busy_ns is None else min(1.0, round(busy_ns / 1e9, 3)),
     } | {name: gauges.get(name) for name in ("keys", "used_bytes", "ceiling_bytes", "released_bytes", "eviction_age_s")}
-    return row | {"hit_ratio": _hit_ratio(row)}
+    return row | {"hit_ratio": hit_ratio(row)}
 
 
 def _slow_commands(logs: dict[int, Any]) -> list[Row]:
