@@ -20,8 +20,8 @@ def register(app: typer.Typer) -> None:
 @aof.command()
 def info(data_dir: StoppedDir, as_json: Json = False) -> None:
     """List the AOF segments with their size, last write time and state."""
-    from shmcache.config import format_size
     from shmcache.errors import DamagedFile
+    from shmcache.option_values import format_size
     from shmcache.persistence.segments import scan, segment_numbers, segment_path
     from shmcache.protocol.shown import shown
 

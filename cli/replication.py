@@ -36,7 +36,7 @@ def replicas(name: Instance = "default", as_json: Json = False, timeout: Timeout
 
 def as_text(found: dict[str, Any]) -> str:
     """The relay's state in a few lines."""
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
     from shmcache.protocol.shown import shown
 
     lines = [

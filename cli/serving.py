@@ -86,7 +86,7 @@ def stop(
         was_running = False
     words = [f"instance {name} stopped" if was_running else f"instance {name} was not running"]
     if purge:
-        from shmcache.config import format_size
+        from shmcache.option_values import format_size
 
         words.append(f"{format_size(regions.purge(name))} freed")
     if clients:

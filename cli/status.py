@@ -128,8 +128,8 @@ def _replication(name: str) -> dict[str, Any] | None:
 
 def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
-    from shmcache.config import format_size
     from shmcache.observation.cluster_text import report
+    from shmcache.option_values import format_size
     from shmcache.protocol.shown import shown
 
     memory = format_size(found["memory_bytes"])

@@ -2,9 +2,7 @@
 
 import datetime
 import re
-from typing import Annotated, Final
-
-from pydantic import BeforeValidator
+from typing import Final
 
 from .protocol.durations import milliseconds_of
 
@@ -80,13 +78,6 @@ def parse_time(value: object) -> object:
     except ValueError:
         raise ValueError("expected a time such as 2026-11-24T18:00:00Z, or unix seconds") from None
     return round((found if found.tzinfo else found.replace(tzinfo=datetime.UTC)).timestamp() * 1e6) // 1000
-
-
-Duration = Annotated[int, BeforeValidator(parse_duration)]
-Seconds = Annotated[int, BeforeValidator(parse_seconds)]
-Moment = Annotated[int, BeforeValidator(parse_time)]
-Size = Annotated[int, BeforeValidator(parse_size)]
-TextList = Annotated[tuple[str, ...], BeforeValidator(parse_list)]
 
 
 NOTIFY_LETTERS: Final = "KEg$lshzxetdmnAI"

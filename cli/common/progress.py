@@ -30,7 +30,7 @@ def progress_bar(what: str, total: float | None, unit: str = "bytes", *, quiet: 
     )
     from rich.text import Text
 
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
 
     def amount(number: float) -> str:
         return format_size(int(number)) if unit == "bytes" else f"{number:,.0f} {unit}"

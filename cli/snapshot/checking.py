@@ -197,7 +197,7 @@ def _note_end(path: Path, part: Scan, found: Checked, in_use: bool) -> None:
 
 def print_checked(found: Checked, as_json: bool) -> None:
     """For people, or as JSON."""
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
     from shmcache.protocol.shown import shown
 
     if as_json:

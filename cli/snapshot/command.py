@@ -42,8 +42,8 @@ def save(
     timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the snapshot.", min=0.001, callback=finite)] = 3600.0,
 ) -> None:
     """Save a snapshot of all acknowledged writes, and wait until it is on disk."""
-    from shmcache.config import format_size
     from shmcache.errors import CacheTimeout
+    from shmcache.option_values import format_size
 
     from ..common.progress import progress_bar
 
@@ -90,8 +90,8 @@ def list_(
     name: Instance = "default", data_dir: DataDir = None, as_json: Json = False
 ) -> None:
     """List the snapshots, oldest first."""
-    from shmcache.config import format_size
     from shmcache.errors import DamagedFile
+    from shmcache.option_values import format_size
     from shmcache.persistence.snapshots import read_manifest, snapshot_numbers
     from shmcache.protocol.shown import shown
 
@@ -122,7 +122,7 @@ def info(number: Number, name: Instance = "default", data_dir: DataDir = None, a
     """Show the details of a snapshot."""
     from dataclasses import asdict
 
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
     from shmcache.persistence.snapshots import read_manifest, snapshot_folder
 
     from .checking import is_needed, summary

@@ -120,8 +120,8 @@ def _tcp_clients(snapshot: "DirectorySnapshot", timeout: float) -> dict[str, Any
 
 
 def _print(local: list[dict[str, Any]], found: dict[str, Any], top: int) -> None:
-    from shmcache.config import format_size
     from shmcache.observation.cluster_text import span_text
+    from shmcache.option_values import format_size
 
     rows = [["PID", "AGE", "READS", "READS/S", "COMMAND"]]
     for row in local[:top]:

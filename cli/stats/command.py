@@ -147,7 +147,7 @@ _HEADING_EVERY = 20
 
 def lines(readings: Iterable[dict[str, Any]]) -> Iterator[str]:
     """A line for each reading, for pipes and files, with a heading every so often."""
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
 
     for number, found in enumerate(readings):
         if number % _HEADING_EVERY == 0:

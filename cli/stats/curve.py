@@ -42,7 +42,7 @@ def _seconds(duration: str) -> float:
 
 
 def lines(found: dict[str, Any]) -> Iterator[str]:
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
 
     yield f"{found['reads']:,} reads in {found['seconds']:.0f} s; LRU model of {found['sampled_keys']:,} sampled keys"
     yield "MEMORY        SIZE     HITS"

@@ -60,7 +60,7 @@ def memory(
 
 
 def _print(found: dict[str, Any], asked: list[bytes]) -> None:
-    from shmcache.config import format_size
+    from shmcache.option_values import format_size
 
     used, limit, total = format_size(found["used_bytes"]), format_size(found["memory_bytes"]), found["total"]
     seen = "all" if found["sampled"] == 1 else f"1 in {1 / found['sampled']:,.0f}"

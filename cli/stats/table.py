@@ -8,8 +8,8 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Column, Table
 from rich.text import Text
 
-from shmcache.config import format_size
 from shmcache.observation.cluster_text import report
+from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 
 from .figures import is_nearly_empty

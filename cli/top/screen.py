@@ -7,8 +7,8 @@ from typing import Final, Literal, NamedTuple
 
 from rich.cells import cell_len, set_cell_size
 
-from shmcache.config import format_size
 from shmcache.observation import cluster_text
+from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 from shmcache.server.metrics.view import BUSY_WARNING, Row
 

@@ -12,9 +12,9 @@ from ..limits import (
     FAILOVER_AFTER_MS_MAX,
     FAILOVER_AFTER_MS_MIN,
 )
-from ..option_values import Duration, TextList
 from ..protocol.shm.names import check_address
 from .options import Group
+from .value_types import Duration, TextList
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", re.ASCII)
 _HOST = r"\[[0-9a-fA-F:.]+\]|[A-Za-z0-9_.-]{1,253}"

@@ -14,10 +14,11 @@ from ..limits import (
     WORKER_TIMEOUT_MS_MIN,
     WORKER_TIMEOUT_S,
 )
-from ..option_values import NOTIFY_LETTERS, Duration, Moment, Seconds, Size, TextList, is_tcp
+from ..option_values import NOTIFY_LETTERS, is_tcp
 from ..protocol.shm.directory import ROUTER_ENDPOINTS_MAX, SHARDS_MAX
 from ..protocol.shm.names import check_address, check_instance_name
 from ..protocol.wire.needs import parse_ack
+from .value_types import Duration, Moment, Seconds, Size, TextList
 
 Policy = Literal[
     "noeviction",

@@ -6,8 +6,9 @@ from typing import Final, Literal
 from pydantic import Field, field_validator
 
 from ..limits import RESP_CLIENTS_MAX, RESP_PROCESSES_MAX
-from ..option_values import Seconds, Size, is_tcp
+from ..option_values import is_tcp
 from .options import Group
+from .value_types import Seconds, Size
 
 UNIX: Final = "unix://"
 SOCKET_PATH_BYTES_MAX: Final = 107

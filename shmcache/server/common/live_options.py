@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from ..._engine import POLICIES
 from ...errors import ConfigError
 from ...limits import COMPACT_BYTES_MAX, RESP_SLOWLOG_ENTRIES_MAX
+from ...option_values import parse_size
 from ...protocol.numbers import integer
 
 # --- texts -------------------------------------------------------------------------------------------
@@ -29,9 +30,6 @@ def up_to(most: int) -> Callable[[str], int]:
 
 def memory(text: str) -> int:
     """Bytes."""
-    # It brings pydantic, without which a worker starts in half the time.
-    from ...option_values import parse_size
-
     try:
         found = parse_size(text or "0")
     except ValueError:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import ConfigError, InstanceExists, InstanceNotFound, LayoutMismatch, NoSpace, ShmcacheError
 from ...limits import PROCESS_BYTES
+from ...option_values import format_size
 from ...protocol.shm.directory import SHARDS_MAX, Directory, _retire
 from ...protocol.shm.names import (
     REGION_KINDS,
@@ -178,9 +179,6 @@ def fits(item: Leftover, table: SlotTable, memory_bytes: int) -> bool:
 
 def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | None:
     """A warning if the configured memory does not fit at present. Raises NoSpace if it never can."""
-    # Here, because a worker, which does without, would start a tenth of a second later.
-    from ...config import format_size
-
     if needed_bytes > total_bytes:
         raise NoSpace(
             f"memory: {format_size(needed_bytes)} (with write logs) do not fit into /dev/shm, whose size "
@@ -196,8 +194,6 @@ def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | N
 
 def check_limit(needed_bytes: int, workers: int, limit_bytes: int) -> str:
     """What is wrong if the regions, when they are full, and the processes are more than a control group may have; else empty."""
-    from ...config import format_size
-
     # Router, supervisor and a keeper or gateway beside the workers.
     total = needed_bytes + (workers + 3) * PROCESS_BYTES
     if total <= limit_bytes:
