@@ -6,6 +6,10 @@ from typing import Annotated, Any
 
 import typer
 
+from shmcache.errors import DamagedFile
+from shmcache.option_values import format_size
+from shmcache.protocol.shown import shown
+
 from .common.folder import DataKeyFile, StoppedDir, data_cipher, existing_folder
 from .common.options import Json
 from .common.outcome import REFUSED
@@ -20,10 +24,7 @@ def register(app: typer.Typer) -> None:
 @aof.command()
 def info(data_dir: StoppedDir, as_json: Json = False) -> None:
     """List the AOF segments with their size, last write time and state."""
-    from shmcache.errors import DamagedFile
-    from shmcache.option_values import format_size
     from shmcache.persistence.segments import scan, segment_numbers, segment_path
-    from shmcache.protocol.shown import shown
 
     from .snapshot.checking import size_of
 

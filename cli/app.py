@@ -10,6 +10,7 @@ import typer
 
 from .common.instance import add_choice
 from .common.options import add_key_options
+from .common.outcome import one_line_errors
 from .common.spellings import add_spellings
 
 _GROUPS: dict[str, tuple[str, ...]] = {
@@ -79,8 +80,6 @@ def modules_for(arguments: list[str]) -> tuple[str, ...]:
 
 def run(arguments: list[str] | None = None) -> None:
     """Run the command line and end the process with its exit code; errors are one line on stderr."""
-    from .common.outcome import one_line_errors
-
     words = sys.argv[1:] if arguments is None else arguments
     with one_line_errors():
         app = build(modules_for(words))

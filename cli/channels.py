@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
+from .common.connection import open_client
 from .common.instance import Url
 from .common.options import Json, Timeout
 from .common.pipe import end_with_reader
@@ -25,8 +26,6 @@ def publish(
     timeout: Timeout = 5.0,
 ) -> None:
     """Publish a message and print the number of subscriptions that received it."""
-    from .common.connection import open_client
-
     data = sys.stdin.buffer.read() if message == "-" else as_bytes(message)
     with open_client(url, timeout) as client:
         send = client.spublish if shard else client.publish
@@ -48,8 +47,6 @@ def subscribe(
     timeout: Timeout = 5.0,
 ) -> None:
     """Print messages until Ctrl-C, one per line: channel, sequence number and data."""
-    from .common.connection import open_client
-
     end_with_reader()
     names = [as_bytes(channel) for channel in channels]
     with open_client(url, timeout) as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:

@@ -5,6 +5,8 @@ from typing import Annotated
 
 import typer
 
+from shmcache.protocol.shown import shown
+
 Authorized = Annotated[
     Path,
     typer.Option(
@@ -78,7 +80,6 @@ def authorize(
 def list_(authorized: Authorized) -> None:
     """List the authorized keys, one KEY NAME pair per line."""
     from shmcache.protocol.connections.curve import load_allowed
-    from shmcache.protocol.shown import shown
 
     for key, name in load_allowed(authorized).items():
         print(f"{key.decode()} {shown(name)}")

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from .common.connection import raw_reply
 from .common.instance import Url
 from .common.options import Timeout
 from .common.words import AnyCommand, as_bytes
@@ -22,7 +23,6 @@ def execute(
 ) -> None:
     """Run a Redis command and print the reply like redis-cli. Arguments after -- are never read as options."""
     from .common import reply
-    from .common.connection import raw_reply
 
     result = raw_reply(url, [as_bytes(word) for word in words], timeout)
     if raw:

@@ -10,8 +10,12 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.shown import shown
+
 from .common.instance import Instance
 from .common.options import Json
+from .common.outcome import NO_CONNECTION, fail
 from .common.sets import note_one_node
 
 _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
@@ -77,8 +81,6 @@ def _short(value: float) -> str:
 
 
 def as_text(found: dict[str, Any], bars: str = "▁▂▃▄▅▆▇█") -> str:
-    from shmcache.protocol.shown import shown
-
     lines = [f"{_date(event['time'])}  {shown(event['text'])}" for event in found["events"]] or ["no events"]
     hour = found["hour"]
     rows = [row for row in found["day"] if not hour or _start(row) + 1 < _start(hour[0])] + hour
@@ -92,10 +94,7 @@ def _start(row: dict[str, Any]) -> float:
 def history(name: Instance = "default", since: Since = None, as_json: Json = False) -> None:
     """Show starts, crashes, flushes, evictions and the last day's metrics, also for a stopped instance."""
     from shmcache.observation.history import read_history
-    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.supervisor.regions import list_objects
-
-    from .common.outcome import NO_CONNECTION, fail
 
     try:
         start = 0.0 if since is None else parse_since(since.strip(), time.time())

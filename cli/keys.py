@@ -5,8 +5,10 @@ from typing import Annotated, Any
 
 import typer
 
+from .common.connection import note_scope, open_client
 from .common.instance import Url
 from .common.options import Timeout
+from .common.outcome import REFUSED, fail
 from .common.pipe import end_with_reader
 from .common.words import DataCommand, as_bytes
 
@@ -26,8 +28,6 @@ def get(
 ) -> None:
     """Print a key's value and a newline. Cache values are decoded. Exits with 1 if the key does not exist."""
     from .common.cached_values import readable
-    from .common.connection import open_client
-    from .common.outcome import REFUSED
     from .common.reply import write
 
     with open_client(url, timeout) as client:
@@ -49,9 +49,6 @@ def set_(
     timeout: Timeout = 5.0,
 ) -> None:
     """Set a key. Exits with 1 if --nx or --xx prevents the write."""
-    from .common.connection import open_client
-    from .common.outcome import REFUSED
-
     data = sys.stdin.buffer.read() if value == "-" else as_bytes(value)
     with open_client(url, timeout) as client:
         px = None if ex is None else max(1, round(ex * 1000))
@@ -65,8 +62,6 @@ def delete(
     keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Keys to delete.")], url: Url = None, timeout: Timeout = 5.0
 ) -> None:
     """Delete keys and print the number deleted."""
-    from .common.connection import open_client
-
     with open_client(url, timeout) as client:
         print(client.delete(*map(as_bytes, keys)))
 
@@ -79,8 +74,6 @@ def scan(
     timeout: Timeout = 5.0,
 ) -> None:
     """List keys, one per line."""
-    from .common.connection import note_scope, open_client
-    from .common.outcome import fail
     from .common.reply import write
 
     end_with_reader()

@@ -5,6 +5,8 @@ import sys
 
 import typer
 
+from shmcache.protocol.shm.directory import Directory
+
 from .common.connection import check_running, how_to_set
 from .common.instance import Instance
 from .common.options import Json
@@ -18,7 +20,6 @@ def register(app: typer.Typer) -> None:
 
 def page(name: Instance = "default", as_json: Json = False) -> None:
     """Print the URL of the monitoring web page (`serve --page PORT`). It contains a token: treat it as a password."""
-    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import socket_folder
     from shmcache.server.metrics.page.address import HOST, AddressFile
 

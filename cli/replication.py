@@ -5,6 +5,10 @@ from typing import Annotated, Any
 
 import typer
 
+from shmcache.option_values import format_size
+from shmcache.protocol.shown import shown
+
+from .common.connection import call_process, start_process
 from .common.instance import Instance
 from .common.options import Json, Timeout
 from .common.sets import note_one_node
@@ -20,8 +24,6 @@ def register(app: typer.Typer) -> None:
 
 def relay_call(name: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, start: bool = False) -> Any:
     """A control call to the relay of an instance on this host; with `start` the relay is started if there is none."""
-    from .common.connection import call_process, start_process
-
     if start:
         start_process(name, "relay", timeout)
     return call_process(name, "relay", call, arguments, timeout)
@@ -36,9 +38,6 @@ def replicas(name: Instance = "default", as_json: Json = False, timeout: Timeout
 
 def as_text(found: dict[str, Any]) -> str:
     """The relay's state in a few lines."""
-    from shmcache.option_values import format_size
-    from shmcache.protocol.shown import shown
-
     lines = [
         f"{found['instance']}: {found['role']}, epoch {found['epoch']}, {found['shards']} shard(s)"
         + (", writes paused for a switchover" if found["paused"] else "")
@@ -84,7 +83,5 @@ def switchover(
     timeout: Timeout = 20.0,
 ) -> None:
     """Swap the roles of a primary and one of its replicas without losing writes."""
-    from shmcache.protocol.shown import shown
-
     found = relay_call(name, "switchover", {"to": to}, timeout)
     print(f"the primary is {shown(found['primary'])}, epoch {found['epoch']}")

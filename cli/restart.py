@@ -6,6 +6,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from shmcache.errors import ConfigError, Unavailable
+
 from .common.instance import Instance
 from .common.options import Json
 
@@ -24,7 +26,6 @@ def restart(
     as_json: Json = False,
 ) -> None:
     """Restart all processes of a local instance except the supervisor, one at a time, for example after an upgrade."""
-    from shmcache.errors import ConfigError
     from shmcache.protocol.shm.directory import Directory
     from shmcache.protocol.wire.supervisor_requests import ask_supervisor
     from shmcache.server.common.paths import socket_folder
@@ -49,8 +50,6 @@ def restart(
     elif not status["error"]:
         print(f"instance {name}: {len(status['steps'])} processes restarted in {sum(step['seconds'] for step in status['steps']):.1f} s")
     if status["error"]:
-        from shmcache.errors import Unavailable
-
         raise Unavailable(f"the rolling restart was aborted: {status['error']}")
 
 

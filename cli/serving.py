@@ -6,6 +6,9 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
+from shmcache.errors import InstanceNotFound
+from shmcache.option_values import format_size
+
 from .common.declarations import CONTEXT, declare, keyword
 from .common.instance import Instance, chosen, local_name
 from .common.options import finite
@@ -70,7 +73,6 @@ def stop(
     timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the shutdown.", callback=finite)] = 30.0,
 ) -> None:
     """Shut down a local instance gracefully. Its data stays in /dev/shm for a warm restart, unless it is ephemeral or auto-started."""
-    from shmcache.errors import InstanceNotFound
     from shmcache.protocol.shm.directory import Trait, traits_of
     from shmcache.protocol.shm.presence import count_clients
     from shmcache.server import stop as stop_server
@@ -86,8 +88,6 @@ def stop(
         was_running = False
     words = [f"instance {name} stopped" if was_running else f"instance {name} was not running"]
     if purge:
-        from shmcache.option_values import format_size
-
         words.append(f"{format_size(regions.purge(name))} freed")
     if clients:
         words.append(f"{clients} process(es) used it: their next call starts a new instance")

@@ -6,6 +6,11 @@ from typing import Any
 
 import typer
 
+from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
+from shmcache.limits import HISTORY_STALL_S
+from shmcache.option_values import format_size
+from shmcache.protocol.shown import shown
+
 from .common.connection import call_supervisor
 from .common.instance import InstanceOrAll, named_by_variable
 from .common.options import Json
@@ -18,7 +23,6 @@ def register(app: typer.Typer) -> None:
 def describe(name: str, now_s: float) -> dict[str, Any]:
     """What the directory and /dev/shm say about one instance. Raises InstanceNotFound."""
 
-    from shmcache.errors import InstanceNotFound, LayoutMismatch
     from shmcache.observation.cluster_status import read_status
     from shmcache.protocol.shm.directory import Directory
     from shmcache.server.supervisor import regions
@@ -66,7 +70,6 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
 
 def _stalled_s(region: str, now_s: float) -> int:
     """For how long a worker has given no sign of life; 0 if it runs."""
-    from shmcache.limits import HISTORY_STALL_S
     from shmcache.protocol.attach import header_of
 
     seconds = now_s - header["heartbeat_ms"] / 1000 if (header := header_of(region)) else 0
@@ -75,7 +78,6 @@ def _stalled_s(region: str, now_s: float) -> int:
 
 def _use(name: str) -> dict[str, Any]:
     """Its clients, who has started it, and when it ends."""
-    from shmcache.errors import ShmcacheError
     from shmcache.protocol.shm.presence import count_clients
 
     found = {"client_processes": count_clients(name)}
@@ -87,7 +89,6 @@ def _use(name: str) -> dict[str, Any]:
 
 def _disk(name: str) -> dict[str, Any]:
     """How the append-only file does; nothing if there is none."""
-    from shmcache.errors import InstanceNotFound, LayoutMismatch
     from shmcache.protocol.shm.persistence import PersistenceRegion, State, Word
 
     try:
@@ -103,7 +104,6 @@ def _disk(name: str) -> dict[str, Any]:
 
 def _replication(name: str) -> dict[str, Any] | None:
     """Of a replica: whom it follows, how that goes, and what is wrong; None of others."""
-    from shmcache.errors import ShmcacheError
     from shmcache.protocol.shm.replication import ReplicationRegion, Word
 
     from .replication import relay_call
@@ -129,8 +129,6 @@ def _replication(name: str) -> dict[str, Any] | None:
 def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
     from shmcache.observation.cluster_text import report
-    from shmcache.option_values import format_size
-    from shmcache.protocol.shown import shown
 
     memory = format_size(found["memory_bytes"])
     if not found["running"]:

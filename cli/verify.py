@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from shmcache.errors import ConfigError
+from shmcache.protocol.shown import shown
 
 from .common.connection import ControlChannel, Target, open_client, parse_target, raw_replies
 from .common.instance import UrlOrName, local_name
@@ -117,8 +118,6 @@ def _as_json(found: "Comparison") -> dict[str, Any]:
 
 
 def _print(found: "Comparison", where: str, other: str) -> None:
-    from shmcache.protocol.shown import shown
-
     print(shown(f"{found.keys} keys {where}; {found.slots_differing} of 16384 slots differ from {other}"))
     for difference in found.differences:
         print(f"  slot {difference.slot}  {quoted(difference.key)}  {difference.what}")
@@ -152,8 +151,6 @@ def _compare_nodes(sets: Sets, replica: Node, primary: Node, most: int) -> "Comp
 
 def _verify_sets(sets: Sets, most: int, as_json: bool) -> bool:
     """Each replica against its primary. An unreachable node ends the command after all others."""
-    from shmcache.protocol.shown import shown
-
     rows: list[dict[str, Any]] = []
     errors: list[Exception] = []
     for name in sets.names:

@@ -16,6 +16,7 @@ from shmcache.limits import (
     KUBERNETES_NAME_CHARS_MAX,
     REPLICAS_MAX,
 )
+from shmcache.option_values import parse_size
 
 if TYPE_CHECKING:
     from shmcache.config import Config
@@ -114,8 +115,6 @@ def manifests(
 
 
 def _storage_bytes(text: str) -> int:
-    from shmcache.option_values import parse_size
-
     try:
         size = parse_size(text)
     except ValueError as error:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from shmcache.errors import ShmcacheError
+from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 
 from ..common.options import Json
@@ -160,8 +161,6 @@ def _perform(
 
 
 def _to_evict(name: str, size: int, verb: str) -> str:
-    from shmcache.option_values import format_size
-
     return f"set {name} {verb} evict about {format_size(size)} to make room"
 
 
@@ -172,8 +171,6 @@ def _evicted(found: dict[str, Any]) -> list[str]:
 
 
 def _as_text(found: dict[str, Any], is_plan: bool) -> str:
-    from shmcache.option_values import format_size
-
     lines = []
     for move in found["moves"]:
         size = "" if move["estimated_bytes"] is None else f" (about {format_size(move['estimated_bytes'])})"

@@ -7,7 +7,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from shmcache.errors import ConfigError
+from shmcache.errors import ConfigError, InstanceNotFound, ResponseError, Unavailable
 from shmcache.limits import CLIENT_TIMEOUT_S
 
 DEFAULT_INSTANCE = "default"
@@ -84,7 +84,6 @@ def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
     from shmcache.client.requests.arguments import plain
     from shmcache.client.requests.execution import execute_command
     from shmcache.client.requests.shards import command_steps
-    from shmcache.errors import ResponseError
 
     with open_client(url, timeout).open() as client:
         name = words[0].decode("utf-8", "replace").upper()
@@ -127,7 +126,6 @@ def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
 
 def check_running(name: str) -> None:
     """A killed instance leaves its directory and sockets, at which nobody answers. Raises InstanceNotFound."""
-    from shmcache.errors import InstanceNotFound
     from shmcache.protocol.shm.presence import is_running
 
     if not is_running(name):
@@ -163,8 +161,6 @@ def call_supervisor(name: str, call: str, timeout: float = 5.0, **arguments: Any
 
 def start_process(name: str, part: str, timeout: float = 5.0) -> None:
     """Have an instance start its relay or keeper, if it did without so far. Raises InstanceNotFound, ConfigError, Unavailable."""
-    from shmcache.errors import Unavailable
-
     until = time.monotonic() + timeout
     while not call_supervisor(name, "start", role=part)["ready"]:
         if time.monotonic() > until:
@@ -174,8 +170,6 @@ def start_process(name: str, part: str, timeout: float = 5.0) -> None:
 
 def call_process(name: str, part: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0) -> Any:
     """A control call to that process. Raises InstanceNotFound, and what `ControlChannel.call` does."""
-    from shmcache.errors import Unavailable
-
     endpoint = process_endpoint(name, part)
     check_running(name)
     if not Path(endpoint.removeprefix("ipc://")).exists():
@@ -248,8 +242,6 @@ def router_shards(endpoint: str, topology: dict[str, Any]) -> list[ShardAddress]
 
 def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddress]:
     """One address per shard: the worker's own on this host, the router's otherwise. Raises InstanceNotFound, Unavailable."""
-    from shmcache.errors import Unavailable
-
     if target.endpoint is not None:
         return router_shards(target.endpoint, channel.call(target.endpoint, "topology"))
     from shmcache.protocol.shm.directory import Directory

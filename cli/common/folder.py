@@ -5,6 +5,9 @@ from typing import Annotated, Any
 
 import typer
 
+from shmcache.errors import ConfigError, InstanceNotFound, Unavailable
+
+from .connection import call_process, process_endpoint, start_process
 from .sets import note_one_node
 
 DataDir = Annotated[
@@ -30,11 +33,8 @@ def data_cipher(folder: Path, key_file: str) -> Any:
 
 def keeper_call(name: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, start: bool = False) -> Any:
     """A control call to an instance's keeper; with `start` it is started if there is none. Raises InstanceNotFound if there is none, Unavailable, CacheTimeout, ResponseError."""
-    from shmcache.errors import InstanceNotFound, Unavailable
     from shmcache.protocol.shm.persistence import PersistenceRegion
     from shmcache.server.supervisor.regions import supervisor_alive
-
-    from .connection import call_process, process_endpoint, start_process
 
     if not supervisor_alive(name):
         raise InstanceNotFound(f"instance {name!r} is not running; pass --data-dir to use its files on disk")
@@ -48,7 +48,6 @@ def keeper_call(name: str, call: str, arguments: dict[str, Any] | None = None, t
 
 def existing_folder(path: Path) -> Path:
     """The folder itself. Raises ConfigError if it is no data folder."""
-    from shmcache.errors import ConfigError
     from shmcache.persistence.segments import FOLDER as LOG
     from shmcache.persistence.snapshots import FOLDER as SNAPSHOTS
 

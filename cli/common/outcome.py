@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NoReturn
 
+from shmcache.protocol.shown import shown
+
 REFUSED = 1
 NO_CONNECTION = 2
 INTERRUPTED = 130
@@ -12,8 +14,6 @@ INTERRUPTED = 130
 
 def fail(message: str, code: int = REFUSED) -> NoReturn:
     """End the process with one line on stderr."""
-    from shmcache.protocol.shown import shown
-
     one_line = " ".join(str(message).split())
     print(f"shmcache: {shown(one_line)}", file=sys.stderr)
     raise SystemExit(code)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any, Protocol
 
 from shmcache.limits import PROGRESS_LINE_S
+from shmcache.option_values import format_size
 
 
 class Update(Protocol):
@@ -29,8 +30,6 @@ def progress_bar(what: str, total: float | None, unit: str = "bytes", *, quiet: 
         TimeRemainingColumn,
     )
     from rich.text import Text
-
-    from shmcache.option_values import format_size
 
     def amount(number: float) -> str:
         return format_size(int(number)) if unit == "bytes" else f"{number:,.0f} {unit}"

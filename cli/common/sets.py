@@ -16,6 +16,7 @@ import typer
 
 from shmcache.errors import CacheTimeout, InstanceNotFound, ProtocolError, ShmcacheError, Unavailable
 from shmcache.protocol.shm.directory import SLOTS
+from shmcache.protocol.shown import shown
 from shmcache.protocol.wire.slot_owners import Served
 
 from .connection import ControlChannel, Target, check_running, process_endpoint
@@ -260,8 +261,6 @@ def note_one_node(instance: str) -> None:
 
 
 def note_one_set(node: str, name: str, sets: int) -> None:
-    from shmcache.protocol.shown import shown
-
     count = f"{sets} set{'s' * (sets != 1)}"
     text = f"this covers only {node} of set {name}; the cluster's keys are divided among {count}"
     print(f"shmcache: {shown(text)}", file=sys.stderr)

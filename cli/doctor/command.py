@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from shmcache.protocol.shown import shown
+
 from ..common.instance import InstanceOrAll
 from ..common.options import Json
 
@@ -24,8 +26,6 @@ def doctor(
     as_json: Json = False,
 ) -> None:
     """Check this host and its instances, and suggest fixes. Exits with 1 if a check fails."""
-    from shmcache.protocol.shown import shown
-
     from .facts import all_checks
 
     removed = _clean(name, yes, quiet=as_json) if clean else []

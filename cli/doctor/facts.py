@@ -12,6 +12,13 @@ from typing import Any
 
 import psutil
 
+from shmcache._engine import EngineError
+from shmcache.errors import InstanceNotFound, ShmcacheError
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.shm.regions import opened, owner_of
+from shmcache.server.supervisor import regions
+from shmcache.server.supervisor.cgroups import allowance
+
 from ..status import describe
 from . import checks
 from .checks import Check
@@ -71,8 +78,6 @@ def _remove_ipc_check(uid: int) -> Check:
 
 def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
     """Checks that concern the host. `owners`: the users who have regions."""
-    from shmcache.server.supervisor.cgroups import allowance
-
     space = os.statvfs("/dev/shm")
     allowed = allowance()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -114,12 +119,6 @@ def _user_name(uid: int) -> str:
 
 def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]:
     """Those of the host, and of each instance that has objects in /dev/shm, or `only` one. Raises InstanceNotFound."""
-    from shmcache._engine import EngineError
-    from shmcache.errors import InstanceNotFound, ShmcacheError
-    from shmcache.protocol.shm.directory import Directory
-    from shmcache.protocol.shm.regions import owner_of
-    from shmcache.server.supervisor import regions
-
     objects = regions.list_objects(only)
     if only and not objects:
         # Its error names the instances that there are.
@@ -148,8 +147,6 @@ def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]
 
 def _checks_of(name: str, status: dict[str, Any], objects: list[Any]) -> list[Check]:
     """Those of one instance. Raises InstanceNotFound."""
-    from shmcache.server.supervisor import regions
-
     found = [checks.check_stale(name, regions.supervisor_alive(name), sum(item.allocated_bytes for item in objects))]
     if status["running"] and "aof" in status:
         found.append(checks.check_aof(name, **status["aof"]))
@@ -163,7 +160,6 @@ def _checks_of(name: str, status: dict[str, Any], objects: list[Any]) -> list[Ch
 def _layout_versions(region: str) -> tuple[int | None, int]:
     """A data region's layout, and the one that this engine expects of it."""
     from shmcache import _engine
-    from shmcache.protocol.shm.regions import opened
 
     own = _engine.LAYOUT_VERSION
     with opened(region) as fd:

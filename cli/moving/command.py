@@ -12,10 +12,15 @@ from typing import Annotated, Any, BinaryIO
 
 import typer
 
-from ..common.folder import DataDir, DataKeyFile, data_cipher
+from shmcache._engine import split_database
+from shmcache.errors import ConfigError, DamagedFile, ShmcacheError
+from shmcache.protocol.shown import shown
+
+from ..common.connection import open_client, parse_target
+from ..common.folder import DataDir, DataKeyFile, data_cipher, existing_folder
 from ..common.instance import UrlOrName, local_name
 from ..common.options import Json, Timeout, finite
-from ..common.outcome import REFUSED
+from ..common.outcome import REFUSED, exit_code_of, fail
 from ..common.pipe import end_with_reader
 from ..common.sets import ThisNode, find_sets
 
@@ -40,10 +45,6 @@ def export(
     timeout: Timeout = 10.0,
 ) -> None:
     """Export all keys of an instance, a cluster or one node's data directory to a portable file."""
-    from shmcache.errors import ConfigError
-
-    from ..common.connection import parse_target
-    from ..common.folder import existing_folder
     from ..common.progress import progress_bar
     from .cluster_reading import ClusterSource
     from .reading import FolderSource, LiveSource
@@ -75,8 +76,6 @@ def export(
 @contextlib.contextmanager
 def _output(file: str) -> Iterator[BinaryIO]:
     """Under another name until it is whole; a file that is there is not replaced."""
-    from shmcache.errors import ConfigError
-
     from ..common.files import naming
 
     if file == "-":
@@ -108,10 +107,6 @@ def import_(
     timeout: Annotated[float, typer.Option("--timeout", help="Timeout for each batch, in seconds.", min=0.001, callback=finite)] = 30.0,
 ) -> None:
     """Import an export file, or an RDB file or AOF of Redis or Valkey. Exits with 1 if the import is incomplete."""
-    from shmcache.errors import DamagedFile, ShmcacheError
-
-    from ..common.connection import open_client
-    from ..common.outcome import exit_code_of, fail
     from ..common.progress import progress_bar
     from .loading import Loader
     from .sources import open_source
@@ -140,9 +135,6 @@ def import_(
 
 def report(loader: Any, as_json: bool, **more: Any) -> None:
     """What became of it, and the exit code."""
-    from shmcache._engine import split_database
-    from shmcache.protocol.shown import shown
-
     from ..common.reply import quoted
     from .loading import EVICTED
 

@@ -9,8 +9,11 @@ from typing import Annotated
 
 import typer
 
+from shmcache.errors import ConfigError
 from shmcache.limits import REDIS_PAGE_KEYS_MAX
+from shmcache.protocol.shown import shown
 
+from ..common.connection import client_url, open_client
 from ..common.instance import UrlOrName
 from ..common.options import Json, finite
 from .command import Keep, report
@@ -39,10 +42,6 @@ def import_(
     timeout: Annotated[float, typer.Option("--timeout", help="Timeout for each batch, in seconds.", min=0.001, callback=finite)] = 30.0,
 ) -> None:
     """Copy the data of a running Redis server or Redis Cluster, with TTLs. Exits with 1 and counts the missing keys if the import is incomplete."""
-    from shmcache.errors import ConfigError
-    from shmcache.protocol.shown import shown
-
-    from ..common.connection import client_url, open_client
     from ..common.progress import progress_bar
 
     if not source.startswith(("redis://", "rediss://", "unix://")):

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from shmcache.errors import DamagedFile
+from shmcache.option_values import format_size
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.segments import Scan, SegmentMeta, open_segment, scan, segment_numbers, segment_path
 from shmcache.persistence.snapshots import (
@@ -16,6 +17,7 @@ from shmcache.persistence.snapshots import (
     snapshot_numbers,
     verify_shard,
 )
+from shmcache.protocol.shown import shown
 
 
 def size_of(path: Path) -> int:
@@ -197,9 +199,6 @@ def _note_end(path: Path, part: Scan, found: Checked, in_use: bool) -> None:
 
 def print_checked(found: Checked, as_json: bool) -> None:
     """For people, or as JSON."""
-    from shmcache.option_values import format_size
-    from shmcache.protocol.shown import shown
-
     if as_json:
         damage = [{"file": each.name, "offset": each.offset, "what": each.what} for each in found.damage]
         rows = {"snapshots": found.snapshots, "segments": found.segments, "bytes": found.bytes, "damage": damage, "notes": found.notes}

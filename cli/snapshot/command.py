@@ -7,6 +7,10 @@ from typing import Annotated, Any
 
 import typer
 
+from shmcache.errors import CacheTimeout, ConfigError, DamagedFile
+from shmcache.option_values import format_size
+from shmcache.protocol.shown import shown
+
 from ..common.folder import (
     DataDir,
     DataKeyFile,
@@ -18,7 +22,7 @@ from ..common.folder import (
 )
 from ..common.instance import Instance, InstanceOption
 from ..common.options import Json, finite
-from ..common.outcome import REFUSED
+from ..common.outcome import REFUSED, fail
 from ..common.sets import note_one_node
 from ..moving.command import export, import_
 
@@ -42,9 +46,6 @@ def save(
     timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the snapshot.", min=0.001, callback=finite)] = 3600.0,
 ) -> None:
     """Save a snapshot of all acknowledged writes, and wait until it is on disk."""
-    from shmcache.errors import CacheTimeout
-    from shmcache.option_values import format_size
-
     from ..common.progress import progress_bar
 
     note_one_node(name)
@@ -71,8 +72,6 @@ def save(
         number = keeper_call(name, "save", {"wait": False})["number"]
         last = wait(number)["last_snapshot"] or {"number": 0}
     if last["number"] < number:
-        from ..common.outcome import fail
-
         fail(f"snapshot {number} failed: {keeper_call(name, 'status')['last_error']}")
     found = {"number": number, "keys": last["keys"], "bytes": last["bytes"], "seconds": round(time.monotonic() - began, 3)}
     if as_json:
@@ -90,10 +89,7 @@ def list_(
     name: Instance = "default", data_dir: DataDir = None, as_json: Json = False
 ) -> None:
     """List the snapshots, oldest first."""
-    from shmcache.errors import DamagedFile
-    from shmcache.option_values import format_size
     from shmcache.persistence.snapshots import read_manifest, snapshot_numbers
-    from shmcache.protocol.shown import shown
 
     from .checking import summary
 
@@ -122,7 +118,6 @@ def info(number: Number, name: Instance = "default", data_dir: DataDir = None, a
     """Show the details of a snapshot."""
     from dataclasses import asdict
 
-    from shmcache.option_values import format_size
     from shmcache.persistence.snapshots import read_manifest, snapshot_folder
 
     from .checking import is_needed, summary
@@ -177,7 +172,6 @@ def delete(
     force: Annotated[bool, typer.Option("--force", help="Delete the snapshot even if a cold start needs it or it is corrupt.")] = False,
 ) -> None:
     """Delete a snapshot, unless a cold start would load older data without it."""
-    from shmcache.errors import ConfigError
     from shmcache.persistence.files import OS_FILES
     from shmcache.persistence.snapshots import read_manifest, remove_snapshot, snapshot_numbers
 
@@ -202,7 +196,6 @@ def restore(
     data_key_file: DataKeyFile = "",
 ) -> None:
     """Make the next start of a stopped instance load an earlier snapshot. Newer files are moved to the subdirectory aside/."""
-    from shmcache.errors import ConfigError
     from shmcache.persistence.locking import folder_held
 
     from ..common.progress import progress_bar
@@ -229,7 +222,6 @@ def restore(
 def _explain(folder: Path, until: str) -> None:
     """Nothing has to be moved for a moment: a start with --until finds its snapshot and cuts the log by itself."""
     from shmcache.config import load
-    from shmcache.errors import ConfigError
     from shmcache.persistence.recovery import find_restore
 
     moment = load({"until": until}, environ={}).persistence.until

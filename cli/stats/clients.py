@@ -11,6 +11,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from shmcache._engine import attached_clients
+from shmcache.errors import ShmcacheError
+from shmcache.option_values import format_size
+from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.shm.regions import opened
 from shmcache.protocol.shown import shown
 
 from ..common import reply
@@ -34,7 +39,6 @@ def clients(
     as_json: Json = False,
 ) -> None:
     """List local processes with their read rates, tcp:// connections and Redis clients."""
-    from shmcache.protocol.shm.directory import Directory
     from shmcache.server.common.paths import socket_folder
 
     snapshot = Directory.open(name).snapshot()
@@ -52,9 +56,6 @@ def clients(
 
 def _readers(snapshot: "DirectorySnapshot") -> dict[tuple[int, int], tuple[int, int]]:
     """By pid and pid namespace: when the process attached, and its reads of all shards."""
-    from shmcache._engine import attached_clients
-    from shmcache.protocol.shm.regions import opened
-
     found: dict[tuple[int, int], tuple[int, int]] = {}
     for record in snapshot.shards:
         with opened(record.hints_name, f"instance {snapshot.instance!r} has no shared memory regions; it may still be starting", writable=True) as fd:
@@ -108,8 +109,6 @@ def _redis_clients(folder: Path, instance: str, timeout: float) -> dict[str, Any
 
 
 def _tcp_clients(snapshot: "DirectorySnapshot", timeout: float) -> dict[str, Any]:
-    from shmcache.errors import ShmcacheError
-
     endpoint = next((one for one in snapshot.router_endpoints if one.startswith("ipc:")), None)
     try:
         with ControlChannel(timeout) as channel:
@@ -121,7 +120,6 @@ def _tcp_clients(snapshot: "DirectorySnapshot", timeout: float) -> dict[str, Any
 
 def _print(local: list[dict[str, Any]], found: dict[str, Any], top: int) -> None:
     from shmcache.observation.cluster_text import span_text
-    from shmcache.option_values import format_size
 
     rows = [["PID", "AGE", "READS", "READS/S", "COMMAND"]]
     for row in local[:top]:

@@ -10,6 +10,9 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
+from shmcache.option_values import format_size
+
+from ..common.connection import ControlChannel, hub_address, parse_target, shard_addresses
 from ..common.instance import UrlOrName
 from ..common.options import Json, Timeout, finite
 from ..common.pipe import end_with_reader
@@ -71,7 +74,6 @@ def stats(
     """Show keys, memory, hits, evictions, rates and latencies, per shard, per replica set and in total."""
     from shmcache.observation.cluster_status import read_status
 
-    from ..common.connection import ControlChannel, hub_address, parse_target, shard_addresses
     from .sets import with_sets
 
     end_with_reader()
@@ -147,8 +149,6 @@ _HEADING_EVERY = 20
 
 def lines(readings: Iterable[dict[str, Any]]) -> Iterator[str]:
     """A line for each reading, for pipes and files, with a heading every so often."""
-    from shmcache.option_values import format_size
-
     for number, found in enumerate(readings):
         if number % _HEADING_EVERY == 0:
             yield " ".join(f"{title:>{width}}" for title, width in _COLUMNS)

@@ -7,6 +7,9 @@ from typing import Any
 
 import typer
 
+from shmcache.limits import CURVE_S_MAX
+from shmcache.option_values import format_size, parse_duration
+
 from ..common.outcome import fail
 
 _DOUBT_SHOWN = 0.005
@@ -29,9 +32,6 @@ def show_curve(instance: str, duration: str, timeout: float, as_json: bool) -> N
 
 
 def _seconds(duration: str) -> float:
-    from shmcache.limits import CURVE_S_MAX
-    from shmcache.option_values import parse_duration
-
     try:
         ms = parse_duration(duration)
     except (ValueError, OverflowError):
@@ -42,8 +42,6 @@ def _seconds(duration: str) -> float:
 
 
 def lines(found: dict[str, Any]) -> Iterator[str]:
-    from shmcache.option_values import format_size
-
     yield f"{found['reads']:,} reads in {found['seconds']:.0f} s; LRU model of {found['sampled_keys']:,} sampled keys"
     yield "MEMORY        SIZE     HITS"
     has_doubt = False

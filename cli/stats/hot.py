@@ -7,6 +7,9 @@ from typing import Annotated, Any
 
 import typer
 
+from shmcache.limits import HOT_KEYS_MAX, HOT_WINDOW_S_MAX, SAMPLES_POLL_S
+from shmcache.protocol.shown import shown
+
 from ..common import reply
 from ..common.connection import check_running
 from ..common.instance import Instance
@@ -25,7 +28,6 @@ def hot(
     as_json: Json = False,
 ) -> None:
     """Find hot keys by sampling all reads and writes."""
-    from shmcache.limits import HOT_KEYS_MAX, HOT_WINDOW_S_MAX, SAMPLES_POLL_S
     from shmcache.observation.hot_keys import HotKeys
     from shmcache.observation.samples import await_sampling
 
@@ -51,8 +53,6 @@ def hot(
 
 
 def _print(rows: list[dict[str, Any]], rate: float) -> None:
-    from shmcache.protocol.shown import shown
-
     print(f"about {rate:,.0f} accesses per second" + ("" if rows else "; no hot keys"))
     table = [["SHARE", "OPS/S", "WRITES", "SHARD", "DB", "KEY"]]
     for row in rows:

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from shmcache.limits import SURVEY_PATTERNS_MAX, SURVEY_SAMPLE_ENTRIES
+from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 
 from ..common import reply
@@ -60,8 +61,6 @@ def memory(
 
 
 def _print(found: dict[str, Any], asked: list[bytes]) -> None:
-    from shmcache.option_values import format_size
-
     used, limit, total = format_size(found["used_bytes"]), format_size(found["memory_bytes"]), found["total"]
     seen = "all" if found["sampled"] == 1 else f"1 in {1 / found['sampled']:,.0f}"
     print(f"{found['keys']:,} keys, {used} of {limit} used; scanned {seen} in {found['seconds']:.1f} s")

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ..common.connection import parse_target
 from ..common.instance import UrlOrName
 from ..common.options import Timeout
 from ..common.pipe import end_with_reader
@@ -35,7 +36,6 @@ def top(
     """Monitor an instance or a cluster live: load per set and shard, hot keys, slow commands, replication, persistence and warnings."""
     from shmcache.server.metrics.readings import LocalSource, Source, views
 
-    from ..common.connection import parse_target
     from .cluster import with_sets
     from .remote import RemoteSource
     from .screen import Screen
