@@ -31,7 +31,7 @@ from ..common.settings import AgentSettings
 from ..common.slots_file import Provenance
 from ..common.versions import OWN_VERSION
 from .node_names import node_name
-from .plan import Plan
+from .plan import Plan, common_settings
 from .startup_data.restored_slots import restored_provenance
 
 _WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
@@ -62,7 +62,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         return []
     check_options(config)
     settings = AgentSettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         endpoint=ipc_endpoint(plan.folder, plan.instance, "agent"),
         relay_endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
         listen=options.agent_listen or _agent_address(config),
@@ -73,10 +73,6 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         etcd=etcd_settings(options).to_json(),
         security=security_settings(config),
         operator_keys=_absolute(config.security.operator_keys),
-        folder=str(plan.folder),
-        gid=plan.gid,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
     Security(**settings.security).check([settings.listen])
     node_name(config)

@@ -4,6 +4,7 @@ import os
 from collections.abc import Set
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from ... import _engine
 from ...config import Config, format_size
@@ -95,10 +96,16 @@ def _absolute(path: str) -> str:
     return str(Path(path).absolute()) if path else ""
 
 
+def common_settings(config: Config, plan: Plan) -> dict[str, Any]:
+    """The fields of `Settings`, which every process gets."""
+    place = {"instance": plan.instance, "folder": str(plan.folder), "gid": plan.gid}
+    return place | {"log_level": config.log.log_level, "log_format": config.log.log_format}
+
+
 def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
     """Settings of a worker that begins with nothing."""
     return WorkerSettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         shard=shard,
         shards=plan.workers,
         is_spread=plan.is_spread,
@@ -120,9 +127,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         message_bytes=config.limits.message_size,
         endpoint=ipc_endpoint(plan.folder, plan.instance, f"w{shard}"),
         epoch=plan.epoch,
-        gid=plan.gid,
         core=plan.cores[shard] if plan.cores else None,
-        folder=str(plan.folder),
         data_dir=_absolute(config.persistence.data_dir),
         data_key_file=_absolute(config.persistence.data_key_file),
         node=config.replication.node,
@@ -132,16 +137,13 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         min_replicas=config.replication.min_replicas_to_write,
         script_time_ms=config.limits.script_time,
         timeout_ms=config.instance.worker_timeout,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
 
 
 def router_settings(config: Config, plan: Plan) -> RouterSettings:
     """Settings of the router process."""
     return RouterSettings(
-        instance=plan.instance,
-        folder=str(plan.folder),
+        **common_settings(config, plan),
         listen=(*config.network.listen, ipc_endpoint(plan.folder, plan.instance, "router")),
         message_bytes=config.limits.message_size,
         outstanding_per_client=config.limits.outstanding_per_client,
@@ -149,9 +151,6 @@ def router_settings(config: Config, plan: Plan) -> RouterSettings:
         unavailable_wait_ms=config.limits.unavailable_wait,
         security=security_settings(config),
         in_cluster=bool(config.cluster.cluster),
-        gid=plan.gid,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
 
 
@@ -175,7 +174,7 @@ def keeper_settings(config: Config, plan: Plan) -> KeeperSettings:
     options = config.persistence
     check_credentials(options.archive)
     return KeeperSettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         endpoint=ipc_endpoint(plan.folder, plan.instance, "keeper"),
         data_dir=str(data_folder(config)),
         aof=options.aof,
@@ -191,10 +190,6 @@ def keeper_settings(config: Config, plan: Plan) -> KeeperSettings:
         archive_keep=options.archive_keep,
         archive_verify=options.archive_verify,
         message_bytes=config.limits.message_size,
-        folder=str(plan.folder),
-        gid=plan.gid,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
 
 
@@ -212,7 +207,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
     if options.peers and not options.node:
         raise ConfigError("node: each active-active peer needs a unique number from 1 to 511: specify --node")
     return RelaySettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
         relay_listen=options.relay_listen or _relay_address(config),
         replica_of=options.replica_of,
@@ -231,10 +226,6 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         security=security_settings(config),
         operator_keys=config.security.operator_keys and os.path.abspath(config.security.operator_keys),
         slot_ranges=tuple(slot_ranges(even_slots(plan.workers))),
-        folder=str(plan.folder),
-        gid=plan.gid,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
 
 
@@ -276,7 +267,7 @@ def hub_settings(config: Config, plan: Plan) -> HubSettings:
         listen += [routers[0].rpartition(":")[0] + ":*"] * 2
     security.check(listen, channels.channels_upstream)
     return HubSettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         listen=tuple(listen),
         message_bytes=channels.channel_message_size,
         queue_messages=channels.channel_queue,
@@ -287,9 +278,6 @@ def hub_settings(config: Config, plan: Plan) -> HubSettings:
         upstream=tuple(channels.channels_upstream),
         in_cluster=bool(config.cluster.cluster),
         security=security_settings(config),
-        gid=plan.gid,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
 
 
@@ -301,7 +289,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         return []
     host, _, port = listen.rpartition(":")
     first = GatewaySettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         number=0,
         listen=listen,
         host=host.strip("[]"),
@@ -314,16 +302,12 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         clients_max=options.resp_clients,
         timeout_s=options.resp_timeout,
         output_bytes=options.resp_output,
-        folder=str(plan.folder),
         memory_bytes=config.memory.memory,
         policy=config.memory.policy,
         data_dir=str(data_folder(config)),
         in_cluster=bool(config.cluster.cluster),
         resp_cluster=options.resp_cluster,
         forward_writes=config.replication.forward_writes,
-        gid=plan.gid,
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
     return [replace(first, number=number) for number in range(options.resp_processes)]
 
@@ -354,14 +338,11 @@ def metrics_settings(config: Config, plan: Plan) -> list[MetricsSettings]:
     # A release without the page, after a rolling restart, listens in any case: then at loopback.
     host, _, port = (listen or "127.0.0.1:0").rpartition(":")
     found = MetricsSettings(
-        instance=plan.instance,
+        **common_settings(config, plan),
         page_port=int(page) if page else None,
         listen=listen,
         host=host.strip("[]"),
         port=int(port),
-        folder=str(plan.folder),
         gateways=len(gateway_settings(config, plan)),
-        log_level=config.log.log_level,
-        log_format=config.log.log_format,
     )
     return [found]

@@ -13,7 +13,7 @@ from ...errors import ConfigError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_SECRET_BYTES_MAX
 from ...protocol.connections.curve import is_loopback
 from ...protocol.connections.secret_files import read_secret
-from ..common.paths import remove_socket
+from ..common.paths import open_to_group, remove_socket
 from ..common.settings import GatewaySettings
 from .early_stop import uninterrupted
 from .plan import Plan
@@ -115,9 +115,7 @@ def listen_at(path: str, gid: int) -> socket.socket:
             found.bind(path)
         finally:
             os.umask(before)
-        if gid >= 0:
-            os.chown(path, -1, gid)
-            os.chmod(path, 0o660)
+        open_to_group(path, gid)
         found.listen(LISTEN_BACKLOG_CONNECTIONS)
     except OSError as error:
         found.close()
