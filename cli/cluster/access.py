@@ -1,6 +1,5 @@
 """How a command reaches etcd and the agents: as a node of this host does, or as its options say."""
 
-import contextlib
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -17,7 +16,7 @@ from shmcache.limits import CLIENT_TIMEOUT_S
 from shmcache.protocol.connections import curve
 from shmcache.protocol.connections.reachability import check_port
 from shmcache.protocol.connections.security import Security
-from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.shm.cluster import Memory, read_memory
 from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import NodeRecord
 
@@ -70,8 +69,7 @@ class Access:
         """Also of a node that is stopped."""
         if not self.instance:
             return None
-        with contextlib.closing(ClusterRegion.open(self.instance)) as region:
-            return region.memory()
+        return read_memory(self.instance)
 
     def read(self) -> Registry:
         """Raises Unavailable, ConfigError."""

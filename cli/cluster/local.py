@@ -4,7 +4,7 @@ import contextlib
 from typing import Any
 
 from shmcache.errors import ConfigError, InstanceNotFound, LayoutMismatch
-from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.shm.cluster import ClusterRegion, Memory, read_memory
 from shmcache.protocol.shm.names import cluster_name
 from shmcache.protocol.shm.presence import is_running
 from shmcache.protocol.wire import control
@@ -19,11 +19,8 @@ def _nodes() -> dict[str, Memory]:
 
     found = {}
     for name in (item.instance for item in list_objects() if item.name == cluster_name(item.instance)):
-        with (
-            contextlib.suppress(InstanceNotFound, LayoutMismatch),
-            contextlib.closing(ClusterRegion.open(name)) as region,
-        ):
-            found[name] = region.memory()
+        with contextlib.suppress(InstanceNotFound, LayoutMismatch):
+            found[name] = read_memory(name)
     return found
 
 

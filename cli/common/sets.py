@@ -204,11 +204,10 @@ def _url(target: Target, given: str, about: dict[str, Any] | None) -> str:
 
 def node_memory(instance: str) -> "Memory | None":
     """None unless the instance is a node of a cluster."""
-    from shmcache.protocol.shm.cluster import ClusterRegion
+    from shmcache.protocol.shm.cluster import read_memory
 
     try:
-        with contextlib.closing(ClusterRegion.open(instance)) as region:
-            return region.memory()
+        return read_memory(instance)
     except InstanceNotFound:
         return None
 

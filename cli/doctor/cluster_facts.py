@@ -21,7 +21,7 @@ from shmcache.observation.shares import total_memory_bytes
 from shmcache.protocol.connections.curve import host_of
 from shmcache.protocol.connections.host_addresses import addresses_of
 from shmcache.protocol.connections.security import Security
-from shmcache.protocol.shm.cluster import ClusterRegion, Memory
+from shmcache.protocol.shm.cluster import Memory, read_memory
 from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import NodeRecord
 from shmcache.replication.greeting import reachable
@@ -40,8 +40,7 @@ def node_checks(instance: str, status: Status) -> Iterator[Check]:
     yield checks.check_size(instance, status)
     try:
         settings = control.call(process_endpoint(instance, "agent"), "settings", {}, CLUSTER_DOCTOR_S)
-        with closing(ClusterRegion.open(instance)) as region:
-            memory = region.memory()
+        memory = read_memory(instance)
     except ShmcacheError as error:
         finding = f"etcd and the other nodes are not checked: {error}"
         advice = "check whether the agent crashed"

@@ -2,7 +2,6 @@
 
 import json
 import os
-import socket
 import sys
 import time
 from contextlib import suppress
@@ -91,15 +90,13 @@ def _local_processes(snapshot: "DirectorySnapshot") -> list[dict[str, Any]]:
 
 
 def _redis_clients(folder: Path, instance: str, timeout: float) -> dict[str, Any]:
+    from shmcache.server.common.gather import ask_gateway
+
     rows, count, silent = [], 0, []
     for path in folder.glob(f"{instance}.gateway[0-9]*.sock"):
         number = int(path.stem.rpartition("gateway")[2])
         try:
-            with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as stream:
-                connection.settimeout(min(timeout, 3600))
-                connection.connect(str(path))
-                connection.sendall(b"clients\n")
-                answer = json.loads(stream.readline())
+            answer = ask_gateway(path, b"clients", min(timeout, 3600))
             rows += [row | {"gateway": number} for row in answer["client_list"]]
             count += answer["clients"]
         except (OSError, ValueError, KeyError):

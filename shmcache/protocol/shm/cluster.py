@@ -18,6 +18,7 @@ server's time namespace.
 
 import struct
 import time
+from contextlib import closing
 from dataclasses import dataclass, field, fields
 from enum import IntEnum
 from typing import Any, Final, Self
@@ -305,3 +306,9 @@ class ClusterRegion:
 
     def close(self) -> None:
         """Nothing to release: the mapping ends with its last reference."""
+
+
+def read_memory(instance: str) -> Memory:
+    """What a node's agent has stored. Raises InstanceNotFound, LayoutMismatch."""
+    with closing(ClusterRegion.open(instance)) as region:
+        return region.memory()

@@ -196,6 +196,15 @@ def silent_shards(snapshot: DirectorySnapshot, figures: Figures) -> dict[int, di
     return headers
 
 
+def ask_gateway(path: Path, request: bytes, timeout_s: float) -> Any:
+    """The answer at one gateway's socket (gateway/figures.py). Raises OSError, ValueError."""
+    with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as answer:
+        connection.settimeout(timeout_s)
+        connection.connect(str(path))
+        connection.sendall(request + b"\n")
+        return json.loads(answer.readline())
+
+
 def _heard(asked: dict[int, socket.socket], until: float) -> dict[int, dict[str, Any]]:
     """What the gateways that were asked answer by then."""
     found = {}

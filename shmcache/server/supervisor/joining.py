@@ -17,7 +17,7 @@ from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatc
 from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
 from ...protocol.connections import curve
 from ...protocol.connections.security import Security, security_settings
-from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
+from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us, read_memory
 from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import unlink_region
 from ...protocol.shm.replication import ReplicationRegion, new_identity
@@ -207,11 +207,8 @@ def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
 def former_memory(config: Config) -> Memory | None:
     """Of the previous run; None if there is none that this release reads."""
     if not config.instance.cold:
-        with (
-            contextlib.suppress(InstanceNotFound, LayoutMismatch),
-            contextlib.closing(ClusterRegion.open(config.instance.name)) as region,
-        ):
-            return region.memory()
+        with contextlib.suppress(InstanceNotFound, LayoutMismatch):
+            return read_memory(config.instance.name)
     return None
 
 
@@ -348,7 +345,6 @@ def ready_text(config: Config) -> str:
     """For the line that says that the instance is ready."""
     if not config.cluster.cluster:
         return ""
-    with contextlib.closing(ClusterRegion.open(config.instance.name)) as region:
-        memory = region.memory()
+    memory = read_memory(config.instance.name)
     role = "waiting for a primary" if memory.role == "none" else memory.role
     return f"node {memory.node.name} of {memory.cluster}/{memory.set} ({role}), "

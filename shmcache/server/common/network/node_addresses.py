@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from ....errors import InstanceNotFound, LayoutMismatch
 from ....protocol.connections.host_addresses import host_of, prefetch
-from ....protocol.shm.cluster import ClusterRegion, Memory
+from ....protocol.shm.cluster import Memory, read_memory
 
 
 def refresh_addresses(memory: Memory, etcd_urls: Iterable[str]) -> None:
@@ -25,9 +25,6 @@ def refresh_addresses(memory: Memory, etcd_urls: Iterable[str]) -> None:
 
 def stored_addresses(instance: str, host: str) -> Sequence[str]:
     """Empty outside a cluster."""
-    with (
-        contextlib.suppress(InstanceNotFound, LayoutMismatch),
-        contextlib.closing(ClusterRegion.open(instance)) as region,
-    ):
-        return region.memory().addresses.get(host, ())
+    with contextlib.suppress(InstanceNotFound, LayoutMismatch):
+        return read_memory(instance).addresses.get(host, ())
     return ()

@@ -75,7 +75,7 @@ async def role(client: Connection, args: list[bytes]) -> Any:
     return [b"master", state["offset"], replicas]
 
 
-@answers("REPLICAOF")
+@answers("REPLICAOF", "SLAVEOF")
 async def replicaof(client: Connection, args: list[bytes]) -> Any:
     gateway = client.gateway
     refuse_in_cluster(client, word(args[0]))
@@ -93,11 +93,6 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
     except ShmcacheError as error:
         raise CommandFailed("ERR", str(error)) from None
     return "OK"
-
-
-@answers("SLAVEOF")
-async def slaveof(client: Connection, args: list[bytes]) -> Any:
-    return await replicaof(client, args)
 
 
 @answers("WAIT")

@@ -1,9 +1,7 @@
 """When an instance ends by itself: it has had no clients for a while, or its names in /dev/shm are gone."""
 
 import contextlib
-import json
 import os
-import socket
 import time
 from pathlib import Path
 from typing import Any, Final
@@ -12,6 +10,7 @@ from .... import _engine
 from ....protocol.shm.directory import DirectoryWriter
 from ....protocol.shm.presence import count_clients, exclude_clients
 from ....protocol.shm.regions import is_current, open_region
+from ...common.gather import ask_gateway
 from .launch import Launch
 
 _ASK_S: Final = 0.2
@@ -25,15 +24,6 @@ def _has_connections(ports: set[int]) -> bool:
             if any(row[3] == _ESTABLISHED and int(row[1].rpartition(":")[2], 16) in ports for row in rows):
                 return True
     return False
-
-
-def _figures(path: Path) -> Any:
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(_ASK_S)
-        connection.connect(str(path))
-        connection.sendall(b"\n")
-        with connection.makefile("rb") as answer:
-            return json.loads(answer.readline())
 
 
 class Lifetime:
@@ -92,7 +82,7 @@ class Lifetime:
         if count_clients(snapshot.instance, 1) or _has_connections(ports):
             return []
         try:
-            gateways = [_figures(path) for path in self._gateways]
+            gateways = [ask_gateway(path, b"", _ASK_S) for path in self._gateways]
         except (OSError, ValueError):
             # It is too busy to answer, or being replaced.
             return []
