@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from shmcache.server.gateway import catalogue
+from shmcache.server.gateway import catalogue  # noqa: F401 (registers the commands)
 from shmcache.server.gateway.acl.shared import read_users, text_of
 from shmcache.server.gateway.acl.users import BadRule, parse
 from shmcache.server.gateway.rows import find
@@ -14,11 +14,6 @@ from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
 
 FIXTURES = Path(__file__).parents[1] / "fixtures" / "redis"
-
-
-@pytest.fixture(autouse=True)
-def _commands():
-    catalogue.complete()
 
 
 def allows(user, command):

@@ -13,8 +13,8 @@ from shmcache._engine import Rights, key_positions
 from shmcache.errors import CommandFailed
 from shmcache.protocol.scripts import ANYBODY, Requester, for_caller, is_told, split_caller
 from shmcache.server.common.acl.passing import packed
+from shmcache.server.gateway import catalogue  # noqa: F401 (registers the commands)
 from shmcache.server.gateway.acl.users import User
-from shmcache.server.gateway.catalogue import complete
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import RunningInstance, running_instance
@@ -226,7 +226,6 @@ def test_the_slow_log_shows_what_the_client_said(instance: RunningInstance, both
 
 
 def user_of(rules: str) -> User:
-    assert complete()
     user = User("someone")
     for rule in rules.split():
         user.apply(rule)

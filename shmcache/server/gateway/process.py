@@ -16,7 +16,7 @@ from ..common.logs import say_unaccepted
 from ..common.network.tcp import bound_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import GatewaySettings, TlsSettings
-from . import catalogue
+from . import catalogue  # noqa: F401 (registers the commands)
 from .gateway import Gateway
 from .tls import Certificates
 
@@ -86,7 +86,6 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
         # It came before.
         stop.set()
     loop.set_exception_handler(lambda _, found: _say(found, log))
-    catalogue.complete()
     gateway = Gateway(settings, loop, log)
     certificates = gateway.certificates
     if certificates is not None:

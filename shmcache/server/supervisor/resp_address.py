@@ -27,11 +27,10 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
     """
     # Only with a RESP port: all its commands are loaded to check the rules.
     with uninterrupted():
-        from ..gateway import catalogue
+        from ..gateway import catalogue  # noqa: F401 (registers the commands)
         from ..gateway.acl.shared import begin, end, turn_file
         from ..gateway.tls import make_context
 
-    catalogue.complete()
     options = config.resp
     first = ported[0]
     default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config), log)
