@@ -271,7 +271,7 @@ impl PyOwner {
         } else {
             owner.open_group();
         }
-        owner.is_asked = is_part;
+        owner.set_asked(is_part);
         Ok(())
     }
 

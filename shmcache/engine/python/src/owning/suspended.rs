@@ -93,14 +93,14 @@ impl PySuspended {
 
 #[pyfunction]
 fn allow_suspension(owner: &mut PyOwner, can_borrow: bool) -> PyResult<()> {
-    owner.parts().map(|(owner, _)| owner.shortages.can_borrow = Some(can_borrow))
+    owner.parts().map(|(owner, _)| owner.allow_suspension(can_borrow))
 }
 
 #[pyfunction]
 fn note_failed_borrow(owner: &mut PyOwner, refusal: String, pause_ms: u64) -> PyResult<()> {
     owner
         .parts()
-        .map(|(owner, _)| owner.shortages.note_failed_borrow(refusal, Duration::from_millis(pause_ms)))
+        .map(|(owner, _)| owner.note_failed_borrow(refusal, Duration::from_millis(pause_ms)))
 }
 
 #[pyfunction]

@@ -208,10 +208,11 @@ impl Owner {
                 self.leases.caller = jobs[0].caller;
                 self.begin_unit(jobs[0].may_wait_for_room());
                 self.run_round(jobs, &mut watch);
-                if self.shortages.has_refusal() {
+                if self.has_refusal() {
                     self.suspends(&mut jobs[0], start, before);
                 }
-                (self.leases.caller, self.shortages.may_wait) = Default::default();
+                self.leases.caller = Default::default();
+                self.forbid_waits();
                 self.serve_ready();
             }
         }
@@ -232,10 +233,10 @@ impl Owner {
         self.refresh_served();
         let mut watch = Watch::begin(latencies, self.time(), self.counters.errors);
         // The client sends each shard its own part.
-        self.is_asked = true;
+        self.set_asked(true);
         let round = Round::of(self, &job, job.unit_at(0));
         self.run_alone(&mut job, round, &mut watch, |owner| owner.prepare_group(token, decider, None));
-        self.is_asked = false;
+        self.set_asked(false);
         self.count_batch(&job);
         Ok(job.out)
     }
@@ -289,21 +290,22 @@ impl Owner {
                         break;
                     }
                     // The command is counted when it runs again.
-                    Some(_) if self.shortages.must_wait => watch.count = watch.count.saturating_sub(1),
+                    Some(_) if self.must_wait() => watch.count = watch.count.saturating_sub(1),
                     Some(_) => {
                         self.time_up_to(job, watch);
                         job.keep_order(before);
                     }
                 }
             }
-            if self.shortages.has_refusal() && self.suspends(job, start, before) {
+            if self.has_refusal() && self.suspends(job, start, before) {
                 break;
             }
             self.serve_ready();
         }
         job.is_mixed |= !job.is_done() && job.lack.is_none();
         self.time_up_to(job, watch);
-        (self.leases.caller, self.shortages.may_wait) = Default::default();
+        self.leases.caller = Default::default();
+        self.forbid_waits();
     }
 
     fn is_for_higher_shard(&self, args: &Args) -> bool {
@@ -334,7 +336,7 @@ impl Owner {
                 self.counters.slow += watch.note_slow(&slow, number, batch);
             }
             if !entry.runs_script() {
-                self.shortages.note_effects();
+                self.note_effects();
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
             let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false };
@@ -391,7 +393,7 @@ impl Owner {
             job.each_key(&job.unit_at(0), |key| self.note_operand(key));
         }
         let Job { batch, mut out, .. } = job;
-        let outer = std::mem::replace(&mut self.admission.reserve, reserve);
+        let outer = self.grant_reserve(reserve);
         let (mut is_too_large, mut expected_to) = (false, 0);
         for number in 0..batch.count() {
             if batch.has_text_name(number) {
@@ -442,7 +444,7 @@ impl Owner {
 
     pub(crate) fn refuse(&mut self, fail: Fail, out: &mut impl Sink) {
         // Only the coordinator knows whether a write that lacks memory runs again, so it counts the refusal.
-        let is_counted_later = self.is_asked && fail.is_for_memory();
+        let is_counted_later = self.is_asked() && fail.is_for_memory();
         if !self.waits_instead(&fail, self.in_group()) && !is_counted_later {
             self.count_refusal(&fail);
         }

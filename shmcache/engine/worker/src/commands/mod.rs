@@ -54,13 +54,13 @@ impl Owner {
     #[inline]
     pub fn run_as(&mut self, spec: &Spec, args: &Args, event: u8, out: &mut impl Sink) {
         let mark = out.mark();
-        self.event = event;
+        self.set_event(event);
         let outer = self.begin_admission(spec, args);
         let result = self.carry_out(spec, args, out);
         self.end_admission(outer);
         self.unpin();
         self.release_operands();
-        self.event = 0;
+        self.set_event(0);
         if let Err(fail) = result {
             out.rewind(mark);
             self.refuse(fail, out);
@@ -85,7 +85,7 @@ impl Owner {
     /// Whether this shard takes the command at present.
     #[inline]
     fn admit(&self, spec: &Spec, args: &Args) -> Result<(), Fail> {
-        let is_routed = self.has_slots() && !self.gathers;
+        let is_routed = self.has_slots() && !self.gathers();
         let mut elsewhere = None;
         if is_routed || self.is_sharded() {
             for at in spec.key_positions(args) {

@@ -50,7 +50,7 @@ impl Owner {
         }
         let mut count = 0;
         if let Ok(Opened::Large(large)) = self.open(args[1], kind) {
-            self.event = spec.event;
+            self.set_event(spec.event);
             let outer = self.begin_admission(spec, args);
             count = run(self, large);
             self.end_admission(outer);
@@ -58,7 +58,7 @@ impl Owner {
         }
         (0..count).for_each(|_| self.sample_command(spec, args));
         self.unpin();
-        self.event = 0;
+        self.set_event(0);
         count
     }
 

@@ -83,7 +83,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     }
     let (kind, mut elements) = elements_of(owner, args[1])?;
     let mut unsorted = options.by.is_some_and(|pattern| !pattern.contains(&b'*'));
-    if unsorted && kind == Some(Kind::Set) && (options.store.is_some() || owner.in_script) {
+    if unsorted && kind == Some(Kind::Set) && (options.store.is_some() || owner.in_script()) {
         // Neither stored lists nor scripts shall depend on the order that a set happens to have.
         (unsorted, options.alpha, options.by) = (false, true, None);
     }
@@ -125,7 +125,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
                 })
                 .collect();
             if list.is_empty() {
-                owner.event = event("del");
+                owner.set_event(event("del"));
             }
             owner.store(target, Kind::List, &list, 0)?;
             out.int(list.len() as i64);

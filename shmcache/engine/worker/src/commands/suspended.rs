@@ -45,7 +45,7 @@ impl Job<'_> {
     /// Let its units wait, if the worker takes suspended jobs.
     #[inline]
     pub fn allow_waits(&mut self, owner: &Owner) {
-        if let Some(can_borrow) = owner.shortages.can_borrow {
+        if let Some(can_borrow) = owner.can_borrow() {
             (self.defers_from, self.borrows_from) = (0, if can_borrow { 0 } else { usize::MAX });
         }
     }
@@ -165,7 +165,7 @@ impl Owner {
     /// The unit at `start` has met a refusal. If it is to wait, take its results back, which begin at `out_bytes`, and return true.
     #[cold]
     pub(crate) fn suspends(&mut self, job: &mut Job, start: usize, out_bytes: usize) -> bool {
-        let (must_wait, shortage) = self.shortages.end_unit();
+        let (must_wait, shortage) = self.end_unit();
         if !must_wait {
             return false;
         }

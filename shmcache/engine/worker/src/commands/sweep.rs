@@ -85,7 +85,7 @@ impl Sweep {
 
 /// Give the following changes the keyspace event of this command.
 fn name_changes(owner: &mut Owner, command: &[u8]) {
-    owner.event = table::find(command).map_or(0, |spec| spec.event);
+    owner.set_event(table::find(command).map_or(0, |spec| spec.event));
 }
 
 fn keys_of(owner: &mut Owner, database: u8) -> Result<Names, Fail> {

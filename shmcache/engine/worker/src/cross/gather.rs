@@ -83,14 +83,14 @@ fn set_strings(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
 fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let target = target(spec, args);
     let (result, stored, event) = owner.aside(|owner| {
-        owner.gathers = true;
+        owner.set_gathering(true);
         let keys: Vec<&[u8]> = spec.key_positions(args).map(|at| args[at]).collect();
         let done = fetch(owner, &keys).and_then(|()| {
-            owner.event = spec.event;
+            owner.set_event(spec.event);
             owner.try_run(spec, args, out)
         });
-        let event = owner.event;
-        owner.gathers = false;
+        let event = owner.event();
+        owner.set_gathering(false);
         let stored = target.map(|key| {
             let deadline = owner.lookup(key).map_or(0, |entry| owner.deadline(&entry));
             (key, dump(owner, key), deadline.to_string())
@@ -136,15 +136,15 @@ impl Owner {
         if !self.has_slots() || self.owns_slot(shm::slots::slot_of(key)) {
             return Ok(());
         }
-        if !self.gathers {
+        if !self.gathers() {
             return Err(super::moved());
         }
         if self.is_waiting(key) {
             return Ok(());
         }
-        self.gathers = false;
+        self.set_gathering(false);
         let found = fetch(self, &[key]);
-        self.gathers = true;
+        self.set_gathering(true);
         found
     }
 }

@@ -141,7 +141,7 @@ impl Owner {
     /// Whether a command that needs other shards gets them: not within one that another worker, or this one, carries out by pieces.
     #[inline]
     pub fn reaches(&self) -> bool {
-        self.peers.is_some() && !self.is_asked && !self.gathers
+        self.peers.is_some() && !self.is_asked() && !self.gathers()
     }
 
     /// Whether there are other shards.
@@ -220,9 +220,9 @@ impl Owner {
         let (own, mut is_run) = (peers.own() as usize, true);
         if peers.outboxes[own].is_due && peers.failed.is_none() {
             let mut outbox = std::mem::take(&mut peers.outboxes[own]);
-            let outer = std::mem::replace(&mut self.is_asked, true);
+            let outer = self.set_asked(true);
             let results = self.run_asked(outbox.payload(&[]), event, reserve);
-            self.is_asked = outer;
+            self.set_asked(outer);
             is_run = results.is_ok_and(|results| outbox.answered(results));
             self.peers().outboxes[own] = outbox;
         }
@@ -406,12 +406,12 @@ impl Owner {
     pub(crate) fn begin_asked(&mut self, now_us: u64) {
         (self.now_us, self.now_ms) = (now_us, now_us / 1000);
         self.refresh_served();
-        self.is_asked = true;
+        self.set_asked(true);
         self.open_group();
     }
 
     pub(crate) fn end_asked(&mut self) {
-        self.is_asked = false;
+        self.set_asked(false);
         self.publish_gauges();
     }
 }

@@ -260,7 +260,7 @@ impl Owner {
         let before: Vec<(usize, usize)> = involved.iter().map(|job| (job.next, job.out.len())).collect();
         let ended = self.try_round(involved, &mut round, watch, &Owner::commit_group);
         // A unit waits for room only when it runs alone.
-        self.shortages.end_unit();
+        self.end_unit();
         if ended.is_err() {
             for (job, (next, bytes)) in involved.iter_mut().zip(before) {
                 job.next = next;
@@ -301,7 +301,7 @@ impl Owner {
                 {
                     self.counters.errors += 1;
                     watch.latencies.record(spec, 1, round.deferred_ns, 1);
-                } else if round.is_remote || self.is_asked {
+                } else if round.is_remote || self.is_asked() {
                     self.counters.errors += u64::from(fail.is_for_memory());
                 }
                 job.fail_up_to(results.end, &if round.is_remote { fail } else { self.explained(fail) });
@@ -461,7 +461,7 @@ impl Owner {
             Ok(()) if is_check => job.next = unit.commands.start + 1,
             Ok(()) => {}
             // A prepared part must not stay open.
-            Err(fail) if self.is_asked => return Err(fail),
+            Err(fail) if self.is_asked() => return Err(fail),
             Err(fail) => {
                 job.out.truncate(before);
                 job.fail_up_to(unit.results.end, &fail);

@@ -16,7 +16,7 @@ use shm::intents::Intents;
 impl Owner {
     /// Carry a sweep out in all shards.
     pub fn sweep(&mut self, sweep: Sweep) -> Result<(), Fail> {
-        self.shortages.note_effects();
+        self.note_effects();
         if !self.has_peers() {
             return self.sweep_here(sweep);
         }
@@ -41,10 +41,10 @@ impl Owner {
 
     fn sweep_here(&mut self, sweep: Sweep) -> Result<(), Fail> {
         self.set_intents(Intents::ALL);
-        let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
+        let outer = self.grant_reserve(Reserve::All);
         let result = sweep.run(self);
         self.end_admission(outer);
-        self.event = 0;
+        self.set_event(0);
         self.publish_gauges();
         self.set_intents(Intents::default());
         result

@@ -43,12 +43,12 @@ impl Owner {
         self.set_time();
         self.refresh_served();
         // The records were admitted where they were written, perhaps into the reserve.
-        let outer = std::mem::replace(&mut self.admission.reserve, Reserve::All);
+        let outer = self.grant_reserve(Reserve::All);
         self.begin_loading();
         let effective = self.replay_all(data);
         self.end_admission(outer);
         self.end_loading();
-        self.event = 0;
+        self.set_event(0);
         self.publish_gauges();
         effective
     }
@@ -112,13 +112,13 @@ impl Owner {
             return Ok(self.replay_group(&[*record])? > 0);
         }
         let result = self.replay_alone(record);
-        self.operands.end_group();
+        self.end_group_operands();
         result
     }
 
     #[inline]
     fn replay_alone(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        self.event = record.event;
+        self.set_event(record.event);
         let newest = self.last_stamp;
         self.see_stamp(record.stamp);
         if record.effect == Effect::Flush {
@@ -228,7 +228,7 @@ impl Owner {
     /// True if the key's slot was flushed, or its collection deleted, after the record was made, or if this shard has dropped that collection.
     #[inline]
     fn comes_too_late(&self, record: &Record) -> bool {
-        self.node != 0 && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
+        self.node() != 0 && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
             || self.is_for_dropped_subkey(record)
     }
 
@@ -263,7 +263,7 @@ impl Owner {
     /// A stale entry loses also to an older record. To readers of the own log an older record says nothing, so they are told of a new deletion first.
     /// (Not where there are several writers: there it would take other nodes' newer writes with it.)
     fn overrules(&self, found: &Found, origin: Origin) -> bool {
-        self.node == 0 && found.meta.is_stale() && self.origin_of(found) >= origin
+        self.node() == 0 && found.meta.is_stale() && self.origin_of(found) >= origin
     }
 
     // ------------------------------------------------------------ groups
@@ -293,7 +293,7 @@ impl Owner {
 
     /// Who takes the log of a replica keeps the parts together as it does with the primary's.
     fn replay_mark(&mut self, record: &Record) {
-        if let (true, Some(group)) = (self.replica, &mut self.group) {
+        if let (true, Some(group)) = (self.is_replica(), &mut self.group) {
             group.mark = Some(Mark {
                 stamp: record.stamp,
                 node: record.node,
@@ -303,7 +303,7 @@ impl Owner {
     }
 
     fn replay_in_group(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        self.event = record.event;
+        self.set_event(record.event);
         self.see_stamp(record.stamp);
         if record.is_mark() {
             self.replay_mark(record);

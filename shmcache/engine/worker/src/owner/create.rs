@@ -1,12 +1,15 @@
 //! Making a shard's regions, opening those that are there, and changing settings live.
 
+use super::budget::Budget;
 use super::collections::large::CompactLimits;
 use super::collections::Collections;
 use super::evict::Evictor;
-use super::execution::expecting::Lately;
 use super::group::Group;
 use super::marks::FlushMarks;
+use super::role::Role;
+use super::slots::Slots;
 use super::stats::{Counters, Work};
+use super::tally::Tally;
 use super::together::intents_in;
 use super::tombstone::{DEFAULT_TOMBSTONE_LIFE_MS, MAX_TOMBSTONE_LIFE_MS};
 use super::{Owner, Recovery};
@@ -25,7 +28,6 @@ use shm::log::writer::MIN_LOG_BYTES;
 use shm::log::LogWriter;
 use shm::memory::{format_object, OwnerMap};
 use shm::pins::table::Table;
-use smallvec::SmallVec;
 use std::os::fd::BorrowedFd;
 use std::time::Instant;
 
@@ -133,7 +135,7 @@ impl Owner {
             clean: true,
             ..Recovery::default()
         };
-        let mut owner = Owner::assemble(map, heap, index, hints, log, deadlines, recovery, 0, 0, begun);
+        let mut owner = Owner::assemble(map, heap, index, hints, log, deadlines, recovery, 0, begun);
         owner.serve();
         Ok(owner)
     }
@@ -147,7 +149,6 @@ impl Owner {
         log: LogWriter,
         deadlines: Deadlines,
         recovery: Recovery,
-        keys: u64,
         last_stamp: u64,
         begun: Instant,
     ) -> Owner {
@@ -157,6 +158,10 @@ impl Owner {
             index,
             hints,
             log,
+            role: Role::load(&map),
+            slots: Slots::load(&map),
+            budget: Budget::load(&map),
+            execution: Default::default(),
             deadlines,
             evictor,
             sampling: Default::default(),
@@ -165,22 +170,16 @@ impl Owner {
             prepared: None,
             intents: intents_in(&map),
             peers: None,
-            is_asked: false,
             spare_overlay: Default::default(),
-            in_script: false,
             script_flushes: 0,
             scripts: None,
-            gathers: false,
             walk: None,
             now_ms: now_ms(),
             now_us: now_us(),
             clock: Clock::default(),
             last_stamp,
-            keys,
-            expires: map.load(header::EXPIRES),
+            tally: Tally::load(&map),
             databases: Default::default(),
-            tombstones: map.load(header::TOMBSTONES),
-            parts: map.load(header::PARTS),
             collections: Collections::default(),
             id_salt: random_u64(),
             removed: Default::default(),
@@ -188,42 +187,18 @@ impl Owner {
             leases: super::lease_table::LeaseTable::new(),
             parked: Default::default(),
             scan_places: Default::default(),
-            pinned: SmallVec::new(),
-            kept: SmallVec::new(),
-            operands: Default::default(),
             dropped: Default::default(),
             spare_buckets: Vec::new(),
-            lately: Lately::default(),
             compact_limits: CompactLimits::default(),
-            event: 0,
-            committing: false,
             tombstone_life_ms: match map.load(header::TOMBSTONE_LIFE_MS) {
                 0 => DEFAULT_TOMBSTONE_LIFE_MS,
                 life => life.min(MAX_TOMBSTONE_LIFE_MS),
             },
             tombstone_bucket: 0,
             flush_marks: FlushMarks::load(&map),
-            memory_bytes: super::budget::limit::limit_in(|at| map.load(at)),
-            lending: Default::default(),
-            ceiling_bytes: 0,
-            admission: Default::default(),
-            shortages: Default::default(),
-            release: Default::default(),
-            has_loaded_data: false,
             walked_until_ms: 0,
             pins_reviewed_ms: 0,
-            epoch: map.load(header::EPOCH) as u32,
-            node: map.load(header::NODE).min(MAX_NODE as u64) as u16,
             generation: map.load(header::GENERATION) + 1,
-            replica: map.load(header::REPLICA) != 0,
-            fence: Default::default(),
-            primary: String::new(),
-            stale_to: 0,
-            slots: None,
-            cluster: None,
-            served: None,
-            view_number: 0,
-            held_slots: map.load(header::HELD_SLOTS),
             counters: Counters::load(&map),
             work: Work::begin(),
             recovery,
@@ -231,7 +206,7 @@ impl Owner {
             map,
         };
         owner.flush_marks.dropped = owner.counters.flush_marks_dropped;
-        if owner.replica || owner.node != 0 {
+        if owner.is_replica() || owner.node() != 0 {
             // A full sync may have begun under a former owner.
             owner.walked_until_ms = owner.now_ms + super::role::stale::STEP_WAIT_MS;
         }
@@ -246,7 +221,7 @@ impl Owner {
         owner.map.store(header::GENERATION, owner.generation);
         owner.evictor.publish(&mut owner.map);
         owner.publish_gauges();
-        owner.recovery.keys = owner.keys;
+        owner.recovery.keys = owner.tally.keys;
         owner.recovery.duration_us = begun.elapsed().as_micros() as u64;
         owner
     }
@@ -312,21 +287,6 @@ impl Owner {
                 (entries as usize).saturating_sub(2).min(MAX_ENTRIES)
             },
         )
-    }
-
-    pub fn set_epoch(&mut self, epoch: u32) {
-        self.epoch = epoch;
-        self.map.store(header::EPOCH, epoch as u64);
-    }
-
-    /// Be writer number `node` of several, 0: the only one.
-    pub fn set_node(&mut self, node: u64) -> Result<(), String> {
-        if node > MAX_NODE as u64 {
-            return Err(format!("node is {node}, it must be 0 to {MAX_NODE}"));
-        }
-        self.node = node as u16;
-        self.map.store(header::NODE, node);
-        Ok(())
     }
 
     pub fn policy(&self) -> Policy {

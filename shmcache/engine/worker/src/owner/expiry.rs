@@ -73,7 +73,7 @@ impl Owner {
 
     /// Returns the expired entries, and notes when each bucket is due for its others.
     fn find_expired(&mut self, words: &Words) -> Words {
-        let wait_ms = if self.expires >= MANY_DEADLINES { GATHER_MS } else { 0 };
+        let wait_ms = if self.tally.expires >= MANY_DEADLINES { GATHER_MS } else { 0 };
         let mut expired = Words::new();
         for of_bucket in words.chunk_by(|one, other| one.0 == other.0) {
             let deadline = |&(_, word): &(u64, IndexWord)| self.map.stored_deadline(word.offset());

@@ -14,46 +14,8 @@ use shm::layout::*;
 use shm::log::{Effect, Record};
 use shm::slots::{in_scope, slot_of, SlotSet};
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::xxh3_64;
-
-/// Never 0, which says that nothing is known.
-fn held_hash(slots: &[u8]) -> u64 {
-    xxh3_64(slots) | 1
-}
 
 impl Owner {
-    /// Own only these slots; None: all.
-    pub fn set_slots(&mut self, slots: Option<SlotSet>) {
-        let held = match &slots {
-            Some(bits) if self.is_empty() => held_hash(bits.bytes()),
-            Some(bits) if held_hash(bits.bytes()) == self.held_slots => self.held_slots,
-            _ => 0,
-        };
-        self.set_held_slots(held);
-        self.slots = slots;
-    }
-
-    #[inline]
-    pub fn has_slots(&self) -> bool {
-        self.slots.is_some()
-    }
-
-    fn set_held_slots(&mut self, held: u64) {
-        if self.held_slots != held {
-            self.held_slots = held;
-            self.map.publish(header::HELD_SLOTS, held);
-        }
-    }
-
-    /// A key is about to be written: to be called before its record is published.
-    #[inline]
-    pub(super) fn hold_slot(&mut self, key: &[u8]) {
-        // Commands are held to the own slots; only replayed records, and an owner that was not told its slots, go beyond.
-        if self.held_slots != 0 && (self.slots.is_none() || !self.owns_slot(slot_of(key))) {
-            self.set_held_slots(0);
-        }
-    }
-
     /// Whether other databases than 0 may have keys: then they cannot be dropped with everything.
     #[inline]
     pub fn has_databases(&self) -> bool {
@@ -64,14 +26,14 @@ impl Owner {
         self.map.publish(header::DATABASES, u64::from(has_databases) | u64::from(self.is_sharded()) << 1);
     }
 
-    fn is_empty(&self) -> bool {
-        self.walk.is_none() && self.keys == 0 && self.tombstones == 0
+    pub(super) fn is_empty(&self) -> bool {
+        self.walk.is_none() && self.tally.keys == 0 && self.tally.tombstones == 0
     }
 
     /// FLUSHALL: everything that the shard owns and the node serves.
     pub fn flush(&mut self) {
         let origin = self.next_origin();
-        let slots = self.slots.iter().chain(&self.served).cloned().reduce(|own, served| own.and(&served));
+        let slots = self.slots.owned_and_served();
         let scope = slots.as_ref().map_or(&[][..], SlotSet::bytes);
         // The stamp just made is larger than every entry's.
         self.with_intents(Intents::ALL, |owner| owner.flush_as(origin, scope, true, 0));
@@ -84,20 +46,7 @@ impl Owner {
         }
         self.parked.touch_all();
         self.leases.void_where(|key| in_scope(scope, slot_of(key)));
-        self.log.stage(Record {
-            seq: 0,
-            stamp: origin.stamp,
-            epoch: self.epoch,
-            node: origin.node,
-            effect: Effect::Flush,
-            kind: Kind::String,
-            event,
-            more: false,
-            created: false,
-            deadline: 0,
-            key: &[],
-            value: scope,
-        });
+        self.log.stage(Record { event, value: scope, ..self.record(Effect::Flush, origin, &[]) });
         self.log.commit();
         pass(FailPoint::LogPublished);
         if event == DROPPING {
@@ -119,7 +68,7 @@ impl Owner {
             remembered = self.flush_marks.know(origin, &ranges);
         }
         let slots = SlotSet::of_scope(scope);
-        let all_inside = scope.is_empty() || held_hash(scope) == self.held_slots || self.holds_only(&slots);
+        let all_inside = scope.is_empty() || self.slots.holds_all_in(scope) || self.holds_only(&slots);
         if all_older && all_inside && remembered {
             self.drop_all();
         } else if !self.is_vacant(&slots) {
@@ -129,10 +78,7 @@ impl Owner {
         }
         // The flush itself covers their subkeys.
         self.removed.roots.clear();
-        if let (true, Some(slots)) = (self.is_empty(), &self.slots) {
-            let held = held_hash(slots.bytes());
-            self.set_held_slots(held);
-        }
+        self.hold_own_slots_if_empty();
     }
 
     /// `bury`: the marks have no room for the flush, so its keys are remembered one by one, as by any other deletion.

@@ -86,7 +86,7 @@ impl Owner {
     pub fn open_group(&mut self) {
         debug_assert!(self.group.is_none());
         // A unit that starts over may succeed.
-        self.shortages.must_wait = false;
+        self.cancel_wait();
         let overlay = std::mem::take(&mut self.spare_overlay);
         self.group = Some(Group { overlay, ..Group::default() });
     }
@@ -113,11 +113,12 @@ impl Owner {
 
     /// The key's pending entry is to be changed in place. False if it must not be, because an undo or an earlier unit needs it.
     pub(super) fn renew_pending(&mut self, key: &[u8], origin: Origin) -> bool {
+        let event = self.event();
         let Some(Group { overlay, undo: None, .. }) = &mut self.group else { return false };
         let may_change = |&at: &usize| at >= overlay.unit_start || is_large(&self.map, &overlay.writes[at].pending, KEPT_VALUE_BYTES_MAX);
         let at = overlay.find(self.index.hash(key), key).filter(may_change);
         let Some(pending) = at.map(|at| &mut overlay.writes[at].pending) else { return false };
-        (pending.origin, pending.event) = (origin, self.event);
+        (pending.origin, pending.event) = (origin, event);
         true
     }
 
@@ -238,7 +239,7 @@ impl Owner {
             .map(|(key, offset)| {
                 let origin = self.next_origin();
                 self.map.set_stamp(offset, origin.stamp);
-                let event = self.event;
+                let event = self.event();
                 let pending = Pending {
                     offset: Some(offset),
                     origin,
@@ -270,7 +271,7 @@ impl Owner {
                     offset: None,
                     origin: self.next_origin(),
                     effect: Effect::Delete,
-                    event: self.event,
+                    event: self.event(),
                     existed: None,
                 };
                 writes.push((key, pending));
@@ -303,12 +304,12 @@ impl Owner {
         self.index.prefetch(&self.map, hash);
         let is_counted = self.group.as_ref().is_some_and(|group| group.added.is_some()) && !is_part_key(key);
         let existed = is_counted.then(|| self.pending_write(hash, key).map_or_else(|| self.is_stored(hash, key), |write| write.offset.is_some()));
+        let mut pending = Pending { offset, origin, effect, event: self.event(), existed: None };
         let group = self.group.as_mut().expect("a group is open");
         if let (Some(added), Some(existed)) = (&mut group.added, existed) {
             added[databases::number_of(key)] += i64::from(offset.is_some()) - i64::from(existed);
         }
         let overlay = &mut group.overlay;
-        let mut pending = Pending { offset, origin, effect, event: self.event, existed: None };
         let latest = overlay.find(hash, key);
         let (at, before) = match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
             Some((at, before))
@@ -409,7 +410,7 @@ impl Owner {
         self.drop_others();
         self.unwrite_group();
         let Some(Group { overlay, .. }) = self.group.take() else { return };
-        self.operands.end_group();
+        self.end_group_operands();
         self.release_buckets();
         overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
         overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
@@ -437,7 +438,7 @@ impl Owner {
     /// The end of a committed group: free the entries that it has not linked.
     pub(super) fn close_group(&mut self, mut group: Group) {
         self.end_script_effects(true);
-        self.operands.end_group();
+        self.end_group_operands();
         self.release_buckets();
         group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
         group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
@@ -496,31 +497,23 @@ impl Owner {
         if let Some(mark) = mark {
             self.note_stamp(mark.stamp);
             self.log.stage(Record {
-                seq: 0,
-                stamp: mark.stamp,
-                epoch: self.epoch,
-                node: mark.node,
-                effect: Effect::Delete,
-                kind: Kind::String,
                 event: 0,
                 more,
-                created: false,
-                deadline: 0,
-                key: &mark::KEY,
                 value: &mark.value,
+                ..self.record(Effect::Delete, Origin { stamp: mark.stamp, node: mark.node }, &mark::KEY)
             });
         }
     }
 
     /// Encode the records of a group.
     fn stage_writes(&mut self, writes: &[(&[u8], Pending)]) {
-        if self.slots.is_none() {
+        if !self.has_slots() {
             writes.iter().for_each(|(key, _)| self.hold_slot(key));
         }
-        let event = self.event;
+        let event = self.event();
         for (index, (key, pending)) in writes.iter().enumerate() {
             let more = index + 1 < writes.len();
-            self.event = pending.event;
+            self.set_event(pending.event);
             match pending.offset {
                 Some(offset) => {
                     let meta = self.map.meta(offset);
@@ -535,7 +528,7 @@ impl Owner {
                 None => self.stage_delete(key, pending.effect, pending.origin, more),
             }
         }
-        self.event = event;
+        self.set_event(event);
     }
 
     /// Link what the log has.
@@ -545,7 +538,7 @@ impl Owner {
     }
 
     pub(super) fn link_all(&mut self, writes: &[(&[u8], Pending)]) {
-        self.committing = true;
+        self.set_committing(true);
         for (key, pending) in writes {
             match pending.offset {
                 Some(offset) => {
@@ -565,7 +558,7 @@ impl Owner {
             }
             pass(FailPoint::GroupHalfApplied);
         }
-        self.committing = false;
+        self.set_committing(false);
     }
 
     /// As `place_for`, without making room.

@@ -43,11 +43,11 @@ impl Owner {
         let value_bytes = found.meta.value_bytes();
         let mut head = Head {
             key: to,
-            meta: Meta::new(found.meta.kind(), to.len(), value_bytes as usize, deadline != 0).with_node(self.node),
+            meta: Meta::new(found.meta.kind(), to.len(), value_bytes as usize, deadline != 0).with_node(self.node()),
             deadline,
             origin: Origin {
                 stamp: 0,
-                node: self.node,
+                node: self.node(),
             },
         };
         let value_at = found.offset.at() + found.meta.value_at();
@@ -73,22 +73,15 @@ impl Owner {
         reference[8..].copy_from_slice(&value_bytes.to_le_bytes());
         let goes_whole = value_bytes <= self.log.max_value_bytes() as u64;
         self.log.stage(Record {
-            seq: 0,
-            stamp: head.origin.stamp,
-            epoch: self.epoch,
-            node: self.node,
-            effect: if goes_whole { Effect::Set } else { Effect::SetRef },
             kind: found.meta.kind(),
-            event: self.event,
-            more: false,
             created: is_new,
             deadline,
-            key: to,
             value: if goes_whole {
                 self.map.slice(value_at, value_bytes)
             } else {
                 &reference
             },
+            ..self.record(if goes_whole { Effect::Set } else { Effect::SetRef }, head.origin, to)
         });
         self.log.commit();
         pass(FailPoint::LogPublished);
@@ -142,9 +135,7 @@ impl Owner {
         if !self.change_head(key, to, deadline)? {
             // Entries of older releases have no room before them. Written anew this one does, in the place that it has.
             let value = self.value(entry).to_vec();
-            let event = std::mem::take(&mut self.event);
-            self.put(key, entry.meta.kind(), &value, deadline)?;
-            self.event = event;
+            self.with_event(0, |owner| owner.put(key, entry.meta.kind(), &value, deadline))?;
             return self.change_head(key, to, deadline);
         }
         Ok(true)
@@ -155,10 +146,9 @@ impl Owner {
         if !self.is_small(entry) {
             return write(self);
         }
-        let limit = std::mem::replace(&mut self.memory_bytes, u64::MAX);
         let bound = self.heap.page_bound;
-        let result = write(self);
-        (self.memory_bytes, self.heap.page_bound) = (limit, bound);
+        let result = self.without_limit(write);
+        self.heap.page_bound = bound;
         result
     }
 

@@ -1,11 +1,9 @@
 //! What the owner does between batches, in bounded slices: heartbeat, expiry, eviction, compaction, release of memory, decay of counters.
 
+use super::budget::EXCESS_VICTIMS;
 use super::{Entry, Owner};
 use shm::layout::*;
 use std::time::{Duration, Instant};
-
-/// Evictions between two looks at the clock.
-const EXCESS_VICTIMS: usize = 8;
 
 impl Owner {
     /// Work for at most about `budget`. True if there is more to do at once. An error says how the region contradicts itself.
@@ -15,7 +13,7 @@ impl Owner {
         self.refresh_served();
         self.map.store(header::HEARTBEAT_MS, self.now_ms);
         self.review_pins();
-        self.operands.expire(self.now_ms);
+        self.expire_spared();
         self.review_sampling(begun);
         let mut more = false;
         while self.walk_slice(super::recovery::rebuild::SLICE_BUCKETS)? {
@@ -51,22 +49,10 @@ impl Owner {
         Ok(more | self.decay_counters(4096))
     }
 
-    /// One slice of eviction down to a lowered limit. False if there is nothing to do.
-    fn evict_excess(&mut self) -> bool {
-        if !self.evictor.shrinks || !self.replica && !self.removes_keys() {
-            return false;
-        }
-        self.evictor.shrinks = (0..EXCESS_VICTIMS).all(|_| self.has_excess() && self.evict_one());
-        let is_above = self.evictor.shrinks || self.evicts() && self.tolerated_excess_bytes() > 0;
-        self.ceiling_bytes = if is_above { self.used_bytes() } else { 0 };
-        self.limit_pages();
-        self.evictor.shrinks
-    }
-
     pub fn publish_gauges(&mut self) {
-        self.map.store(header::KEYS, self.keys);
-        self.map.store(header::TOMBSTONES, self.tombstones);
-        self.map.store(header::PARTS, self.parts);
+        self.map.store(header::KEYS, self.tally.keys);
+        self.map.store(header::TOMBSTONES, self.tally.tombstones);
+        self.map.store(header::PARTS, self.tally.parts);
         let used = self.used_bytes();
         self.map.store(header::USED_BYTES, used);
     }
@@ -154,14 +140,14 @@ impl Owner {
         if let Some(error) = error {
             return Err(error);
         }
-        if (keys, tombstones, parts) != (self.keys, self.tombstones, self.parts) {
+        if (keys, tombstones, parts) != (self.tally.keys, self.tally.tombstones, self.tally.parts) {
             return Err(format!(
                 "{keys} keys, {tombstones} tombstones and {parts} parts in the index, {}, {} and {} by count",
-                self.keys, self.tombstones, self.parts
+                self.tally.keys, self.tally.tombstones, self.tally.parts
             ));
         }
-        if expires != self.expires {
-            return Err(format!("{expires} keys have a deadline, {} by count", self.expires));
+        if expires != self.tally.expires {
+            return Err(format!("{expires} keys have a deadline, {} by count", self.tally.expires));
         }
         if databases != self.databases {
             return Err(format!("the databases have {databases:?}, {:?} by count", self.databases));

@@ -31,7 +31,7 @@ impl Owner {
             self.leases.filling = None;
             return written.map(Some);
         }
-        let origin = Origin { stamp, node: self.node };
+        let origin = Origin { stamp, node: self.node() };
         let offset = self.new_entry(key, Kind::String, value, deadline, origin, None)?;
         if self.leases.get(key, token).is_none() {
             // The old value was evicted to make room.

@@ -33,6 +33,7 @@ pub mod role;
 mod sampling;
 pub(crate) mod slots;
 mod stats;
+mod tally;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]
@@ -54,24 +55,26 @@ use crate::cross::Peers;
 use crate::deadlines::Deadlines;
 use crate::heap::Heap;
 use crate::index::{Found, Index, Place};
+use budget::Budget;
 use collections::large::CompactLimits;
 use collections::Collections;
 use evict::Evictor;
+use execution::Execution;
 use group::Group;
 use marks::FlushMarks;
 use prepared::Prepared;
 use recovery::rebuild::Walk;
+use role::Role;
 use shm::clock::Clock;
 use shm::hints::Hints;
 use shm::intents::Intents;
 use shm::layout::*;
 use shm::log::{Effect, LogWriter};
 use shm::memory::OwnerMap;
-use shm::parts::CollectionId;
-use shm::slots::SlotSet;
-use smallvec::SmallVec;
+use slots::Slots;
 use stats::{Counters, Work};
 use std::time::Instant;
+use tally::Tally;
 
 /// An entry as commands see it: valid until the next write.
 #[derive(Clone, Copy, Debug)]
@@ -92,12 +95,17 @@ impl From<Found> for Entry {
     }
 }
 
+/// The fields of `Role`, `Slots`, `Budget` and `Execution` are private to their folders, whose methods of `Owner` use them.
 pub struct Owner {
     map: OwnerMap,
     heap: Heap,
     index: Index,
     hints: Hints,
     log: LogWriter,
+    role: Role,
+    slots: Slots,
+    budget: Budget,
+    execution: Execution,
     /// End of the log when sleeping tailers were woken last.
     told_up_to: u64,
     deadlines: Deadlines,
@@ -111,17 +119,11 @@ pub struct Owner {
     intents: Intents,
     /// The other shards, if there are any.
     pub(crate) peers: Option<Box<Peers>>,
-    /// The open group is part of another worker's transaction.
-    pub is_asked: bool,
-    /// Commands come from a script, which gets sets in an order that does not change.
-    pub(crate) in_script: bool,
     /// How many transactions of other workers have flushed the script cache.
     pub script_flushes: u64,
     /// None outside workers, and while a script runs.
     pub scripts: Option<Box<crate::scripting::Scripts>>,
-    /// The open group has copies of other shards' keys.
-    pub(crate) gathers: bool,
-    /// The walk of the index after an attach; None when it is through. `keys` and the heap's used bytes are estimates until then.
+    /// The walk of the index after an attach; None when it is through. `tally` and the heap's used bytes are estimates until then.
     walk: Option<Walk>,
     clock: Clock,
     /// Unix ms, read once per batch: all commands of a batch see one time.
@@ -129,73 +131,29 @@ pub struct Owner {
     /// The same in microseconds, for TIME.
     pub now_us: u64,
     last_stamp: u64,
-    /// Living keys: tombstones are not among them.
-    keys: u64,
-    /// Of them, with a deadline.
-    expires: u64,
-    /// During the walk after an attach, only the buckets that it has passed count.
+    tally: Tally,
+    /// The keys by database. During the walk after an attach, only the buckets that it has passed count.
     databases: shm::databases::Counts,
-    tombstones: u64,
-    /// Parts of large collections: neither keys nor tombstones.
-    parts: u64,
     collections: Collections,
     /// Random bits in the id of each collection that this owner creates.
     id_salt: u64,
     removed: collections::collection_tombstones::RemovedRoots,
     hidden: collections::hidden_roots::HiddenRoots,
-    /// Large collections that the command under way works on: they must not be evicted from under it.
-    pinned: SmallVec<[CollectionId; 4]>,
-    /// Keys that the command under way needs: not to be evicted.
-    kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
-    operands: execution::operands::Operands,
     dropped: collections::dropped::Dropped,
     /// Overflow buckets that are set aside for the open group's commit: see `Owner::reserve`.
     spare_buckets: Vec<Offset>,
-    lately: execution::expecting::Lately,
     pub leases: lease_table::LeaseTable,
     pub parked: crate::parked::Parked,
     pub compact_limits: CompactLimits,
     pub scan_places: collections::scan_places::ScanPlaces,
-    /// What the changes of the command under way are called in the log.
-    pub event: u8,
-    /// A group is being made real: the orders of collections have its changes already.
-    committing: bool,
     tombstone_life_ms: u64,
     /// Where the search for tombstones to drop goes on.
     tombstone_bucket: u64,
     flush_marks: FlushMarks,
-    /// The limit in force. See `limit.rs`.
-    memory_bytes: u64,
-    lending: budget::limit::Lending,
-    /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
-    ceiling_bytes: u64,
-    pub(crate) admission: budget::admission::Admission,
-    pub shortages: budget::shortage::Shortages,
-    release: budget::release::Release,
-    /// See `private_memory.rs`.
-    has_loaded_data: bool,
     /// Until then a walk over the buckets in several steps may be under way, unix ms.
     walked_until_ms: u64,
     pins_reviewed_ms: u64,
-    epoch: u32,
-    /// Own number among several writers; 0 = there is one.
-    node: u16,
     generation: u64,
-    /// See `replica.rs`.
-    replica: bool,
-    fence: role::fencing::Fence,
-    /// Address of the primary, for refusals.
-    primary: String,
-    /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
-    stale_to: u64,
-    /// The slots of this shard; None = all.
-    slots: Option<SlotSet>,
-    cluster: Option<Box<slots::serving::Cluster>>,
-    /// The slots that the node serves, as of the running unit; None unless it is sharded.
-    served: Option<SlotSet>,
-    view_number: u64,
-    /// As in the header.
-    held_slots: u64,
     pub counters: Counters,
     pub work: Work,
     pub recovery: Recovery,
@@ -218,11 +176,6 @@ impl Owner {
         self.clock.at
     }
 
-    #[inline]
-    pub fn owns_slot(&self, slot: u16) -> bool {
-        self.slots.as_ref().is_none_or(|slots| slots.has(slot))
-    }
-
     /// Position behind the last record of the log.
     pub fn log_position(&self) -> u64 {
         self.log.head()
@@ -238,14 +191,6 @@ impl Owner {
         self.served_keys()[0]
     }
 
-    pub fn epoch(&self) -> u32 {
-        self.epoch
-    }
-
-    pub fn node(&self) -> u16 {
-        self.node
-    }
-
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -259,10 +204,6 @@ impl Owner {
     pub fn used_bytes(&self) -> u64 {
         let private = self.evictor.charged_bytes() + self.order_bytes();
         self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD) + private
-    }
-
-    pub fn memory_bytes(&self) -> u64 {
-        self.memory_bytes
     }
 
     /// The live entry of a key. An expired one is deleted on the way (but see `replica.rs`).
@@ -293,7 +234,7 @@ impl Owner {
     #[inline]
     pub fn expire_if_due(&mut self, key: &[u8]) {
         // Until the walk after an attach ends, the count is an estimate.
-        if self.expires != 0 || self.walk.is_some() {
+        if self.tally.expires != 0 || self.walk.is_some() {
             self.lookup(key);
         }
     }

@@ -38,14 +38,14 @@ impl Owner {
         self.expect_value(length as u64)?;
         // Among several writers a change travels with its value: another node may have an older or newer one. (See also `set_deadline`.)
         let short =
-            old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.node == 0 && !old.meta.is_stale());
+            old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.node() == 0 && !old.meta.is_stale());
         let is_done = match short {
             Some(old) if self.in_group() => self.patch_pending(key, old, at, bytes).map(|()| true)?,
             // A full shard takes no writes, whatever their size: the usual way makes room, or refuses.
             Some(old) if self.used_bytes() <= self.memory_limit() => {
                 match self.patch_linked(key, old, at, bytes, None) {
                     // The usual way needs less, for the old value goes first.
-                    Err(Refused::OutOfMemory | Refused::LargerThanMemory | Refused::NoSpace) if !self.shortages.is_deferred() => false,
+                    Err(Refused::OutOfMemory | Refused::LargerThanMemory | Refused::NoSpace) if !self.is_deferred() => false,
                     result => result.map(|()| true)?,
                 }
             }
@@ -172,19 +172,16 @@ impl Owner {
         let meta = old.meta.with_value_bytes(value.len() as u64);
         let (needed, room) = (meta.entry_bytes(), meta.entry_bytes() / 32 * 8);
         // The old one must not go for the new one: if there is no room for both, another way is found.
-        let kept = self.kept.len();
-        self.keep(key);
-        let offset = if needed <= MAX_SLAB_ENTRY_BYTES {
-            self.allocate(needed, None)
-        } else {
+        let offset = self.keeping(Some(key), |owner| {
+            if needed <= MAX_SLAB_ENTRY_BYTES {
+                return owner.allocate(needed, None);
+            }
             // It begins where all of it does: the room is behind it.
-            match self.allocate(needed + room, None) {
-                Err(_) if !self.shortages.is_deferred() => self.allocate(needed, None),
+            match owner.allocate(needed + room, None) {
+                Err(_) if !owner.is_deferred() => owner.allocate(needed, None),
                 roomy => roomy,
             }
-        };
-        self.kept.truncate(kept);
-        let offset = offset?;
+        })?;
         self.fill_entry(offset, meta, key, &value, deadline);
         Ok(offset)
     }
@@ -199,20 +196,7 @@ impl Owner {
         let mut value = SmallVec::<[u8; 256]>::from_slice(&(at as u64).to_le_bytes());
         value.extend_from_slice(&entry.0.to_le_bytes());
         value.extend_from_slice(bytes);
-        self.log.stage_patch(Record {
-            seq: 0,
-            stamp: origin.stamp,
-            epoch: self.epoch,
-            node: origin.node,
-            effect: Effect::Patch,
-            kind: Kind::String,
-            event: self.event,
-            more: false,
-            created: false,
-            deadline,
-            key,
-            value: &value,
-        });
+        self.log.stage_patch(Record { deadline, value: &value, ..self.record(Effect::Patch, origin, key) });
     }
 
     /// Step 3.

@@ -201,13 +201,13 @@ impl Owner {
     /// Gauges and counters, for other processes and the next owner.
     pub fn publish_figures(&mut self) {
         self.publish_gauges();
-        self.map.store(header::EXPIRES, self.expires);
+        self.map.store(header::EXPIRES, self.tally.expires);
         self.counters.busy_ns += self.work.take_ns();
         self.counters.peak_bytes = self.counters.peak_bytes.max(self.used_bytes());
         (self.counters.taken_bytes, self.counters.releasable_bytes) = (self.taken_bytes(), self.releasable_bytes());
         (self.counters.held_bytes, self.counters.release_blocked) = (self.held_bytes(), self.is_release_blocked().into());
-        self.counters.ceiling_bytes = self.memory_bytes.max(self.ceiling_bytes);
-        self.counters.spared_bytes = self.operands.spared_bytes();
+        self.counters.ceiling_bytes = self.ceiling_bytes();
+        self.counters.spared_bytes = self.spared_bytes();
         (self.counters.private_bytes, self.counters.tolerated_bytes) = (self.private_bytes(), self.tolerated_bytes());
         self.counters.flush_marks_dropped = self.flush_marks.dropped;
         self.counters.publish(&mut self.map);
@@ -224,7 +224,7 @@ impl Owner {
         let buckets = self.index.state.buckets();
         let (mut seen, mut left_ms) = (0, 0);
         for probe in 0..TTL_BUCKETS.min(buckets) {
-            if self.expires == 0 || seen >= TTL_KEYS {
+            if self.tally.expires == 0 || seen >= TTL_KEYS {
                 break;
             }
             // Others each time.
@@ -246,8 +246,8 @@ impl Owner {
             expires,
             databases: self.served_databases(),
             mean_ttl_ms: self.mean_ttl_ms(),
-            tombstones: self.tombstones,
-            parts: self.parts,
+            tombstones: self.tally.tombstones,
+            parts: self.tally.parts,
             flush_marks: self.flush_marks.count(),
             used_bytes: self.used_bytes(),
             memory_bytes: self.share_bytes(),

@@ -92,7 +92,7 @@ impl Owner {
     /// region while clients wait.
     fn polls_shared_memory(&self) -> bool {
         let has_waiters = self.parked.counts().0 != 0 || self.leases.due_in().is_some();
-        self.cluster.is_some() && has_waiters || self.heap.has_had_viewers() || self.sampling.is_on()
+        self.slots.cluster_region().is_some() && has_waiters || self.heap.has_had_viewers() || self.sampling.is_on()
     }
 
     fn next_expiry_in(&self) -> Duration {

@@ -31,7 +31,7 @@ impl Owner {
     /// True if deletions are remembered.
     #[inline]
     pub(super) fn buries(&self) -> bool {
-        self.node != 0
+        self.node() != 0
     }
 
     /// Remember the deletion of a key that has no entry any more.
@@ -109,7 +109,7 @@ impl Owner {
 
     /// Forget a deletion to make room, if one is found in `probes` buckets. The search goes on where the last one ended.
     pub(super) fn drop_tombstone(&mut self, probes: u64) -> bool {
-        if self.tombstones == 0 {
+        if self.tally.tombstones == 0 {
             return false;
         }
         let buckets = self.index.state.buckets();

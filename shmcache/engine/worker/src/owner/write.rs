@@ -19,7 +19,7 @@ impl Owner {
     /// A replica ignores its clock. Otherwise its own deletions in a full sync could make old data look newer than the primary's.
     #[inline]
     fn coming_stamp(&self) -> u64 {
-        next_stamp(self.last_stamp, if self.replica { 0 } else { self.now_us })
+        next_stamp(self.last_stamp, if self.is_replica() { 0 } else { self.now_us })
     }
 
     #[inline]
@@ -34,7 +34,7 @@ impl Owner {
     pub(super) fn next_origin(&mut self) -> Origin {
         Origin {
             stamp: self.next_stamp(),
-            node: self.node,
+            node: self.node(),
         }
     }
 
@@ -43,7 +43,7 @@ impl Owner {
     pub(super) fn coming_origin(&self) -> Origin {
         Origin {
             stamp: self.coming_stamp(),
-            node: self.node,
+            node: self.node(),
         }
     }
 
@@ -90,7 +90,7 @@ impl Owner {
             self.pend(key, Some(offset), origin, Effect::Set);
             return Ok(origin.stamp);
         }
-        if self.slots.is_none() {
+        if !self.has_slots() {
             self.hold_slot(key);
         }
         self.put_entry(key, value, offset, origin, deadline)?;
@@ -193,23 +193,36 @@ impl Owner {
         found.is_some_and(|found| !found.meta.is_tombstone() && !self.is_expired(&Entry::from(*found)))
     }
 
+    /// A log record of the running command, without value, deadline or flags.
+    #[inline]
+    pub(super) fn record<'a>(&self, effect: Effect, origin: Origin, key: &'a [u8]) -> Record<'a> {
+        Record {
+            seq: 0,
+            stamp: origin.stamp,
+            epoch: self.epoch(),
+            node: origin.node,
+            effect,
+            kind: Kind::String,
+            event: self.event(),
+            more: false,
+            created: false,
+            deadline: 0,
+            key,
+            value: &[],
+        }
+    }
+
     /// `flags`: as in a record.
     #[inline]
     pub(super) fn stage_set(&mut self, key: &[u8], value: &[u8], offset: Offset, origin: Origin, deadline: u64, flags: u8) {
         self.tell_leases(key, Effect::Set);
         let record = Record {
-            seq: 0,
-            stamp: origin.stamp,
-            epoch: self.epoch,
-            node: origin.node,
-            effect: Effect::Set,
             kind: self.map.meta(offset).kind(),
-            event: self.event,
             more: flags & FLAG_MORE != 0,
             created: flags & FLAG_CREATED != 0,
             deadline,
-            key,
             value,
+            ..self.record(Effect::Set, origin, key)
         };
         if value.len() <= self.log.max_value_bytes() {
             self.log.stage(record);
@@ -230,18 +243,9 @@ impl Owner {
         self.tell_leases(key, effect);
         self.removed.deletion_stamp = origin.stamp;
         self.log.stage(Record {
-            seq: 0,
-            stamp: origin.stamp,
-            epoch: self.epoch,
-            node: origin.node,
-            effect,
-            kind: Kind::String,
-            event: if effect == Effect::Delete || self.event == shm::events::HEXPIRED { self.event } else { 0 },
+            event: if effect == Effect::Delete || self.event() == shm::events::HEXPIRED { self.event() } else { 0 },
             more,
-            created: false,
-            deadline: 0,
-            key,
-            value: &[],
+            ..self.record(effect, origin, key)
         });
     }
 
@@ -290,7 +294,7 @@ impl Owner {
     #[inline]
     pub(super) fn grow_index(&mut self) {
         for _ in 0..2 {
-            if !self.index.wants_split(self.keys + self.tombstones + self.parts) {
+            if !self.index.wants_split(self.tally.keys + self.tally.tombstones + self.tally.parts) {
                 return;
             }
             let (old, new) = (self.index.state.split(), self.index.state.buckets());
@@ -315,7 +319,7 @@ impl Owner {
     pub(super) fn shrink_index(&mut self, most: u64) -> bool {
         let mut merged = false;
         for _ in 0..most {
-            let entries = self.keys + self.tombstones + self.parts;
+            let entries = self.tally.keys + self.tally.tombstones + self.tally.parts;
             if !self.index.wants_merge(entries) || !self.may_shrink() {
                 break;
             }
@@ -415,7 +419,7 @@ impl Owner {
         // Among several writers a deadline travels with its value: another node may have the deadline's record but an older or newer value.
         // (A stale entry is replaced as well, for it is no longer what the full sync will find or miss.)
         let in_place =
-            entry.meta.has_deadline() && deadline != 0 && self.group.is_none() && self.node == 0 && !entry.meta.is_stale();
+            entry.meta.has_deadline() && deadline != 0 && self.group.is_none() && self.node() == 0 && !entry.meta.is_stale();
         if !in_place || !self.map.can_restamp(entry.offset, self.coming_origin()) {
             self.leases.keeps_value = true;
             let written = self.rewrite_with_deadline(key, entry, deadline);
@@ -461,20 +465,7 @@ impl Owner {
     pub(super) fn stage_change(&mut self, key: &[u8], kind: Kind, deadline: Option<u64>, origin: Origin) {
         let effect = deadline.map_or(Effect::Changed, |_| Effect::Deadline);
         self.tell_leases(key, effect);
-        self.log.stage(Record {
-            seq: 0,
-            stamp: origin.stamp,
-            epoch: self.epoch,
-            node: origin.node,
-            effect,
-            kind,
-            event: self.event,
-            more: false,
-            created: false,
-            deadline: deadline.unwrap_or(0),
-            key,
-            value: &[],
-        });
+        self.log.stage(Record { kind, deadline: deadline.unwrap_or(0), ..self.record(effect, origin, key) });
     }
 
     /// Step 3 of what changes an entry in place.
@@ -500,12 +491,8 @@ impl Owner {
     pub(super) fn drop_all(&mut self) {
         self.with_intents(Intents::ALL, |owner| owner.index.flush(&mut owner.map));
         self.heap.clear(&mut self.map);
-        self.keys = 0;
-        self.expires = 0;
-        self.databases = Default::default();
-        self.cluster.iter_mut().for_each(|cluster| cluster.census = super::slots::census::Census::new());
-        self.tombstones = 0;
-        self.parts = 0;
+        (self.tally, self.databases) = Default::default();
+        self.slots.clear_census();
         self.publish_databases(false);
         self.map.publish(header::PARTS_MARKED, 1);
         self.collections.clear();

@@ -176,7 +176,8 @@ impl Owner {
         if self.parked.is_serving || self.in_group() || self.prepared() != 0 {
             return;
         }
-        (self.parked.is_serving, self.shortages.may_wait) = (true, Default::default());
+        self.parked.is_serving = true;
+        self.forbid_waits();
         loop {
             if let Some(topics) = self.parked.next_ready() {
                 topics.iter().for_each(|topic| self.serve_queue(topic, u64::MAX, may_cross));

@@ -18,10 +18,10 @@ pub(super) fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Resu
     let names = &args[1..];
     // These sections need no other shard.
     let is_local = !names.is_empty() && names.iter().all(|name| is(name, "server") || is(name, "replication"));
-    let was_asked = session.owner.is_asked;
-    session.owner.is_asked |= is_local;
+    let was_asked = session.owner.is_asked();
+    session.owner.set_asked(was_asked || is_local);
     let answer = session.ask(&[b"INFO"]);
-    session.owner.is_asked = was_asked;
+    session.owner.set_asked(was_asked);
     let settings = &session.publisher.settings;
     let server = format!(
         "# Server\r\nredis_version:{}\r\nredis_mode:standalone\r\nrun_id:{}\r\n",

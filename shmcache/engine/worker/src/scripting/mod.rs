@@ -329,7 +329,7 @@ impl Scripts {
         for &key in &args[script_keys(args)] {
             shm::databases::with_key(session.database, key, |key| session.owner.note_operand(key));
         }
-        (session.owner.in_script, session.owner.admission.script_allows_oom) = (true, flags.map(|flags| flags.allow_oom));
+        session.owner.begin_script(flags.map(|flags| flags.allow_oom));
         // A function could keep a wrong guess in its library's variables.
         if !program.is_function {
             session
@@ -337,7 +337,7 @@ impl Scripts {
                 .begin_guessing(xxhash_rust::xxh3::xxh3_64(program.name.as_bytes()), attempt.may_guess);
         }
         let result = self.runtime.run(&program, &mut session, attempt.now, out);
-        (owner.in_script, owner.admission.script_allows_oom) = (false, None);
+        owner.end_script();
         result
     }
 }

@@ -188,7 +188,7 @@ fn change_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]], decide: impl F
                             codes[index] = NO_FIELD;
                         }
                     }
-                    owner.event = HDEL;
+                    owner.set_event(HDEL);
                     delete_fields(owner, key, fields)?;
                     Ok(codes)
                 }
@@ -234,7 +234,7 @@ fn change_parts(
             codes.push(match decide(owner.deadline(&entry)) {
                 Change::Refuse(code) => code,
                 Change::Delete => {
-                    owner.event = HDEL;
+                    owner.set_event(HDEL);
                     owner.remove_part(large, field);
                     changed = true;
                     DELETED
@@ -347,7 +347,7 @@ fn get_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     if let Some(deadline) = deadline {
         change_fields(owner, args[1], fields, change_of(deadline, owner.now_ms, Condition::Always))?;
     } else if options.persist {
-        owner.event = HPERSIST;
+        owner.set_event(HPERSIST);
         change_fields(owner, args[1], fields, |old| match old {
             0 => Change::Refuse(NO_DEADLINE),
             _ => Change::Deadline(0),
@@ -383,11 +383,11 @@ fn set_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     match deadline {
         Some(deadline) if deadline <= owner.now_ms => {
             let fields: Vec<&[u8]> = pairs.iter().map(|pair| pair.0).collect();
-            owner.event = HDEL;
+            owner.set_event(HDEL);
             delete_fields(owner, args[1], &fields)?;
         }
         Some(deadline) => {
-            owner.event = HSETEX;
+            owner.set_event(HSETEX);
             set_fields(owner, args[1], &pairs, Lasting::Until(deadline))?;
         }
         None => {

@@ -91,7 +91,7 @@ fn move_element(owner: &mut Owner, from: &[u8], to: &[u8], from_end: End, to_end
         return Ok(());
     };
     if from == to {
-        owner.event = if to_end == End::Left { LPUSH } else { RPUSH };
+        owner.set_event(if to_end == End::Left { LPUSH } else { RPUSH });
         rotate(owner, from, &element, from_end, to_end)?;
     } else {
         if owner
@@ -101,9 +101,9 @@ fn move_element(owner: &mut Owner, from: &[u8], to: &[u8], from_end: End, to_end
             return Err(Fail::wrong_type());
         }
         owner.grouped(|owner| {
-            owner.event = if to_end == End::Left { LPUSH } else { RPUSH };
+            owner.set_event(if to_end == End::Left { LPUSH } else { RPUSH });
             push(owner, to, &[&element], to_end, false)?;
-            owner.event = popped_at(from_end);
+            owner.set_event(popped_at(from_end));
             pop(owner, from, from_end, 1)?;
             Ok::<(), Fail>(())
         })?;
@@ -133,7 +133,7 @@ fn pop_first(owner: &mut Owner, args: &Args, numkeys_at: usize, out: &mut impl S
         }
         _ => return Err(Fail::syntax()),
     };
-    owner.event = popped_at(end);
+    owner.set_event(popped_at(end));
     for key in keys {
         if let Some(popped) = pop(owner, key, end, count)? {
             out.array(2);

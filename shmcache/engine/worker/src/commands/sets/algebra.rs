@@ -51,7 +51,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     // Each is there once.
     let elements: Vec<Element> = members.into_iter().map(Element::of_set).collect();
     if elements.is_empty() {
-        owner.event = DEL;
+        owner.set_event(DEL);
     }
     owner.store(args[1], Kind::Set, &elements, 0)?;
     out.int(elements.len() as i64);

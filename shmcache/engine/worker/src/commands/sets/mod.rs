@@ -182,9 +182,9 @@ fn move_member(owner: &mut Owner, from: &[u8], to: &[u8], member: &[u8]) -> Resu
     }
     if from != to {
         owner.grouped(|owner| {
-            owner.event = SREM;
+            owner.set_event(SREM);
             remove(owner, from, &[member])?;
-            owner.event = SADD;
+            owner.set_event(SADD);
             add(owner, to, &[member]).map(|_| ())
         })?;
     }

@@ -82,7 +82,7 @@ pub fn trim(owner: &mut Owner, key: &[u8], large: &Large, by: Trim) -> Result<us
     if ids.is_empty() {
         return Ok(0);
     }
-    owner.event = events::event("xtrim");
+    owner.set_event(events::event("xtrim"));
     owner.several(ids.len() * groups.writes_per_entry() + 1, |owner| {
         ids.iter().for_each(|&id| _ = groups.remove(owner, large, id));
         owner.put_root(key, large)

@@ -67,9 +67,9 @@ pub(super) fn group_at(owner: &mut Owner, key: &[u8], name: &[u8]) -> Result<(La
 pub(super) fn meet(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], name: &[u8], is_given: bool) -> Result<(), Fail> {
     let (now, known) = (owner.now_ms, owner.consumer(large, group, name));
     if known.is_none() {
-        owner.event = events::event("xgroup-createconsumer");
+        owner.set_event(events::event("xgroup-createconsumer"));
         owner.put_root(key, large)?;
-        owner.event = 0;
+        owner.set_event(0);
     }
     let active_ms = if is_given {
         now
@@ -164,7 +164,7 @@ fn change(
     let event = events::event(event);
     owner.several(count + 1, |owner| {
         make(owner)?;
-        owner.event = event;
+        owner.set_event(event);
         owner.put_root(key, large)?;
         Ok(())
     })

@@ -202,13 +202,13 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
 /// Store a value with a deadline (0: none), or with that of the `old` entry. A deadline in the past deletes the key.
 fn assign(owner: &mut Owner, key: &[u8], value: &[u8], old: Option<Entry>, deadline: Option<u64>) -> Result<(), Fail> {
     if deadline.is_some_and(|deadline| deadline != 0 && deadline <= owner.now_ms) {
-        owner.event = DEL;
+        owner.set_event(DEL);
         owner.remove(key);
         return Ok(());
     }
     if deadline.is_none() {
         // A deadline that stays is no event.
-        owner.event = 0;
+        owner.set_event(0);
     }
     let deadline = deadline.unwrap_or_else(|| old.map_or(0, |entry| owner.deadline(&entry)));
     owner.put(key, Kind::String, value, deadline)?;
@@ -289,11 +289,11 @@ pub fn getex(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
     };
     if let (Some(deadline), Some(entry)) = (deadline, owner.lookup(args[1])) {
         if deadline != 0 && deadline <= owner.now_ms {
-            owner.event = DEL;
+            owner.set_event(DEL);
             owner.remove(args[1]);
         } else {
             if deadline == 0 {
-                owner.event = PERSIST;
+                owner.set_event(PERSIST);
             }
             owner.set_deadline(args[1], &entry, deadline)?;
         }

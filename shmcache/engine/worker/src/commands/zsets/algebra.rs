@@ -163,7 +163,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     let Some(all) = request.combine(owner, &sources, &request.options()?, out) else { return Ok(()) };
     let elements: Vec<Element> = all.into_iter().map(element_of).collect();
     if elements.is_empty() {
-        owner.event = event("del");
+        owner.set_event(event("del"));
     }
     owner.store(args[1], Kind::Zset, &elements, 0)?;
     out.int(elements.len() as i64);

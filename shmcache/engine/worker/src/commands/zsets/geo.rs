@@ -78,7 +78,7 @@ fn store(owner: &mut Owner, target: &[u8], query: &Query, found: Vec<Found>, out
     sort(&mut all);
     let elements: Vec<Element> = all.into_iter().map(element_of).collect();
     if elements.is_empty() {
-        owner.event = event("del");
+        owner.set_event(event("del"));
     }
     owner.store(target, Kind::Zset, &elements, 0)?;
     out.int(elements.len() as i64);

@@ -78,7 +78,7 @@ fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> 
         scored.push((score_arg(pair[0])?, pair[1]));
     }
     if rules.add {
-        owner.event = event("zincr");
+        owner.set_event(event("zincr"));
     }
     let outcome = set_scores(owner, args[1], &scored, rules)?;
     match (rules.add, outcome.score) {

@@ -83,7 +83,7 @@ fn pop_first(owner: &mut Owner, args: &Args, numkeys_at: usize, out: &mut impl S
         }
         _ => return Err(Fail::syntax()),
     };
-    owner.event = if highest { event("zpopmax") } else { event("zpopmin") };
+    owner.set_event(if highest { event("zpopmax") } else { event("zpopmin") });
     for key in keys {
         if look(owner, key, |ranked| ranked.count())? == 0 {
             continue;

@@ -40,7 +40,7 @@ fn store(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         elements
     })?;
     if elements.is_empty() {
-        owner.event = event("del");
+        owner.set_event(event("del"));
     }
     owner.store(args[1], Kind::Zset, &elements, 0)?;
     out.int(elements.len() as i64);

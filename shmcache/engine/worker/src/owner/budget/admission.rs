@@ -40,11 +40,9 @@ impl Reserve {
 }
 
 #[derive(Default)]
-pub struct Admission {
+pub(super) struct Admission {
     /// Of the running command.
-    pub reserve: Reserve,
-    /// Whether the running script declares `allow-oom`; None if it declares no flags.
-    pub script_allows_oom: Option<bool>,
+    reserve: Reserve,
     /// The limit for the rest of the running command once it has needed its reserve, else 0.
     pub(in crate::owner) raised_limit: u64,
     /// Where the reserve begins: see `place_reserve`.
@@ -89,46 +87,51 @@ impl Owner {
     /// The reserve begins at the limit. If the limit was lowered so far that little would be left of it, it begins at
     /// the memory in use. A reserve that is merely in use does not move, else each restart would enlarge it.
     pub(in crate::owner) fn place_reserve(&mut self) {
-        let (limit, used) = (self.memory_bytes + self.tolerated_excess_bytes(), self.used_bytes());
+        let (limit, used) = (self.memory_bytes() + self.tolerated_excess_bytes(), self.used_bytes());
         let threshold = growth_limit(limit).midpoint(page_limit(limit) * PAGE_BYTES);
-        self.admission.base_bytes = if used > threshold { used } else { limit };
+        self.budget.admission.base_bytes = if used > threshold { used } else { limit };
     }
 
     /// Grant a command its reserve. Returns that of the enclosing command, for `end_admission`.
     #[inline]
     pub(crate) fn begin_admission(&mut self, spec: &Spec, args: &Args) -> Reserve {
-        let outer = self.admission.reserve;
+        let outer = self.budget.admission.reserve;
         if !spec.denies_oom(args) {
-            self.admission.reserve = Reserve::All;
+            self.budget.admission.reserve = Reserve::All;
         }
         outer
     }
 
+    /// The same for work that no single command stands for.
+    #[inline]
+    pub(crate) fn grant_reserve(&mut self, reserve: Reserve) -> Reserve {
+        std::mem::replace(&mut self.budget.admission.reserve, reserve)
+    }
+
     #[inline]
     pub(crate) fn end_admission(&mut self, outer: Reserve) {
-        (self.admission.reserve, self.admission.raised_limit) = (outer, 0);
+        (self.budget.admission.reserve, self.budget.admission.raised_limit) = (outer, 0);
     }
 
     /// The running command can no longer be undone, so the limit must not stop it half way.
     pub(in crate::owner) fn must_complete(&mut self) {
-        self.admission.reserve = Reserve::All;
+        self.budget.admission.reserve = Reserve::All;
     }
 
     /// The reserve of the running command, or of the script that calls it.
     pub(crate) fn granted_reserve(&self) -> Reserve {
-        // As in Redis, a script without flags is not interrupted after its first write.
-        if self.in_script && self.admission.script_allows_oom.unwrap_or_else(|| self.has_written()) {
-            return self.admission.reserve.max(Reserve::Growth);
+        if self.script_may_exceed_limit() {
+            return self.budget.admission.reserve.max(Reserve::Growth);
         }
-        self.admission.reserve
+        self.budget.admission.reserve
     }
 
     /// Bytes that entries and index may take with this reserve.
     pub(super) fn limit_with(&self, reserve: Reserve) -> u64 {
-        let base = self.admission.base_bytes;
+        let base = self.budget.admission.base_bytes;
         match reserve {
             Reserve::None => self.memory_limit(),
-            Reserve::Growth => self.memory_bytes.max(growth_limit(base)),
+            Reserve::Growth => self.memory_bytes().max(growth_limit(base)),
             Reserve::All => self.memory_limit().max(page_limit(base) * PAGE_BYTES),
         }
     }
@@ -136,7 +139,7 @@ impl Owner {
     /// The most that the shard can hold while this command runs.
     pub fn granted_bytes(&self) -> u64 {
         match self.granted_reserve() {
-            Reserve::None => self.memory_bytes,
+            Reserve::None => self.memory_bytes(),
             reserve => self.limit_with(reserve),
         }
     }
@@ -146,7 +149,7 @@ impl Owner {
         let limit = self.limit_with(self.granted_reserve());
         let is_higher = limit > self.memory_limit();
         if is_higher {
-            self.admission.raised_limit = limit;
+            self.budget.admission.raised_limit = limit;
         }
         is_higher
     }
@@ -163,7 +166,7 @@ impl Owner {
         let Some(group) = self.group.as_mut().map(|group| &mut group.admission) else {
             return;
         };
-        if fail.is_for_memory() && (group.is_transaction || group.has_written || self.shortages.must_wait) {
+        if fail.is_for_memory() && (group.is_transaction || group.has_written || self.budget.shortages.must_wait) {
             group.refused.get_or_insert(match (fail.code, fail.reason) {
                 ("NOSPACE", _) => Refused::NoSpace,
                 (_, Some(Reason::LargerThanMemory)) => Refused::LargerThanMemory,

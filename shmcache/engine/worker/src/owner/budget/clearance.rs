@@ -54,7 +54,7 @@ impl Owner {
         if !self.removes_keys() {
             return Progress::Failed;
         }
-        (self.kept, self.pinned) = (clearance.shortage.kept.clone(), clearance.shortage.pinned.clone());
+        self.restore_needed(&clearance.shortage.needed);
         let mut progress = self.clear_step(clearance);
         while progress == Progress::Unfinished && self.time().elapsed() < budget {
             progress = self.clear_step(clearance);
@@ -82,12 +82,12 @@ impl Owner {
 
     fn clear_step(&mut self, clearance: &mut Clearance) -> Progress {
         let used = self.used_bytes();
-        let missing = (used + clearance.growth_bytes).saturating_sub(self.memory_bytes);
+        let missing = (used + clearance.growth_bytes).saturating_sub(self.memory_bytes());
         if missing == 0 {
             // If the entry fits only in place of its old value, the write itself clears the rest.
             let run_bytes = clearance.shortage.run_bytes;
             clearance.best = None;
-            if run_bytes == 0 || used + run_bytes > self.memory_bytes {
+            if run_bytes == 0 || used + run_bytes > self.memory_bytes() {
                 return Progress::Done;
             }
             return match self.has_run(run_bytes) {
@@ -105,7 +105,7 @@ impl Owner {
             *next += STEP_BUCKETS;
             let is_complete = *next >= buckets;
             if survey.evictable_bytes >= missing
-                || is_complete && survey.staying_bytes + clearance.growth_bytes <= self.memory_bytes
+                || is_complete && survey.staying_bytes + clearance.growth_bytes <= self.memory_bytes()
             {
                 clearance.survey = None;
             } else if is_complete {

@@ -28,7 +28,7 @@ pub struct Goal {
 }
 
 #[derive(Default)]
-pub struct Lending {
+pub(super) struct Lending {
     goal: Option<Goal>,
     /// An eventfd.
     shortage: Option<File>,
@@ -64,8 +64,8 @@ impl Owner {
         if share_bytes > most {
             return Err(format!("memory_bytes is {share_bytes}, this region allows {most}"));
         }
-        let scaled = (u128::from(self.memory_bytes) * u128::from(share_bytes)).checked_div(self.share_bytes().into());
-        self.has_loaded_data &= share_bytes >= self.share_bytes();
+        let scaled = (u128::from(self.memory_bytes()) * u128::from(share_bytes)).checked_div(self.share_bytes().into());
+        self.budget.has_loaded_data &= share_bytes >= self.share_bytes();
         self.map.store(header::MEMORY_BYTES, share_bytes);
         self.set_limit(scaled.map_or(share_bytes, |limit| limit.clamp(1, most.into()) as u64));
         Ok(())
@@ -73,32 +73,32 @@ impl Owner {
 
     /// Change the limit at once, within the region's capacity, and drop the goal.
     pub fn set_limit(&mut self, limit_bytes: u64) {
-        (self.lending.goal, self.lending.halvings) = (None, 0);
+        (self.budget.lending.goal, self.budget.lending.halvings) = (None, 0);
         self.apply_limit(limit_bytes.min(self.capacity_bytes()));
         self.publish_limit();
     }
 
     fn apply_limit(&mut self, limit_bytes: u64) {
-        self.memory_bytes = limit_bytes;
+        self.budget.memory_bytes = limit_bytes;
         self.evict_excess_gradually();
         self.limit_pages();
     }
 
     /// The limit falls only in ticks, so never while a transaction is prepared.
     pub fn lower_limit(&mut self, goal: Goal) {
-        self.lending.goal = Some(goal);
+        self.budget.lending.goal = Some(goal);
         self.publish_limit();
     }
 
     /// Whether the next tick is due at once.
     pub fn has_goal(&self) -> bool {
-        self.lending.goal.is_some()
+        self.budget.lending.goal.is_some()
     }
 
     /// One step towards the goal. False if there is nothing more to do now.
     pub(in crate::owner) fn approach_goal(&mut self) -> bool {
         // During the walk after an attach, the memory in use is an estimate.
-        let Some(goal) = self.lending.goal.filter(|_| self.walk.is_none()) else {
+        let Some(goal) = self.budget.lending.goal.filter(|_| self.walk.is_none()) else {
             return false;
         };
         let may_evict = goal.victim_bytes_max > 0 && self.evicts() && self.removes_keys();
@@ -108,39 +108,41 @@ impl Owner {
                 self.used_bytes() + headroom > goal.limit_bytes
                     && (self.free_dying()
                         || self.shrink_index(1)
-                        || self.keys > 0 && self.evict_smaller_than(goal.victim_bytes_max))
+                        || self.tally.keys > 0 && self.evict_smaller_than(goal.victim_bytes_max))
             });
         let kept = if goal.is_forced { 0 } else { self.used_bytes() + headroom };
-        self.apply_limit(self.memory_bytes.min(kept.max(goal.limit_bytes)));
-        self.lending.goal = goes_on.then_some(goal);
+        self.apply_limit(self.memory_bytes().min(kept.max(goal.limit_bytes)));
+        self.budget.lending.goal = goes_on.then_some(goal);
         goes_on
     }
 
     /// Called after `held_bytes` is published: the supervisor must not see a lower limit beside an older figure.
     pub(in crate::owner) fn publish_limit(&mut self) {
         self.map
-            .publish(header::LOAN_BYTES, self.memory_bytes.wrapping_sub(self.share_bytes()));
-        self.map
-            .publish(header::GOAL_BYTES, self.lending.goal.map_or(0, |goal| goal.limit_bytes));
+            .publish(header::LOAN_BYTES, self.memory_bytes().wrapping_sub(self.share_bytes()));
+        self.map.publish(
+            header::GOAL_BYTES,
+            self.budget.lending.goal.map_or(0, |goal| goal.limit_bytes),
+        );
     }
 
     pub fn signal_shortage(&mut self, eventfd: File) {
-        self.lending.shortage = Some(eventfd);
+        self.budget.lending.shortage = Some(eventfd);
     }
 
     /// Tell the worker that the shard is filling up or no longer needs its loan, so that free memory moves before a
     /// shard has to evict.
     pub(in crate::owner) fn review_shortage(&mut self) {
-        let free = self.memory_bytes.saturating_sub(self.used_bytes());
-        let halvings = (self.memory_bytes / free.max(1)).max(1).ilog2().min(HALVINGS_MAX);
-        let before = std::mem::replace(&mut self.lending.halvings, halvings);
+        let free = self.memory_bytes().saturating_sub(self.used_bytes());
+        let halvings = (self.memory_bytes() / free.max(1)).max(1).ilog2().min(HALVINGS_MAX);
+        let before = std::mem::replace(&mut self.budget.lending.halvings, halvings);
         // The worker also warns of loaded data that exceed the limit.
         let is_over = self.tolerated_excess_bytes() > 0;
-        let was_over = std::mem::replace(&mut self.lending.was_over, is_over);
-        let has_idle_loan = self.memory_bytes > self.share_bytes().max(self.used_bytes() * IDLE_LOAN_DIVISOR);
-        let had_idle_loan = std::mem::replace(&mut self.lending.had_idle_loan, has_idle_loan);
+        let was_over = std::mem::replace(&mut self.budget.lending.was_over, is_over);
+        let has_idle_loan = self.memory_bytes() > self.share_bytes().max(self.used_bytes() * IDLE_LOAN_DIVISOR);
+        let had_idle_loan = std::mem::replace(&mut self.budget.lending.had_idle_loan, has_idle_loan);
         let is_due = halvings > before && halvings >= HALVINGS_MIN || is_over && !was_over || has_idle_loan && !had_idle_loan;
-        if let Some(eventfd) = self.lending.shortage.as_mut().filter(|_| is_due) {
+        if let Some(eventfd) = self.budget.lending.shortage.as_mut().filter(|_| is_due) {
             // It fails only if the counter is full, and then the worker wakes anyway.
             let _ = eventfd.write(&1u64.to_ne_bytes());
         }

@@ -194,7 +194,7 @@ impl Owner {
             .find_map(|offset| self.found_at(offset))
             .ok_or(Unmoved::Unlinked)?;
         // A group may have replaced or deleted it, also in the order of its collection.
-        if found.meta.is_part() && (self.committing || self.is_waiting(self.key_at(found.offset))) {
+        if found.meta.is_part() && (self.is_committing() || self.is_waiting(self.key_at(found.offset))) {
             return Err(Unmoved::Unlinked);
         }
         let bytes = found.meta.entry_bytes();

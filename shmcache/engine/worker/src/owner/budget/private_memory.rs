@@ -41,7 +41,7 @@ impl Owner {
     /// How far the data may exceed the limit.
     pub(in crate::owner) fn tolerated_bytes(&self) -> u64 {
         match self.walk {
-            _ if !self.has_loaded_data && !self.replica => 0,
+            _ if !self.budget.has_loaded_data && !self.is_replica() => 0,
             // As the previous owner has published it.
             Some(_) => self.counters.tolerated_bytes,
             None => self.order_bytes(),
@@ -51,38 +51,43 @@ impl Owner {
     /// How far they do.
     pub fn tolerated_excess_bytes(&self) -> u64 {
         self.used_bytes()
-            .saturating_sub(self.memory_bytes)
+            .saturating_sub(self.memory_bytes())
             .min(self.tolerated_bytes())
     }
 
     /// Whether housekeeping has to evict down to the limit.
     pub(in crate::owner) fn has_excess(&mut self) -> bool {
-        let excess = self.used_bytes().saturating_sub(self.memory_bytes);
-        self.has_loaded_data &= excess <= self.tolerated_bytes().saturating_add(self.memory_bytes / MISFIT_DIVISOR);
+        let excess = self.used_bytes().saturating_sub(self.memory_bytes());
+        self.budget.has_loaded_data &= excess <= self.tolerated_bytes().saturating_add(self.memory_bytes() / MISFIT_DIVISOR);
         excess > self.tolerated_bytes()
+    }
+
+    /// The shard's data come from a previous owner, or from its former primary.
+    pub(in crate::owner) fn note_loaded_data(&mut self) {
+        self.budget.has_loaded_data = true;
     }
 
     /// Before records are applied. Those that fill an empty shard come from disk or from a full sync.
     pub(in crate::owner) fn begin_loading(&mut self) {
-        self.has_loaded_data |= self.keys + self.parts == 0 && !self.has_dropped();
+        self.budget.has_loaded_data |= self.tally.keys + self.tally.parts == 0 && !self.has_dropped();
     }
 
     /// Before each of these records.
     #[inline]
     pub(in crate::owner) fn admit_loaded(&mut self) {
-        if self.has_loaded_data && self.order_bytes() > 0 {
-            let reserve_end = || page_limit(self.memory_bytes) * PAGE_BYTES;
-            let limit = if self.evicts() { self.memory_bytes } else { reserve_end() };
-            self.admission.raised_limit = limit.saturating_add(self.order_bytes());
+        if self.budget.has_loaded_data && self.order_bytes() > 0 {
+            let reserve_end = || page_limit(self.memory_bytes()) * PAGE_BYTES;
+            let limit = if self.evicts() { self.memory_bytes() } else { reserve_end() };
+            self.budget.admission.raised_limit = limit.saturating_add(self.order_bytes());
         }
     }
 
     /// After such records.
     pub(in crate::owner) fn end_loading(&mut self) {
-        if self.replica || self.tolerated_bytes() == 0 {
+        if self.is_replica() || self.tolerated_bytes() == 0 {
             return;
         }
-        let excess = self.used_bytes().saturating_sub(self.memory_bytes);
+        let excess = self.used_bytes().saturating_sub(self.memory_bytes());
         if excess > 0 {
             self.evict_excess_gradually();
         }
@@ -96,7 +101,7 @@ impl Owner {
 
     /// After an attach, and again when its walk has found the orders.
     pub(in crate::owner) fn note_attached(&mut self) {
-        if !self.replica && self.tolerated_excess_bytes() > 0 {
+        if !self.is_replica() && self.tolerated_excess_bytes() > 0 {
             self.evict_excess_gradually();
             self.limit_pages();
         }
@@ -105,15 +110,15 @@ impl Owner {
     /// The tolerance ends when the shard evicts as any full one does, or when loaded records do not fit even with it.
     #[inline]
     pub(in crate::owner) fn review_loaded_at_eviction(&mut self) {
-        let is_for_client = self.admission.raised_limit == 0;
-        if !self.has_loaded_data || is_for_client && self.used_bytes() > self.memory_bytes {
+        let is_for_client = self.budget.admission.raised_limit == 0;
+        if !self.budget.has_loaded_data || is_for_client && self.used_bytes() > self.memory_bytes() {
             return;
         }
-        self.has_loaded_data = false;
+        self.budget.has_loaded_data = false;
         self.evict_excess_gradually();
         if self.is_loading() {
             // No client waits yet, so the next record evicts all of the excess.
-            (self.ceiling_bytes, self.admission.raised_limit) = (0, 0);
+            (self.budget.ceiling_bytes, self.budget.admission.raised_limit) = (0, 0);
         }
     }
 
@@ -122,7 +127,7 @@ impl Owner {
         self.deadlines.trim(self.index.state.buckets());
         if !self.evictor.shrinks {
             // Writes must not fill again what was deleted above the limit.
-            self.ceiling_bytes = self.ceiling_bytes.min(self.used_bytes());
+            self.budget.ceiling_bytes = self.budget.ceiling_bytes.min(self.used_bytes());
         }
     }
 }

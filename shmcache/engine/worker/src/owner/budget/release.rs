@@ -54,7 +54,7 @@ enum Stage {
 }
 
 #[derive(Default)]
-pub(in crate::owner) struct Release {
+pub(super) struct Release {
     stage: Stage,
     /// Since when much memory is free.
     pub idle_since: Option<Instant>,
@@ -88,7 +88,7 @@ impl Owner {
         let held = self.taken_bytes() - self.taken_bytes().div_ceil(SLACK_DIVISOR + 1);
         let is_settled = self.walk.is_none() && self.releasable_bytes() == 0;
         if is_settled {
-            held.min(self.memory_bytes.max(self.used_bytes()))
+            held.min(self.memory_bytes().max(self.used_bytes()))
         } else {
             held
         }
@@ -96,7 +96,7 @@ impl Owner {
 
     /// The bound once `needed` more bytes are in use. It follows the use where that may exceed the limit.
     fn bound_bytes(&self, needed: u64) -> u64 {
-        bound_of(self.memory_bytes.max(self.used_bytes() + needed))
+        bound_of(self.memory_bytes().max(self.used_bytes() + needed))
     }
 
     /// The heap's part of that, in pages.
@@ -111,17 +111,17 @@ impl Owner {
 
     /// Only layout 2 has holes: a worker of an earlier release would write into them.
     fn has_holes(&self) -> bool {
-        self.map.load(header::STAMP_BASE) != 0 && !matches!(self.release.stage, Stage::Unsupported)
+        self.map.load(header::STAMP_BASE) != 0 && !matches!(self.budget.release.stage, Stage::Unsupported)
     }
 
     pub fn is_release_blocked(&self) -> bool {
-        !self.has_holes() || matches!(self.release.stage, Stage::Waiting(_, since) if since.elapsed() > GRACE_WAIT_MAX)
+        !self.has_holes() || matches!(self.budget.release.stage, Stage::Waiting(_, since) if since.elapsed() > GRACE_WAIT_MAX)
     }
 
     /// Evict a key because partly filled slabs take more than the bound allows. Held locks and large keys stay.
     pub(super) fn evict_for_bound(&mut self) -> bool {
-        let is_strict = self.memory_bytes >= STRICT_LIMIT_BYTES_MIN && self.evicts() && self.removes_keys();
-        self.free_dying() || is_strict && self.evict_smaller_than(self.memory_bytes / SLACK_DIVISOR)
+        let is_strict = self.memory_bytes() >= STRICT_LIMIT_BYTES_MIN && self.evicts() && self.removes_keys();
+        self.free_dying() || is_strict && self.evict_smaller_than(self.memory_bytes() / SLACK_DIVISOR)
     }
 
     /// Only the end of the walk after an attach shows which pages are free. Until then each new slab exceeds the bound, and pays
@@ -155,17 +155,17 @@ impl Owner {
     /// At each tick, before `tidy_heap`.
     pub(in crate::owner) fn review_release(&mut self) {
         self.heap.page_bound = self.page_bound(0);
-        let kept = self.used_bytes() / IDLE_DIVISOR + EXTENT_BYTES.min(self.memory_bytes / SLACK_DIVISOR);
+        let kept = self.used_bytes() / IDLE_DIVISOR + EXTENT_BYTES.min(self.memory_bytes() / SLACK_DIVISOR);
         let (now, is_idle) = (self.time(), self.releasable_bytes() > kept);
-        let since = self.release.idle_since.unwrap_or(now);
+        let since = self.budget.release.idle_since.unwrap_or(now);
         let is_due = now.saturating_duration_since(since) >= IDLE_WAIT;
-        self.release.is_shedding |= is_idle && is_due;
+        self.budget.release.is_shedding |= is_idle && is_due;
         // While the shard drains, compaction would move entries that are about to go: the wait starts again.
-        let starts = self.release.idle_since.is_none() || self.used_bytes() < self.release.idle_used_bytes / 4 * 3;
+        let starts = self.budget.release.idle_since.is_none() || self.used_bytes() < self.budget.release.idle_used_bytes / 4 * 3;
         if starts {
-            self.release.idle_used_bytes = self.used_bytes();
+            self.budget.release.idle_used_bytes = self.used_bytes();
         }
-        self.release.idle_since = (is_idle && !is_due).then_some(if starts { now } else { since });
+        self.budget.release.idle_since = (is_idle && !is_due).then_some(if starts { now } else { since });
     }
 
     /// One slice of compaction or release. False if there is nothing to do now.
@@ -177,14 +177,14 @@ impl Owner {
         if let Some(progress) = self.continue_emptying() {
             match progress {
                 Progress::Going => {}
-                Progress::Emptied => self.release.failures = self.release.failures.saturating_sub(1),
-                Progress::Stuck => self.release.failures += 1,
+                Progress::Emptied => self.budget.release.failures = self.budget.release.failures.saturating_sub(1),
+                Progress::Stuck => self.budget.release.failures += 1,
             }
             return true;
         }
         let is_busy = self.punch_some() || self.retire_some() || self.compact_ahead();
         if !is_busy {
-            self.release.failures = 0;
+            self.budget.release.failures = 0;
         }
         is_busy
     }
@@ -197,7 +197,7 @@ impl Owner {
     }
 
     fn begin_compaction(&mut self) -> bool {
-        if self.release.failures < 2 * FAILURES_MAX {
+        if self.budget.release.failures < 2 * FAILURES_MAX {
             self.heap.emptying = self.heap.hold_sparse_slab(true);
         }
         self.heap.emptying.is_some()
@@ -208,53 +208,53 @@ impl Owner {
         let (pool, spare) = (&self.heap.pool, self.heap.spare_pages());
         let excess = (pool.taken_pages() - pool.retired_pages()).saturating_sub(self.heap.page_bound);
         let idle = spare.saturating_sub(self.used_bytes() / IDLE_DIVISOR / 2 / PAGE_BYTES);
-        let wanted = excess.max(if self.release.is_shedding { idle } else { 0 });
+        let wanted = excess.max(if self.budget.release.is_shedding { idle } else { 0 });
         if wanted > 0 && self.has_holes() {
             if self.heap.pool.retire_extents(wanted) {
                 return true;
             }
             // Slabs reach into an extent at both ends.
-            if spare >= EXTENT_PAGES + 2 * SLAB_PAGES && self.release.failures < FAILURES_MAX {
+            if spare >= EXTENT_PAGES + 2 * SLAB_PAGES && self.budget.release.failures < FAILURES_MAX {
                 if self.is_release_blocked() {
                     return false;
                 }
                 self.heap.emptying = self.heap.hold_sparse_extent();
-                self.release.failures += u32::from(self.heap.emptying.is_none());
+                self.budget.release.failures += u32::from(self.heap.emptying.is_none());
                 return true;
             }
             if self.heap.pool.free.pages() < wanted && self.begin_compaction() || self.heap.pool.retire_longest(wanted) {
                 return true;
             }
         }
-        self.release.is_shedding = false;
+        self.budget.release.is_shedding = false;
         excess > 0 && spare == 0 && self.has_holes() && self.evict_for_bound()
     }
 
     /// One step of a release: begin a grace period, or punch a hole after it. False while there is none, or it lasts.
     fn punch_some(&mut self) -> bool {
-        match &mut self.release.stage {
+        match &mut self.budget.release.stage {
             Stage::Unsupported => return false,
             Stage::Idle => {
-                let has_idle = self.idle_beside_heap() > 0 && (self.release.is_shedding || self.is_over_bound());
+                let has_idle = self.idle_beside_heap() > 0 && (self.budget.release.is_shedding || self.is_over_bound());
                 if !self.has_holes() || self.heap.pool.retired_pages() == 0 && !has_idle {
                     return false;
                 }
                 self.heap.pool.begin_leaving();
                 self.heap.idle_marks_mut().begin_leaving();
                 self.index.begin_leaving();
-                self.release.stage = Stage::Waiting(self.hints.begin_grace(), Instant::now());
+                self.budget.release.stage = Stage::Waiting(self.hints.begin_grace(), Instant::now());
             }
             Stage::Waiting(period, _) => {
                 if !self.hints.has_passed(period) {
                     return false;
                 }
-                self.release.stage = Stage::Punching;
+                self.budget.release.stage = Stage::Punching;
             }
             Stage::Punching => match self.punch_next() {
-                Ok(0) => self.release.stage = Stage::Idle,
+                Ok(0) => self.budget.release.stage = Stage::Idle,
                 Ok(bytes) => self.counters.released_bytes += bytes,
                 Err(_) => {
-                    self.release.stage = Stage::Unsupported;
+                    self.budget.release.stage = Stage::Unsupported;
                     self.heap.pool.recall();
                 }
             },

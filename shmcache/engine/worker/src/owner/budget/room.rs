@@ -94,28 +94,17 @@ impl Owner {
             _ => self.memory_limit().saturating_add(old.map_or(0, |old| self.bytes_of(&old))),
         };
         // A lowered limit sinks with each write, too: the next one evicts twice the bytes that it takes.
-        self.ceiling_bytes = self.ceiling_bytes.saturating_sub(needed);
-        let needed_before = self.kept.len();
-        replaced
-            .filter(|_| old.is_some())
-            .into_iter()
-            .for_each(|old| self.keep(old.key));
-        let result = if !is_large {
-            // For the moment it is beside the old value, whatever the limit.
-            self.evict_until(needed, limit).and_then(|()| self.allocate_small(bytes))
-        } else if self.may_allocate(needed, Shape::Run, limit) {
-            self.evict_until(needed, limit)
-                .and_then(|()| self.allocate_large(bytes, replaced))
-        } else {
-            Err(self.lack(needed))
-        };
-        self.kept.truncate(needed_before);
-        result
-    }
-
-    /// Do not evict this key before the command ends.
-    pub fn keep(&mut self, key: &[u8]) {
-        self.kept.push(SmallVec::from_slice(key));
+        self.budget.ceiling_bytes = self.budget.ceiling_bytes.saturating_sub(needed);
+        self.keeping(replaced.filter(|_| old.is_some()).map(|old| old.key), |owner| {
+            if !is_large {
+                // For the moment it is beside the old value, whatever the limit.
+                owner.evict_until(needed, limit).and_then(|()| owner.allocate_small(bytes))
+            } else if owner.may_allocate(needed, Shape::Run, limit) {
+                owner.evict_until(needed, limit).and_then(|()| owner.allocate_large(bytes, replaced))
+            } else {
+                Err(owner.lack(needed))
+            }
+        })
     }
 
     fn old_value(&self, replaced: Option<Replaced>) -> Option<Found> {
@@ -193,7 +182,7 @@ impl Owner {
         }
         if let Some(old) = old.filter(|_| old_bytes > MAX_SLAB_ENTRY_BYTES) {
             // Its elements have been copied, or are not wanted.
-            self.pinned.clear();
+            self.unpin_collections();
             self.erase(&old, Effect::Delete);
             self.must_complete();
         }
@@ -310,10 +299,8 @@ impl Owner {
     /// Delete the value that a key has until it gets a new one, which is now certain to follow. `link` opens the bucket again.
     fn take_out(&mut self, old: &Found, origin: Origin) {
         let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(old.offset));
-        let event = self.event;
-        self.event = if is_move(event) { event } else { 0 };
-        self.stage_delete(&key, Effect::Delete, origin, false);
-        self.event = event;
+        let event = if is_move(self.event()) { self.event() } else { 0 };
+        self.with_event(event, |owner| owner.stage_delete(&key, Effect::Delete, origin, false));
         self.log.commit();
         pass(FailPoint::LogPublished);
         self.map.store(header::CLOSED_BUCKET, old.place.bucket + 1);
@@ -367,7 +354,7 @@ impl Owner {
         if missing == 0 {
             return true;
         }
-        if needed > limit || !self.evicts() && self.tombstones == 0 && !self.collections.is_any_dying() {
+        if needed > limit || !self.evicts() && self.tally.tombstones == 0 && !self.collections.is_any_dying() {
             return false;
         }
         let buckets = self.index.state.buckets();
@@ -405,7 +392,7 @@ impl Owner {
 
     /// Whether this owner evicts living keys.
     pub(crate) fn evicts(&self) -> bool {
-        !self.replica && self.evictor.policy != Policy::NoEviction
+        !self.is_replica() && self.evictor.policy != Policy::NoEviction
     }
 
     /// Whether the entry of this word would go if everything went that may.
@@ -428,7 +415,7 @@ impl Owner {
 
     /// Whether the command or the group under way works with this key, or a view or a slot move does.
     pub(in crate::owner) fn is_needed(&self, offset: Offset, meta: Meta) -> bool {
-        self.kept.iter().any(|kept| kept.as_slice() == self.key_at(offset))
+        self.is_kept(offset)
             || self.is_waiting(self.key_at(offset))
             || self.is_operand(self.key_at(offset))
             || meta.is_collection() && rooted_at(&self.map, offset.0).is_some_and(|id| self.is_collection_needed(id))

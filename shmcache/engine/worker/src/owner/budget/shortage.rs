@@ -3,11 +3,10 @@
 //! A unit that may wait is refused with OOM like any other, which undoes it. `commands/suspended.rs` then takes that result back.
 
 use super::admission::Reserve;
+use crate::owner::execution::needed::Needed;
 use crate::owner::Owner;
 use protocol::{Fail, Refused};
 use shm::layout::PAGE_BYTES;
-use shm::parts::CollectionId;
-use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
 /// A write evicts for itself up to so many entries of average size, and so many bytes. It also takes so many bytes from the system.
@@ -36,8 +35,7 @@ pub struct Shortage {
     /// The size of its entry, if pages side by side are to be cleared for it; else 0.
     pub(super) run_bytes: u64,
     /// What the write was working on: see `Owner::is_needed`.
-    pub(in crate::owner) kept: SmallVec<[SmallVec<[u8; 64]>; 2]>,
-    pub(in crate::owner) pinned: SmallVec<[CollectionId; 4]>,
+    pub(super) needed: Needed,
 }
 
 /// What a write allocates.
@@ -58,10 +56,9 @@ pub struct MayWait {
 }
 
 #[derive(Default)]
-pub struct Shortages {
-    /// None unless a worker takes suspended jobs; else whether it can borrow.
-    pub can_borrow: Option<bool>,
-    pub(crate) may_wait: MayWait,
+pub(super) struct Shortages {
+    can_borrow: Option<bool>,
+    may_wait: MayWait,
     /// `Owner::effects` before the running unit.
     effects: u64,
     /// Why `may_allocate` has said no, if it did the last time.
@@ -70,8 +67,7 @@ pub struct Shortages {
     largest: Option<Shortage>,
     /// Whether the unit's last refusal can be waited for; None before the first.
     verdict: Option<bool>,
-    /// The running unit leaves nothing, and runs again.
-    pub(crate) must_wait: bool,
+    pub must_wait: bool,
     /// Of a part of another worker's transaction, with that transaction's time.
     asked: Option<(u64, Shortage)>,
     /// Until then small writes are refused without an attempt to borrow.
@@ -86,38 +82,72 @@ fn larger(one: Option<Shortage>, other: Shortage) -> Option<Shortage> {
         .max_by_key(|shortage| (shortage.needed_bytes, shortage.wanted_bytes))
 }
 
-impl Shortages {
+impl Owner {
     /// The running unit may have effects that `Owner::effects` does not count.
     pub(crate) fn note_effects(&mut self) {
-        self.effects = u64::MAX;
+        self.budget.shortages.effects = u64::MAX;
     }
 
     /// Whether `end_unit` has anything to do.
     #[inline]
     pub(crate) fn has_refusal(&self) -> bool {
-        self.verdict.is_some()
+        self.budget.shortages.verdict.is_some()
     }
 
     /// Whether the unit waits, and its shortage if that is in this shard.
     pub(crate) fn end_unit(&mut self) -> (bool, Option<Shortage>) {
-        self.verdict = None;
-        (std::mem::take(&mut self.must_wait), self.largest.take())
+        self.budget.shortages.verdict = None;
+        (
+            std::mem::take(&mut self.budget.shortages.must_wait),
+            self.budget.shortages.largest.take(),
+        )
     }
 
     /// Whether the allocation that has just failed would succeed by evicting.
     pub(in crate::owner) fn is_deferred(&self) -> bool {
-        self.latest.as_ref().is_some_and(|latest| latest.needed_bytes == 0)
+        self.budget
+            .shortages
+            .latest
+            .as_ref()
+            .is_some_and(|latest| latest.needed_bytes == 0)
     }
 
     pub fn note_failed_borrow(&mut self, refusal: String, pause: Duration) {
-        (self.refusal, self.paused_until) = (refusal, self.paused_until.max(Some(Instant::now() + pause)));
+        (self.budget.shortages.refusal, self.budget.shortages.paused_until) =
+            (refusal, self.budget.shortages.paused_until.max(Some(Instant::now() + pause)));
     }
-}
 
-impl Owner {
+    /// The worker takes suspended jobs from now on.
+    pub fn allow_suspension(&mut self, can_borrow: bool) {
+        self.budget.shortages.can_borrow = Some(can_borrow);
+    }
+
+    /// None unless the worker takes suspended jobs.
+    #[inline]
+    pub(crate) fn can_borrow(&self) -> Option<bool> {
+        self.budget.shortages.can_borrow
+    }
+
+    /// Whether the running unit leaves nothing, and runs again.
+    #[inline]
+    pub(crate) fn must_wait(&self) -> bool {
+        self.budget.shortages.must_wait
+    }
+
+    #[inline]
+    pub(in crate::owner) fn cancel_wait(&mut self) {
+        self.budget.shortages.must_wait = false;
+    }
+
+    /// No write waits for room until the next `begin_unit`.
+    #[inline]
+    pub(crate) fn forbid_waits(&mut self) {
+        self.budget.shortages.may_wait = MayWait::default();
+    }
+
     #[inline]
     pub(crate) fn begin_unit(&mut self, may_wait: MayWait) {
-        (self.shortages.may_wait, self.shortages.effects) = (may_wait, self.effects());
+        (self.budget.shortages.may_wait, self.budget.shortages.effects) = (may_wait, self.effects());
     }
 
     /// Counts the log's records, without those of eviction and expiry.
@@ -131,13 +161,13 @@ impl Owner {
 
     /// Whether the running unit has changed nothing so far.
     pub(in crate::owner) fn can_repeat(&self) -> bool {
-        self.shortages.effects == self.effects()
+        self.budget.shortages.effects == self.effects()
     }
 
     /// The records since `can_repeat` gave this answer have changed no key's content.
     pub(in crate::owner) fn disregard_records(&mut self, could_repeat: bool) {
         if could_repeat {
-            self.shortages.effects = self.effects();
+            self.budget.shortages.effects = self.effects();
         }
     }
 
@@ -152,18 +182,18 @@ impl Owner {
             0
         };
         let must_move =
-            || run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes + at_once_bytes && !self.has_run(run_bytes);
-        let is_sudden = bytes >= LARGE_WRITE_BYTES.max(self.memory_bytes / SUDDEN_DIVISOR);
-        let asks_first = missing > 0 && is_sudden && self.shortages.can_borrow == Some(true);
+            || run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes() + at_once_bytes && !self.has_run(run_bytes);
+        let is_sudden = bytes >= LARGE_WRITE_BYTES.max(self.memory_bytes() / SUDDEN_DIVISOR);
+        let asks_first = missing > 0 && is_sudden && self.budget.shortages.can_borrow == Some(true);
         let must_evict = || self.evicts() && (missing > at_once_bytes || asks_first || must_move());
         // The kernel takes several times as long to provide new pages as the write takes to fill them.
         let must_take = || {
-            let fits = run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes;
+            let fits = run_bytes > 0 && used_bytes + run_bytes <= self.memory_bytes();
             fits && self.pages_to_take(run_bytes).count() as u64 * PAGE_BYTES > AT_ONCE_BYTES_MAX
         };
-        self.shortages.latest = if bytes <= limit && self.may_defer() && (must_evict() || must_take()) {
+        self.budget.shortages.latest = if bytes <= limit && self.may_defer() && (must_evict() || must_take()) {
             // The old value counts as room, if `limit` says so.
-            let wanted_bytes = (used_bytes + bytes + MARGIN_BYTES).saturating_sub(limit - self.memory_bytes);
+            let wanted_bytes = (used_bytes + bytes + MARGIN_BYTES).saturating_sub(limit - self.memory_bytes());
             Some(Shortage {
                 needed_bytes: 0,
                 wanted_bytes: wanted_bytes.max(1),
@@ -180,17 +210,17 @@ impl Owner {
             shortage.wanted_bytes += rounding;
             Some(shortage)
         };
-        self.shortages.latest.is_none()
+        self.budget.shortages.latest.is_none()
     }
 
     fn at_once_bytes(&self) -> u64 {
-        (self.used_bytes() / (self.keys + self.parts).max(1) * AT_ONCE_ENTRIES_MAX).min(AT_ONCE_BYTES_MAX)
+        (self.used_bytes() / (self.tally.keys + self.tally.parts).max(1) * AT_ONCE_ENTRIES_MAX).min(AT_ONCE_BYTES_MAX)
     }
 
     /// Running a script twice may take longer than evicting. A command with a reserve would use that instead of failing.
     fn may_defer(&self) -> bool {
-        let may_wait = self.shortages.may_wait.to_evict && self.can_repeat();
-        may_wait && !self.in_script && self.granted_reserve() == Reserve::None && self.walk.is_none()
+        let may_wait = self.budget.shortages.may_wait.to_evict && self.can_repeat();
+        may_wait && !self.in_script() && self.granted_reserve() == Reserve::None && self.walk.is_none()
     }
 
     /// Before memory is filled for a value: refuse one that the shard cannot hold.
@@ -198,13 +228,13 @@ impl Owner {
         if bytes <= self.granted_bytes() {
             return Ok(());
         }
-        let missing = self.used_bytes().saturating_add(bytes).saturating_sub(self.memory_bytes);
-        self.shortages.latest = Some(self.shortage(bytes, missing));
+        let missing = self.used_bytes().saturating_add(bytes).saturating_sub(self.memory_bytes());
+        self.budget.shortages.latest = Some(self.shortage(bytes, missing));
         Err(Refused::LargerThanMemory)
     }
 
     fn shortage(&self, bytes: u64, missing: u64) -> Shortage {
-        let limit = self.memory_bytes;
+        let limit = self.memory_bytes();
         let wanted_bytes = limit + missing + MARGIN_BYTES;
         let needed_bytes = match self.evicts() {
             // All other keys may go. If they cannot, the next attempt finds that out.
@@ -212,15 +242,13 @@ impl Owner {
             true => wanted_bytes.max(limit + limit / STEP_DIVISOR),
             false => wanted_bytes,
         };
-        let (kept, pinned) = (self.kept.clone(), self.pinned.clone());
         Shortage {
             needed_bytes,
             wanted_bytes,
             is_large: bytes >= LARGE_WRITE_BYTES,
             used_bytes: self.used_bytes(),
             run_bytes: 0,
-            kept,
-            pinned,
+            needed: self.save_needed(),
         }
     }
 
@@ -230,13 +258,18 @@ impl Owner {
         if fail.code != "OOM" {
             return;
         }
-        let excess = self.used_bytes().saturating_sub(self.memory_bytes);
-        let shortage = self.shortages.latest.take().unwrap_or_else(|| self.shortage(0, excess));
+        let excess = self.used_bytes().saturating_sub(self.memory_bytes());
+        let shortage = self
+            .budget
+            .shortages
+            .latest
+            .take()
+            .unwrap_or_else(|| self.shortage(0, excess));
         let may_wait = shortage.needed_bytes == 0 || self.may_borrow(shortage.is_large);
-        let (shortages, now_us) = (&mut self.shortages, self.now_us);
+        let (is_asked, now_us, shortages) = (self.is_asked(), self.now_us, &mut self.budget.shortages);
         if may_wait {
             shortages.largest = larger(shortages.largest.take(), shortage);
-        } else if self.is_asked {
+        } else if is_asked {
             let same = shortages.asked.take().filter(|(at_us, _)| *at_us == now_us);
             shortages.asked = larger(same.map(|(_, asked)| asked), shortage).map(|asked| (now_us, asked));
         }
@@ -248,7 +281,7 @@ impl Owner {
     fn may_borrow(&self, is_large: bool) -> bool {
         let Shortages {
             may_wait, paused_until, ..
-        } = &self.shortages;
+        } = &self.budget.shortages;
         may_wait.to_borrow && (is_large || may_wait.is_large || paused_until.is_none_or(|until| self.time() >= until))
     }
 
@@ -259,16 +292,17 @@ impl Owner {
             return false;
         }
         // Without a verdict, another shard has refused.
-        let can_wait = self.shortages.verdict.unwrap_or_else(|| self.may_borrow(false));
+        let can_wait = self.budget.shortages.verdict.unwrap_or_else(|| self.may_borrow(false));
         let is_deferred = self
+            .budget
             .shortages
             .largest
             .as_ref()
             .is_some_and(|largest| largest.needed_bytes == 0);
         if can_wait && (is_undone || is_deferred || self.can_repeat()) {
-            (self.shortages.verdict, self.shortages.must_wait) = (Some(true), true);
+            (self.budget.shortages.verdict, self.budget.shortages.must_wait) = (Some(true), true);
         }
-        self.shortages.must_wait
+        self.budget.shortages.must_wait
     }
 
     /// The shortage of a unit that has been undone. It may have failed long before its end, so it asks for more.
@@ -285,6 +319,7 @@ impl Owner {
     pub fn take_asked_shortage(&mut self) -> Option<Shortage> {
         self.set_time();
         let asked = self
+            .budget
             .shortages
             .asked
             .take()
@@ -300,10 +335,10 @@ impl Owner {
         let mut message = format!(
             "{}. The shard's limit is {:.1}MB",
             fail.message,
-            self.memory_bytes as f64 / f64::from(1 << 20)
+            self.memory_bytes() as f64 / f64::from(1 << 20)
         );
-        if !self.shortages.refusal.is_empty() {
-            message += &format!(", and it cannot borrow enough: {}", self.shortages.refusal);
+        if !self.budget.shortages.refusal.is_empty() {
+            message += &format!(", and it cannot borrow enough: {}", self.budget.shortages.refusal);
         }
         Fail {
             message: message.into(),

@@ -47,7 +47,7 @@ impl Owner {
     /// Whether this shard takes writes concurrently with other instances.
     #[inline]
     pub fn is_active_active(&self) -> bool {
-        self.node != 0 && !self.replica
+        self.node() != 0 && !self.is_replica()
     }
 
     /// The root at `old` has left the index, replaced by the entry at `new` or deleted.
@@ -78,7 +78,10 @@ impl Owner {
                 continue;
             }
             if self.deleted_to(collection) < stamp {
-                let origin = Origin { stamp, node: self.node };
+                let origin = Origin {
+                    stamp,
+                    node: self.node(),
+                };
                 let tombstone = self.new_tombstone(&tombstone_key(collection), origin);
                 self.log_collection_tombstone(collection, origin, tombstone);
             }
@@ -88,10 +91,8 @@ impl Owner {
 
     fn log_collection_tombstone(&mut self, collection: CollectionId, origin: Origin, tombstone: Option<Offset>) {
         let key = tombstone_key(collection);
-        let event = std::mem::take(&mut self.event);
         self.hold_slot(&key);
-        self.stage_delete(&key, Effect::Delete, origin, false);
-        self.event = event;
+        self.with_event(0, |owner| owner.stage_delete(&key, Effect::Delete, origin, false));
         self.log.commit();
         pass(FailPoint::LogPublished);
         if let Some(offset) = tombstone {

@@ -75,13 +75,13 @@ impl Owner {
         let Some(mut load) = self.dropped.load.take() else {
             return true;
         };
-        if !self.replica && !self.is_active_active() {
+        if !self.is_replica() && !self.is_active_active() {
             self.condemn_rootless();
         }
         while self.free_dying() {}
         let dropped = self.dropped.ids.len();
         self.dropped.ids.retain(|id| !load.persistent.contains(id));
-        let is_wasteful = dropped > 0 && self.used_bytes() < self.memory_bytes - self.memory_bytes / WASTED_DIVISOR;
+        let is_wasteful = dropped > 0 && self.used_bytes() < self.memory_bytes() - self.memory_bytes() / WASTED_DIVISOR;
         if load.is_second_pass || self.dropped.ids.len() == dropped && !is_wasteful {
             self.dropped = Dropped::default();
             return true;
@@ -112,7 +112,10 @@ impl Owner {
     /// Whether a record writes a subkey of a dropped collection.
     #[inline]
     pub(in crate::owner) fn is_for_dropped_subkey(&self, record: &Record) -> bool {
-        !self.dropped.ids.is_empty() && !self.replica && is_part_key(record.key) && self.dropped.ids.contains(&id_in(record.key))
+        !self.dropped.ids.is_empty()
+            && !self.is_replica()
+            && is_part_key(record.key)
+            && self.dropped.ids.contains(&id_in(record.key))
     }
 
     /// Before a record is applied: whether it writes the root of a dropped collection. Any other collection whose root it writes
@@ -130,7 +133,7 @@ impl Owner {
                 load.persistent.remove(&id);
             }
         }
-        self.operands.add_collection(id);
+        self.add_collection_operand(id);
         self.dropped.ids.contains(&id)
     }
 
@@ -168,7 +171,7 @@ impl Owner {
                 .dropped
                 .load
                 .as_ref()
-                .is_some_and(|load| self.memory_bytes < load.limit_bytes_max);
+                .is_some_and(|load| self.memory_bytes() < load.limit_bytes_max);
             if searches && can_borrow && self.dropped.rootless.len() == 1 {
                 self.dropped.rootless.clear();
             }
@@ -194,11 +197,10 @@ impl Owner {
         self.review_loaded_at_eviction();
         self.collections.condemn(id);
         if self.dropped.ids.insert(id) && !self.is_loading() {
+            let remembered_max = (self.memory_bytes() / LIMIT_BYTES_PER_REMEMBERED) as usize;
             let Dropped { ids, history, .. } = &mut self.dropped;
             history.push_back(id);
-            let excess = history
-                .len()
-                .saturating_sub((self.memory_bytes / LIMIT_BYTES_PER_REMEMBERED) as usize);
+            let excess = history.len().saturating_sub(remembered_max);
             history.drain(..excess).for_each(|oldest| _ = ids.remove(&oldest));
         }
     }

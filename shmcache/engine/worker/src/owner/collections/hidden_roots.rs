@@ -75,9 +75,7 @@ impl Owner {
         };
         self.fill_entry(offset, meta, &key, &hidden.to_value(), self.now_ms + self.tombstone_life_ms);
         self.map.set_stamp(offset, origin.stamp);
-        let before = std::mem::replace(&mut self.event, event("del"));
-        self.stage_delete(&key, effect, origin, false);
-        self.event = before;
+        self.with_event(event("del"), |owner| owner.stage_delete(&key, effect, origin, false));
         self.log.commit();
         pass(FailPoint::LogPublished);
         self.counters.expired += (effect == Effect::Expired) as u64;
@@ -104,10 +102,8 @@ impl Owner {
         };
         self.fill_entry(offset, meta, &key, &value, root.deadline);
         self.map.set_stamp(offset, origin.stamp);
-        let before = std::mem::take(&mut self.event);
         // It takes the tombstone's place in the index, so nothing can refuse it.
-        let _ = self.put_entry(&key, &value, offset, origin, root.deadline);
-        self.event = before;
+        let _ = self.with_event(0, |owner| owner.put_entry(&key, &value, offset, origin, root.deadline));
     }
 
     /// The hidden root of this collection, if the key still has it.

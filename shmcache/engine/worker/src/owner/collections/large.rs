@@ -34,8 +34,6 @@ pub struct CompactLimits {
 }
 
 const STREAM_NODE_ENTRIES: usize = 100;
-/// The list of pinned collections is searched linearly. A command's further collections become operands.
-const PINNED_MAX: usize = 16;
 /// What a part takes beside name and value: head and name of its entry, its share of the index, its item in the order, rounding.
 pub(in crate::owner) const PART_BYTES: u64 = 80;
 
@@ -203,23 +201,6 @@ impl Owner {
         }
     }
 
-    /// Keep a collection from being evicted until the command ends.
-    fn pin(&mut self, id: CollectionId) {
-        if self.pinned.len() >= PINNED_MAX {
-            self.note_collection_operand(id);
-        } else if !self.pinned.contains(&id) {
-            self.pinned.push(id);
-        }
-    }
-
-    /// A command ends.
-    #[inline]
-    pub fn unpin(&mut self) {
-        self.evictor.end_command();
-        self.pinned.clear();
-        self.kept.clear();
-    }
-
     /// A compact collection's elements.
     pub fn small(&self, entry: &Entry) -> Compact<'_> {
         static NOTHING: [u8; 8] = [FORM_COMPACT, 0, 0, 0, 0, 0, 0, 0];
@@ -362,7 +343,7 @@ impl Owner {
     /// Write a large collection's root: make it visible, or say that it changed.
     pub fn put_root(&mut self, key: &[u8], large: &Large) -> Result<(), Refused> {
         // In place where nobody else writes, as a deadline (`set_deadline`): what may be another node's root must come with its value.
-        if self.node == 0 && !self.in_group() {
+        if self.node() == 0 && !self.in_group() {
             let found = self.index.find(&self.map, self.index.hash(key), key);
             if let Some(found) = found.filter(|found| self.is_root_of(found, large)) {
                 let origin = self.next_origin();

@@ -435,11 +435,11 @@ impl Owner {
             self.collections.root_linked(&self.map, to.0);
         }
         let old = from.filter(|(_, old)| old.is_part()).map(|(offset, _)| offset.0);
-        if (meta.is_part() || old.is_some()) && !self.committing {
+        if (meta.is_part() || old.is_some()) && !self.is_committing() {
             let new = meta.is_part().then_some(to.0);
             self.collections.reorder(&self.map, old, new, self.now_ms);
         }
-        if meta.is_part() && self.event == shm::events::IMPORTED {
+        if meta.is_part() && self.event() == shm::events::IMPORTED {
             let id = self.part_id(to);
             if let Some(known) = self.collections.by_id.get_mut(&id) {
                 known.is_imported = true;
@@ -470,7 +470,7 @@ impl Owner {
         if self.is_before_walk(bucket) {
             return self.forget_seen(offset, meta);
         }
-        if meta.is_part() && !self.committing {
+        if meta.is_part() && !self.is_committing() {
             self.collections.reorder(&self.map, Some(offset.0), None, self.now_ms);
         } else if meta.is_collection() {
             self.collections.root_unlinked(&self.map, offset.0, !is_peer);
@@ -529,7 +529,7 @@ impl Owner {
     pub(super) fn free_dying(&mut self) -> bool {
         let (mut freed, mut passed) = (0, 0);
         while let (true, Some(&id)) = (freed < FREE_SLICE && passed < self.collections.dying.len(), self.collections.dying.front()) {
-            if self.pinned.contains(&id) {
+            if self.is_pinned(id) {
                 // The command under way still reads it, and may need the memory of those behind it.
                 self.collections.dying.rotate_left(1);
                 passed += 1;
@@ -539,7 +539,7 @@ impl Owner {
                 self.collections.foreign.extend(self.collections.dying.pop_front());
                 continue;
             }
-            if self.replica && self.collections.syncing.contains(&id.slot) {
+            if self.is_replica() && self.collections.syncing.contains(&id.slot) {
                 break;
             }
             // It may have been given a root again.
@@ -590,7 +590,7 @@ impl Owner {
 
     /// Now and then: collections that have been without a root for too long.
     pub(super) fn find_rootless(&mut self) {
-        if std::mem::take(&mut self.collections.is_search_due) && !self.replica && !self.is_active_active() {
+        if std::mem::take(&mut self.collections.is_search_due) && !self.is_replica() && !self.is_active_active() {
             self.condemn_rootless_soon();
         }
         if self.collections.dying.is_empty() {
@@ -614,15 +614,13 @@ impl Owner {
             self.hide_root(Offset(root), shm::log::Effect::Expired);
         } else if let Some(found) = self.found_at(Offset(root)) {
             let event = if found.meta.kind() == Kind::Hash { shm::events::HEXPIRED } else { 0 };
-            let outer = std::mem::replace(&mut self.event, event);
-            self.erase(&found, shm::log::Effect::Expired);
-            self.event = outer;
+            self.with_event(event, |owner| owner.erase(&found, shm::log::Effect::Expired));
         }
     }
 
     /// Whether the command or the records under way work on this collection.
     pub(super) fn is_collection_needed(&self, id: CollectionId) -> bool {
-        self.pinned.contains(&id) || self.operands.has_collection(id) || self.is_persistent(id)
+        self.is_pinned(id) || self.is_collection_operand(id) || self.is_persistent(id)
     }
 
     pub(super) fn part_id(&self, offset: Offset) -> CollectionId {
@@ -657,8 +655,8 @@ impl Owner {
                 ));
             }
         }
-        if parts != self.parts || parts != self.collections.blocks.item_count() {
-            return Err(format!("{parts} parts in order, {} by count", self.parts));
+        if parts != self.tally.parts || parts != self.collections.blocks.item_count() {
+            return Err(format!("{parts} parts in order, {} by count", self.tally.parts));
         }
         Ok(())
     }

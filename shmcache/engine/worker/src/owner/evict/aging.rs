@@ -34,7 +34,7 @@ impl Owner {
                 }
             });
         }
-        if self.evictor.writes >= (self.keys / TICKS).max(8) {
+        if self.evictor.writes >= (self.tally.keys / TICKS).max(8) {
             self.evictor.writes = 0;
             self.evictor.clock = (self.evictor.clock + 1) & 0xff;
             self.map.store(header::MARK_CLOCK, self.evictor.clock);

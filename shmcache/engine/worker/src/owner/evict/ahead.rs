@@ -21,14 +21,14 @@ pub enum Pressure {
 impl Owner {
     /// One step towards the headroom. False if there is nothing to do.
     pub(in crate::owner) fn evict_ahead(&mut self) -> bool {
-        let headroom = self.memory_bytes / HEADROOM_DIVISOR;
-        let free = self.memory_bytes.saturating_sub(self.used_bytes());
+        let headroom = self.memory_bytes() / HEADROOM_DIVISOR;
+        let free = self.memory_bytes().saturating_sub(self.used_bytes());
         let wanted = match self.evictor.pressure {
             Pressure::None => return false,
             Pressure::Full => headroom / 2,
             Pressure::Evicting => headroom,
         };
-        if free > HEADROOMS_OF_ROOM * headroom || self.memory_bytes < LIMIT_BYTES_MIN || !self.evicts() {
+        if free > HEADROOMS_OF_ROOM * headroom || self.memory_bytes() < LIMIT_BYTES_MIN || !self.evicts() {
             self.evictor.pressure = Pressure::None;
             return false;
         }

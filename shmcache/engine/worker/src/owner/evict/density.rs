@@ -129,8 +129,8 @@ impl Owner {
     /// This entry is about to be evicted. Half of its memory pays for the ghosts, until all of them are paid for.
     pub(super) fn leave_ghost(&mut self, found: &Found) {
         let hash = self.index.hash_of(&self.map, found.offset);
-        let density = &mut self.evictor.density;
-        density.ghosts.fit(self.keys, self.memory_bytes, found.meta.entry_bytes() / 2);
+        let (limit_bytes, density) = (self.memory_bytes(), &mut self.evictor.density);
+        density.ghosts.fit(self.tally.keys, limit_bytes, found.meta.entry_bytes() / 2);
         if let Some(lost) = density
             .ghosts
             .insert(hash, self.hints.mark(self.index.mark_at(found.place.at)))
@@ -141,7 +141,7 @@ impl Owner {
 
     /// Give up the ghosts when most keys have gone, or the limit was lowered.
     pub(in crate::owner) fn review_ghosts(&mut self) {
-        if self.evictor.density.ghosts.is_too_large(self.keys, self.memory_bytes) {
+        if self.evictor.density.ghosts.is_too_large(self.tally.keys, self.memory_bytes()) {
             self.evictor.density.ghosts.clear();
         }
     }
@@ -163,7 +163,7 @@ impl Owner {
     #[inline(never)]
     fn sweep_marks(&mut self) {
         // A shard that is less than half full has shorter ticks, so that its marks tell idle times.
-        let turnover_bytes = self.memory_bytes.clamp(self.used_bytes(), 2 * self.used_bytes());
+        let turnover_bytes = self.memory_bytes().clamp(self.used_bytes(), 2 * self.used_bytes());
         let density = &mut self.evictor.density;
         let sizes = [self.index.state.buckets(), self.heap.slab_numbers(), density.ghosts.sets()];
         let whole = (turnover_bytes / TICKS_PER_TURNOVER).max(sizes.iter().sum::<u64>().div_ceil(SWEPT_PER_BYTE_MAX));
@@ -187,7 +187,7 @@ impl Owner {
             density.begin_tick(self.now_ms);
             self.counters.tick_began_ms = self.now_ms;
             if density.tick.is_multiple_of(TICKS_PER_UPDATE) {
-                density.update_ranks(&self.hints, self.keys);
+                density.update_ranks(&self.hints, self.tally.keys);
                 self.evictor.pool.clear();
             }
         }
@@ -225,13 +225,13 @@ impl Owner {
             .short_bytes()
             .or_else(|| self.heap.place_bytes(offset))
             .unwrap_or_else(|| entry_footprint(self.meta_of(offset).entry_bytes()));
-        let root = if self.parts > 0 {
+        let root = if self.tally.parts > 0 {
             rooted_at(&self.map, offset.0)
         } else {
             None
         };
         let subkeys = root.map_or(0, |id| self.collections.order(id).len() as u64);
-        let mean_bytes = || self.heap.used_bytes() / (self.keys + self.parts).max(1);
+        let mean_bytes = || self.heap.used_bytes() / (self.tally.keys + self.tally.parts).max(1);
         // A mark counts one hit a tick, however many there are. That would never pay for a large entry, so one that
         // is in use counts at most as an average one.
         let (age, uses) = (density_mark::age(mark), density_mark::uses(mark));

@@ -108,7 +108,7 @@ impl Owner {
     pub(in crate::owner) fn note_lock(&mut self, offset: Offset) {
         if let Some(lock) = self.lock_at(offset) {
             // A shard that has lent its free memory can get many locks before the memory is back.
-            let limit_bytes = self.memory_bytes.max(self.share_bytes());
+            let limit_bytes = self.memory_bytes().max(self.share_bytes());
             self.evictor.locks.insert(lock, limit_bytes, self.now_ms);
         }
     }

@@ -128,8 +128,8 @@ impl Owner {
         match self.walk {
             // The counts are estimates until the walk after an attach ends.
             Some(_) => u64::MAX,
-            None if self.evictor.policy.volatile_only() => self.expires,
-            None => self.keys,
+            None if self.evictor.policy.volatile_only() => self.tally.expires,
+            None => self.tally.keys,
         }
     }
 
@@ -187,8 +187,8 @@ impl Owner {
             return;
         }
         let is_idle = |candidate: &Candidate| candidate.score >= IDLE_SCORE;
-        let per_round = (self.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX) * self.evictor.samples;
-        for _ in 1..RECENT_SEEN_MAX.min(self.keys).div_ceil(per_round) {
+        let per_round = (self.tally.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX) * self.evictor.samples;
+        for _ in 1..RECENT_SEEN_MAX.min(self.tally.keys).div_ceil(per_round) {
             if self.evictor.pool.candidates.last().is_none_or(is_idle) {
                 break;
             }
@@ -204,7 +204,7 @@ impl Owner {
     /// Choose the next group of victims, from `samples` entries for each. `accepts` gets a way to read the entry.
     fn sample_once(&mut self, search: Search, accepts: impl Fn(&Owner, &dyn Fn() -> Found) -> bool) {
         let buckets = self.index.state.buckets();
-        let group = (self.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX);
+        let group = (self.tally.keys / KEYS_PER_VICTIM).clamp(1, GROUP_MAX);
         let mut pool = std::mem::take(&mut self.evictor.pool);
         let (pooled, salt) = (pool.candidates.len(), self.evictor.random());
         let seen = |pool: &Pool| (pool.candidates.len() - pooled) as u64;
@@ -268,7 +268,7 @@ impl Owner {
         let is_excluded = word.is_tombstone()
             || self.evictor.policy.volatile_only() && !word.has_deadline()
             // A collection is evicted whole, by its root.
-            || self.parts > 0 && (word.is_part() || self.meta_of(offset).is_part())
+            || self.tally.parts > 0 && (word.is_part() || self.meta_of(offset).is_part())
             || self.may_have_foreign() && self.is_foreign(offset)
             || self.heap.has_had_viewers() && self.heap.is_viewed(offset, self.meta_of(offset).entry_bytes());
         !is_excluded

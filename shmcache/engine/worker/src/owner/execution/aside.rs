@@ -6,14 +6,14 @@ use shm::layout::header;
 impl Owner {
     /// Do something in the open group, whatever memory it takes, and take all that it has written back.
     pub fn aside<T>(&mut self, work: impl FnOnce(&mut Owner) -> T) -> T {
-        let limit = std::mem::replace(&mut self.memory_bytes, u64::MAX);
         let mut result = None;
         // A failed command leaves the group as it was.
-        let _: Result<(), ()> = self.within(|owner| {
-            result = Some(work(owner));
-            Err(())
+        let _: Result<(), ()> = self.without_limit(|owner| {
+            owner.within(|owner| {
+                result = Some(work(owner));
+                Err(())
+            })
         });
-        self.memory_bytes = limit;
         self.heap.page_bound = self.page_bound(0);
         result.expect("the work is done")
     }

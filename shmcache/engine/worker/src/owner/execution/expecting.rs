@@ -21,8 +21,8 @@ pub struct Lately {
 impl Owner {
     #[inline]
     pub(in crate::owner) fn note_large(&mut self, key: &[u8], large: &Large) {
-        if self.lately.large.is_none_or(|known| known.collection() != large.collection()) {
-            self.lately = Lately {
+        if self.execution.lately.large.is_none_or(|known| known.collection() != large.collection()) {
+            self.execution.lately = Lately {
                 key: SmallVec::from_slice(key),
                 large: Some(*large),
             };
@@ -59,8 +59,8 @@ impl Owner {
     /// These commands come next, EXPECTED at most.
     #[inline]
     pub fn expect_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
-        let hashes = commands.filter_map(|head| match &self.lately.large {
-            Some(large) if head[1] == &self.lately.key[..] => self.part_hash(large, &head),
+        let hashes = commands.filter_map(|head| match &self.execution.lately.large {
+            Some(large) if head[1] == &self.execution.lately.key[..] => self.part_hash(large, &head),
             // EVAL and FCALL have their first key behind the script and a number.
             _ if matches!(head[0], [b'E', b'V', ..] | [b'F', b'C', ..]) => Some(self.index.hash(head[3])),
             // Nearly always a command's first argument is its key.

@@ -29,7 +29,7 @@ struct Spared {
 }
 
 #[derive(Default)]
-pub struct Operands {
+pub(super) struct Operands {
     /// Hashes of keys, and ids of collections.
     running: Hashes,
     /// They belong to a command outside a group, and outlast the groups that it opens.
@@ -39,33 +39,10 @@ pub struct Operands {
 }
 
 impl Operands {
-    pub(in crate::owner) fn add_collection(&mut self, collection: CollectionId) {
-        self.running.insert(collection.id);
-    }
-
-    pub(in crate::owner) fn has_collection(&self, collection: CollectionId) -> bool {
-        self.running.contains(&collection.id)
-    }
-
-    #[inline]
-    pub(in crate::owner) fn end_group(&mut self) {
-        if !self.is_of_command && !self.running.is_empty() {
-            self.clear();
-        }
-    }
-
     fn clear(&mut self) {
         self.is_of_command = false;
         self.running.clear();
         self.running.shrink_to(KEPT_HASHES_MAX);
-    }
-
-    pub(in crate::owner) fn spared_bytes(&self) -> u64 {
-        self.spared.values().map(|spared| spared.bytes).sum()
-    }
-
-    pub(in crate::owner) fn expire(&mut self, now_ms: u64) {
-        self.spared.retain(|_, spared| spared.until_ms > now_ms);
     }
 }
 
@@ -89,29 +66,56 @@ impl Owner {
             return;
         }
         let hash = self.index.hash(key);
-        if self.operands.running.len() < UNCHECKED_HASHES_MAX || self.index.find(&self.map, hash, key).is_some() {
-            self.operands.running.insert(hash);
-            self.operands.is_of_command |= !self.in_group();
+        if self.execution.operands.running.len() < UNCHECKED_HASHES_MAX || self.index.find(&self.map, hash, key).is_some() {
+            self.execution.operands.running.insert(hash);
+            self.execution.operands.is_of_command |= !self.in_group();
         }
     }
 
     /// The same for a large collection, with or without a root.
     pub(in crate::owner) fn note_collection_operand(&mut self, collection: CollectionId) {
-        self.operands.add_collection(collection);
-        self.operands.is_of_command |= !self.in_group();
+        self.add_collection_operand(collection);
+        self.execution.operands.is_of_command |= !self.in_group();
+    }
+
+    /// Do not evict this collection before the records that are being applied end.
+    pub(in crate::owner) fn add_collection_operand(&mut self, collection: CollectionId) {
+        self.execution.operands.running.insert(collection.id);
+    }
+
+    pub(in crate::owner) fn is_collection_operand(&self, collection: CollectionId) -> bool {
+        self.execution.operands.running.contains(&collection.id)
+    }
+
+    #[inline]
+    pub(in crate::owner) fn end_group_operands(&mut self) {
+        if !self.execution.operands.is_of_command && !self.execution.operands.running.is_empty() {
+            self.execution.operands.clear();
+        }
+    }
+
+    pub(in crate::owner) fn spared_bytes(&self) -> u64 {
+        self.execution.operands.spared.values().map(|spared| spared.bytes).sum()
+    }
+
+    pub(in crate::owner) fn expire_spared(&mut self) {
+        self.execution
+            .operands
+            .spared
+            .retain(|_, spared| spared.until_ms > self.now_ms);
     }
 
     /// A command has ended.
     #[inline]
     pub(crate) fn release_operands(&mut self) {
-        if self.operands.is_of_command && !self.in_group() {
-            self.operands.clear();
+        if self.execution.operands.is_of_command && !self.in_group() {
+            self.execution.operands.clear();
         }
     }
 
     /// Whether the running unit, or one that waits, works with this key.
     pub(in crate::owner) fn is_operand(&self, key: &[u8]) -> bool {
-        let Operands { running, spared, .. } = &self.operands;
+        let Operands { running, spared, .. } = &self.execution.operands;
         if running.is_empty() && spared.is_empty() {
             return false;
         }
@@ -134,9 +138,9 @@ impl Owner {
             }
         }
         if spared.hashes.is_empty() {
-            self.operands.spared.remove(&token);
+            self.execution.operands.spared.remove(&token);
         } else {
-            self.operands.spared.insert(token, spared);
+            self.execution.operands.spared.insert(token, spared);
         }
         self.publish_figures();
     }

@@ -82,7 +82,6 @@ impl Owner {
         let used_bytes = map.load(header::USED_BYTES).saturating_sub(marks_bytes);
         let mut heap = Heap::unknown(&mut map, used_bytes).ok_or_else(|| OwnError::Damaged("the page table is impossible".into()))?;
         heap.pins = Table::own(&map, hints_fd)?;
-        let keys = map.load(header::KEYS);
 
         let mut last_stamp = map.load(header::LAST_STAMP);
         let mut seq = map.load(header::APPLIED_SEQ);
@@ -92,29 +91,28 @@ impl Owner {
         }
         let deadlines = Deadlines::new(map.load(header::CREATED_MS).min(now_ms()), index.state.buckets(), false);
         let log = LogWriter::attach(log_map, seq);
-        let mut owner = Owner::assemble(map, heap, index, hints, log, deadlines, recovery, keys, last_stamp, begun);
+        let mut owner = Owner::assemble(map, heap, index, hints, log, deadlines, recovery, last_stamp, begun);
         owner.resolved = resolved;
         for page in owner.hints.find_heap_marks() {
             owner.heap.idle_marks_mut().note(page);
         }
         // Redoing needs no more memory than the limit had granted, but must not evict before all of it is done.
-        (owner.walk, owner.has_loaded_data) = (Some(Walk::default()), true);
+        owner.walk = Some(Walk::default());
+        owner.note_loaded_data();
         (owner.heap.page_limit, owner.heap.page_bound) = (u64::MAX, u64::MAX);
-        let limit = std::mem::replace(&mut owner.memory_bytes, u64::MAX);
         // Of what was linked in part readers are to see nothing before all of it is.
         let intents = owner.intents_of(records(&redo).flatten().map(|(record, _)| record.key));
         owner.set_intents(owner.intents.with(intents));
         for (record, _) in records(&redo).flatten() {
-            owner.redo(&record)?;
+            owner.without_limit(|owner| owner.redo(&record))?;
             owner.recovery.redone_records += 1;
         }
-        owner.memory_bytes = limit;
         owner.limit_pages();
         owner.note_attached();
         owner.applied();
         owner.set_intents(Intents::default());
         owner.publish_gauges();
-        owner.recovery.keys = owner.keys;
+        owner.recovery.keys = owner.tally.keys;
         owner.recovery.duration_us = begun.elapsed().as_micros() as u64;
         owner.serve();
         Ok(owner)

@@ -3,6 +3,7 @@
 
 use crate::index::Moved;
 use crate::owner::slots::census::Home;
+use crate::owner::tally::Tally;
 use crate::owner::Owner;
 use shm::databases::Counts;
 use shm::layout::chain::MAX_CHAIN;
@@ -22,10 +23,7 @@ const LEARNED_PARTS: usize = 4096;
 #[derive(Default)]
 pub struct Walk {
     pub next_bucket: u64,
-    pub keys: u64,
-    pub expires: u64,
-    pub tombstones: u64,
-    pub parts: u64,
+    tally: Tally,
     /// `find_parts` was here: the orders of all collections are known, and are kept up to date wherever the walk is.
     pub knows_parts: bool,
 }
@@ -52,35 +50,25 @@ impl Owner {
 
     /// Walk some buckets on. True if there are more. An error says how the region contradicts itself.
     pub fn walk_slice(&mut self, buckets: u64) -> Result<bool, String> {
-        let Some(Walk { next_bucket, .. }) = self.walk else {
+        let Some(Walk { next_bucket, mut tally, .. }) = self.walk else {
             return Ok(false);
         };
         let all = self.index.state.buckets();
         let end = (next_bucket + buckets).min(all);
-        let mut counts = [0; 4];
         for bucket in next_bucket..end {
             self.index.expect_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(all - 1));
-            for (sum, more) in counts.iter_mut().zip(self.walk_bucket(bucket)?) {
-                *sum += more;
-            }
+            self.walk_bucket(bucket, &mut tally)?;
         }
         if let Some(walk) = &mut self.walk {
-            walk.next_bucket = end;
-            walk.keys += counts[0];
-            walk.tombstones += counts[1];
-            walk.parts += counts[2];
-            walk.expires += counts[3];
+            (walk.next_bucket, walk.tally) = (end, tally);
             if end == all {
-                self.keys = walk.keys;
-                self.expires = walk.expires;
-                self.tombstones = walk.tombstones;
-                self.parts = walk.parts;
+                self.tally = tally;
                 self.walk = None;
                 self.heap.become_sure(&mut self.map);
                 self.note_attached();
                 if self.is_active_active() {
                     self.resume_deletions();
-                } else if !self.replica {
+                } else if !self.is_replica() {
                     // What a kill left of collections that were being made or freed.
                     self.condemn_rootless_soon();
                 }
@@ -146,11 +134,10 @@ impl Owner {
         Err(format!("the chain of bucket {bucket} has no end"))
     }
 
-    /// Keys, tombstones and parts of a bucket, and keys with a deadline.
-    fn walk_bucket(&mut self, bucket: u64) -> Result<[u64; 4], String> {
+    /// Learn the entries of a bucket, and add them to `tally`.
+    fn walk_bucket(&mut self, bucket: u64, tally: &mut Tally) -> Result<(), String> {
         let mut words = SmallVec::<[IndexWord; 16]>::new();
         self.each_word(bucket, |word| words.push(word))?;
-        let (mut keys, mut tombstones, mut parts, mut expires) = (0, 0, 0, 0);
         for word in words {
             if word.is_link() {
                 self.heap.see(word.offset(), || word.offset().bucket_bytes());
@@ -159,11 +146,11 @@ impl Owner {
             let (meta, home) = (self.meta_of(word.offset()), self.home_at(word.offset()));
             self.count_in_census(home, meta, 1);
             match () {
-                _ if word.is_tombstone() => tombstones += 1,
-                _ if meta.is_part() => parts += 1,
+                _ if word.is_tombstone() => tally.tombstones += 1,
+                _ if meta.is_part() => tally.parts += 1,
                 _ => {
-                    keys += 1;
-                    expires += meta.has_deadline() as u64;
+                    tally.keys += 1;
+                    tally.expires += meta.has_deadline() as u64;
                     count(home.database, meta, 1, &mut self.databases);
                 }
             }
@@ -171,50 +158,25 @@ impl Owner {
             self.collection_seen(word.offset(), meta);
             self.note_lock(word.offset());
         }
-        Ok([keys, tombstones, parts, expires])
+        Ok(())
     }
 
     /// An entry was linked into this bucket.
     #[inline]
     pub(in crate::owner) fn entry_added(&mut self, bucket: u64, meta: Meta, home: Home) {
         self.count_entry(bucket, meta, home, 1);
-        let walk = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket);
-        if meta.is_tombstone() {
-            self.tombstones += 1;
-            walk.into_iter().for_each(|walk| walk.tombstones += 1);
-        } else if meta.is_part() {
-            self.parts += 1;
-            walk.into_iter().for_each(|walk| walk.parts += 1);
-        } else {
-            let expires = meta.has_deadline() as u64;
-            self.keys += 1;
-            self.expires += expires;
-            if let Some(walk) = walk {
-                walk.keys += 1;
-                walk.expires += expires;
-            }
+        self.tally.add(meta);
+        if let Some(walk) = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket) {
+            walk.tally.add(meta);
         }
     }
 
     #[inline]
     pub(in crate::owner) fn entry_removed(&mut self, bucket: u64, meta: Meta, home: Home) {
         self.count_entry(bucket, meta, home, -1);
-        let walk = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket);
-        // Saturating: an estimate until the walk is through.
-        if meta.is_tombstone() {
-            self.tombstones = self.tombstones.saturating_sub(1);
-            walk.into_iter().for_each(|walk| walk.tombstones -= 1);
-        } else if meta.is_part() {
-            self.parts = self.parts.saturating_sub(1);
-            walk.into_iter().for_each(|walk| walk.parts -= 1);
-        } else {
-            let expires = meta.has_deadline() as u64;
-            self.keys = self.keys.saturating_sub(1);
-            self.expires = self.expires.saturating_sub(expires);
-            if let Some(walk) = walk {
-                walk.keys -= 1;
-                walk.expires -= expires;
-            }
+        self.tally.remove(meta);
+        if let Some(walk) = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket) {
+            walk.tally.remove(meta);
         }
     }
 
@@ -222,10 +184,10 @@ impl Owner {
     #[inline]
     pub(in crate::owner) fn entries_moved(&mut self, bucket: u64, moved: Moved) {
         if let Some(walk) = self.walk.as_mut().filter(|walk| bucket < walk.next_bucket) {
-            walk.keys -= moved.keys;
-            walk.expires -= moved.expires;
-            walk.tombstones -= moved.tombstones;
-            walk.parts -= moved.parts;
+            walk.tally.keys -= moved.keys;
+            walk.tally.expires -= moved.expires;
+            walk.tally.tombstones -= moved.tombstones;
+            walk.tally.parts -= moved.parts;
             let mut offsets = SmallVec::<[Offset; 16]>::new();
             let last = self.index.state.buckets() - 1;
             self.index.for_each(&self.map, last, |_, word| offsets.push(word.offset()));
@@ -310,7 +272,7 @@ mod tests {
         run(&mut owner, &[b"DEL", b"list", b"hash"]);
         while owner.tick(std::time::Duration::from_millis(1)).expect("a sound region") {}
         owner.verify().unwrap();
-        assert_eq!(owner.parts, 3_000, "those of the sorted set");
+        assert_eq!(owner.tally.parts, 3_000, "those of the sorted set");
     }
 
     #[test]

@@ -15,11 +15,11 @@ const UNFENCED: u64 = 1;
 const RECLAIM_US: u64 = 2_000_000;
 
 #[derive(Default)]
-pub struct Fence {
+pub(super) struct Fence {
     /// The clock at the latest exact check.
     checked_us: u64,
     /// The result of the latest check. It does not change within a batch.
-    pub is_closed: bool,
+    is_closed: bool,
     /// The epoch at the latest check; 0 if the shard was fenced.
     epoch: u64,
     /// When the shard last resumed writing.
@@ -47,35 +47,32 @@ impl Fence {
     pub fn note_promotion(&mut self) {
         self.resumed_us = boot_us();
     }
-
-    pub fn note_gain(&mut self, slots: &SlotSet) {
-        let now_us = boot_us();
-        let recent = self.gained.take().filter(|(_, at_us)| now_us < at_us + RECLAIM_US);
-        self.gained = Some((recent.map_or_else(|| slots.clone(), |(recent, _)| recent.or(slots)), now_us));
-    }
 }
 
 impl Owner {
     /// The epoch in which the shard may write now; 0 if it is fenced.
     #[inline]
     pub fn lease_epoch(&mut self) -> u64 {
-        self.fence
-            .epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |_| boot_us())
+        self.role.fence.epoch_at(self.slots.cluster_region(), |_| boot_us())
     }
 
     /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
-        self.fence
-            .epoch_at(self.cluster.as_ref().map(|cluster| cluster.live.region()), |checked_us| {
-                checked_us
-            })
+        self.role.fence.epoch_at(self.slots.cluster_region(), |checked_us| checked_us)
+    }
+
+    /// The node has begun to serve these slots.
+    pub(in crate::owner) fn note_gained_slots(&mut self, slots: &SlotSet) {
+        let now_us = boot_us();
+        let recent = self.role.fence.gained.take().filter(|(_, at_us)| now_us < at_us + RECLAIM_US);
+        self.role.fence.gained = Some((recent.map_or_else(|| slots.clone(), |(recent, _)| recent.or(slots)), now_us));
     }
 
     /// The time that is left for holders to reclaim permits of a key which this shard does not know.
     pub fn reclaim_ms(&self, key: &[u8]) -> Option<u64> {
-        let gained = self.fence.gained.as_ref().filter(|(slots, _)| slots.has(slot_of(key)));
-        let since_us = self.fence.resumed_us.max(gained.map_or(0, |(_, at_us)| *at_us));
+        let gained = self.role.fence.gained.as_ref().filter(|(slots, _)| slots.has(slot_of(key)));
+        let since_us = self.role.fence.resumed_us.max(gained.map_or(0, |(_, at_us)| *at_us));
         if since_us == 0 {
             return None;
         }
@@ -85,12 +82,12 @@ impl Owner {
 
     /// The shard takes part in a batch that another shard has admitted.
     pub fn admit_part(&mut self) {
-        self.fence.is_closed = false;
+        self.role.fence.is_closed = false;
     }
 
     /// Whether the shard deletes expired keys and evicts.
     #[inline]
     pub(in crate::owner) fn removes_keys(&self) -> bool {
-        !self.replica && !self.fence.is_closed
+        !self.role.replica && !self.role.fence.is_closed
     }
 }

@@ -1,5 +1,66 @@
 //! The shard's role: primary, replica or one of several writers.
 
-pub mod fencing;
+mod fencing;
 mod replica;
 pub(super) mod stale;
+
+use super::Owner;
+use shm::layout::{header, MAX_NODE};
+use shm::memory::OwnerMap;
+
+#[derive(Default)]
+pub(super) struct Role {
+    /// See `replica.rs`.
+    replica: bool,
+    fence: fencing::Fence,
+    /// Address of the primary, for refusals.
+    primary: String,
+    epoch: u32,
+    /// Own number among several writers; 0 = there is one.
+    node: u16,
+    /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
+    stale_to: u64,
+}
+
+impl Role {
+    pub fn load(map: &OwnerMap) -> Role {
+        Role {
+            replica: map.load(header::REPLICA) != 0,
+            epoch: map.load(header::EPOCH) as u32,
+            node: map.load(header::NODE).min(MAX_NODE as u64) as u16,
+            ..Role::default()
+        }
+    }
+}
+
+impl Owner {
+    #[inline]
+    pub fn is_replica(&self) -> bool {
+        self.role.replica
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u32 {
+        self.role.epoch
+    }
+
+    #[inline]
+    pub fn node(&self) -> u16 {
+        self.role.node
+    }
+
+    pub fn set_epoch(&mut self, epoch: u32) {
+        self.role.epoch = epoch;
+        self.map.store(header::EPOCH, epoch as u64);
+    }
+
+    /// Be writer number `node` of several, 0: the only one.
+    pub fn set_node(&mut self, node: u64) -> Result<(), String> {
+        if node > MAX_NODE as u64 {
+            return Err(format!("node is {node}, it must be 0 to {MAX_NODE}"));
+        }
+        self.role.node = node as u16;
+        self.map.store(header::NODE, node);
+        Ok(())
+    }
+}

@@ -24,10 +24,10 @@ pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 impl Owner {
     /// Mark the entries of these slots (empty: all) from bucket `cursor` on. The next cursor, 0 when all is done.
     pub fn mark_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> u64 {
-        if cursor == 0 || self.stale_to == 0 {
+        if cursor == 0 || self.role.stale_to == 0 {
             // What is written while the marking is under way is not older than the sync. A successor of the owner that began it does not know when
             // that was, and takes all that is there by now: on a replica nothing is written into the slots of the sync meanwhile.
-            self.stale_to = self.last_stamp;
+            self.role.stale_to = self.last_stamp;
             self.collections.set_syncing(scope, true);
             // The sync may skip the end of a drop.
             self.keep_slots(&SlotSet::of_scope(scope));
@@ -35,7 +35,7 @@ impl Owner {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {
                 let offset = word.offset();
-                if owner.map.stamp(offset) <= owner.stale_to {
+                if owner.map.stamp(offset) <= owner.role.stale_to {
                     owner.map.set_stale(offset, true);
                 }
             }

@@ -15,7 +15,7 @@ use shm::served::ServedSlots;
 use shm::slots::{slot_of, SlotSet};
 
 /// What only the shards of a cluster node have.
-pub(in crate::owner) struct Cluster {
+pub(super) struct Cluster {
     pub live: ServedSlots,
     pub census: Census,
     pub dropping: Option<Dropping>,
@@ -35,7 +35,7 @@ impl Cluster {
 impl Owner {
     /// Obey the lease and the served slots of this cluster region from now on; None: the shard is in no cluster.
     pub fn set_cluster(&mut self, live: Option<ServedSlots>) {
-        self.cluster = live.map(|live| {
+        self.slots.cluster = live.map(|live| {
             Box::new(Cluster {
                 live,
                 census: Census::new(),
@@ -44,8 +44,8 @@ impl Owner {
                 is_cutover: false,
             })
         });
-        self.served = None;
-        if self.cluster.is_some() {
+        self.slots.served = None;
+        if self.slots.cluster.is_some() {
             let mut offsets = Vec::new();
             for bucket in 0..self.walk.as_ref().map_or(self.index.state.buckets(), |walk| walk.next_bucket) {
                 self.index.for_each(&self.map, bucket, |_, word| offsets.push(word.offset()));
@@ -56,7 +56,7 @@ impl Owner {
         }
         self.lease_epoch();
         self.refresh_served();
-        if self.served.is_none() {
+        if self.slots.served.is_none() {
             self.publish_databases(self.has_databases());
             self.map.publish(header::STATE, STATE_SERVING);
         }
@@ -65,7 +65,10 @@ impl Owner {
     /// Whether the view is what the region says now.
     #[inline]
     pub(crate) fn is_view_current(&self) -> bool {
-        self.cluster.as_ref().is_none_or(|cluster| cluster.is_current(&self.served))
+        self.slots
+            .cluster
+            .as_ref()
+            .is_none_or(|cluster| cluster.is_current(&self.slots.served))
     }
 
     /// To be called before a batch or round. It does nothing within a unit.
@@ -78,14 +81,14 @@ impl Owner {
 
     #[cold]
     fn load_served(&mut self) {
-        let Some(cluster) = &mut self.cluster else { return };
+        let Some(cluster) = &mut self.slots.cluster else { return };
         cluster.serial = cluster.live.serial();
         cluster.is_cutover = cluster.live.is_cutover();
         let served = cluster.live.copy().unwrap_or_else(SlotSet::all);
-        let before = self.served.replace(served.clone()).unwrap_or_else(SlotSet::all);
+        let before = self.slots.served.replace(served.clone()).unwrap_or_else(SlotSet::all);
         let had_foreign = cluster.census.foreign_entries != 0 || self.walk.is_some();
         cluster.census.set_foreign(&SlotSet::all().without(&served));
-        self.view_number += 1;
+        self.slots.view_number += 1;
         self.publish_databases(self.has_databases());
         if self.map.load(header::STATE) == STATE_SERVING {
             // Readers of earlier releases take this state for a retired region, and the epoch restarts their lookups.
@@ -98,11 +101,11 @@ impl Owner {
             self.end_unserved_waits(&served);
         }
         if !gained.is_empty() {
-            self.fence.note_gain(&gained);
+            self.note_gained_slots(&gained);
             self.keep_slots(&gained);
             self.collections.release_foreign();
             // The copy is complete, so none of its roots is on its way.
-            match (self.walk.is_none(), self.replica) {
+            match (self.walk.is_none(), self.is_replica()) {
                 (true, false) => self.condemn_rootless(),
                 (true, true) => self.condemn_imported_rootless(),
                 (false, _) => {}
@@ -116,23 +119,23 @@ impl Owner {
     /// Changes with the view; 0 unless the node is sharded.
     #[inline]
     pub(crate) fn view_number(&self) -> u64 {
-        self.view_number
+        self.slots.view_number
     }
 
     #[inline]
     pub(crate) fn is_sharded(&self) -> bool {
-        self.served.is_some()
+        self.slots.served.is_some()
     }
 
     #[inline]
     pub(crate) fn serves_slot(&self, slot: u16) -> bool {
-        self.served.as_ref().is_none_or(|served| served.has(slot))
+        self.slots.served.as_ref().is_none_or(|served| served.has(slot))
     }
 
     /// Not inlined, so that the callers' code stays small for the instances that are not sharded.
     #[inline(never)]
     pub(crate) fn check_served<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), Fail> {
-        self.served.as_ref().map_or(Ok(()), |served| check(served, keys))
+        self.slots.served.as_ref().map_or(Ok(()), |served| check(served, keys))
     }
 
     /// The same for the keys that a command names. SORT's patterns are checked as it follows them (`reach`).
@@ -142,7 +145,7 @@ impl Owner {
 
     /// A sweep during a cutover would spare the keys that are between two replica sets.
     pub(crate) fn check_sweep(&self) -> Result<(), Fail> {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.is_cutover) {
+        if self.slots.cluster.as_ref().is_some_and(|cluster| cluster.is_cutover) {
             return Err(Fail::new(
                 WRONG_SET,
                 "slots are moving to or from this replica set: not executed, try again",
@@ -164,7 +167,8 @@ impl Owner {
     /// None outside of a cluster, and until the walk after an attach has ended.
     #[inline]
     pub(in crate::owner) fn census(&self) -> Option<&Census> {
-        self.cluster
+        self.slots
+            .cluster
             .as_ref()
             .filter(|_| self.walk.is_none())
             .map(|cluster| &cluster.census)
@@ -175,21 +179,22 @@ impl Owner {
         let key = self.key_at(offset);
         Home {
             database: databases::number_of(key),
-            slot: if self.cluster.is_some() { slot_of(key) } else { 0 },
+            slot: if self.slots.cluster.is_some() { slot_of(key) } else { 0 },
         }
     }
 
     #[inline]
     pub(in crate::owner) fn count_in_census(&mut self, home: Home, meta: Meta, change: i32) {
-        if let Some(cluster) = &mut self.cluster {
-            let is_foreign = self.served.as_ref().is_some_and(|served| !served.has(home.slot));
+        if let Some(cluster) = &mut self.slots.cluster {
+            let is_foreign = self.slots.served.as_ref().is_some_and(|served| !served.has(home.slot));
             cluster.census.count(home, meta, change, is_foreign);
         }
     }
 
     /// Too low until the walk after an attach has ended.
     pub(super) fn foreign_keys(&self) -> Counts {
-        self.cluster
+        self.slots
+            .cluster
             .as_ref()
             .map_or_else(Counts::default, |cluster| cluster.census.foreign_keys)
     }
@@ -198,7 +203,7 @@ impl Owner {
     pub(in crate::owner) fn served_keys(&self) -> [u64; 2] {
         let foreign = self.foreign_keys();
         let subtract = |all: u64, column: usize| all.saturating_sub(foreign.iter().map(|counts| counts[column]).sum());
-        [subtract(self.keys, 0), subtract(self.expires, 1)]
+        [subtract(self.tally.keys, 0), subtract(self.tally.expires, 1)]
     }
 
     /// The same by database.

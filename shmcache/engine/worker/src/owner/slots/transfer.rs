@@ -6,7 +6,7 @@
 use crate::owner::{ApplyError, Owner};
 use protocol::{Fail, Refused, WRONG_SET};
 use shm::events::{DROPPED, DROPPING, IMPORTED};
-use shm::layout::{Kind, Origin};
+use shm::layout::Origin;
 use shm::log::record::{records, Effect, Record};
 use shm::slots::{slot_of, SlotSet};
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const LATEST: Origin = Origin {
     node: 0,
 };
 
-pub(in crate::owner) struct Dropping {
+pub(super) struct Dropping {
     slots: SlotSet,
     /// Where the walk goes on. It goes round until the slots are empty, so the index may shrink meanwhile.
     bucket: u64,
@@ -36,7 +36,11 @@ impl Owner {
         }
         self.set_time();
         self.refresh_served();
-        let served = self.served.as_ref().map_or_else(|| slots.clone(), |served| served.and(slots));
+        let served = self
+            .slots
+            .served
+            .as_ref()
+            .map_or_else(|| slots.clone(), |served| served.and(slots));
         let first = served.iter().next();
         first.map_or(Ok(()), |slot| {
             Err(Fail::new(WRONG_SET, format!("this node still serves slot {slot}")))
@@ -46,10 +50,10 @@ impl Owner {
     /// This shard's part of slots that are not served, if the shard may log records of its own.
     fn admit_transfer(&mut self, slots: &SlotSet) -> Result<SlotSet, Fail> {
         self.barrier(slots)?;
-        if self.replica || self.lease_epoch() == 0 {
+        if self.is_replica() || self.lease_epoch() == 0 {
             return Err(Fail::new("UNAVAILABLE", "this node takes no writes at present; not executed"));
         }
-        Ok(self.slots.as_ref().map_or_else(|| slots.clone(), |own| own.and(slots)))
+        Ok(self.slots.owned.as_ref().map_or_else(|| slots.clone(), |own| own.and(slots)))
     }
 
     /// Apply another replica set's records of these slots, and skip all others. Returns how many took effect.
@@ -65,11 +69,11 @@ impl Owner {
             [] => self.log_copy_end(&own).map(|()| 0),
             _ => self.import_records(data, slots, &own),
         };
-        self.event = 0;
+        self.set_event(0);
         self.publish_gauges();
         effective.map_err(|error| match error {
             ApplyError::Refused(Refused::OutOfMemory | Refused::LargerThanMemory) => {
-                let (shard, used, limit) = (self.shard().0, self.used_bytes(), self.memory_bytes);
+                let (shard, used, limit) = (self.shard().0, self.used_bytes(), self.memory_bytes());
                 Fail::new(
                     "OOM",
                     format!("the target has no room for the moving keys: its shard {shard} uses {used} of {limit} bytes"),
@@ -94,18 +98,8 @@ impl Owner {
         for effect in [Effect::Set, Effect::Delete] {
             let origin = self.next_origin();
             let outcome = self.replay(&Record {
-                seq: 0,
-                stamp: origin.stamp,
-                epoch: self.epoch,
-                node: origin.node,
-                effect,
-                kind: Kind::String,
                 event: IMPORTED,
-                more: false,
-                created: false,
-                deadline: 0,
-                key: &key,
-                value: &[],
+                ..self.record(effect, origin, &key)
             });
             // A full shard must not fail a move for this.
             if let Err(ApplyError::Refused(_)) = outcome {
@@ -174,16 +168,16 @@ impl Owner {
 
     /// Whether a replica has to keep up with its primary's drop: the rest would be deleted at once.
     pub(in crate::owner) fn follows_drop(&self) -> bool {
-        self.replica && self.dropping().is_some()
+        self.is_replica() && self.dropping().is_some()
     }
 
     fn dropping(&self) -> Option<&SlotSet> {
-        Some(&self.cluster.as_ref()?.dropping.as_ref()?.slots)
+        Some(&self.slots.cluster.as_ref()?.dropping.as_ref()?.slots)
     }
 
     /// The effect of a DROPPING record.
     pub(in crate::owner) fn begin_drop(&mut self, slots: SlotSet) {
-        if let Some(cluster) = &mut self.cluster {
+        if let Some(cluster) = &mut self.slots.cluster {
             let before = cluster.dropping.take();
             cluster.dropping = Some(Dropping {
                 slots: before.map_or_else(|| slots.clone(), |before| before.slots.or(&slots)),
@@ -204,7 +198,7 @@ impl Owner {
 
     /// Take these slots out of the drop that is under way.
     pub(in crate::owner) fn keep_slots(&mut self, slots: &SlotSet) {
-        if let Some(cluster) = &mut self.cluster {
+        if let Some(cluster) = &mut self.slots.cluster {
             let rest = cluster.dropping.take().map(|before| Dropping {
                 slots: before.slots.without(slots),
                 ..before
@@ -215,7 +209,7 @@ impl Owner {
 
     /// Walk some buckets for the drop that is under way. False if there is nothing to do now.
     pub(in crate::owner) fn drop_some(&mut self) -> bool {
-        let (Some(cluster), Some(served)) = (&mut self.cluster, &self.served) else {
+        let (Some(cluster), Some(served)) = (&mut self.slots.cluster, &self.slots.served) else {
             return false;
         };
         let Some(dropping) = cluster.dropping.as_mut().filter(|_| cluster.census.foreign_entries != 0) else {

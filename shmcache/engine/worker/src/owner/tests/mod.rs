@@ -7,7 +7,6 @@ mod group;
 mod hash;
 mod list;
 mod reader;
-mod release;
 mod room;
 mod stories;
 mod stream;

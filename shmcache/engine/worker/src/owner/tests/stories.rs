@@ -59,7 +59,7 @@ pub fn is_what_was_written<S: Story>(memory_bytes: u64, log_bytes: u64, seed: u6
     }
     while owner.free_dying() {}
     owner.verify().unwrap();
-    assert_eq!((owner.keys, owner.parts), (0, 0));
+    assert_eq!((owner.tally.keys, owner.tally.parts), (0, 0));
 }
 
 /// Kills leave whole commands, and a log that tells the same. At least so many kills must have come.

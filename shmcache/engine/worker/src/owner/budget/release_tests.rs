@@ -1,7 +1,7 @@
 //! Compaction and holes: a kill at any of their steps loses nothing, and views keep their bytes.
 
-use super::crash::{crash_once, take_turn};
 use crate::owner::testing::{run, Regions};
+use crate::owner::tests::crash::{crash_once, take_turn};
 use crate::owner::Owner;
 use shm::failpoint::FailPoint;
 use shm::layout::policy::Policy;
@@ -111,8 +111,8 @@ fn idle_memory_goes_back_in_whole_extents_while_writes_go_on() {
     let regions = Regions::new();
     let mut owner = scattered(&regions);
     settle(&mut owner);
-    assert!(owner.release.idle_since.is_some() && owner.counters.released_bytes == 0);
-    owner.release.is_shedding = true;
+    assert!(owner.budget.release.idle_since.is_some() && owner.counters.released_bytes == 0);
+    owner.budget.release.is_shedding = true;
     let mut random = Random(5);
     while owner.tidy_heap() {
         let name = random.below(KEYS).to_string();
@@ -136,7 +136,7 @@ fn a_bucket_in_a_punched_page_gets_a_version_that_it_never_had() {
     fill(&mut owner);
     let before = version(&owner);
     run(&mut owner, &[b"FLUSHALL"]);
-    owner.release.is_shedding = true;
+    owner.budget.release.is_shedding = true;
     settle(&mut owner);
     assert_eq!(version(&owner), 0);
     fill(&mut owner);
