@@ -6,12 +6,10 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from shmcache._engine import PART_PREFIX, Overtaken, decode_records
+from shmcache._engine import MARK_KEY, Overtaken, decode_records
 
 from .shipping import OwnLogs
 
-_TRANSACTION_MARK = PART_PREFIX + b"x"
-"""The key of a record that only ties a transaction's parts together (engine/shm/src/log/mark.rs)."""
 _MOVE_EVENTS = ("imported", "dropping", "dropped")
 """A slot move repeats what a failover has lost of these."""
 
@@ -41,7 +39,7 @@ def save_lost(logs: OwnLogs, lost: dict[int, int], folder: str, instance: str) -
         try:
             while data := tailer.poll(1 << 20):
                 for record in decode_records(data):
-                    if record.key == _TRANSACTION_MARK or record.event in _MOVE_EVENTS:
+                    if record.key == MARK_KEY or record.event in _MOVE_EVENTS:
                         continue
                     count += 1
                     if folder:

@@ -22,6 +22,12 @@ MAX_TRANSACTION_COMMANDS: Final[int]
 MAX_DECISION_SHARDS: Final[int]
 """Only shards with lower numbers take part in transactions over several shards."""
 MIN_MEMORY_BYTES: Final[int]
+SHORTAGE_DIVISOR: Final[int]
+"""A shard signals a shortage when less than this part of its limit is free."""
+IDLE_LOAN_DIVISOR: Final[int]
+"""A shard above its share signals when it uses less than this part of its limit."""
+LIMIT_PER_VIEWED_BYTE: Final[int]
+"""With a lower limit, a shard refuses new views."""
 MAX_FRAME_BYTES: Final[int]
 """Largest frame of `LogTailer.poll_frame`."""
 POLICIES: Final[tuple[str, ...]]
@@ -36,6 +42,11 @@ DATABASE_PREFIXES: Final[tuple[bytes, ...]]
 """What stands before the keys of each database of the Redis port, as they are stored; nothing for database 0."""
 PART_PREFIX: Final[bytes]
 """Begins the names of the parts of large collections in the log; no key of a user does."""
+MARK_KEY: Final[bytes]
+"""The key of a log record that only ties the parts of a transaction together."""
+CHANGE_OTHER: Final[int]
+CHANGE_FLUSHED: Final[int]
+"""Results of `decode_changes`."""
 
 FLAG_TRANSACTION: Final[int]
 """Batch flag: all commands of the batch take effect as one atomic log group."""

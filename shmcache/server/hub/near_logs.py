@@ -2,9 +2,10 @@
 
 import time
 from collections.abc import Container, Iterator
-from typing import Final
 
 from ..._engine import (
+    CHANGE_FLUSHED,
+    CHANGE_OTHER,
     MAX_ENVELOPE_BYTES,
     Busy,
     CommandError,
@@ -16,10 +17,6 @@ from ...limits import NEAR_AGE_MS_MAX
 from ...protocol.attach import open_reader, open_tailer
 from ...protocol.shm.directory import Directory
 from .keyevents import POLL_BYTES_MAX
-
-_OTHER: Final = 0
-_FLUSHED: Final = 2
-"""Results of `decode_changes`."""
 
 
 class LostTrack(Exception):
@@ -43,11 +40,11 @@ class NearLogs:
         for tailer in self._tailers:
             head = tailer.position + tailer.lag_bytes
             while tailer.position < head and (data := tailer.poll(POLL_BYTES_MAX)):
-                found = [(what, key) for what, key, _ in decode_changes(data) if key in names or what == _FLUSHED]
+                found = [(what, key) for what, key, _ in decode_changes(data) if key in names or what == CHANGE_FLUSHED]
                 kinds = {what for what, _ in found}
-                if _FLUSHED in kinds:
+                if CHANGE_FLUSHED in kinds:
                     raise LostTrack("a flush")
-                if _OTHER not in kinds:
+                if CHANGE_OTHER not in kinds:
                     yield from ((key, 0) for _, key in found)
                     continue
                 # Each write with a tag moves the tag's deadline, which must not end the copies of other values.

@@ -34,6 +34,7 @@ use shm::parts::PREFIX;
 use shm::slots::slot_of;
 use shm::{databases, layout};
 use worker::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
+use worker::owner::budget::limit;
 
 #[pyfunction]
 fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
@@ -99,6 +100,9 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("MAX_BATCH_COMMANDS", MAX_BATCH_COMMANDS)?;
     module.add("MAX_TRANSACTION_COMMANDS", MAX_TRANSACTION_COMMANDS)?;
     module.add("MIN_MEMORY_BYTES", layout::MIN_MEMORY_BYTES)?;
+    module.add("SHORTAGE_DIVISOR", limit::SHORTAGE_DIVISOR)?;
+    module.add("IDLE_LOAN_DIVISOR", limit::IDLE_LOAN_DIVISOR)?;
+    module.add("LIMIT_PER_VIEWED_BYTE", shm::pins::SHARE)?;
     module.add("MAX_FRAME_BYTES", MAX_FRAME_BYTES)?;
     module.add("FLAG_TRANSACTION", FLAG_TRANSACTION)?;
     module.add("FLAG_READ_ONLY", FLAG_READ_ONLY)?;
@@ -112,6 +116,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     let prefixes = (0..databases::COUNT).map(|database| PyBytes::new(py, &databases::prefix(database)));
     module.add("DATABASE_PREFIXES", PyTuple::new(py, prefixes)?)?;
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
+    module.add("MARK_KEY", PyBytes::new(py, &shm::log::mark::KEY))?;
     module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
     module.add_function(wrap_pyfunction!(glob_matches, module)?)?;
     module.add_function(wrap_pyfunction!(merge_info, module)?)?;

@@ -350,6 +350,8 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     defaults.set_item("defaults", (module.py().None(),))?;
     let row = namedtuple.call(("LogRecord", record.to_vec()), Some(&defaults))?;
     row.setattr("__module__", "shmcache._engine")?;
+    module.add("CHANGE_OTHER", OTHER)?;
+    module.add("CHANGE_FLUSHED", FLUSHED)?;
     module.add("LogRecord", row)?;
     module.add_class::<PyLogFrame>()?;
     module.add_class::<PyLogTailer>()?;

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from ...._engine import MIN_MEMORY_BYTES
+from ...._engine import IDLE_LOAN_DIVISOR, LIMIT_PER_VIEWED_BYTE, MIN_MEMORY_BYTES, SHORTAGE_DIVISOR
 from ....limits import (
     BALANCE_EVENTS_MIN,
     BALANCE_PRESSURE_RATIO,
@@ -20,11 +20,9 @@ from ....limits import (
     SHARE_MINIMUM_DIVISOR,
 )
 
-_SHORT: Final = 1 / 4
-"""A shard with less of its limit free looks for more memory. The engine signals at the same fraction."""
+_SHORT: Final = 1 / SHORTAGE_DIVISOR
+"""A shard with less of its limit free looks for more memory."""
 _FULL: Final = 1 / 16
-_LIMIT_PER_VIEWED_BYTE: Final = 4
-"""With less, the shard would refuse new views."""
 _LARGE_VICTIM_DIVISOR: Final = 8
 """Another shard's pressure evicts no key above this part of a share."""
 
@@ -70,7 +68,7 @@ class Shard:
     def spare_bytes(self, kept_bytes: float) -> int:
         """What it can give if it keeps a limit of at least `kept_bytes`."""
         pages = self.held_bytes if self.keeps_pages else 0
-        floors = (self.minimum_bytes, self.promised_bytes, self.viewed_bytes * _LIMIT_PER_VIEWED_BYTE, pages)
+        floors = (self.minimum_bytes, self.promised_bytes, self.viewed_bytes * LIMIT_PER_VIEWED_BYTE, pages)
         return max(0, self.claim_bytes - max(int(kept_bytes), *floors)) if self.is_reachable else 0
 
 
@@ -320,7 +318,7 @@ def _return_loans(shards: Sequence[Shard]) -> Move | None:
     goals = {
         number: Goal(shard.claim_bytes - spare)
         for number, shard in enumerate(shards)
-        if shard.free > 1 - _SHORT
+        if shard.free > 1 - 1 / IDLE_LOAN_DIVISOR
         and (spare := shard.spare_bytes(max(shard.share_bytes, 2 * shard.used_bytes)))
     }
     # A shard that could not return its pages may as well use them.

@@ -11,11 +11,13 @@ use std::io::Write;
 const HEADROOM_DIVISOR: u64 = 64;
 /// The limit follows the memory in use after so many evictions.
 const STEP_VICTIMS: usize = 32;
-/// The shortage is signalled each time the free memory halves, from 1/4 of the limit to 1/32.
-const HALVINGS_MIN: u32 = 2;
+/// The supervisor finds more memory for a shard when less than this part of the limit is free.
+pub const SHORTAGE_DIVISOR: u64 = 4;
+/// The shortage is signalled each time the free memory halves, from that part of the limit to 1/32.
+const HALVINGS_MIN: u32 = SHORTAGE_DIVISOR.ilog2();
 const HALVINGS_MAX: u32 = 5;
-/// The supervisor takes a loan back when less than this part of the limit is in use (`moves.py`).
-const IDLE_LOAN_DIVISOR: u64 = 4;
+/// The supervisor takes a loan back when less than this part of the limit is in use.
+pub const IDLE_LOAN_DIVISOR: u64 = 4;
 
 /// A lower limit that housekeeping works towards.
 #[derive(Clone, Copy)]
