@@ -60,7 +60,7 @@ class ErrorReply:
 
 def decode_error(kind: int, data: bytes) -> Any:
     assert kind == 1
-    return ErrorReply(*msgpack.unpackb(data))
+    return ErrorReply(*msgpack.unpackb(data)[:2])
 
 
 def unpack(reply: bytes) -> list[Any]:

@@ -127,7 +127,7 @@ impl<'a> Job<'a> {
 
     /// Answer the commands up to `end` with an error.
     pub(crate) fn fail_up_to(&mut self, end: usize, fail: &Fail) {
-        (self.next..end).for_each(|_| self.out.fail(&fail));
+        (self.next..end).for_each(|_| self.out.fail(fail));
         (self.next, self.is_confined) = (end, false);
     }
 

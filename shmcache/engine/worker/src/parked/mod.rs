@@ -36,7 +36,7 @@ fn unavailable(reason: &str) -> Fail {
 
 fn encoded(fail: &Fail) -> Vec<u8> {
     let mut result = Vec::new();
-    result.fail(&fail);
+    result.fail(fail);
     result
 }
 
