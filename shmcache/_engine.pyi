@@ -199,14 +199,8 @@ class Scripts:
         """`log` gets a level from 0 to 3, an event and a text. `start_hub` raises if pub/sub is turned off."""
     def figures(self) -> dict[str, int]:
         """scripts, script_bytes, functions, libraries and lua_bytes."""
-    @property
-    def library_changes(self) -> int:
-        """Counts the FUNCTION commands that may have changed the libraries."""
     def only_reads(self, command: str, name: str) -> bool:
         """Whether the script of EVALSHA, or the function of FCALL, exists and declares `no-writes`."""
-    def refuse_writes(self, code: str, message: str) -> None:
-        """Until `allow_writes`, writes of scripts fail with this error: MISCONF or NOREPLICAS."""
-    def allow_writes(self) -> None: ...
     def send_messages(self) -> None:
         """Publish the messages of a prepared part that was committed."""
     def close(self) -> None:
@@ -286,17 +280,12 @@ CUTOVER_AT: Final[int]
 SERVED_SLOTS_AT: Final[int]
 LEASE_EPOCH_AT: Final[int]
 """Offsets of the primary lease's words in the cluster region."""
-LEASE_ENDED: Final[str]
-"""The text of OUTCOMEUNKNOWN."""
 LINES_ANSWER: Final[int]
-LINES_HOLD: Final[int]
 LINES_PASS: Final[int]
 LINES_HELD: Final[int]
 """Modes of `Lines.serve`."""
 PEERS_VERSION: Final[int]
 """First byte of the headers of frames between workers."""
-PEERS_RESTING: Final[int]
-"""Second byte of a frame that `Lines.serve` passes on: a reply that rests on the logs of several shards."""
 LINE_BYTES: Final[int]
 """Size of a line's memory."""
 LARGE_LINE_BYTES: Final[int]
@@ -309,14 +298,6 @@ PARKED_MAX: Final[int]
 """Blocked commands of one shard."""
 PARKED_BYTES_MAX: Final[int]
 """Their memory."""
-PEERS_SERVED: Final[int]
-"""As PEERS_RESTING, for a blocked command: the request's options precede the reply, and their length replaces the queue."""
-
-def is_park(batch: bytes) -> bool:
-    """Whether the batch is `[["PARK"], command]`."""
-
-def park(owner: Owner, line: int, header: bytes, options: bytes, batch: bytes) -> bytes | None:
-    """Run such a batch. Return its reply, or None if it waits: `Lines.serve` answers it then."""
 
 def unblock_writers(owner: Owner) -> None:
     """End the blocked commands that write with UNBLOCKED."""
@@ -545,9 +526,14 @@ class Dispatcher:
 
 @final
 class Lines:
-    """The worker's side of all its lines."""
+    """The worker's side of all its lines, and the admission of all its requests.
 
-    def __init__(self, frame_bytes_max: int, dormant_pause_ms: int = 0) -> None: ...
+    A `message` is `[route ..., header, payload]`; the route is a line's number or a ZeroMQ envelope. An `ack` is a level
+    and a timeout in ms (None: the instance's). A `refusal` is the code and the text with which the worker refuses the request now.
+    """
+
+    def __init__(self, frame_bytes_max: int, dormant_pause_ms: int = 0, epoch: int = 0, ack: int = 0) -> None:
+        """`epoch`: for the headers of replies. `ack`: the level (`needs.ack_level`) of batches without options."""
     def __len__(self) -> int: ...
     def add(self, memory_fd: int, bell_fd: int, frame_bytes_max: int = 0, is_shared: bool = False) -> int:
         """Take up a line, whose `bell_fd` must not wait. Both descriptors are copied; returns the one of the bell, which is closed when the line ends.
@@ -562,6 +548,15 @@ class Lines:
     held: int
     """Replies that wait for `release`."""
 
+    need_libraries: bool
+    """Whether one of them waits for the standby to get the function libraries."""
+
+    durable: int | None
+    """Write-only. The log's position on the disk; None if no reply waits for the disk."""
+
+    fenced_writes: int
+    """Requests that were refused for lack of the primary lease."""
+
     stays_until: str | None
     """A path. While there is no such file, answered requests do not make `serve` return early.
 
@@ -571,26 +566,45 @@ class Lines:
     def set_waiting(self, sender: tuple[int, int], is_waiting: bool) -> None:
         """While a sender (`sender_of`) waits, `serve` passes all its frames on. It begins that itself when it passes on a `Suspended` as payload."""
 
-    def hold_behind(self, options: bytes) -> int:
-        """From now on, execute batches that stand behind these options too. Replies to writes among them wait in a queue of their own, whose number is
-        returned; queue 0 is that of batches without options.
+    def learn(self, options: bytes, ack: tuple[int, int | None]) -> None:
+        """From now on, `serve` also executes batches behind these encoded options."""
+
+    def submit(self, owner: Owner, message: list[Any], batch: bytes, ack: tuple[int, int | None], refusal: tuple[str, str] | None, ticket: int) -> int | Suspended | None:
+        """Admit and execute a batch, and send or hold its reply. Returns None then; a number as `Owner.execute_for`."""
+
+    def resume(self, owner: Owner, message: list[Any], job: Suspended, may_wait: tuple[bool, bool], refusal: tuple[str, str] | None) -> bool:
+        """False if the batch is suspended again. `may_wait`: whether its next unit may wait to evict, and to borrow."""
+
+    def abandon(self, owner: Owner, message: list[Any], job: Suspended, text: str) -> None:
+        """Answer the commands that have not run with UNAVAILABLE."""
+
+    def admit_call(self, owner: Owner, message: list[Any]) -> bool:
+        """Check a header as that of a batch, and refuse the message if that fails. CONTROL needs no primary lease."""
+
+    def hold(self, owner: Owner, message: list[Any], body: bytes | str, ack: tuple[int, int | None], needs_disk: bool) -> None:
+        """Have `release` answer a control call when the replicas and the disk have the whole log.
+
+        `body`: the payload, which an error replaces as for a write; "count" for the number of acknowledgements; or
+        "verdict" for the arguments of `settle`.
         """
 
-    def release(self, queue: int, position: int) -> None:
-        """Send the replies of a queue that rest on nothing behind this position of the log."""
+    def take_questions(self) -> list[tuple[int, tuple[int, int | None], list[int]]]:
+        """Id, ack and shards. `settle` must follow once for each shard."""
 
-    def take_held(self, queue: int, us: int) -> list[tuple[int, int, bytes, bytes]]:
-        """Replies of a queue that have waited since this moment of the monotonic clock (microseconds), or longer, and are the caller's from now on:
-        (position of the log that each rests on, number of the line, header, payload).
-        """
+    def settle(self, question: int, acknowledged: int, needed: int, is_durable: bool) -> None: ...
+    def release(self, owner: Owner, positions: list[int], replicas: int, named: list[int], has_relay: bool, disk_trouble: str, has_libraries: bool, timeouts_ms: tuple[int, int, int], limits: tuple[int, int]) -> None:
+        """Answer the held replies that are due. See `Progress` in engine/worker/src/serving/held.rs."""
+
+    def take_outbox(self) -> list[list[bytes]]:
+        """Replies that the caller has to send by its ZeroMQ socket."""
 
     def serve(
-        self, owner: Owner, mode: int, epoch: int, durable: int, epoll_fd: int, wait_ms: int
+        self, owner: Owner, mode: int, epoll_fd: int, wait_ms: int
     ) -> tuple[list[tuple[int, bytes, Any]], int, list[int]]:
-        """Execute what has come: batches without control, unknown options or FUNCTION, whose deadline has not passed; all else is passed on.
+        """Execute what has come: admitted batches without unknown options or FUNCTION; all else is passed on.
         The owner ticks meanwhile, unless the shard is locked.
 
-        `mode`: LINES_ANSWER; LINES_HOLD: also replies of writes without options wait for `release`, if they are behind the position `durable`;
+        `mode`: LINES_ANSWER;
         LINES_PASS: everything is passed on, but for transactions of other workers; LINES_HELD: these are told to ask again. When nothing comes it
         waits for whatever the epoll tells, up to `wait_ms`, and 20 ms if it has answered something. It returns after half a millisecond of work, and before if a tailer of the log is to be woken.
         Without `stays_until`, a wait of more than 100 ms ends before its first request is served, so that the caller can renew `mode`.
@@ -605,7 +619,7 @@ def sender_of(line: int, request: int) -> tuple[int, int]:
     """Frames with the same sender take effect in order."""
 
 def allow_suspension(owner: Owner, can_borrow: bool) -> None:
-    """From now on, `Owner.execute_for` and `Lines.serve` suspend a batch that has to wait for room."""
+    """From now on, `Lines` suspends a batch that has to wait for room."""
 
 def note_failed_borrow(owner: Owner, refusal: str, pause_ms: int) -> None:
     """The reason for OOM errors. For `pause_ms`, small writes are refused without being suspended."""
@@ -623,12 +637,6 @@ class Suspended:
     def __len__(self) -> int:
         """The bytes that it holds."""
     @property
-    def options(self) -> bytes:
-        """What stood before the batch, if `Lines.serve` has suspended it."""
-    @property
-    def lease(self) -> int:
-        """The epoch of the primary lease under which it began; 0 if it needs none."""
-    @property
     def position(self) -> int:
         """How many commands have their results."""
     @property
@@ -645,10 +653,6 @@ class Suspended:
         """Whether it ignores the pause of `note_failed_borrow`."""
     def evict(self, owner: Owner, budget_us: int) -> bool | None:
         """One slice. None if there is more to do; else whether the unit has room now."""
-    def resume(self, owner: Owner, may_evict: bool, may_borrow: bool) -> bytes | None:
-        """The reply; None if it is suspended again. The flags say what the first unit may be suspended for."""
-    def abandon(self, owner: Owner, text: str) -> bytes:
-        """The reply, with UNAVAILABLE for the remaining commands."""
 
 @final
 class Owner:
@@ -774,8 +778,8 @@ class Owner:
     ) -> None:
         """Carry out commands whose keys lie in several shards, if this one is the lowest of them. `slots`: as in the directory. `open(shard)` gives the
         descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped."""
-    def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int | Suspended:
-        """As `execute`; leases that it gets end with `line` (0: none). With a `ticket` other than 0 its only command may wait.
+    def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int:
+        """For tests: as `execute`; leases that it gets end with `line` (0: none). With a `ticket` other than 0 its only command may wait.
 
         Then the result is a number: the ticket of the same holder whose place it has taken, or 0.
         """
@@ -790,8 +794,6 @@ class Owner:
     @property
     def leases(self) -> int:
         """Load leases, permits and remembered failures."""
-    def take_rests(self) -> list[int]:
-        """Other shards on whose logs rests what was done since the last call."""
     def apply(self, records: bytes) -> int:
         """Apply log records as `LogTailer.poll` returns them; each only if its (stamp, node) is larger than the entry's. Returns how many took effect.
 
@@ -827,10 +829,8 @@ class Owner:
         """Counters and gauges of the shard, see docs/reference/metrics.md."""
     def waited(self, ns: int) -> None:
         """The caller has waited for work: this time does not count as `busy_ns`."""
-    request: int
-    """To be set before a message is executed: its number, for the slow log."""
     def slow_log(self, clear: bool = False) -> list[tuple[int, int, int, int, list[bytes]]]:
-        """The latest slow commands, the newest last: end (unix us, another for each), execution time (us), `request`, place in the message, words. `clear`: forget them."""
+        """The latest slow commands, the newest last: end (unix us, another for each), execution time (us), request id, place in the message, words. `clear`: forget them."""
     def spikes(self) -> dict[str, tuple[int, list[tuple[int, int]]]]:
         """Commands that took `spike_ms`, by event (`command`, `fast-command`): the most ms of all, and of each second (unix) in which there was one, the latest 160."""
     def note_spike(self, ns: int) -> None:

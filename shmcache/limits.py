@@ -506,9 +506,9 @@ VERIFY_PAGE_ELEMENTS_MAX: Final = 1024
 VERIFY_SUSPECTS_MAX: Final = 10_000
 """Differing collections that `verify` collects before it compares them again."""
 HELD_QUEUES_MAX: Final = 16
-"""Things to wait for that a worker's engine tells apart; what clients ask for beyond them is held outside of it, at a higher price."""
+"""Different acknowledgement options that a worker's engine recognizes by itself. Python decodes all others, which is slower."""
 HELD_REPLIES_MAX: Final = 100_000
-"""Replies that a worker holds back until replicas have acknowledged."""
+"""Replies that a worker holds back until replicas or the disk have their writes."""
 
 assert PUBLISH_PAUSE_MS <= UNAWAITED_PAUSE_MS < HEARTBEAT_MS
 assert HEARTBEAT_MS < HEARTBEAT_LATE_MS < AWAY_MS

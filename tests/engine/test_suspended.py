@@ -4,11 +4,12 @@ import msgpack
 import pytest
 
 from shmcache import _engine
-from shmcache.protocol.wire import codec
+from shmcache.protocol.wire import codec, frames
 from tests.engine.damage import Regions
 
 MB = 1 << 20
 KEYS = 30_000
+MESSAGE = [b"client", frames.pack_header(), b""]
 
 
 @pytest.fixture
@@ -27,9 +28,20 @@ def shard():
     regions.close()
 
 
+def reply_of(lines):
+    ((_, _, payload),) = lines.take_outbox()
+    return payload
+
+
 def start(owner, *commands):
-    outcome = owner.execute_for(codec.encode_commands(commands), 0, 0, 0)
-    return codec.decode_results(outcome) if isinstance(outcome, bytes) else outcome
+    lines = _engine.Lines(MB)
+    job = lines.submit(owner, MESSAGE, codec.encode_commands(commands), (0, None), None, 0)
+    return codec.decode_results(reply_of(lines)) if job is None else job
+
+
+def resume(owner, job, may_evict, may_borrow):
+    lines = _engine.Lines(MB)
+    return reply_of(lines) if lines.resume(owner, MESSAGE, job, (may_evict, may_borrow), None) else None
 
 
 def evict(owner, job):
@@ -39,7 +51,7 @@ def evict(owner, job):
 
 
 def finish(owner, job, *, may_evict=True, may_borrow=True):
-    return codec.decode_results(job.resume(owner, may_evict, may_borrow))
+    return codec.decode_results(resume(owner, job, may_evict, may_borrow))
 
 
 def test_slices_spare_the_key_that_grows(shard):
@@ -70,7 +82,7 @@ def test_slices_evict_nothing_for_a_value_that_cannot_fit(shard):
     owner.execute(msgpack.packb([["EXPIRE", n, 1000] for n in range(5000)]))
     job = start(owner, ("SET", "large", bytes(3 * MB)))
     assert not evict(owner, job)
-    assert job.resume(owner, False, True) is None
+    assert resume(owner, job, False, True) is None
     assert job.limits[0] > 4 * MB
     assert finish(owner, job, may_evict=False, may_borrow=False)[0].code == "OOM"
     assert (owner.stats()["evicted"], owner.stats()["errors"]) == (0, 1)
@@ -119,9 +131,9 @@ def test_small_writes_of_a_large_batch_keep_the_pause(shard):
 def test_an_abandoned_batch_keeps_its_earlier_results(shard):
     owner = shard("noeviction", keys=0)
     job = start(owner, ("INCR", "count"), ("SET", "large", bytes(5 * MB)), ("INCR", "count"))
-    first, *rest = msgpack.unpackb(
-        job.abandon(owner, "stopping"), ext_hook=lambda _, data: msgpack.unpackb(data)[0]
-    )
+    lines = _engine.Lines(MB)
+    lines.abandon(owner, MESSAGE, job, "stopping")
+    first, *rest = msgpack.unpackb(reply_of(lines), ext_hook=lambda _, data: msgpack.unpackb(data)[0])
     assert (first, rest, owner.command("GET", "count")) == (1, ["UNAVAILABLE"] * 2, b"1")
 
 

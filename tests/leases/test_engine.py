@@ -3,6 +3,7 @@
 import contextlib
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -117,5 +118,5 @@ def test_a_full_queue_answers_at_once(writers: Writers) -> None:
     load(one)
     waiters = Waiters(one.owner, lambda *_: None)
     batches = (msgpack.packb([["LEASE", "k", holder, 1, "WAIT", 600_000]]) for holder in range(WAITERS_MAX + 1))
-    *parked, last = (waiters.execute([1, batch], batch, 0) for batch in batches)
+    *parked, last = (waiters.execute([1, batch], partial(one.owner.execute_for, batch, 0, 1)) for batch in batches)
     assert (set(parked), unpack(last or b"")) == ({None}, [["BUSY"]])

@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -56,7 +57,8 @@ class Machine(RuleBasedStateMachine):
         self.regions.close()
 
     def _answer(self, message: list[Any], ticket: int = 0) -> None:
-        if (reply := self.waiters.execute(message, message[-1], 0, ticket)) is not None:
+        run = partial(self.owner.execute_for, message[-1], 0, message[0] if type(message[0]) is int else 0)
+        if (reply := self.waiters.execute(message, run, ticket)) is not None:
             message[1].replies += unpack(reply)
 
     def _tokens(self, want: str) -> list[int]:

@@ -40,6 +40,24 @@ def test_too_few_acknowledgements_are_a_typed_error_and_the_write_is_there():
         assert client.set("k", "no one asked")
 
 
+def test_the_workers_socket_holds_replies_like_a_line():
+    """The reply goes back through the whole envelope."""
+    with pair({"workers": 1}) as (one, _), wire(one.snapshot().shards[0].endpoints[0]) as worker:
+
+        def write(**options):
+            payload = codec.encode_options(options) + codec.encode_commands([("SET", "k", "v")])
+            worker.socket.send_multipart([b"hop", b"", frames.pack_header(frames.OPTIONS, request_id=7), payload])
+            *envelope, head, reply = worker.socket.recv_multipart()
+            assert (envelope, frames.request_id_of(head)) == ([b"hop", b""], 7)
+            return reply
+
+        assert write(ack="all", ack_timeout_ms=(1 << 64) - 1) == codec.encode_results(["OK"])
+        text = "applied locally, acknowledged by 1 of 2 replicas"
+        assert write(ack=2, ack_timeout_ms=1000) == codec.encode_error("NOTREPLICATED", text, {"acknowledged": 1, "needed": 2})
+        assert worker.control("wait", replicas=1, timeout_ms=4000) == 1
+        assert worker.control("settle", ack=2, ack_timeout_ms=0) == [1, 2, True]
+
+
 @pytest.mark.slow
 def test_a_replica_that_stopped_does_not_hold_reads_or_other_writes():
     with pair() as (one, two), shmcache.connect(one.url) as client:

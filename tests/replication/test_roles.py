@@ -8,7 +8,6 @@ from shmcache.errors import ConfigError
 from shmcache.protocol.shm.replication import Followed, Fork, Identity
 from shmcache.protocol.wire.needs import needed, parse_ack
 from shmcache.replication.greeting import Refusal, Welcome, check, lost_writes, positions_to_follow
-from shmcache.server.worker.held_replies import Acks, Held, Holding
 
 WELCOME = Welcome("p", "aa", 100, 3, "primary", False, 2, [[0, 8191, 0], [8192, 16383, 1]], {0: 500, 1: 600}, {0: 100, 1: 0}, None, "", 0)
 OWN = Identity("bb", 200, "replica", 3)
@@ -60,25 +59,3 @@ def test_acknowledgements_that_are_needed(ack: int | str, replicas: int, wanted:
 def test_what_is_no_ack(text: object):
     with pytest.raises(ConfigError):
         parse_ack(text)  # type: ignore[arg-type]
-
-
-def test_held_replies_go_out_when_enough_have_them_or_when_the_time_is_over():
-    sent: list[tuple[str, int, int]] = []
-    holding = Holding()
-
-    def hold(name: str, position: int, ack: int | str, until: float) -> None:
-        holding.add(Held(position, ack, until, lambda k, n, _durable: sent.append((name, k, n))))
-
-    hold("a", 100, 1, 10.0)
-    hold("b", 200, 2, 10.0)
-    hold("c", 300, "all", 5.0)
-    holding.review(Acks([150, 90, 0], 2), 1.0)
-    assert sent == [("a", 1, 1)]
-    holding.review(Acks([250, 210, 0], 2), 2.0)
-    assert sent[1:] == [("b", 2, 2)]
-    holding.review(Acks([310, 250, 0], 2), 5.0)
-    assert sent[2:] == [("c", 1, 2)], "late: it says how far it came"
-    assert not holding
-    hold("nothing was ever written", 0, 2, 10.0)
-    holding.review(Acks([], 2), 6.0)
-    assert sent[3:] == [("nothing was ever written", 2, 2)]

@@ -4,11 +4,12 @@ from ...errors import ConfigError
 from ...limits import REPLICAS_MAX
 
 Ack = int | str
+NAMED_ACKS = ("quorum", "all", "standby")
 
 
 def parse_ack(text: int | str) -> Ack:
     """0 to 32, "quorum", "all" or "standby". Raises ConfigError."""
-    if text in ("quorum", "all", "standby"):
+    if isinstance(text, str) and text in NAMED_ACKS:
         return text
     try:
         number = int(text)
@@ -17,6 +18,11 @@ def parse_ack(text: int | str) -> Ack:
     if isinstance(text, bool) or not 0 <= number <= REPLICAS_MAX:
         raise ConfigError(f"ack is {text!r}; it must be 0 to {REPLICAS_MAX}, 'quorum', 'all' or 'standby'")
     return number
+
+
+def ack_level(ack: Ack) -> int:
+    """The engine's form: the number itself, or `~index` in NAMED_ACKS."""
+    return ack if isinstance(ack, int) else ~NAMED_ACKS.index(ack)
 
 
 def needed(ack: Ack, replicas: int, has_standby: bool = False) -> int:

@@ -36,6 +36,6 @@ class Disk:
             return ""
         return self._region.trouble
 
-    def durable(self) -> int:
-        """Log position up to which everything is on the disk."""
-        return self._region.row(self._shard, Row.DURABLE) if self._region is not None else 0
+    def position(self) -> int | None:
+        """Log position up to which everything is on the disk; None unless replies wait for it."""
+        return self._region.row(self._shard, Row.DURABLE) if self.holds and self._region is not None else None

@@ -9,7 +9,6 @@ import os
 import select
 import signal
 import socket
-import time
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +19,7 @@ import zmq
 from ... import _engine
 from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS, TICK_MS_DORMANT, WORKER_WAKEUPS_MIN
 from ...protocol.wire.lines import SCHEME, accept_line, line_endpoint
+from ...protocol.wire.needs import ack_level, parse_ack
 from ..common.network.sockets import ConnectionCounter, limit_router, listen, send_now
 from ..common.paths import remove_socket
 from ..common.role import raise_descriptor_limit
@@ -39,14 +39,13 @@ class Doors:
     def __init__(self, owner: _engine.Owner, settings: WorkerSettings, wake_tailers: Callable[[], None], log: Any) -> None:
         """`wake_tailers` is called after the engine may have written by itself."""
         self._owner, self._settings, self._wake_tailers, self._log = owner, settings, wake_tailers, log
-        self._epoch: int = settings.epoch
         self._context = zmq.Context(io_threads=1)
         self._router = self._context.socket(zmq.ROUTER)
         limit_router(self._router, settings.message_bytes)
         self._connections = ConnectionCounter(self._router)
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         pause_ms = min(TICK_MS_DORMANT, settings.timeout_ms // WORKER_WAKEUPS_MIN or TICK_MS_DORMANT)
-        self._lines = _engine.Lines(settings.message_bytes, pause_ms)
+        self.lines = _engine.Lines(settings.message_bytes, pause_ms, settings.epoch, ack_level(parse_ack(settings.ack)))
         self._lines_max = min(LINES_MAX, raise_descriptor_limit() - _DESCRIPTORS_KEPT)
         self._passed: deque[Message] = deque()
         self._epoll = select.epoll()
@@ -85,13 +84,13 @@ class Doors:
 
     def stay_until(self, path: str | None) -> bool:
         """See `_engine.Lines.stays_until`. False if the engine does not stay."""
-        self._lines.stays_until = path
+        self.lines.stays_until = path
         return path is not None
 
     @property
     def is_staying(self) -> bool:
         """False once the engine has found the path of `stay_until`."""
-        return self._lines.stays_until is not None
+        return self.lines.stays_until is not None
 
     def watch(self, fd: int, heard: Callable[[], None]) -> None:
         """Have `next` return, after `heard`, also when this descriptor becomes readable."""
@@ -108,7 +107,7 @@ class Doors:
 
     def _accept(self) -> None:
         try:
-            accepted = accept_line(self._listener, self._lines, self._lines_max)
+            accepted = accept_line(self._listener, self.lines, self._lines_max)
         except (OSError, _engine.EngineError) as error:
             self._log.warning("cannot open a client's shared-memory channel", reason=str(error))
             # Whoever waits there would wake this process again at once: `update` looks again.
@@ -121,7 +120,7 @@ class Doors:
     @property
     def connections(self) -> int:
         """Clients that are connected, by whichever way."""
-        return self._connections.count + len(self._lines)
+        return self._connections.count + len(self.lines)
 
     def update(self) -> None:
         """Take note of connections that came and went. To be called now and then."""
@@ -130,18 +129,16 @@ class Doors:
             self._epoll.modify(self._listener.fileno(), select.EPOLLIN)
             self.is_accepting = True
 
-    def next(self, wait_ms: int, mode: int, durable: int = 0) -> Message | None:
+    def next(self, wait_ms: int, mode: int) -> Message | None:
         """A message that the worker has to answer; None after others were answered, something was heard, or nothing came for so long.
 
-        `mode` and `durable`: what the engine may do by itself, see `_engine.Lines.serve`.
+        `mode`: what the engine may do by itself, see `_engine.Lines.serve`.
         """
         while True:
             if self._passed:
                 return self._turn_about()
             may_wait = not self._is_router_unread
-            passed, served, others = self._lines.serve(
-                self._owner, mode, self._epoch, durable, self._epoll.fileno(), wait_ms if may_wait else 0
-            )  # fmt: skip
+            passed, served, others = self.lines.serve(self._owner, mode, self._epoll.fileno(), wait_ms if may_wait else 0)
             self.served += served
             # A tick may have written, too.
             self._wake_tailers()
@@ -173,31 +170,17 @@ class Doors:
                 self._is_router_unread = False
         return None
 
-    @property
-    def holds(self) -> int:
-        """Replies that the engine holds."""
-        return self._lines.held
-
-    def set_waiting(self, sender: tuple[int, int], is_waiting: bool) -> None:
-        """See `_engine.Lines`, as the three that follow."""
-        self._lines.set_waiting(sender, is_waiting)
-
-    def hold_behind(self, options: bytes) -> int:
-        return self._lines.hold_behind(options)
-
-    def release(self, queue: int, position: int) -> None:
-        self._lines.release(queue, position)
-
-    def take_held(self, queue: int, seconds: float) -> list[tuple[int, Message]]:
-        """Replies that have waited so long, each with the position that it rests on; `release` will not send them any more."""
-        found = self._lines.take_held(queue, int((time.monotonic() - seconds) * 1e6))
-        return [(position, message) for position, *message in found]
+    def flush(self) -> None:
+        """After a call of `lines` that may have written or answered: wake the log's readers, and send the socket's replies."""
+        self._wake_tailers()
+        for message in self.lines.take_outbox():
+            self.send(message)
 
     def send(self, message: Message) -> None:
         """Send a reply. A peer that is gone or does not read loses it; nobody waits for one."""
         route = message[0]
         if type(route) is int:
-            return self._lines.reply(route, message[-2], message[-1])
+            return self.lines.reply(route, message[-2], message[-1])
         self._is_router_unread = True
         with contextlib.suppress(zmq.ZMQError):
             send_now(self._router, message)

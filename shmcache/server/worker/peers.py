@@ -137,16 +137,3 @@ class PeerCalls:
     def _lose(self, shard: int) -> None:
         for number in [number for number, (of, _) in self._calls.items() if of == shard]:
             self._calls.pop(number)[1](None)
-
-
-def join(parts: int, settled: Settled) -> Settled:
-    """To be called by each part: when all have, `settled` hears of the worst."""
-    told: list[tuple[int, int, bool]] = []
-
-    def one(have: int, wanted: int, is_durable: bool) -> None:
-        told.append((have, wanted, is_durable))
-        if len(told) == parts:
-            worst = min(told, key=lambda part: part[0] - part[1])
-            settled(worst[0], worst[1], all(part[2] for part in told))
-
-    return one

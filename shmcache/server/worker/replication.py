@@ -1,4 +1,4 @@
-"""What a worker has to do with replication: its role, records to apply, replies that wait for replicas."""
+"""What a worker has to do with replication: its role, records to apply, the replicas' acknowledgements."""
 
 import time
 from collections.abc import Callable
@@ -6,16 +6,15 @@ from typing import Any, Final
 
 from ... import _engine
 from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
-from ...limits import DROP_SLICE_US, DURABLE_WAIT_S_MAX, FORWARD_GRACE_S, MARK_SLICE_US
+from ...limits import DROP_SLICE_US, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.shm.cluster import ClusterRegion
 from ...protocol.shm.replication import ReplicationRegion, Word, digest_word
 from ...protocol.wire import codec, frames
-from ...protocol.wire.needs import Ack, needed, parse_ack
+from ...protocol.wire.needs import Ack, parse_ack
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 from .durability import Disk
-from .held_replies import Acks, Held, Holding
 
 _NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp"})
 """Options that are whole numbers: checked before anything is executed."""
@@ -32,7 +31,6 @@ class Replicating:
         self._owner, self._settings, self._log = owner, settings, log
         self._shard: int = settings.shard
         self.ack: Ack = parse_ack(settings.ack)
-        self.ack_timeout_s: float = settings.ack_timeout_ms / 1000
         self._min_replicas = 0
         self._ringer = Ringer()
         self._bells: dict[str, str] = {}
@@ -40,17 +38,14 @@ class Replicating:
         self._watch = watch
         self._region: ReplicationRegion | None = None
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
-        self.holding = Holding()
         self.paused = False
         self._grace_until = 0.0
         """The end of the pause of a demoted worker whose instance forwards writes; 0: there is none."""
         self.is_rung = False
-        """Whether replicas or the disk have come further since the last review."""
+        """Whether a held reply may have become due since the last review."""
         self.disk = Disk(settings.instance, self._shard)
-        self.has_queues = False
-        """The engine has learned to hold replies to clients that ask for other acknowledgements than the instance."""
         self.watches_writes = False
-        """Whether every request has to be looked at."""
+        """Whether writes may be refused or held, so that the engine's rule has to be renewed often."""
         self._open_region()
         self._note_needs()
 
@@ -68,25 +63,13 @@ class Replicating:
             if self.disk.holds:
                 self.hear()
 
-    def settled(self) -> int:
-        """Log position up to which no reply waits for the disk."""
-        return self.disk.durable() if self.disk.holds else self._owner.log_position
-
     @property
     def mode(self) -> int:
-        """What the engine may do with plain batches by itself at this moment (`_engine.Lines.turn`)."""
-        if not self.watches_writes and not self.paused:
-            return _engine.LINES_ANSWER
-        if self.refuse(0, 0, {}) is not None:
-            return _engine.LINES_PASS
-        if self.ack == 0:
-            # The engine holds what asks for replicas in queues that do not wait for the disk.
-            return (_engine.LINES_PASS if self.has_queues else _engine.LINES_HOLD) if self.disk.holds else _engine.LINES_ANSWER
-        # The first reply that waits for replicas has to be held here: it sees to it that their acknowledgements are heard.
-        return _engine.LINES_HOLD if self.has_followers and self._bell is not None and not self.disk.holds else _engine.LINES_PASS
+        """What the engine may do with plain batches by itself at this moment (`_engine.Lines.serve`)."""
+        return _engine.LINES_ANSWER if self.refuse(0, 0, {}) is None else _engine.LINES_PASS
 
     @property
-    def has_followers(self) -> bool:
+    def has_relay(self) -> bool:
         """Whether there is a relay, which knows of replicas."""
         return self._region is not None
 
@@ -150,47 +133,30 @@ class Replicating:
         # `Cache` asks for the standby by default, which must not weaken the instance's own setting.
         return self.ack or ack if ack == "standby" else ack
 
-    def hold(self, ack: Ack, options: dict[str, Any], release: Callable[[int, int, bool], None], *, durable: bool = False) -> None:
-        """Hold a reply until everything in the log up to now is acknowledged, and on the disk if `durable`."""
-        now = time.monotonic()
-        self.hear()
-        held = Held(self._owner.log_position, ack, now + self.patience_s(options), release, now + DURABLE_WAIT_S_MAX if durable else 0.0)
-        if (self._region is None and not durable) or self.holding.is_full:
-            release(0, needed(ack, 0, self.acks().has_standby), not durable)
-            return
-        self.holding.add(held)
-
-    def patience_s(self, options: dict[str, Any]) -> float:
-        """How long acknowledgements are waited for."""
-        timeout_ms = options.get("ack_timeout_ms")
-        return self.ack_timeout_s if timeout_ms is None else float(timeout_ms) / 1000
-
-    def hear(self) -> None:
-        """Wake up by acknowledgements, and by what comes on the disk. Not before it is needed: who rings would wake this process for nothing."""
-        if self._bell is None:
-            self._bell = Doorbell(bell_path(self._settings.folder, self._settings.instance, f"w{self._shard}"), self._settings.gid)
-            self._watch(self._bell.fileno(), self._on_ring)
+    def hear(self) -> bool:
+        """Wake up by acknowledgements, and by what comes on the disk; False if that is so already. Not before it is needed: who rings would wake this process for nothing."""
+        if self._bell is not None:
+            return False
+        self._bell = Doorbell(bell_path(self._settings.folder, self._settings.instance, f"w{self._shard}"), self._settings.gid)
+        self._watch(self._bell.fileno(), self._on_ring)
+        return True
 
     def _on_ring(self) -> None:
         assert self._bell is not None
         self._bell.silence()
         self.is_rung = True
 
-    def review(self, now: float) -> None:
-        """Release the held replies that may go, or have waited too long."""
-        if self.holding:
-            self.holding.review(self.acks(), now, self.settled(), is_broken=bool(self.disk.trouble()))
-
-    def acks(self) -> Acks:
+    def acks(self) -> tuple[list[int], int, bool]:
+        """The acknowledged positions in this shard's log, how many replicas count, and whether there is a standby."""
         region = self._region
         if region is None:
-            return Acks([], 0)
+            return [], 0, False
         positions, replicas = region.acks(self._shard), region.word(Word.REPLICAS_KNOWN)
         if not self._settings.in_cluster:
-            return Acks(positions, replicas)
+            return positions, replicas, False
         # Only the standby can take over, so no write counts as acknowledged before the standby has it.
         standby = region.standby_position(self._shard)
-        return Acks([min(position, standby) for position in positions] if standby else [], replicas, standby is not None)
+        return [min(position, standby) for position in positions] if standby else [], replicas, standby is not None
 
     def standby_has_libraries(self, digest: str) -> bool:
         """True also if there is no standby."""

@@ -34,9 +34,11 @@ _DEADLINE_SHARE: Final = 0.9
 class Handlers:
     answer: Callable[[Message], None]
     resume: Callable[[Message, _engine.Suspended, bool, bool], bool]
-    """Gets the flags of `Suspended.resume`. False if the job is suspended again; else it has answered."""
-    abandon: Callable[[Message, _engine.Suspended | None, str], None]
+    """Gets the flags of `Lines.resume`. False if the job is suspended again; else it has answered."""
+    abandon: Callable[[Message, _engine.Suspended, str], None]
     """Refuses what has not run yet with UNAVAILABLE and this text."""
+    refuse: Callable[[Message, str], None]
+    """The same for a request that has not begun."""
 
 
 @dataclass(slots=True)
@@ -52,7 +54,7 @@ class _Attempt:
 @dataclass(slots=True)
 class _Wait:
     message: Message
-    """Its payload is only the options."""
+    """Its payload is only the options, or empty if the engine knows them."""
     job: _engine.Suspended
     held_bytes: int
     behind: deque[Message] = field(default_factory=deque)
@@ -119,7 +121,7 @@ class RoomWaits:
             wait.behind.append(message)
             self._hold(wait, len(message[-1]))
         elif type(job := message[-1]) is _engine.Suspended:
-            self.add([*message[:-1], job.options], job)
+            self.add([*message[:-1], b""], job)
         else:
             return False
         return True
@@ -134,7 +136,7 @@ class RoomWaits:
 
     def _set_waiting(self, sender: Any, is_waiting: bool) -> None:
         if type(sender) is tuple and type(sender[0]) is int:
-            self._doors.set_waiting(sender, is_waiting)
+            self._doors.lines.set_waiting(sender, is_waiting)
 
     def _hold(self, wait: _Wait, size: int) -> None:
         wait.held_bytes += size
@@ -260,7 +262,7 @@ class RoomWaits:
                 text = f"{reason}; not executed"
                 self._handlers.abandon(wait.message, wait.job, text)
                 for message in self._remove(sender).behind:
-                    self._handlers.abandon(message, None, text)
+                    self._handlers.refuse(message, text)
 
     def _remove(self, sender: Any) -> _Wait:
         wait = self.waits.pop(sender)

@@ -2,10 +2,13 @@
 
 from collections.abc import Callable
 from itertools import count
+from typing import TypeVar
 
 from ... import _engine
 from ...limits import WAITERS_BYTES_MAX, WAITERS_MAX, WAITERS_PER_TURN
 from .listener import Message
+
+_T = TypeVar("_T")
 
 
 class Waiters:
@@ -19,13 +22,11 @@ class Waiters:
         self.parked: dict[int, Message] = {}
         """By ticket."""
 
-    def execute(self, message: Message, batch: bytes, flags: int, ticket: int = 0) -> bytes | _engine.Suspended | None:
-        """The reply to the message's batch, or the batch if it waits for room; None if it is parked. `ticket`: the one that it has waited under."""
-        if type(message[0]) is int and _engine.is_park(batch):
-            return _engine.park(self._owner, message[0], message[-2], message[-1][: -len(batch)], batch)
+    def execute(self, message: Message, run: Callable[[int], int | _T], ticket: int = 0) -> _T | None:
+        """The result of `run(ticket)`; None if that is a number, which parks the message. `ticket`: the one that it has waited under."""
         if not ticket and len(self.parked) < WAITERS_MAX and self._bytes + len(message[-1]) <= WAITERS_BYTES_MAX:
             ticket = next(self._tickets)
-        outcome = self._owner.execute_for(batch, flags, message[0] if type(message[0]) is int else 0, ticket)
+        outcome = run(ticket)
         if not isinstance(outcome, int):
             return outcome
         self.parked[ticket] = message

@@ -40,6 +40,17 @@ pub const ERROR_EXTENSION: i8 = 1;
 /// The start of its optional third element, the map `{"reason": name}`.
 pub const REASON_FIELD: &[u8] = b"\x81\xa6reason";
 
+/// `fields`: the encoded third element, or nothing.
+pub fn write_error(out: &mut Vec<u8>, code: &str, message: &str, fields: &[u8]) {
+    let mut data = Vec::with_capacity(code.len() + message.len() + fields.len() + 8);
+    data.array(2 + usize::from(!fields.is_empty()));
+    data.status(code);
+    data.status(message);
+    data.extend_from_slice(fields);
+    mp::write_ext_meta(out, data.len() as u32, ERROR_EXTENSION).expect("a Vec takes everything");
+    out.extend_from_slice(&data);
+}
+
 /// Whether every result in a batch's reply is an error.
 pub fn is_refused(reply: &[u8]) -> bool {
     let mut results = Results(reply);
@@ -96,16 +107,12 @@ impl Sink for Vec<u8> {
     }
 
     fn error_with(&mut self, code: &str, message: &str, reason: Option<Reason>) {
-        let mut data = Vec::with_capacity(code.len() + message.len() + 8);
-        data.array(2 + usize::from(reason.is_some()));
-        data.status(code);
-        data.status(message);
+        let mut fields = Vec::new();
         if let Some(reason) = reason {
-            data.extend_from_slice(REASON_FIELD);
-            data.status(reason.name());
+            fields.extend_from_slice(REASON_FIELD);
+            fields.status(reason.name());
         }
-        mp::write_ext_meta(self, data.len() as u32, ERROR_EXTENSION).expect("a Vec takes everything");
-        self.extend_from_slice(&data);
+        write_error(self, code, message, &fields);
     }
 
     fn mark(&self) -> usize {

@@ -7,7 +7,8 @@ use crate::owning::suspended::PySuspended;
 use protocol::lines::{self, Bell, Gone, Header, Line, Link, Wire};
 use protocol::sockets::{watch, Events, ENDED};
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyList};
+use pyo3::IntoPyObjectExt;
 use shm::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -16,11 +17,14 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use worker::ack::Ack;
 use worker::commands::latencies::Latencies;
 use worker::owner::lease_table::SHARED_LINE;
 use worker::owner::ticks::Ticks;
 use worker::owner::Owner;
-use worker::serving::{Lines, Mode, Rule};
+use worker::serving::held::{Body, Progress, Verdict};
+use worker::serving::submitted::{Request, Submitted};
+use worker::serving::{Lines, Mode, Refusal, Route};
 
 pub type Frame<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
@@ -186,17 +190,30 @@ const BUSY: Duration = Duration::from_millis(20);
 const MODE_LIFE: Duration = Duration::from_millis(100);
 
 const ANSWERS: u8 = 0;
-const HOLDS: u8 = 1;
-const PASSES: u8 = 2;
-const HELD: u8 = 3;
+const PASSES: u8 = 1;
+const HELD: u8 = 2;
 
 type Passed<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyAny>);
-/// Position of the log, line, header and payload.
-type Overdue<'py> = (u64, u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+/// Level and timeout.
+type PyAck = (i8, Option<u32>);
+
+fn ack((level, timeout_ms): PyAck) -> Ack {
+    Ack { level, timeout_ms }
+}
+
+/// The route and the header of `[route ..., header, payload]`.
+fn addressed(message: &Bound<PyList>) -> PyResult<(Route, Header)> {
+    let (first, at) = (message.get_item(0)?, message.len().saturating_sub(2));
+    let route = match first.is_instance_of::<PyBytes>() {
+        true => Route::Socket(message.get_slice(0, at).extract()?),
+        false => Route::Line(first.extract()?),
+    };
+    Ok((route, *header(message.get_item(at)?.extract()?)?))
+}
 
 fn passed(py: Python<'_>, frame: worker::serving::Passed) -> PyResult<Passed<'_>> {
     let payload = match frame.suspended {
-        Some(job) => PySuspended::object(py, job, frame.payload)?,
+        Some(waiting) => PySuspended(waiting).into_bound_py_any(py)?,
         None => PyBytes::new(py, &frame.payload).into_any(),
     };
     Ok((frame.line, PyBytes::new(py, &frame.header), payload))
@@ -221,10 +238,12 @@ impl PyLines {
 #[pymethods]
 impl PyLines {
     #[new]
-    #[pyo3(signature = (frame_bytes_max, dormant_pause_ms = 0))]
-    fn new(frame_bytes_max: usize, dormant_pause_ms: u64) -> PyLines {
+    #[pyo3(signature = (frame_bytes_max, dormant_pause_ms = 0, epoch = 0, ack = 0))]
+    fn new(frame_bytes_max: usize, dormant_pause_ms: u64, epoch: u32, ack: i8) -> PyLines {
+        let mut lines = Lines::default();
+        (lines.rule.epoch, lines.rule.ack) = (epoch, ack);
         PyLines {
-            lines: Lines::default(),
+            lines,
             last: 0,
             by_fd: HashMap::new(),
             frame_bytes_max,
@@ -264,58 +283,111 @@ impl PyLines {
 
     #[getter]
     fn held(&self) -> usize {
-        self.lines.held()
+        self.lines.held.count()
+    }
+
+    #[getter]
+    fn fenced_writes(&self) -> u64 {
+        self.lines.fenced_writes
     }
 
     fn set_waiting(&mut self, sender: (u64, u64), is_waiting: bool) {
         self.lines.waiting.set(sender, is_waiting);
     }
 
-    fn hold_behind(&mut self, options: &[u8]) -> usize {
-        self.lines.hold_behind(options)
+    fn learn(&mut self, options: Vec<u8>, ack: PyAck) {
+        self.lines.known_options.push((options, self::ack(ack)));
     }
 
-    fn release(&mut self, queue: usize, position: u64) {
-        self.lines.release(queue, position);
+    #[setter]
+    fn set_durable(&mut self, durable: Option<u64>) {
+        self.lines.rule.durable = durable;
     }
 
-    fn take_held<'py>(&mut self, py: Python<'py>, queue: usize, us: u64) -> Vec<Overdue<'py>> {
-        let held = self.lines.take_held(queue, us).into_iter();
-        let told = held.map(|held| {
-            let (header, payload) = (PyBytes::new(py, &held.header), PyBytes::new(py, &held.payload));
-            (held.position, held.line, header, payload)
-        });
-        told.collect()
+    #[getter]
+    fn need_libraries(&self) -> bool {
+        self.lines.held.need_libraries()
+    }
+
+    fn admit_call(&mut self, owner: &mut PyOwner, message: &Bound<PyList>) -> PyResult<bool> {
+        let (route, header) = addressed(message)?;
+        Ok(self.lines.admit_call(route, &header, owner.parts()?.0))
+    }
+
+    fn submit(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, batch: &[u8], ack: PyAck, refusal: Option<Refusal>, ticket: u64) -> PyResult<Option<Py<PyAny>>> {
+        let ((route, header), (owner, latencies)) = (addressed(message)?, owner.parts()?);
+        match self.lines.submit(Request { route, header, batch, ack: self::ack(ack), refusal, ticket }, owner, latencies) {
+            Submitted::Taken => Ok(None),
+            Submitted::Ticketed(former) => former.into_py_any(message.py()).map(Some),
+            Submitted::Suspended(waiting) => PySuspended(waiting).into_py_any(message.py()).map(Some),
+        }
+    }
+
+    fn resume(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, job: &mut PySuspended, may_wait: (bool, bool), refusal: Option<Refusal>) -> PyResult<bool> {
+        let (owner, latencies) = owner.parts()?;
+        Ok(self.lines.resume(addressed(message)?.0, &mut job.0, refusal, may_wait, owner, latencies))
+    }
+
+    fn abandon(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, job: &mut PySuspended, text: &str) -> PyResult<()> {
+        self.lines.abandon(addressed(message)?.0, &mut job.0, ("UNAVAILABLE", text), owner.parts()?.0);
+        Ok(())
+    }
+
+    fn hold(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, body: &Bound<PyAny>, ack: PyAck, needs_disk: bool) -> PyResult<()> {
+        let (route, header) = addressed(message)?;
+        let body = match body.extract() {
+            Ok("count") => Body::Count,
+            Ok("verdict") => Body::Verdict,
+            _ => Body::Payload(body.extract()?),
+        };
+        owner.parts().map(|(owner, _)| self.lines.hold(route, &header, body, self::ack(ack), needs_disk, owner))
+    }
+
+    fn take_questions(&mut self) -> Vec<(u64, PyAck, Vec<u16>)> {
+        let questions = self.lines.held.questions.drain(..);
+        questions.map(|(id, ack, shards)| (id, (ack.level, ack.timeout_ms), shards)).collect()
+    }
+
+    fn settle(&mut self, question: u64, acknowledged: u32, needed: u32, is_durable: bool) {
+        self.lines.held.settle(question, Verdict { acknowledged, needed, is_durable });
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn release(&mut self, owner: &mut PyOwner, positions: Vec<u64>, replicas: u32, named: Vec<u32>, has_relay: bool, disk_trouble: String, has_libraries: bool, timeouts_ms: [u32; 3], limits: [usize; 2]) -> PyResult<()> {
+        // If the disk is no longer waited for, every reply has what it needs of it.
+        let durable = self.lines.rule.durable.unwrap_or(u64::MAX);
+        let progress = Progress { positions, replicas, named, has_relay, durable, disk_trouble, has_libraries, timeouts_ms, limits };
+        owner.parts().map(|(owner, _)| self.lines.release(&progress, owner))
+    }
+
+    fn take_outbox(&mut self) -> Vec<Vec<Vec<u8>>> {
+        std::mem::take(&mut self.lines.outbox)
     }
 
     /// Frames that were passed on, number of those that were answered, other descriptors that were heard.
-    #[allow(clippy::too_many_arguments)]
     fn serve<'py>(
         &mut self,
         py: Python<'py>,
         owner: &Bound<'py, PyOwner>,
         mode: u8,
-        epoch: u32,
-        durable: u64,
         epoll_fd: i32,
         wait_ms: u32,
     ) -> PyResult<(Vec<Passed<'py>>, u32, Vec<i32>)> {
         let bells = borrow_fd(epoll_fd)?;
         let mode = match mode {
             ANSWERS => Mode::Answers,
-            HOLDS => Mode::Holds,
             HELD => Mode::Held,
             _ => Mode::Passes,
         };
-        let rule = Rule { mode, epoch, durable };
+        self.lines.rule.mode = mode;
         let (mut served, mut others) = (0, Vec::new());
         let is_long = self.stays_until.is_none() && u128::from(wait_ms) > MODE_LIFE.as_millis();
         let mode_ends = is_long.then(|| Instant::now() + MODE_LIFE);
-        let (mut until, was_holding) = (None, self.lines.held() > 0);
+        let (mut until, was_holding) = (None, self.lines.held.count() > 0);
         loop {
             let mut owner = owner.borrow_mut();
             let (owner, latencies) = owner.parts()?;
-            let turn = self.lines.turn(owner, latencies, &rule);
+            let turn = self.lines.turn(owner, latencies);
             served += turn.served;
             owner.counters.messages += u64::from(turn.served);
             let mut began = Instant::now();
@@ -338,7 +410,7 @@ impl PyLines {
                 *until = (*until).min(began + due_in);
             }
             // The caller releases held replies, and the first may have nothing to wait for.
-            let begins_to_hold = !was_holding && self.lines.held() > 0;
+            let begins_to_hold = !was_holding && self.lines.held.count() > 0 || self.lines.has_questions();
             let is_needed = begins_to_hold || !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
             let mut is_over = is_needed || !(turn.is_idle || self.stays_until.is_some());
             let mut wait = Duration::ZERO;
@@ -384,13 +456,10 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("SERVED_SERIAL_AT", shm::served::SERVED_SERIAL_AT)?;
     module.add("CUTOVER_AT", shm::served::CUTOVER_AT)?;
     module.add("SERVED_SLOTS_AT", shm::served::SERVED_SLOTS_AT)?;
-    module.add("LEASE_ENDED", worker::serving::LEASE_ENDED)?;
     module.add("LINES_ANSWER", ANSWERS)?;
-    module.add("LINES_HOLD", HOLDS)?;
     module.add("LINES_PASS", PASSES)?;
     module.add("LINES_HELD", HELD)?;
     module.add("PEERS_VERSION", worker::cross::peers::VERSION)?;
-    module.add("PEERS_RESTING", worker::cross::RESTING)?;
     module.add_class::<PyLine>()?;
     module.add_class::<PySocketGuard>()?;
     module.add_class::<PyLines>()

@@ -7,7 +7,7 @@ use protocol::reply::Sink;
 use protocol::dispatch::{ask, Request};
 use shm::layout::line::{line_bytes, RING_BYTES};
 use protocol::lines::{format, Line, Link};
-use worker::serving::{Lines, Mode, Rule, Turn};
+use worker::serving::{Lines, Turn};
 use worker::owner::{Options, Owner};
 use shm::layout::policy::Policy;
 use std::fs::File;
@@ -55,11 +55,7 @@ fn main() -> std::io::Result<()> {
         ahead_us: 0,
     };
     let mut latencies = Latencies::default();
-    let rule = Rule {
-        mode: Mode::Answers,
-        epoch: 1,
-        durable: 0,
-    };
+    lines.rule.epoch = 1;
     const TRIPS: u32 = 100_000;
     let mut rounds: Vec<[f64; 3]> = Vec::new();
     for _ in 0..21 {
@@ -71,7 +67,7 @@ fn main() -> std::io::Result<()> {
                     owner.execute(&payload, 0, &mut latencies).expect("a batch");
                 } else {
                     let mut asked = ask(&mut client, &request, &payload).expect("a line");
-                    lines.look(&mut owner, &mut latencies, &rule, &mut Turn::default());
+                    lines.look(&mut owner, &mut latencies, &mut Turn::default());
                     asked.look(&mut client).expect("a line").expect("an answer");
                 }
             }

@@ -4,6 +4,7 @@
 //!
 //! Not goals: more than one writer; sockets, processes and disks (Python); durability against power loss (the log's tailers).
 
+pub mod ack;
 pub mod commands;
 pub mod cross;
 pub mod deadlines;

@@ -1,6 +1,5 @@
 //! `Owner`: the one writer of a shard.
 
-use super::suspended::PySuspended;
 use super::workers::PyWorkers;
 use crate::calls::{calls_dict, told};
 use crate::convert::{borrow_fd, served_slots, slot_bitmap, to_bytes, PySink};
@@ -213,7 +212,7 @@ impl PyOwner {
         let (owner, latencies) = self.parts()?;
         match owner.execute_for(Caller { line, ticket }, payload, flags, latencies) {
             Ok(Outcome::Reply(reply)) => Ok(PyBytes::new(py, &reply).into_any()),
-            Ok(Outcome::Suspended(job)) => PySuspended::object(py, job, Vec::new()),
+            Ok(Outcome::Suspended(_)) => Err(EngineError::new_err("the batch has to wait for room")),
             Err(Unfit::Parked(former)) => Ok(former.into_pyobject(py)?.into_any()),
             Err(unfit) => Err(errors::unfit(py, unfit)),
         }
@@ -444,10 +443,6 @@ impl PyOwner {
         Ok(())
     }
 
-    fn take_rests(&mut self) -> PyResult<Vec<u16>> {
-        Ok(self.get()?.take_rests())
-    }
-
     fn set_cluster(&mut self, fd: Option<i32>) -> PyResult<()> {
         self.get()?.set_cluster(fd.map(served_slots).transpose()?);
         Ok(())
@@ -642,11 +637,6 @@ impl PyOwner {
     fn waited(&mut self, ns: u64) -> PyResult<()> {
         self.get()?.work.wait(Duration::from_nanos(ns));
         Ok(())
-    }
-
-    #[setter]
-    fn set_request(&mut self, number: u64) {
-        self.latencies.slow.request = number;
     }
 
     #[pyo3(signature = (clear = false))]

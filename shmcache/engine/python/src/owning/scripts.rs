@@ -2,7 +2,6 @@
 
 use super::owner::PyOwner;
 use crate::errors::{self, EngineError};
-use protocol::Fail;
 use pyo3::prelude::*;
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -69,23 +68,9 @@ impl PyScripts {
         self.with(py, |scripts| scripts.figures().into())
     }
 
-    #[getter]
-    fn library_changes(&self, py: Python) -> PyResult<u64> {
-        self.with(py, |scripts| scripts.library_changes())
-    }
-
     fn only_reads(&self, py: Python, command: &str, name: &str) -> PyResult<bool> {
         let flushes = self.with_owner(py, |owner| owner.script_flushes)?;
         self.with(py, |scripts| scripts.only_reads(command != "EVALSHA", name.as_bytes(), flushes))
-    }
-
-    fn refuse_writes(&self, py: Python, code: &str, message: String) -> PyResult<()> {
-        let code = ["MISCONF", "NOREPLICAS"].into_iter().find(|&known| known == code).unwrap_or("ERR");
-        self.with(py, |scripts| scripts.write_error = Some(Fail::new(code, message)))
-    }
-
-    fn allow_writes(&self, py: Python) -> PyResult<()> {
-        self.with(py, |scripts| scripts.write_error = None)
     }
 
     fn send_messages(&self, py: Python) -> PyResult<()> {

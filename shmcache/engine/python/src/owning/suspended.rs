@@ -2,92 +2,51 @@
 
 use super::owner::PyOwner;
 use protocol::lines::header::SENDER_BITS;
-use protocol::Fail;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use worker::commands::suspended::Suspended;
 use worker::owner::budget::clearance::Progress;
 use worker::serving::senders::{self, Sender};
+use worker::serving::submitted::Waiting;
 
 #[pyclass(name = "Suspended", module = "shmcache._engine")]
-pub struct PySuspended {
-    job: Box<Suspended>,
-    options: Vec<u8>,
-}
-
-impl PySuspended {
-    pub fn object<'py>(py: Python<'py>, job: Box<Suspended>, options: Vec<u8>) -> PyResult<Bound<'py, PyAny>> {
-        Ok(Bound::new(py, PySuspended { job, options })?.into_any())
-    }
-}
+pub struct PySuspended(pub Waiting);
 
 #[pymethods]
 impl PySuspended {
     fn __len__(&self) -> usize {
-        self.job.bytes()
-    }
-
-    #[getter]
-    fn options(&self) -> &[u8] {
-        &self.options
-    }
-
-    #[getter]
-    fn lease(&self) -> u64 {
-        self.job.lease
+        self.0.job.bytes()
     }
 
     #[getter]
     fn position(&self) -> usize {
-        self.job.position()
+        self.0.job.position()
     }
 
     #[getter]
     fn limits(&self) -> (u64, u64) {
-        (self.job.lack().needed_bytes, self.job.lack().wanted_bytes)
+        (self.0.job.lack().needed_bytes, self.0.job.lack().wanted_bytes)
     }
 
     #[getter]
     fn shards(&self) -> Vec<u16> {
-        self.job.lack().shards.clone()
+        self.0.job.lack().shards.clone()
     }
 
     #[getter]
     fn keys(&self) -> BTreeMap<u16, Vec<Vec<u8>>> {
-        self.job.lack().keys.clone()
+        self.0.job.lack().keys.clone()
     }
 
     #[getter]
     fn is_large(&self) -> bool {
-        self.job.lack().is_large
+        self.0.job.lack().is_large
     }
 
     fn evict(&mut self, owner: &mut PyOwner, budget_us: u64) -> PyResult<Option<bool>> {
-        let progress = self.job.clear(owner.parts()?.0, Duration::from_micros(budget_us));
+        let progress = self.0.job.clear(owner.parts()?.0, Duration::from_micros(budget_us));
         Ok((progress != Progress::Unfinished).then_some(progress == Progress::Done))
-    }
-
-    fn resume<'py>(
-        &mut self,
-        py: Python<'py>,
-        owner: &mut PyOwner,
-        may_evict: bool,
-        may_borrow: bool,
-    ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let (owner, latencies) = owner.parts()?;
-        Ok(self
-            .job
-            .resume(owner, latencies, may_evict, may_borrow)
-            .map(|reply| PyBytes::new(py, &reply)))
-    }
-
-    fn abandon<'py>(&mut self, py: Python<'py>, owner: &mut PyOwner, text: String) -> PyResult<Bound<'py, PyBytes>> {
-        Ok(PyBytes::new(
-            py,
-            &self.job.abandon(owner.parts()?.0, &Fail::new("UNAVAILABLE", text)),
-        ))
     }
 }
 

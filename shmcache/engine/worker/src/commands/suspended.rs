@@ -30,10 +30,8 @@ pub struct Lack {
 
 pub struct Suspended {
     job: Job<'static>,
-    /// The epoch of the primary lease under which it began; 0 if it needs none.
-    pub lease: u64,
     /// Other shards that it has written in.
-    rests: Vec<u16>,
+    pub rests: Vec<u16>,
 }
 
 pub enum Outcome {
@@ -89,9 +87,9 @@ impl Job<'_> {
 
 impl Suspended {
     /// A job without a `Lack` only waits behind another one.
-    pub fn new(mut job: Job<'static>, lease: u64, rests: Vec<u16>) -> Box<Suspended> {
+    pub fn new(mut job: Job<'static>, rests: Vec<u16>) -> Box<Suspended> {
         job.lack.get_or_insert_default();
-        Box::new(Suspended { job, lease, rests })
+        Box::new(Suspended { job, rests })
     }
 
     pub fn lack(&self) -> &Lack {
@@ -121,20 +119,19 @@ impl Suspended {
         job.borrows_from = job.borrows_from.max(job.next + usize::from(!to_borrow));
         owner.resume(std::slice::from_mut(job), latencies);
         self.rests.append(&mut owner.take_rests());
-        self.job.is_done().then(|| self.reply(owner))
+        self.job.is_done().then(|| self.reply())
     }
 
     /// The reply, in which the remaining commands have this error.
     pub fn abandon(&mut self, owner: &mut Owner, fail: &Fail) -> Vec<u8> {
         self.job.fail_up_to(self.job.batch.count(), fail);
         owner.count_batch(&self.job);
-        self.reply(owner)
+        self.reply()
     }
 
-    fn reply(&mut self, owner: &mut Owner) -> Vec<u8> {
+    fn reply(&mut self) -> Vec<u8> {
         self.rests.sort_unstable();
         self.rests.dedup();
-        owner.put_rests(std::mem::take(&mut self.rests));
         self.job.lack.get_or_insert_default();
         std::mem::take(&mut self.job.out)
     }
@@ -154,11 +151,10 @@ impl Owner {
         if !job.has_function_command() {
             job.allow_waits(self);
         }
-        let lease = self.recent_lease_epoch();
         self.run_job(&mut job, latencies)?;
         Ok(match job.is_done() {
             true => Outcome::Reply(job.out),
-            false => Outcome::Suspended(Suspended::new(job.into_owned(), lease, self.take_rests())),
+            false => Outcome::Suspended(Suspended::new(job.into_owned(), self.take_rests())),
         })
     }
 

@@ -28,7 +28,6 @@ pub use workers::Workers;
 
 use crate::owner::budget::admission::Reserve;
 use crate::owner::Owner;
-use protocol::lines::Header;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec, WRITE};
 use protocol::{resolve, Args, Fail, Refused, WIDER};
@@ -70,28 +69,6 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
         }
         out.rewind(mark);
     }
-}
-
-/// Kind of the frame by which a worker is given a reply that rests on other shards' logs, too, and may have to wait for them.
-pub const RESTING: u8 = 16;
-
-/// The reply's header, marked so.
-pub fn resting(header: &Header) -> Header {
-    let mut marked = *header;
-    (marked[0], marked[1]) = (peers::VERSION, RESTING);
-    marked
-}
-
-/// The queue in which it would wait, how many logs there are, the shard of each, the reply.
-pub fn rests_on(queue: u16, rests: &[u16], reply: &[u8]) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(4 + 2 * rests.len() + reply.len());
-    payload.extend_from_slice(&queue.to_le_bytes());
-    payload.extend_from_slice(&(rests.len() as u16).to_le_bytes());
-    for shard in rests {
-        payload.extend_from_slice(&shard.to_le_bytes());
-    }
-    payload.extend_from_slice(reply);
-    payload
 }
 
 fn moved() -> Fail {
@@ -393,13 +370,6 @@ impl Owner {
         self.peers
             .as_mut()
             .map_or(Vec::new(), |peers| std::mem::take(&mut peers.rests))
-    }
-
-    /// For the next `take_rests`.
-    pub(crate) fn put_rests(&mut self, rests: Vec<u16>) {
-        if let Some(peers) = &mut self.peers {
-            peers.rests = rests;
-        }
     }
 
     /// From here on another worker's transaction has this shard. `now_us`: when all of it happens.

@@ -3,6 +3,7 @@
 use super::request::{Request, Want};
 use super::watches::Watches;
 use super::{encoded, reply_with, NIL};
+use crate::ack::Ack;
 use crate::commands::latencies::Latencies;
 use protocol::lines::Header;
 use protocol::Fail;
@@ -29,16 +30,10 @@ const WATCH: u64 = 1 << 63;
 pub struct Origin {
     pub line: u64,
     pub header: Header,
-    /// What stood in front of the batch.
-    pub options: Vec<u8>,
+    pub ack: Ack,
 }
 
 impl Origin {
-    pub fn new(line: u64, header: &Header, options: &[u8]) -> Origin {
-        let (header, options) = (*header, options.to_vec());
-        Origin { line, header, options }
-    }
-
     fn request(&self) -> u64 {
         u64::from_le_bytes(self.header[8..16].try_into().expect("eight bytes"))
     }
@@ -194,7 +189,7 @@ impl Parked {
                 }
         };
         let arguments = request.args.iter().map(|arg| ARGUMENT_BYTES + arg.len());
-        let bytes = origin.options.len() + arguments.chain(topics.iter().map(place_bytes)).sum::<usize>();
+        let bytes = arguments.chain(topics.iter().map(place_bytes)).sum::<usize>();
         if self.waiters.len() >= PARKED_MAX || self.bytes + bytes > PARKED_BYTES_MAX {
             let megabytes = PARKED_BYTES_MAX >> 20;
             return Err(Fail::new(

@@ -1,35 +1,38 @@
-//! All lines of one owner: plain batches, and what a relay brings, are executed right here, everything else is passed on to who knows more.
+//! All lines of one owner. Plain batches and a relay's records are executed here. Other frames are passed on to the worker's Python, which
+//! answers control calls and submits batches (`submitted.rs`). `admission.rs` has the rules for both ways.
 //!
 //! A line is *awake* while the owner looks at it by itself. When nothing has come for a while it is told to ring, and is left alone until its
 //! bell does (the caller waits for all bells at once).
 
-mod held;
+mod admission;
+pub mod held;
 mod parked_replies;
 mod relayed;
 pub mod senders;
+pub mod submitted;
 #[cfg(test)]
 mod tests;
 
-pub use held::Held;
-pub use parked_replies::SERVED;
+pub use admission::Refusal;
 
+use crate::ack::Ack;
 use crate::commands::batch::{Job, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::commands::suspended::Suspended;
 use crate::owner::lease_table::{Caller, TICKET_LATER};
 use crate::owner::Owner;
 use crate::{cross, parked};
+use admission::{admit, conclude, reply_header, Admitted};
 use held::HeldReplies;
 use protocol::decode::Unfit;
 use protocol::lines::patience::Patience;
 use protocol::lines::{header, Gone, Header, Line};
-use protocol::reply::{is_refused, Sink};
 use senders::{sender_of, Sender, WaitingSenders};
-use shm::clock::{is_to_come, monotonic_us};
 use shm::name_sets::IdHasher;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::time::{Duration, Instant};
+use submitted::Waiting;
 
 /// How long frames are answered before the caller gets its turn.
 const TURN_TIME: Duration = Duration::from_micros(500);
@@ -39,36 +42,54 @@ const QUEUED_MAX: usize = 256;
 /// The same for their arguments, which then take about half a millisecond. Single-shard frames wait meanwhile.
 const QUEUED_ARGUMENTS_MAX: usize = 1024;
 
-pub const LEASE_ENDED: &str = "the primary lease ended during the write; it may be lost in a failover";
-
 /// What the engine does with plain batches.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
+    #[default]
     Answers,
-    /// It executes them, and holds the replies of writes (`Lines::release`).
-    Holds,
-    /// Nothing: they may have to be refused, or to wait for replicas.
+    /// Nothing: the worker refuses writes at present, and checks that again for each request.
     Passes,
     /// The same, while an older client's transaction holds the shard: other workers' are told so.
     Held,
 }
 
-/// How to go about a turn.
+/// The state of the worker that the engine acts on. The caller keeps it current.
+#[derive(Default)]
 pub struct Rule {
     pub mode: Mode,
     /// For replies.
     pub epoch: u32,
-    /// Position of the log up to which nothing has to wait: it is on the disk.
-    pub durable: u64,
+    /// The level of batches without options.
+    pub ack: i8,
+    /// The log's position on the disk; None if no reply waits for the disk.
+    pub durable: Option<u64>,
 }
 
-/// A frame that the caller answers, by `Lines::reply`.
+/// Where a reply goes.
+#[derive(Clone)]
+pub enum Route {
+    Line(u64),
+    /// The frames that precede the header in a message of the worker's ZeroMQ socket.
+    Socket(Vec<Vec<u8>>),
+}
+
+impl Route {
+    /// Lines are numbered from 1.
+    fn line(&self) -> u64 {
+        match self {
+            Route::Line(number) => *number,
+            Route::Socket(_) => 0,
+        }
+    }
+}
+
+/// A frame that the caller answers by `Lines::reply`, or submits.
 pub struct Passed {
     pub line: u64,
     pub header: Header,
-    /// Of a suspended frame, only its options.
+    /// Empty if it is suspended.
     pub payload: Vec<u8>,
-    pub suspended: Option<Box<Suspended>>,
+    pub suspended: Option<Waiting>,
 }
 
 impl Passed {
@@ -88,6 +109,7 @@ pub struct Turn {
 
 #[derive(Default)]
 pub struct Lines {
+    pub rule: Rule,
     lines: HashMap<u64, Line, BuildHasherDefault<IdHasher>>,
     awake: Vec<u64>,
     /// Lines whose leases are yet to be ended.
@@ -96,25 +118,17 @@ pub struct Lines {
     unchecked: Vec<u64>,
     /// Lines that `owner.parked` does not know yet.
     pub(super) added: Vec<(u64, std::sync::Arc<shm::memory::SharedMap>)>,
-    pub(super) held: HeldReplies,
+    pub held: HeldReplies,
+    /// Messages that the caller has yet to send by its socket.
+    pub outbox: Vec<Vec<Vec<u8>>>,
+    /// Encoded options that ask only for acknowledgements. Batches behind them are plain.
+    pub known_options: Vec<(Vec<u8>, Ack)>,
+    /// Requests that were refused for lack of the primary lease.
+    pub fenced_writes: u64,
     pub waiting: WaitingSenders,
     patience: Patience,
     /// Empty between two looks.
     queue: Queue,
-}
-
-/// A frame that the engine executes.
-struct Admitted {
-    line: u64,
-    header: Header,
-    /// The queue of `HeldReplies` in which its reply waits if it has to.
-    queue: usize,
-    /// The epoch of the primary lease, if it may write.
-    lease: Option<u64>,
-    /// The log's position before it.
-    before: u64,
-    /// Its reply says that its scripts are confined.
-    is_confined: bool,
 }
 
 impl Admitted {
@@ -145,28 +159,6 @@ impl Queue {
 }
 
 impl Lines {
-    /// Execute batches behind these options, too; their replies wait in a queue of their own, whose number is returned.
-    pub fn hold_behind(&mut self, options: &[u8]) -> usize {
-        self.held.add_queue(options)
-    }
-
-    /// Send the replies of a queue that rest on nothing behind `position`.
-    pub fn release(&mut self, queue: usize, position: u64) {
-        while let Some(held) = self.held.next_up_to(queue, position) {
-            self.reply(held.line, &held.header, &held.payload);
-        }
-    }
-
-    /// Replies of a queue that have waited since `us` or longer, for the caller to deal with.
-    pub fn take_held(&mut self, queue: usize, us: u64) -> Vec<Held> {
-        self.held.take_overdue(queue, us)
-    }
-
-    /// How many replies wait.
-    pub fn held(&self) -> usize {
-        self.held.count()
-    }
-
     /// Take up a line under a number that was never used before.
     pub fn add(&mut self, number: u64, line: Line) {
         self.added.push((number, line.map.clone()));
@@ -228,16 +220,32 @@ impl Lines {
         }
     }
 
+    fn send(&mut self, route: Route, (header, payload): (Header, Vec<u8>)) {
+        match route {
+            Route::Line(number) => self.reply(number, &header, &payload),
+            Route::Socket(mut message) => {
+                message.extend([header.to_vec(), payload]);
+                self.outbox.push(message);
+            }
+        }
+    }
+
+    /// Whether the caller has a `held::Question` to answer now.
+    #[inline]
+    pub fn has_questions(&self) -> bool {
+        !self.held.questions.is_empty() && self.rule.mode != Mode::Held
+    }
+
     /// Answer one frame of each line that is awake and has any. Frames that need other shards run last, together.
-    pub fn look(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule, turn: &mut Turn) {
+    pub fn look(&mut self, owner: &mut Owner, latencies: &mut Latencies, turn: &mut Turn) {
         for at in 0..self.awake.len() {
             let number = self.awake[at];
             while let Some(line) = self.lines.get_mut(&number) {
-                match answer(number, line, owner, latencies, rule, (&self.held, &self.waiting), &mut self.queue) {
+                match answer(number, line, owner, latencies, &self.rule, (&mut self.held, &self.known_options, &self.waiting), &mut self.queue) {
                     Ok(Answered::Queued) if !self.queue.is_full() => continue,
-                    Ok(Answered::Queued) => self.run_queue(owner, latencies, rule, turn),
+                    Ok(Answered::Queued) => self.run_queue(owner, latencies, turn),
                     Ok(Answered::Blocked) => {
-                        self.run_queue(owner, latencies, rule, turn);
+                        self.run_queue(owner, latencies, turn);
                         continue;
                     }
                     Ok(Answered::Orphaned(header, payload)) => {
@@ -247,18 +255,18 @@ impl Lines {
                     Ok(Answered::Suspended(suspended)) => self.suspend(&suspended.0, suspended.1, owner.take_rests(), turn),
                     Ok(Answered::Nothing) => {}
                     Ok(Answered::Done) => turn.served += 1,
-                    answered => self.note(number, answered, owner, turn),
+                    answered => self.note(number, answered, turn),
                 }
                 break;
             }
         }
         if !self.queue.jobs.is_empty() {
-            self.run_queue(owner, latencies, rule, turn);
+            self.run_queue(owner, latencies, turn);
         }
     }
 
     /// Run the queued frames, and answer each as soon as it is done.
-    fn run_queue(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule, turn: &mut Turn) {
+    fn run_queue(&mut self, owner: &mut Owner, latencies: &mut Latencies, turn: &mut Turn) {
         let mut queue = std::mem::take(&mut self.queue);
         let mut first = 0;
         while first < queue.jobs.len() {
@@ -271,8 +279,8 @@ impl Lines {
                     self.ended.push(frame.line);
                     continue;
                 };
-                let answered = conclude(frame, std::mem::take(&mut job.out), &queue.rests, line, owner, rule);
-                self.note(frame.line, answered, owner, turn);
+                let answered = respond(frame, std::mem::take(&mut job.out), &queue.rests, line, &mut self.held, owner, &self.rule);
+                self.note(frame.line, answered, turn);
             }
             if queue.jobs.get(first).is_some_and(|job| job.lack.is_some()) {
                 // Later frames of its sender have not begun, and wait behind it.
@@ -293,19 +301,14 @@ impl Lines {
     #[cold]
     fn suspend(&mut self, frame: &Admitted, job: Job<'static>, rests: Vec<u16>, turn: &mut Turn) {
         self.waiting.set(frame.sender(), true);
-        let suspended = Some(Suspended::new(job, frame.lease.unwrap_or(0), rests));
-        turn.passed.push(Passed { line: frame.line, header: frame.header, payload: self.held.options(frame.queue).to_vec(), suspended });
+        let suspended = Some(Waiting { job: Suspended::new(job, rests), frame: *frame });
+        turn.passed.push(Passed { line: frame.line, header: frame.header, payload: Vec::new(), suspended });
     }
 
     #[inline]
-    fn note(&mut self, line: u64, answered: Result<Answered, Gone>, owner: &Owner, turn: &mut Turn) {
+    fn note(&mut self, line: u64, answered: Result<Answered, Gone>, turn: &mut Turn) {
         match answered {
             Ok(Answered::Done) => turn.served += 1,
-            Ok(Answered::Held(queue, header, payload)) => {
-                turn.served += 1;
-                let held = Held { position: owner.log_position(), since_us: monotonic_us(), line, header, payload };
-                self.held.push(queue, held);
-            }
             Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed::new(line, header, payload)),
             Ok(_) => {}
             Err(Gone) => {
@@ -316,21 +319,21 @@ impl Lines {
     }
 
     /// Answer what has come, until there is nothing or the caller is needed.
-    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies, rule: &Rule) -> Turn {
+    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies) -> Turn {
         let mut turn = Turn::default();
         let mut until = None;
         let mut spin = self.patience.begin();
         latencies.begun = None;
         owner.lease_epoch();
-        self.serve_parked(owner, rule, &mut turn);
+        self.serve_parked(owner, &mut turn);
         while !self.awake.is_empty() {
             let before = turn.served;
-            self.look(owner, latencies, rule, &mut turn);
-            self.serve_parked(owner, rule, &mut turn);
+            self.look(owner, latencies, &mut turn);
+            self.serve_parked(owner, &mut turn);
             if let (Some(began), Some(came)) = (spin.waited_from(), latencies.begun.take()) {
                 owner.work.wait(came - began);
             }
-            if !turn.passed.is_empty() {
+            if !turn.passed.is_empty() || self.has_questions() {
                 return turn;
             }
             if turn.served > before {
@@ -364,8 +367,6 @@ impl Lines {
 enum Answered {
     Nothing,
     Done,
-    /// In the queue of this number.
-    Held(usize, Header, Vec<u8>),
     Passed(Header, Vec<u8>),
     /// A coordinator is gone, and has left this shard's part prepared.
     Orphaned(Header, Vec<u8>),
@@ -381,7 +382,7 @@ fn answer(
     owner: &mut Owner,
     latencies: &mut Latencies,
     rule: &Rule,
-    (held, waiting): (&HeldReplies, &WaitingSenders),
+    (held, known_options, waiting): (&mut HeldReplies, &[(Vec<u8>, Ack)], &WaitingSenders),
     queued: &mut Queue,
 ) -> Result<Answered, Gone> {
     line.push()?;
@@ -395,7 +396,10 @@ fn answer(
     let (header, payload) = line.frame(place.clone());
     let is_peer = header[0] == cross::peers::VERSION;
     let is_behind = waiting.has(number, request_id(header));
-    let admitted = if is_behind { None } else { admit(number, header, payload, owner, rule, held) };
+    let may_run = !is_behind && rule.mode == Mode::Answers;
+    // A frame that is denied is passed on, and refused when it is submitted.
+    let admitted = plain(header, payload, known_options, rule).filter(|_| may_run);
+    let admitted = admitted.and_then(|(ack, batch)| Some((admit(number, header, ack, owner).ok()?, batch)));
     if queued.frames.last().is_some_and(|last| last.line == number || is_peer) {
         // No frame overtakes an earlier one of its line, and no queued frame may be left when another worker locks this shard.
         let batch = admitted.filter(|(_, batch)| parked::command_of(batch).is_none());
@@ -419,7 +423,7 @@ fn answer(
         // So is a command that has to wait.
         let reply = if let Some(command) = parked::command_of(batch) {
             latencies.slow.request = request_id(header);
-            let origin = parked::Origin::new(number, header, &payload[..payload.len() - batch.len()]);
+            let origin = parked::Origin { line: number, header: *header, ack: frame.ack };
             let Some(executed) = owner.park(origin, command, latencies).transpose() else {
                 return Ok(Answered::Done);
             };
@@ -448,14 +452,14 @@ fn answer(
             }
         };
         if let Some(reply) = reply {
-            return conclude(&frame, reply, &owner.take_rests(), line, owner, rule);
+            return respond(&frame, reply, &owner.take_rests(), line, held, owner, rule);
         }
-    } else if header[..2] == [header::VERSION, header::CONTROL] && !is_behind && !matches!(rule.mode, Mode::Passes | Mode::Held) {
+    } else if header[..2] == [header::VERSION, header::CONTROL] && may_run {
         latencies.begun.get_or_insert_with(Instant::now);
         let applied = relayed::apply(payload, owner);
         latencies.ended = Instant::now();
         if let Some(reply) = applied {
-            let answer = reply_header(header, owner, rule);
+            let answer = reply_header(header, owner.last_stamp(), rule);
             line.send(&answer, &reply)?;
             return Ok(Answered::Done);
         }
@@ -467,21 +471,17 @@ fn request_id(header: &Header) -> u64 {
     u64::from_le_bytes(header[8..16].try_into().expect("eight bytes"))
 }
 
-/// A frame that the engine may execute now, and its batch.
-#[inline]
-fn admit<'a>(line: u64, header: &Header, payload: &'a [u8], owner: &mut Owner, rule: &Rule, held: &HeldReplies) -> Option<(Admitted, &'a [u8])> {
-    let (queue, batch) = plain(header, payload, rule.mode, held).filter(|_| matches!(rule.mode, Mode::Answers | Mode::Holds))?;
-    let lease = (header[1] & header::READ_ONLY == 0 && !owner.is_replica()).then(|| owner.recent_lease_epoch());
-    let frame = Admitted { line, header: *header, queue, lease, before: owner.log_position(), is_confined: false };
-    (lease != Some(0)).then_some((frame, batch))
+#[inline(always)]
+fn job_flags(header: &Header) -> u32 {
+    let flag = |bit: u8, flag: u32| if header[1] & bit != 0 { flag } else { 0 };
+    flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS)
 }
 
 #[inline(always)]
 fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a>, Unfit> {
-    let flag = |bit: u8, flag: u32| if frame.header[1] & bit != 0 { flag } else { 0 };
-    let mut job = Job::new(batch, flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS))?;
+    let mut job = Job::new(batch, job_flags(&frame.header))?;
     if job.has_function_command() {
-        // In a cluster, Python holds the reply until the standby has the libraries.
+        // It runs alone, so that `Lines::submit` sees whether it has changed the libraries.
         return Err(Unfit::Malformed("FUNCTION is passed on"));
     }
     job.allow_waits(owner);
@@ -492,24 +492,10 @@ fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a
 
 /// Send the reply to an executed frame, unless it has to wait. `rests`: other shards that it may have written in.
 #[inline]
-fn conclude(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, owner: &mut Owner, rule: &Rule) -> Result<Answered, Gone> {
-    let mut answer = reply_header(&frame.header, owner, rule);
-    answer[1] = if frame.is_confined { header::SCRIPTS } else { 0 };
-    if frame.lease.is_some_and(|epoch| owner.lease_epoch() != epoch) {
-        let (answer, reply) = outcome_unknown(answer);
-        line.send(&answer, &reply)?;
+fn respond(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, held: &mut HeldReplies, owner: &mut Owner, rule: &Rule) -> Result<Answered, Gone> {
+    let Some((answer, reply)) = conclude(frame, &Route::Line(frame.line), reply, rests, held, owner, rule) else {
         return Ok(Answered::Done);
-    }
-    let may_wait = frame.header[1] & header::READ_ONLY == 0 && (frame.queue != 0 || rule.mode == Mode::Holds);
-    // Other shards' logs count also when this one is durable.
-    if may_wait && !rests.is_empty() {
-        return Ok(Answered::Passed(cross::resting(&answer), cross::rests_on(frame.queue as u16, rests, &reply)));
-    }
-    // Also a write that found nothing to do: why there was nothing to do may still be on its way. A refusal promises nothing.
-    let position = owner.log_position();
-    if may_wait && (frame.queue != 0 || position > rule.durable) && (position != frame.before || !is_refused(&reply)) {
-        return Ok(Answered::Held(frame.queue, answer, reply));
-    }
+    };
     if owner.leases.has_line(frame.line) {
         line.set_may_hold_leases(true);
     }
@@ -532,39 +518,15 @@ fn asked(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8], mo
     })
 }
 
-/// In place of the reply with this header: the primary lease has ended since its write was admitted.
-#[cold]
-pub fn outcome_unknown(mut answer: Header) -> (Header, Vec<u8>) {
-    answer[1] = header::ERROR;
-    let mut reply = Vec::new();
-    reply.error("OUTCOMEUNKNOWN", LEASE_ENDED);
-    (answer, reply)
-}
-
-pub fn reply_header(request: &Header, owner: &Owner, rule: &Rule) -> Header {
-    let mut answer = *request;
-    answer[1] = 0;
-    answer[4..8].copy_from_slice(&rule.epoch.to_le_bytes());
-    answer[16..].copy_from_slice(&owner.last_stamp().to_le_bytes());
-    answer
-}
-
-/// The batch of a frame that needs nothing but the engine and is not late, and the queue in which its reply waits if it has to.
+/// The acknowledgements and the batch of a frame that needs nothing but the engine.
 #[inline]
-fn plain<'a>(header: &Header, payload: &'a [u8], mode: Mode, held: &HeldReplies) -> Option<(usize, &'a [u8])> {
+fn plain<'a>(header: &Header, payload: &'a [u8], known_options: &[(Vec<u8>, Ack)], rule: &Rule) -> Option<(Ack, &'a [u8])> {
     let slot = u16::from_le_bytes([header[2], header[3]]);
-    let deadline_us = header::deadline_us(header);
-    let is_plain = header[0] == header::VERSION
-        && header[1] & !header::PLAIN == 0
-        && slot <= header::SLOT_MAX
-        && (deadline_us == 0 || header[1] & header::HOST_CLOCK != 0 && is_to_come(deadline_us));
-    let has_options = header[1] & header::OPTIONS != 0;
-    if !is_plain || (has_options || mode == Mode::Holds) && held.is_full() {
-        return None;
-    }
-    if has_options {
-        held.split(payload)
+    if header[0] != header::VERSION || header[1] & !header::PLAIN != 0 || slot > header::SLOT_MAX {
+        None
+    } else if header[1] & header::OPTIONS == 0 {
+        Some((Ack { level: rule.ack, timeout_ms: None }, payload))
     } else {
-        Some((0, payload))
+        known_options.iter().find_map(|(options, ack)| Some((*ack, payload.strip_prefix(&options[..])?)))
     }
 }

@@ -1,15 +1,30 @@
 //! An owner that serves a line.
 
-use super::{Lines, Mode, Rule};
+use super::held::{Body, Held, HeldReplies, Progress, Verdict};
+use super::{Lines, Mode, Route};
+use crate::ack::Ack;
 use crate::commands::latencies::Latencies;
 use crate::owner::testing::{set_record, Regions};
+use crate::owner::Owner;
 use protocol::lines::testing::{header, pair};
 use protocol::lines::Line;
 use protocol::reply::Sink;
+use protocol::results::error_code;
 use shm::layout::policy::Policy;
 
-fn rule(mode: Mode, durable: u64) -> Rule {
-    Rule { mode, epoch: 5, durable }
+/// Two replicas count. Replies wait for a minute.
+fn progress(positions: &[u64], durable: u64) -> Progress {
+    Progress {
+        positions: positions.to_vec(),
+        replicas: 2,
+        named: vec![1, 2],
+        has_relay: true,
+        durable,
+        disk_trouble: String::new(),
+        has_libraries: false,
+        timeouts_ms: [60_000; 3],
+        limits: [100, 2],
+    }
 }
 
 #[test]
@@ -23,7 +38,8 @@ fn replies_to_writes_wait_for_the_disk() {
     let mut ask = |client: &mut Line, lines: &mut Lines, number, payload: &[u8]| {
         client.send(&header(number), payload).unwrap();
         lines.wake(1, false);
-        let turn = lines.turn(&mut owner, &mut latencies, &rule(Mode::Holds, 0));
+        lines.rule.durable = Some(0);
+        let turn = lines.turn(&mut owner, &mut latencies);
         assert!(turn.served == 1 && turn.is_idle);
         owner.log_position()
     };
@@ -31,29 +47,34 @@ fn replies_to_writes_wait_for_the_disk() {
     let second = ask(&mut client, &mut lines, 2, b"\x91\x93\xa3SET\xa1k\xa1w");
     // It writes nothing, but only because the one before has: that must be on the disk first.
     let third = ask(&mut client, &mut lines, 3, b"\x91\x94\xa3SET\xa1k\xa1x\xa2NX");
-    assert!(first < second && second == third && lines.held() == 3);
+    assert!(first < second && second == third && lines.held.count() == 3);
     // A refusal promises nothing.
     ask(&mut client, &mut lines, 4, b"\x91\x93\xa5LPUSH\xa1k\xa1x");
     let place = client.wait().unwrap().unwrap();
     assert_eq!(client.frame(place).0[8], 4);
-    lines.release(0, first - 1);
-    assert_eq!((client.take().unwrap(), lines.held()), (None, 3));
-    lines.release(0, first);
+    lines.release(&progress(&[], first - 1), &mut owner);
+    assert_eq!((client.take().unwrap(), lines.held.count()), (None, 3));
+    lines.release(&progress(&[], first), &mut owner);
     let place = client.wait().unwrap().unwrap();
     assert_eq!(client.frame(place).0[8], 1);
-    let overdue = lines.take_held(0, shm::clock::monotonic_us());
-    assert_eq!(
-        overdue
-            .iter()
-            .map(|held| (held.position, held.line, held.header[8]))
-            .collect::<Vec<_>>(),
-        [(second, 1, 2), (third, 1, 3)]
+    lines.release(
+        &Progress {
+            timeouts_ms: [60_000, 0, 60_000],
+            ..progress(&[], second - 1)
+        },
+        &mut owner,
     );
-    assert_eq!(lines.held(), 0);
+    for number in [2, 3] {
+        let place = client.wait().unwrap().unwrap();
+        let (answer, error) = client.frame(place);
+        assert_eq!((answer[8], error_code(error)), (number, Some("NOTDURABLE")));
+        assert!(error.ends_with(b"executed in memory only\x81\xa6reason\xa9in_memory"));
+    }
+    assert_eq!(lines.held.count(), 0);
 }
 
 #[test]
-fn replies_behind_options_wait_in_a_queue_of_their_own() {
+fn replies_behind_known_options_wait_for_replicas() {
     const OPTIONS: &[u8] = b"\x81\xa3ack\x01";
     let regions = Regions::new();
     let mut owner = regions.create(1 << 20, 1 << 16, Policy::NoEviction);
@@ -61,32 +82,37 @@ fn replies_behind_options_wait_in_a_queue_of_their_own() {
     let (mut client, served, _) = pair();
     lines.add(1, served);
     const SET: &[u8] = b"\x91\x93\xa3SET\xa1k\xa1v";
-    let mut ask = |client: &mut Line, lines: &mut Lines, number, payload: &[u8]| {
+    let mut ask = |client: &mut Line, lines: &mut Lines, owner: &mut Owner, number, payload: &[u8]| {
         let mut header = header(number);
         header[1] = if payload == SET { 16 } else { 16 | 2 };
         client.send(&header, &[OPTIONS, payload].concat()).unwrap();
         lines.wake(1, false);
-        let turn = lines.turn(&mut owner, &mut latencies, &rule(Mode::Answers, 0));
+        let turn = lines.turn(owner, &mut latencies);
         (turn.served, turn.passed.len(), owner.log_position())
     };
     assert_eq!(
-        ask(&mut client, &mut lines, 1, SET),
+        ask(&mut client, &mut lines, &mut owner, 1, SET),
         (0, 1, 0),
         "nobody has said what these options mean"
     );
-    let queue = lines.hold_behind(OPTIONS);
-    let (served, passed, position) = ask(&mut client, &mut lines, 2, SET);
-    assert!((served, passed) == (1, 0) && position > 0 && lines.held() == 1);
-    lines.release(0, position);
-    lines.release(queue, position - 1);
-    assert_eq!((client.take().unwrap(), lines.held()), (None, 1));
-    lines.release(queue, position);
+    lines.known_options.push((
+        OPTIONS.to_vec(),
+        Ack {
+            level: 1,
+            timeout_ms: None,
+        },
+    ));
+    let (served, passed, position) = ask(&mut client, &mut lines, &mut owner, 2, SET);
+    assert!((served, passed) == (1, 0) && position > 0 && lines.held.count() == 1);
+    lines.release(&progress(&[position - 1], position), &mut owner);
+    assert_eq!((client.take().unwrap(), lines.held.count()), (None, 1));
+    lines.release(&progress(&[position], 0), &mut owner);
     let place = client.wait().unwrap().unwrap();
-    assert_eq!((client.frame(place).0[8], lines.held()), (2, 0));
+    assert_eq!((client.frame(place).0[8], lines.held.count()), (2, 0));
     // What reads waits for nobody.
-    ask(&mut client, &mut lines, 3, b"\x91\x92\xa3GET\xa1k");
+    ask(&mut client, &mut lines, &mut owner, 3, b"\x91\x92\xa3GET\xa1k");
     let place = client.wait().unwrap().unwrap();
-    assert_eq!((client.frame(place).0[8], lines.held()), (3, 0));
+    assert_eq!((client.frame(place).0[8], lines.held.count()), (3, 0));
 }
 
 #[test]
@@ -104,12 +130,13 @@ fn what_a_relay_brings_is_applied_unless_somebody_has_to_say_why_not() {
         control[1] = 4;
         client.send(&control, &call).unwrap();
         lines.wake(1, false);
-        let turn = lines.turn(&mut owner, &mut latencies, &rule(mode, 0));
+        lines.rule.mode = mode;
+        let turn = lines.turn(&mut owner, &mut latencies);
         let answer = client.take().unwrap().map(|place| client.frame(place).1.to_vec());
         (answer, turn.passed.len())
     };
     assert_eq!(ask(&records, Mode::Answers), (Some(b"\x91\x81\xa9effective\x01".to_vec()), 0));
-    assert_eq!(ask(&records, Mode::Holds), (Some(b"\x91\x81\xa9effective\x00".to_vec()), 0));
+    assert_eq!(ask(&records, Mode::Answers), (Some(b"\x91\x81\xa9effective\x00".to_vec()), 0));
     assert_eq!(ask(&records, Mode::Passes), (None, 1));
     records[30] ^= 1;
     assert_eq!(ask(&records, Mode::Answers), (None, 1));
@@ -123,8 +150,9 @@ fn an_owner_answers_plain_batches_itself_and_passes_the_rest_on() {
     let mut lines = Lines::default();
     let (mut client, served, _) = pair();
     lines.add(7, served);
+    lines.rule.epoch = 5;
     client.send(&header(1), b"\x91\x93\xa3SET\xa1k\xa1v").unwrap();
-    let turn = lines.turn(&mut owner, &mut latencies, &rule(Mode::Answers, 0));
+    let turn = lines.turn(&mut owner, &mut latencies);
     assert!(turn.is_idle && turn.served == 1);
     let place = client.wait().unwrap().unwrap();
     let (answer, payload) = client.frame(place);
@@ -142,7 +170,7 @@ fn an_owner_answers_plain_batches_itself_and_passes_the_rest_on() {
     ] {
         client.send(&odd, payload).unwrap();
         lines.wake(7, false);
-        let turn = lines.turn(&mut owner, &mut latencies, &rule(Mode::Answers, 0));
+        let turn = lines.turn(&mut owner, &mut latencies);
         assert_eq!((turn.served, turn.passed.len(), turn.is_idle), (0, 1, false));
         assert_eq!(
             (turn.passed[0].line, turn.passed[0].header, &turn.passed[0].payload[..]),
@@ -160,4 +188,112 @@ fn an_owner_answers_plain_batches_itself_and_passes_the_rest_on() {
     }
     assert_eq!(lines.count(), 0);
     lines.reply(7, &header(9), b"to nobody");
+}
+
+const ALL: i8 = !1;
+
+/// A reply whose request id is `number`.
+fn held(number: u64, level: i8, timeout_ms: u32) -> Held {
+    Held {
+        route: Route::Line(1),
+        header: header(number),
+        body: Body::Count,
+        ack: Ack {
+            level,
+            timeout_ms: Some(timeout_ms),
+        },
+        needs_disk: false,
+        shards: Vec::new(),
+        needs_libraries: false,
+    }
+}
+
+fn verdict(acknowledged: u32, needed: u32, is_durable: bool) -> Verdict {
+    Verdict {
+        acknowledged,
+        needed,
+        is_durable,
+    }
+}
+
+fn due(store: &mut HeldReplies, progress: &Progress, now_ms: u64) -> Vec<(u8, Verdict)> {
+    let due = store.take_due(progress, now_ms * 1000, false);
+    due.into_iter().map(|(verdict, held)| (held.header[8], verdict)).collect()
+}
+
+#[test]
+fn held_replies_are_due_when_enough_replicas_have_them_or_when_they_time_out() {
+    let mut store = HeldReplies::default();
+    store.push(held(1, 1, 10), 100, 0);
+    store.push(held(2, 2, 10), 200, 0);
+    store.push(held(3, ALL, 5), 300, 0);
+    assert_eq!(due(&mut store, &progress(&[150, 90, 0], 0), 1), [(1, verdict(1, 1, true))]);
+    assert_eq!(due(&mut store, &progress(&[250, 210, 0], 0), 2), [(2, verdict(2, 2, true))]);
+    assert_eq!(due(&mut store, &progress(&[310, 250, 0], 0), 5), [(3, verdict(1, 2, true))]);
+    assert_eq!(store.count(), 0);
+    // Nothing was ever written.
+    store.push(held(4, 2, 10), 0, 0);
+    assert_eq!(due(&mut store, &progress(&[], 0), 6), [(4, verdict(2, 2, true))]);
+    store.push(held(5, 1, 10), 100, 0);
+    let without_relay = Progress {
+        has_relay: false,
+        ..progress(&[], 0)
+    };
+    assert_eq!(due(&mut store, &without_relay, 0), [(5, verdict(0, 1, true))]);
+}
+
+#[test]
+fn a_reply_beyond_the_limit_does_not_count_as_acknowledged() {
+    let mut store = HeldReplies::default();
+    (1..=101).for_each(|number| store.push(held(number, ALL, 10), 100, 0));
+    assert_eq!(due(&mut store, &progress(&[], 0), 0), [(101, verdict(0, 2, true))]);
+}
+
+#[test]
+fn a_reply_gets_the_worst_verdict_of_its_shards() {
+    let mut store = HeldReplies::default();
+    store.push(
+        Held {
+            shards: vec![1, 2],
+            ..held(1, 2, 10)
+        },
+        100,
+        0,
+    );
+    let (id, _, shards) = store.questions.pop().unwrap();
+    assert_eq!(shards, [1, 2]);
+    store.settle(id, verdict(1, 2, true));
+    assert_eq!(due(&mut store, &progress(&[100, 100], 0), 20), []);
+    store.settle(id, verdict(2, 2, false));
+    assert_eq!(due(&mut store, &progress(&[100, 100], 0), 20), [(1, verdict(1, 2, false))]);
+}
+
+#[test]
+fn a_library_change_waits_for_the_standby_and_then_for_the_logs() {
+    let mut store = HeldReplies::default();
+    for (number, timeout_ms) in [(1, 10), (2, 30), (3, 30)] {
+        store.push(
+            Held {
+                needs_libraries: true,
+                ..held(number, 2, timeout_ms)
+            },
+            100,
+            0,
+        );
+    }
+    let acknowledged = progress(&[100, 100], 0);
+    assert_eq!(
+        due(&mut store, &acknowledged, 0),
+        [(3, verdict(0, 1, true))],
+        "over the limit"
+    );
+    assert_eq!(due(&mut store, &acknowledged, 10), [(1, verdict(0, 1, true))]);
+    assert!(store.need_libraries());
+    let arrived = Progress {
+        has_libraries: true,
+        ..progress(&[], 0)
+    };
+    assert_eq!(due(&mut store, &arrived, 20), []);
+    assert_eq!(due(&mut store, &arrived, 49), []);
+    assert_eq!(due(&mut store, &arrived, 50), [(2, verdict(0, 2, true))]);
 }

@@ -1,0 +1,142 @@
+"""Hands requests to the engine, which admits them and sends or holds their replies (its module `serving`).
+
+This module decides nothing. It supplies what the engine cannot see: a request's options, the current refusal,
+and how far the replicas, the disk and the other shards are.
+"""
+
+import contextlib
+from functools import partial
+from typing import Any, Final
+
+from ... import _engine
+from ...limits import (
+    DURABLE_WAIT_S_MAX,
+    HELD_QUEUES_MAX,
+    HELD_REPLIES_MAX,
+    LIBRARY_ACK_S_MAX,
+    LIBRARY_WAITS_MAX,
+)
+from ...protocol.wire import frames
+from ...protocol.wire.needs import NAMED_ACKS, ack_level, needed
+from ..common.function_libraries import LibrariesFile, Watched
+from ..common.settings import WorkerSettings
+from .listener import Doors, Message
+from .peers import PeerCalls
+from .replication import Replicating, split_options
+from .waiters import Waiters
+
+_ACK_OPTIONS: Final = {"ack", "ack_timeout_ms"}
+_HELD_LIMITS: Final = HELD_REPLIES_MAX, LIBRARY_WAITS_MAX
+_TIMEOUT_MS_MAX: Final = (1 << 32) - 1
+
+
+class Admission:
+    def __init__(
+        self,
+        owner: _engine.Owner,
+        settings: WorkerSettings,
+        doors: Doors,
+        replicating: Replicating,
+        waiters: Waiters,
+        peers: PeerCalls,
+    ) -> None:
+        self._owner, self._doors, self._lines = owner, doors, doors.lines
+        self._replicating, self._waiters, self._peers = replicating, waiters, peers
+        self._libraries = Watched(LibrariesFile(settings.folder, settings.instance, settings.gid))
+        self._in_cluster, self._timeout_ms = (
+            settings.in_cluster,
+            min(settings.ack_timeout_ms, _TIMEOUT_MS_MAX),
+        )
+        self._learned: set[bytes] = set()
+
+    def submit(self, message: Message, header: frames.Header, ticket: int) -> _engine.Suspended | None:
+        """Returns the batch if it waits for room. Raises ProtocolError for malformed options."""
+        payload = message[-1]
+        options, batch = split_options(payload) if header.flags & frames.OPTIONS else ({}, payload)
+        encoded, ack = payload[: len(payload) - len(batch)], self._ack(options)
+        is_learnable = options and ack[0] and options.keys() <= _ACK_OPTIONS
+        if is_learnable and encoded not in self._learned and len(self._learned) < HELD_QUEUES_MAX:
+            self._learned.add(encoded)
+            self._lines.learn(encoded, ack)
+        refusal = self._replicating.refuse(header.flags, header.slot, options)
+        run = partial(self._lines.submit, self._owner, message, batch, ack, refusal)
+        job = self._waiters.execute(message, run, ticket)
+        if job is not None:
+            message[-1] = encoded
+        self._doors.flush()
+        return job
+
+    def resume(self, message: Message, job: _engine.Suspended, may_evict: bool, may_borrow: bool) -> bool:
+        """Continue a batch that has waited for room. False if it waits again."""
+        header = frames.unpack_header(message[-2])
+        options = split_options(message[-1])[0] if message[-1] else {}
+        refusal = self._replicating.refuse(header.flags, header.slot, options)
+        is_done = self._lines.resume(self._owner, message, job, (may_evict, may_borrow), refusal)
+        self._doors.flush()
+        return is_done
+
+    def abandon(self, message: Message, job: _engine.Suspended, text: str) -> None:
+        self._lines.abandon(self._owner, message, job, text)
+        self._doors.flush()
+
+    def admits_call(self, message: Message) -> bool:
+        """Whether a control call may be executed. If not, it has been refused."""
+        is_admitted = self._lines.admit_call(self._owner, message)
+        self._doors.flush()
+        return is_admitted
+
+    def hold(self, message: Message, body: bytes | str, options: dict[str, Any], *, needs_disk: bool) -> None:
+        """Answer a control call when the replicas and the disk have the whole log (`Lines.hold`)."""
+        self._lines.hold(self._owner, message, body, self._ack(options), needs_disk)
+        self.review()
+
+    def _ack(self, options: dict[str, Any]) -> tuple[int, int | None]:
+        timeout_ms = options.get("ack_timeout_ms")
+        if timeout_ms is not None:
+            timeout_ms = int(min(max(float(timeout_ms), 0), _TIMEOUT_MS_MAX))
+        return ack_level(self._replicating.ack_of(options)), timeout_ms
+
+    def ask(self) -> None:
+        """Ask other shards how far their logs are, for the held replies that depend on them."""
+        for question, (level, timeout_ms), shards in self._lines.take_questions():
+            wishes = {
+                "ack": level if level >= 0 else NAMED_ACKS[~level],
+                "ack_timeout_ms": self._timeout_ms if timeout_ms is None else timeout_ms,
+            }
+            for shard in shards:
+                self._peers.settle(shard, wishes, partial(self._settled, question))
+
+    def _settled(self, question: int, acknowledged: int, wanted: int, is_durable: bool) -> None:
+        self._lines.settle(question, acknowledged, wanted, is_durable)
+        self._replicating.is_rung = True
+
+    def review(self) -> None:
+        """Have the engine answer the held replies that are due."""
+        replicating, lines = self._replicating, self._lines
+        replicating.is_rung = False
+        if not lines.held:
+            return
+        lines.durable = replicating.disk.position()
+        positions, replicas, has_standby = replicating.acks()
+        named = [needed(name, replicas, has_standby) for name in NAMED_ACKS]
+        state = (
+            replicating.has_relay,
+            replicating.disk.trouble(),
+            lines.need_libraries and self._has_libraries(),
+        )
+        timeouts_ms = self._timeout_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
+        lines.release(self._owner, positions, replicas, named, *state, timeouts_ms, _HELD_LIMITS)
+        self._doors.flush()
+        self.ask()
+        if lines.held and replicating.hear():
+            # An acknowledgement may have arrived before there was a socket to announce it.
+            self.review()
+
+    def _has_libraries(self) -> bool:
+        """Whether the standby has the present function libraries, if there is one."""
+        if not self._in_cluster:
+            return True
+        with contextlib.suppress(OSError):
+            self._libraries.look()
+            return self._replicating.standby_has_libraries(self._libraries.digest)
+        return False
