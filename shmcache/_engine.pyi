@@ -66,6 +66,9 @@ class EngineError(Exception):
 class LayoutMismatch(EngineError):
     """The region has another layout version or is not one of ours."""
 
+class NoRoom(EngineError):
+    """The memory limit has refused a record."""
+
 class NoSpace(EngineError):
     """/dev/shm (or the memory cgroup) has no space for the region."""
 
@@ -705,11 +708,10 @@ class Owner:
         """
     def command(self, *args: bytes | str | int | float) -> Any:
         """Run one command and return its result as Python objects (a status is a `str`). Raises `CommandError`."""
-    def begin_group(self, is_part: bool = False, is_transaction: bool = False) -> None:
+    def begin_group(self, is_part: bool = False) -> None:
         """Open a group: what `command` writes from now on is one atomic record of the log when the group is committed, and seen by nobody else
         before. Raises `EngineError` if one is open. Neither `execute` with FLAG_TRANSACTION nor `tick` nor `apply` may come before it is closed.
-        `is_part`: of a transaction that others carry out over several shards: commands do not reach beyond this one.
-        `is_transaction`: any command that is refused for memory makes the commit fail, also the first."""
+        `is_part`: of a transaction that others carry out over several shards: commands do not reach beyond this one."""
     def prepare(self, payload: bytes, token: int, decider: int, flags: int = 0) -> bytes:
         """As `execute` of a transaction that is not committed but prepared: committing it cannot be refused any more, and survives the owner. `token` names
         it, not 0; `decider` is the shard that decides. If the batch is refused as a whole all results say so and `prepared` is 0. Nothing but

@@ -206,11 +206,6 @@ Apply = Callable[[bytes], int]
 Progress = Callable[[Loaded], None]
 
 
-def is_over_limit(error: _engine.EngineError) -> bool:
-    """Whether the memory limit has refused a record."""
-    return str(error).endswith(("OutOfMemory", "LargerThanMemory"))
-
-
 def load(
     restore: Restore, shard: int, shards: int, slots: bytes, apply: Apply, cipher: Cipher | None = None, progress: Progress | None = None
 ) -> Loaded:
@@ -223,7 +218,7 @@ def load(
         try:
             loaded.effective += apply(piece.records)
         except _engine.EngineError as error:
-            if isinstance(error, _engine.NoSpace) or is_over_limit(error):
+            if isinstance(error, _engine.NoSpace | _engine.NoRoom):
                 raise
             raise DamagedFile(piece.name, piece.offset, f"its records cannot be applied: {error}") from None
         loaded.blocks += 1

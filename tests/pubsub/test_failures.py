@@ -14,7 +14,7 @@ import zmq
 import shmcache
 from shmcache.client.pubsub.subscriber import Missed
 from shmcache.protocol.wire import frames
-from shmcache.protocol.wire.channels import pack_message, unpack_messages
+from shmcache.protocol.wire.channels import unpack_messages
 from shmcache.protocol.wire.codec import decode_results, encode_commands, encode_control
 from shmcache.protocol.wire.streams import REQUEST, SUBSCRIBE, Records, record, stream_path
 from tests.support.instance import RunningInstance, running_instance, wait_until
@@ -259,7 +259,8 @@ def test_malformed_frames_do_not_reach_the_caller(with_channels: RunningInstance
         assert not state.events
         state.feed(good)
         (message,) = unpack_messages(good)
-        assert pack_message(message.topic, message) == good
+        assert good.startswith(message.topic) and good.endswith(message.channel + message.payload)
+        assert len(good) == len(message.topic) + 64 + len(message.channel) + len(message.payload)
         assert state.events.popleft()[0]["data"] == b"x"
 
 

@@ -4,9 +4,10 @@ import random
 from collections.abc import Generator
 from typing import Any, Final
 
-from ..._engine import DATABASE_PREFIXES, Reader, with_prefix
+from ..._engine import DATABASE_PREFIXES, EXACT_KEYSPACE, Reader, with_prefix
 from ...protocol.commands import SINGLE_KEY, SWEEP, TABLE, has_arity
-from ...protocol.databases import COUNT_KEYS, OF_ALL_KEYS, RANDOM_CURSOR_BITS, bare, size_of
+from ...protocol.databases import COUNT, OF_ALL_KEYS, bare
+from ...protocol.info import parse_info
 from ...protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from ..routing.exchange import Deadline, Step
 from ..routing.routes import LocalRoute, RouterRoute
@@ -16,6 +17,8 @@ from .options import RequestOptions
 from .shards import command_steps
 
 _STEP_KEYS: Final = 1_000
+_RANDOM_CURSOR_BITS: Final = 48
+"""Every number of this size is a valid SCAN cursor. RANDOMKEY in another database starts at a random one."""
 _PLAIN: Final = SINGLE_KEY
 """Commands that have nothing else to be named than the key at the beginning."""
 
@@ -76,12 +79,14 @@ def all_keys_steps(
         yield from flush_steps(route, database, lambda: deadline, options)
         return "OK"
     if name == "DBSIZE":
-        size = size_of(database, (yield from command_steps(route, COUNT_KEYS, deadline, options)))
-        if size is not None:
-            return size
+        counts = parse_info((yield from command_steps(route, ("INFO", EXACT_KEYSPACE), deadline, options)))
+        sizes = [counts.get(f"db{number}", {"keys": 0})["keys"] for number in range(COUNT)]
+        # Older servers do not count by database.
+        if sum(sizes) == counts["keys"]:
+            return sizes[database]
     # RANDOMKEY starts anywhere and wraps around once, so that every key can be chosen.
     wraps = name == "RANDOMKEY"
-    cursor, found = random.getrandbits(RANDOM_CURSOR_BITS) if wraps else 0, set()
+    cursor, found = random.getrandbits(_RANDOM_CURSOR_BITS) if wraps else 0, set()
     while True:
         scan = ("SCAN", cursor, "MATCH", DATABASE_PREFIXES[database] + b"*", "COUNT", _STEP_KEYS)
         cursor, keys = yield from scan_steps(route, scan, deadline, lambda args: command_steps(route, args, deadline, options))

@@ -48,7 +48,6 @@ LOCAL_PREFIXES: Final = (RESERVED_PREFIX, b"__keyspace@", b"__keyevent@", INVALI
 
 HEADER: Final = struct.Struct("<BBBBHHIIQQQQQQ")
 HEADER_BYTES: Final = 64
-pack_header: Final = HEADER.pack
 assert HEADER.size == HEADER_BYTES
 
 
@@ -107,33 +106,6 @@ def probe_topic(nonce: bytes, topic: bytes) -> bytes:
 def probed_topic(probe: bytes) -> bytes:
     """What a probe asks about."""
     return probe[1 + NONCE_BYTES :]
-
-
-def pack_message(topic: bytes, message: Message) -> bytes:
-    """The frame of one message."""
-    return b"".join(
-        (
-            topic,
-            pack_header(
-                VERSION,
-                message.kind[0],
-                message.hops,
-                message.flags,
-                len(message.channel),
-                0,
-                len(message.payload),
-                0,
-                message.seq,
-                message.topic_seq,
-                message.generation,
-                message.origin,
-                message.number,
-                message.unix_ms,
-            ),
-            message.channel,
-            message.payload,
-        )
-    )
 
 
 def unpack_messages(frame: bytes) -> list[Message]:

@@ -7,6 +7,7 @@ from typing import Any
 from ..._engine import DATABASE_PREFIXES, with_prefix, without_prefixes
 from ...client.pubsub.hub import asking
 from ...errors import ShmcacheError
+from ...protocol.databases import OF_ALL_KEYS
 from ...protocol.subcommands import full_name
 from ...protocol.waits import wait_ms
 from . import busy, databases, leasing, monitoring, pausing
@@ -101,7 +102,7 @@ async def _of_shards(client: Connection, row: Row, args: list[Any]) -> bytes:
     async def attempt() -> Any:
         if row.name == "LEASE" or wait_ms([args]):
             return await leasing.wait(client, args)
-        is_local = row.local and not (client.database and row.name in databases.OF_ALL_KEYS)
+        is_local = row.local and not (client.database and row.name in OF_ALL_KEYS)
         found = gateway.read(args) if is_local else None
         return await databases.of_whole(gateway, client.database, args) if found is None else found
 

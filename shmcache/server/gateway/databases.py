@@ -1,22 +1,19 @@
 """Commands that concern all keys of a connection's database."""
 
-import asyncio
 import contextlib
-import random
-from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Final
+from typing import Any
 
-from ..._engine import DATABASE_PREFIXES, EngineError
+from ..._engine import EngineError
+from ...client.requests.databases import all_keys_steps
 from ...client.requests.legacy import flush_steps
 from ...client.requests.local import read
+from ...client.requests.options import NO_OPTIONS
 from ...client.routing.exchange import Patience
 from ...errors import CommandFailed, ResponseError
 from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import SWEEP, Args, scan_rest
-from ...protocol.databases import COUNT, COUNT_KEYS, RANDOM_CURSOR_BITS, bare, size_of
+from ...protocol.databases import COUNT, OF_ALL_KEYS
 from .arguments import integer
-
-_STEP_KEYS: Final = 1_000
 
 
 def number_of(text: bytes, complaint: str = "value is not an integer or out of range") -> int:
@@ -38,30 +35,6 @@ async def scan(gateway: Any, args: Args) -> list[Any]:
         cursor, more = await gateway.ask(*rest)
         keys += more
     return [cursor, keys]
-
-
-async def keys_of(gateway: Any, database: int, cursor: int = 0) -> AsyncIterator[list[bytes]]:
-    """The keys of a database from a cursor on, by their stored names, some at a time; a key may come twice."""
-    pattern = DATABASE_PREFIXES[database] + b"*"
-    while True:
-        cursor, keys = await scan(gateway, ["SCAN", cursor, "MATCH", pattern, "COUNT", _STEP_KEYS])
-        yield keys
-        if int(cursor) == 0:
-            return
-        # Others have their turn.
-        await asyncio.sleep(0)
-
-
-async def _dbsize(gateway: Any, database: int, args: list[Any]) -> int:
-    if not database and not gateway.has_databases():
-        size: int = await gateway.ask(*args)
-        return size
-    if (counted := size_of(database, await gateway.ask(*COUNT_KEYS))) is not None:
-        return counted
-    found: set[bytes] = set()
-    async for keys in keys_of(gateway, database):
-        found.update(keys)
-    return len(found)
 
 
 async def sweep(gateway: Any, *databases: int) -> bool:
@@ -92,33 +65,14 @@ async def _flushdb(gateway: Any, database: int, args: list[Any]) -> str:
     return "OK"
 
 
-async def _randomkey(gateway: Any, database: int, args: list[Any]) -> bytes | None:
-    if not database:
-        found: bytes | None = await gateway.ask(*args)
-        return found
-    # One step from a random cursor and one from the start: together they cover a small database.
-    candidates: set[bytes] = set()
-    for cursor in (random.getrandbits(RANDOM_CURSOR_BITS), 0):
-        async for keys in keys_of(gateway, database, cursor):
-            candidates.update(keys)
-            if candidates:
-                break
-        if len(candidates) >= _STEP_KEYS // 2:
-            break
-    return bare(random.choice([*candidates])) if candidates else None
-
-
 async def of_whole(gateway: Any, database: int, args: list[Any]) -> Any:
     """The result of a command that concerns all keys of a database, or of all of them. Raises ShmcacheError."""
     if args[0] == "SCAN":
         return await scan(gateway, args)
-    steps = OF_ALL_KEYS.get(args[0])
-    return await (steps(gateway, database, args) if steps is not None else gateway.ask(*args))
-
-
-OF_ALL_KEYS: Final[dict[str, Callable[[Any, int, list[Any]], Coroutine[Any, Any, Any]]]] = {
-    "DBSIZE": _dbsize,
-    "FLUSHDB": _flushdb,
-    "RANDOMKEY": _randomkey,
-}
-"""Commands that take several steps where there are several databases."""
+    if args[0] == "FLUSHDB":
+        return await _flushdb(gateway, database, args)
+    # Workers of earlier releases count the keys of all databases.
+    if args[0] in OF_ALL_KEYS and (database or (args[0] == "DBSIZE" and gateway.has_databases())):
+        deadline = Patience.after(RESP_TIMEOUT_S)
+        return await gateway.run(all_keys_steps(gateway.route, args[0], database, deadline, NO_OPTIONS))
+    return await gateway.ask(*args)

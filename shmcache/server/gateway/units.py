@@ -27,6 +27,7 @@ from ...errors import (
 )
 from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
+from ...protocol.databases import OF_ALL_KEYS
 from ...protocol.scripts import split_caller
 from ...protocol.wire import codec
 from . import blocking, databases
@@ -37,7 +38,7 @@ from .rows import ROWS
 Handed = tuple[bytes, bool, bool, bool, bytes | None, int | None]
 """Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal;
 their slot, with `--resp-cluster`."""
-_OF_ALL_SHARDS: Final = frozenset({"SCRIPT", "FUNCTION", "SWAPDB", "FLUSHALL", *databases.OF_ALL_KEYS})
+_OF_ALL_SHARDS: Final = frozenset({"SCRIPT", "FUNCTION", "SWAPDB", "FLUSHALL", *OF_ALL_KEYS})
 
 
 class Unit:

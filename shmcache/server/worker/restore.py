@@ -9,7 +9,7 @@ from ... import _engine
 from ...errors import ConfigError
 from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX, SYNC_MS
 from ...persistence.blocks import open_cipher
-from ...persistence.recovery import NOWHERE, Loaded, Restore, is_over_limit, load
+from ...persistence.recovery import NOWHERE, Loaded, Restore, load
 from ...persistence.snapshots import read_manifest
 from ...protocol.shm.persistence import PersistenceRegion, Row
 from ...protocol.wire.slot_owners import bitmap_of, mask_of
@@ -68,8 +68,8 @@ def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: by
         owner.set_limit(min(total, max(share, more, min(used + more + share // HOLD_HEADROOM_DIVISOR, free))))
     try:
         return owner.apply(records)
-    except _engine.EngineError as error:
-        if not is_over_limit(error) or not (evicts or has_log):
+    except _engine.NoRoom:
+        if not (evicts or has_log):
             raise
     # The others may hold data that they delete later. Records that took effect are skipped.
     owner.set_limit(total)
@@ -95,9 +95,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
             if settings.moves_memory:
                 return _apply_borrowing(owner, settings, records, bool(restore.segments))
             return owner.apply(records)
-        except _engine.EngineError as error:
-            if not is_over_limit(error):
-                raise
+        except _engine.NoRoom:
             advice = " or omit --fixed-shares" if settings.shards > 1 and not settings.moves_memory else ""
             raise ConfigError(
                 f"the data on disk do not fit into its limit of {owner.memory[1] / 2**20:.1f} MB: "

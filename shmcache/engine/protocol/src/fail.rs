@@ -67,6 +67,12 @@ impl Fail {
         Fail::err("syntax error")
     }
 
+    /// `name` may be that of a subcommand, such as `CONFIG SET`.
+    pub fn arity(name: &str) -> Fail {
+        let name = name.to_lowercase().replace(' ', "|");
+        Fail::err(format!("wrong number of arguments for '{name}' command"))
+    }
+
     pub fn wrong_type() -> Fail {
         Fail::new("WRONGTYPE", "Operation against a key holding the wrong kind of value")
     }

@@ -14,10 +14,7 @@ pub fn resolve(args: &Args) -> Result<&'static Spec, Fail> {
         return Err(unknown_command(args));
     };
     if !spec.arity_fits(args.len()) {
-        return Err(Fail::err(format!(
-            "wrong number of arguments for '{}' command",
-            spec.name.to_lowercase()
-        )));
+        return Err(Fail::arity(spec.name));
     }
     // Seldom does any argument begin so.
     if args.iter().any(|arg| is_reserved(arg)) && spec.key_positions(args).any(|at| is_reserved(args[at])) {

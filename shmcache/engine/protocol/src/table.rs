@@ -621,13 +621,13 @@ impl Spec {
 
     #[inline]
     pub fn arity_fits(&self, arguments: usize) -> bool {
-        let arity = self.arity as i64;
-        if arity >= 0 {
-            arguments as i64 == arity
-        } else {
-            arguments as i64 >= -arity
-        }
+        arity_fits(self.arity, arguments)
     }
+}
+
+#[inline]
+pub fn arity_fits(arity: i32, arguments: usize) -> bool {
+    arguments == arity as usize || arity < 0 && arguments >= arity.unsigned_abs() as usize
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use worker::owner::ApplyError;
 create_exception!(shmcache._engine, EngineError, PyException);
 create_exception!(shmcache._engine, LayoutMismatch, EngineError);
 create_exception!(shmcache._engine, NoSpace, EngineError);
+create_exception!(shmcache._engine, NoRoom, EngineError);
 create_exception!(shmcache._engine, Busy, EngineError);
 create_exception!(shmcache._engine, Retired, EngineError);
 create_exception!(shmcache._engine, Overtaken, EngineError);
@@ -58,6 +59,7 @@ pub fn apply(error: ApplyError) -> PyErr {
         ApplyError::Refused(Refused::NoSpace) => {
             NoSpace::new_err("a record cannot be applied: NoSpace, the system has no memory left for the region")
         }
+        ApplyError::Refused(Refused::OutOfMemory | Refused::LargerThanMemory) => NoRoom::new_err(error.to_string()),
         other => EngineError::new_err(other.to_string()),
     }
 }
@@ -104,6 +106,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("EngineError", py.get_type::<EngineError>())?;
     module.add("LayoutMismatch", py.get_type::<LayoutMismatch>())?;
     module.add("NoSpace", py.get_type::<NoSpace>())?;
+    module.add("NoRoom", py.get_type::<NoRoom>())?;
     module.add("Busy", py.get_type::<Busy>())?;
     module.add("Retired", py.get_type::<Retired>())?;
     module.add("Overtaken", py.get_type::<Overtaken>())?;

@@ -1,6 +1,7 @@
 //! Reading commands with a key, over anything that can look at an entry: the owner or a lock-free reader.
 
-use crate::view::{expect_string, Part, View};
+use crate::hashes::write_value;
+use crate::view::{expect_string, string_of, Part, View};
 use crate::{bitfield, bits, hyperloglog, lcs};
 use protocol::number::int_arg;
 use protocol::reply::Sink;
@@ -12,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 #[inline]
 pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
     match command {
-        Command::Get => get(view, args[1], out),
+        Command::Get => view.look(args[1], Part::All, |seen| string_of(seen).map(|value| write_value(value, out)))?,
         Command::Mget => {
             out.array(args.len() - 1);
             for (index, key) in args[1..].iter().enumerate() {
@@ -40,37 +41,16 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
                 Ok(())
             }
         })?,
-        Command::Digest => view.look(args[1], Part::All, |seen| match seen {
-            Some(seen) => expect_string(seen.kind_code).map(|()| out.bytes(digest(seen.value).as_bytes())),
-            None => {
-                out.nil();
-                Ok(())
-            }
+        Command::Digest => view.look(args[1], Part::All, |seen| {
+            string_of(seen).map(|value| write_value(value.map(digest).as_ref().map(String::as_bytes), out))
         })?,
         Command::Strlen => view.look(args[1], Part::Nothing, |seen| {
-            let total = match seen {
-                Some(seen) => {
-                    expect_string(seen.kind_code)?;
-                    seen.total
-                }
-                None => 0,
-            };
-            out.int(total as i64);
-            Ok(())
+            let total = seen.as_ref().map_or(0, |seen| seen.total);
+            string_of(seen).map(|_| out.int(total as i64))
         })?,
         Command::Getrange | Command::Substr => {
             let part = Part::Range(int_arg(args[2])?, int_arg(args[3])?);
-            view.look(args[1], part, |seen| match seen {
-                Some(seen) => {
-                    expect_string(seen.kind_code)?;
-                    out.bytes(seen.value);
-                    Ok(())
-                }
-                None => {
-                    out.bytes(b"");
-                    Ok(())
-                }
-            })?
+            view.look(args[1], part, |seen| string_of(seen).map(|value| out.bytes(value.unwrap_or_default())))?
         }
         Command::Exists | Command::Touch => {
             let mut count = 0;
@@ -106,21 +86,6 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
         Command::Lcs => lcs::run(view, args, out),
         other => unreachable!("{other:?} is flagged LOCAL and has no reader"),
     }
-}
-
-#[inline]
-fn get<V: View, S: Sink>(view: &mut V, key: &[u8], out: &mut S) -> Result<(), Fail> {
-    view.look(key, Part::All, |seen| match seen {
-        Some(seen) => {
-            expect_string(seen.kind_code)?;
-            out.bytes(seen.value);
-            Ok(())
-        }
-        None => {
-            out.nil();
-            Ok(())
-        }
-    })?
 }
 
 /// Rounded to the nearest second; a deadline may be the largest number there is.

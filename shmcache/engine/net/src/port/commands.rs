@@ -1,7 +1,7 @@
 //! The path of every command: its checks, and who answers it.
 
 use super::connection::{Connection, Flow};
-use super::rows::{shown, wrong_arity, Action, Row};
+use super::rows::{shown, Action, Row};
 use super::units::Kind;
 use super::{rows, Context, Question};
 use protocol::number::int_arg;
@@ -65,7 +65,7 @@ impl Connection {
             _ => self.reject(
                 cx,
                 row,
-                row.map_or_else(|| unknown_command(args), |row| wrong_arity(row.name)),
+                row.map_or_else(|| unknown_command(args), |row| Fail::arity(row.name)),
             ),
         };
         if flow != Flow::Again {
@@ -178,7 +178,7 @@ impl Connection {
             Action::Subscribe { kind, is_on } => return self.subscribe(cx, row, args, kind, is_on),
             Action::Exec => return self.exec(cx),
             Action::Watch => return self.watch(cx, &args[1..]),
-            Action::Ping if args.len() > 2 => return Err(wrong_arity("ping")),
+            Action::Ping if args.len() > 2 => return Err(Fail::arity("ping")),
             Action::Ping | Action::Echo => {
                 let is_message = !self.resp3 && self.is_subscribed() && row.name == "PING";
                 self.reply(|out| match args.get(1) {

@@ -121,17 +121,6 @@ pub fn find(name: &[u8]) -> Option<&'static Row> {
     probes.into_iter().find(|row| row.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-fn fits(arity: i32, args: &Args) -> bool {
-    args.len() == arity as usize || arity < 0 && args.len() >= arity.unsigned_abs() as usize
-}
-
-pub fn wrong_arity(name: &str) -> Fail {
-    Fail::err(format!(
-        "wrong number of arguments for '{}' command",
-        name.to_lowercase().replace(' ', "|")
-    ))
-}
-
 /// An argument in an error message.
 pub fn shown(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned()
@@ -144,7 +133,7 @@ pub fn is_one_of(word: &[u8], names: &[&str]) -> bool {
 impl Row {
     #[inline]
     pub fn takes(&self, args: &Args) -> bool {
-        fits(self.arity, args)
+        table::arity_fits(self.arity, args.len())
     }
 
     pub fn has(&self, flag: &str) -> bool {
@@ -162,8 +151,8 @@ impl Row {
             .iter()
             .find(|part| is_one_of(args[1], &[&part.name[self.name.len() + 1..]]))
         {
-            Some(part) if fits(part.arity, args) => Ok(Some(part)),
-            Some(part) => Err(wrong_arity(part.name)),
+            Some(part) if table::arity_fits(part.arity, args.len()) => Ok(Some(part)),
+            Some(part) => Err(Fail::arity(part.name)),
             None => Err(Fail::err(format!(
                 "unknown subcommand '{}'. Try {} HELP.",
                 shown(args[1]),

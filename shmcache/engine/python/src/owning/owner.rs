@@ -259,17 +259,13 @@ impl PyOwner {
         sink.finish()
     }
 
-    #[pyo3(signature = (is_part = false, is_transaction = false))]
-    fn begin_group(&mut self, is_part: bool, is_transaction: bool) -> PyResult<()> {
+    #[pyo3(signature = (is_part = false))]
+    fn begin_group(&mut self, is_part: bool) -> PyResult<()> {
         let owner = self.get()?;
         if owner.in_group() {
             return Err(EngineError::new_err("a group is open already"));
         }
-        if is_transaction {
-            owner.open_transaction();
-        } else {
-            owner.open_group();
-        }
+        owner.open_group();
         owner.set_asked(is_part);
         Ok(())
     }
@@ -283,16 +279,13 @@ impl PyOwner {
         decider: u64,
         flags: u32,
     ) -> PyResult<Bound<'py, PyBytes>> {
-        let owner = self
-            .owner
-            .as_mut()
-            .ok_or_else(|| EngineError::new_err("this owner is closed"))?;
+        let (owner, latencies) = self.parts()?;
         may_prepare(owner, token)?;
         if owner.in_group() {
             return Err(EngineError::new_err("a group is open already"));
         }
         let reply = owner
-            .prepare(payload, flags, token, decider, &mut self.latencies)
+            .prepare(payload, flags, token, decider, latencies)
             .map_err(|unfit| errors::unfit(py, unfit))?;
         Ok(PyBytes::new(py, &reply))
     }

@@ -20,7 +20,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         return Err(Fail::err(format!("unknown subcommand '{shown}'. Try MEMORY HELP.")));
     }
     if args.len() < 3 {
-        return Err(Fail::err("wrong number of arguments for 'memory|usage' command"));
+        return Err(Fail::arity("memory|usage"));
     }
     let mut samples = SAMPLES;
     let mut options = args[3..].iter();

@@ -13,7 +13,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Command::Ping => match args {
             [_] => out.status("PONG"),
             [_, message] => out.bytes(message),
-            _ => return Err(Fail::err("wrong number of arguments for 'ping' command")),
+            _ => return Err(Fail::arity("ping")),
         },
         Command::Echo => out.bytes(args[1]),
         Command::Time => {

@@ -8,7 +8,7 @@ use protocol::{Args, Fail};
 /// OK, or ABORTED if a key's stamp is another. It is no access.
 pub fn check(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     if args.len().is_multiple_of(2) {
-        return Err(Fail::err("wrong number of arguments for 'checkstamp' command"));
+        return Err(Fail::arity("checkstamp"));
     }
     for pair in args[1..].chunks_exact(2) {
         let stamp = owner.lookup(pair[0]).map_or(0, |entry| owner.stamp(&entry));

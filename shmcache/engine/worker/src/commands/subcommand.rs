@@ -17,7 +17,7 @@ pub fn subcommand(name: &str, forms: &[Form], args: &Args, out: &mut impl Sink) 
     };
     if !counts.contains(&args.len()) {
         let name = name.to_ascii_lowercase();
-        return Err(Fail::err(format!("wrong number of arguments for '{name}|{word}' command")));
+        return Err(Fail::arity(&format!("{name}|{word}")));
     }
     if *word != "help" {
         return Ok(Some(word));

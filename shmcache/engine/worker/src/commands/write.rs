@@ -212,7 +212,7 @@ pub(super) fn invalid_expire(command: &str) -> Fail {
 
 fn check_pairs(args: &Args, name: &str) -> Result<(), Fail> {
     if args.len().is_multiple_of(2) {
-        return Err(Fail::err(format!("wrong number of arguments for '{name}' command")));
+        return Err(Fail::arity(name));
     }
     Ok(())
 }

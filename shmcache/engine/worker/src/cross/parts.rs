@@ -14,7 +14,7 @@ use shm::events::event;
 
 pub fn set_new(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     if args.len().is_multiple_of(2) {
-        return Err(Fail::err("wrong number of arguments for 'msetnx' command"));
+        return Err(Fail::arity("msetnx"));
     }
     let mut run = |args: &Args| split::run(owner, resolve(args)?, args);
     let exists: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(args[1..].iter().step_by(2).copied()).collect();

@@ -107,10 +107,7 @@ impl Peers {
 /// Run a separable command at once, within the open group.
 pub fn run(owner: &mut Owner, spec: &Spec, args: &Args) -> Result<Answer, Fail> {
     if !is_separable(spec, args) {
-        return Err(Fail::err(format!(
-            "wrong number of arguments for '{}' command",
-            spec.name.to_lowercase()
-        )));
+        return Err(Fail::arity(spec.name));
     }
     let shards: Vec<u16> = spec.key_positions(args).map(|at| owner.shard_of(args[at])).collect();
     owner.flush_predicted(0)?;

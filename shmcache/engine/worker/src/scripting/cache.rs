@@ -231,7 +231,7 @@ impl Cache {
                 self.clear(runtime);
                 out.ok();
             }
-            ("load" | "exists" | "flush", _) => Err(Fail::err(format!("wrong number of arguments for 'script|{name}' command")))?,
+            ("load" | "exists" | "flush", _) => Err(Fail::arity(&format!("script|{name}")))?,
             _ => Err(Fail::err(format!(
                 "unknown subcommand '{}'. Try SCRIPT HELP.",
                 lossy(args[1])

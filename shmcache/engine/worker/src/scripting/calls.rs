@@ -109,9 +109,7 @@ impl Session<'_> {
         let problem = match arity {
             None if is_command(&args[..1]) => "This Redis command is not allowed from script",
             None => "Unknown Redis command called from script",
-            Some(arity) if args.len() as i32 != arity && (arity > 0 || (args.len() as i32) < -arity) => {
-                "Wrong number of args calling Redis command from script"
-            }
+            Some(arity) if !table::arity_fits(arity, args.len()) => "Wrong number of args calling Redis command from script",
             Some(_) => match self.rights.and_then(|rights| rights.denial(args)) {
                 Some(Denial::Command(_)) => "The user executing the script can't run this command or subcommand",
                 Some(Denial::Key(_)) => {

@@ -290,7 +290,7 @@ impl Functions {
                     "unknown subcommand or wrong number of arguments for '{word}'. Try FUNCTION HELP."
                 )));
             }
-            _ => return Err(Fail::err(format!("wrong number of arguments for 'function|{name}' command"))),
+            _ => return Err(Fail::arity(&format!("function|{name}"))),
         }
         out.ok();
         Ok(())
@@ -343,7 +343,7 @@ impl Functions {
                     out.status(&format!("    {summary}"));
                 }
             }
-            ("dump" | "stats" | "kill", _) => Err(Fail::err(format!("wrong number of arguments for 'function|{name}' command")))?,
+            ("dump" | "stats" | "kill", _) => Err(Fail::arity(&format!("function|{name}")))?,
             _ => Err(Fail::err(format!(
                 "unknown subcommand '{}'. Try FUNCTION HELP.",
                 lossy(args[1])

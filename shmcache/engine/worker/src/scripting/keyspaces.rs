@@ -70,7 +70,7 @@ pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), 
                 database_of(second, "invalid second DB index")?,
             )?;
         }
-        _ if is(name, "SWAPDB") => return Err(Fail::err("wrong number of arguments for 'swapdb' command")),
+        _ if is(name, "SWAPDB") => return Err(Fail::arity("swapdb")),
         [_, _, ..] => return Err(Fail::syntax()),
         [mode] if !is(mode, "SYNC") && !is(mode, "ASYNC") => return Err(Fail::syntax()),
         _ if is(name, "FLUSHDB") => delete(session, &own)?,

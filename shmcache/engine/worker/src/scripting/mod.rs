@@ -284,11 +284,7 @@ impl Scripts {
             entry, args, requester, ..
         } = *request;
         if entry != Entry::Keyspace && args.len() < 2 + usize::from(entry.runs_script()) {
-            return Err(Fail::err(format!(
-                "wrong number of arguments for '{}' command",
-                lossy(args[0]).to_lowercase()
-            ))
-            .into());
+            return Err(Fail::arity(&lossy(args[0])).into());
         }
         if request.was_stopped {
             return Err(Failure::Stopped);

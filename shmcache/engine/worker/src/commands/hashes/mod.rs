@@ -34,7 +34,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Command::Hset | Command::Hmset => {
             let name = if command == Command::Hset { "hset" } else { "hmset" };
             if !args.len().is_multiple_of(2) {
-                return Err(Fail::err(format!("wrong number of arguments for '{name}' command")));
+                return Err(Fail::arity(name));
             }
             let new = set_fields(owner, key, &pairs_of(&args[2..]), Lasting::Forever)?;
             if command == Command::Hset {

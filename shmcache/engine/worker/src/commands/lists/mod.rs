@@ -59,7 +59,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
 
 fn pop_command(owner: &mut Owner, args: &Args, end: End, name: &str, out: &mut impl Sink) -> Result<(), Fail> {
     if args.len() > 3 {
-        return Err(Fail::err(format!("wrong number of arguments for '{name}' command")));
+        return Err(Fail::arity(name));
     }
     let count = match args.get(2) {
         Some(text) => Some(range_arg(text, 0, Some("value is out of range, must be positive"))? as usize),

@@ -101,7 +101,7 @@ fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> 
     };
     let fields = args.get(options.rest + 1..).unwrap_or_default();
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
-        return Err(Fail::err("wrong number of arguments for 'xadd' command"));
+        return Err(Fail::arity("xadd"));
     }
     if wanted == Some((0, Some(0))) {
         return Err(Fail::err("The ID specified in XADD must be greater than 0-0"));

@@ -39,7 +39,7 @@ pub fn delex(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
     let (key, condition, operand) = match *args {
         [_, key] => return Ok(owner.remove(key)),
         [_, key, condition, operand] => (key, condition, operand),
-        _ => return Err(Fail::err("wrong number of arguments for 'delex' command")),
+        _ => return Err(Fail::arity("delex")),
     };
     let Some(entry) = owner.use_key(key) else { return Ok(false) };
     expect_string(entry.meta.kind_code()).map_err(|_| Fail::err("Key should be of string type if conditions are specified"))?;
