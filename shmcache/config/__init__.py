@@ -185,7 +185,7 @@ def reference() -> str:
     lines = [
         "# Configuration",
         "",
-        "<!-- Generated from shmcache/config/options.py by `python -m shmcache.config`; do not edit. -->",
+        "<!-- Generated from shmcache/config/ by `python -m shmcache.config > docs/reference/configuration.md`; do not edit. -->",
         "",
         "An option comes from the command line, else the environment, else the TOML file given by",
         "`--config` (its group is the table), else the default. Sizes take KB, MB, GB, TB (powers of 1024).",

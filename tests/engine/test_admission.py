@@ -59,6 +59,9 @@ def refused_by_redis(redis_server_program):
             try:
                 real.client.execute_command(*command)
             except redis.ResponseError as error:
+                assert "unknown command" not in str(error), (
+                    "name it in NEWER_THAN_REDIS_7_0, and above if it is DENYOOM"
+                )
                 return isinstance(error, redis.OutOfMemoryError)
             return False
 

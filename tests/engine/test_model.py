@@ -30,7 +30,7 @@ def test_every_command_has_a_model_and_a_rule():
     rows = {row.name: row.arity for row in _engine.COMMANDS}
     assert rows.keys() >= COMPARED_WITH_REDIS
     rows = {name: arity for name, arity in rows.items() if name not in COMPARED_WITH_REDIS | OF_LEASES}
-    assert rows == ARITY
+    assert rows == ARITY, "model a new command in model.py, or test it elsewhere and name it in COMPARED_WITH_REDIS"
     assert rows.keys() == HANDLERS.keys() == EVERY.keys()
 
 
