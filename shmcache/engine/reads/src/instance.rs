@@ -11,7 +11,7 @@ use shm::served::LEASE_UNTIL_AT;
 use std::sync::Arc;
 
 pub struct Instance {
-    pub reader: Arc<Shards>,
+    pub reader: Shards,
     /// Words of shared memory, with the values that they have while nothing has changed.
     pub guards: Vec<(Arc<Pages>, u64, u64)>,
     /// The cluster region, at the primary of a cluster.

@@ -246,7 +246,7 @@ impl<'a> Local<'a> {
             }
             Command::Keys => {
                 let mut names = Names::default();
-                for shard in &self.reader.shards {
+                for shard in self.reader.shards.iter() {
                     let mut walk = ShardWalk::new(shard);
                     let result = walk.all(|key| scan::is_wanted(key, Some(args[1])), &mut names);
                     self.failed = walk.failed;

@@ -5,11 +5,14 @@ use shm::layout::policy::Policy;
 use shm::reader::route::Route;
 use shm::reader::ShardReader;
 use shm::slots::slot_of;
+use std::sync::Arc;
 
+/// A clone shares the readers. The fields have their own `Arc`s: one around the struct would add a load to every lookup.
+#[derive(Clone)]
 pub struct Shards {
-    pub shards: Vec<ShardReader>,
+    pub shards: Arc<[ShardReader]>,
     /// For each slot, its place in `shards`.
-    pub slots: Vec<u16>,
+    pub slots: Arc<[u16]>,
 }
 
 impl Shards {
@@ -20,7 +23,7 @@ impl Shards {
     #[inline]
     pub fn shard_of(&self, key: &[u8]) -> Route<'_> {
         // One shard needs no hash slot.
-        match self.shards.as_slice() {
+        match &*self.shards {
             [only] => only.route(),
             shards => {
                 let slot = slot_of(key);

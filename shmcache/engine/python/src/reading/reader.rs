@@ -19,13 +19,12 @@ use shm::reader::moment::{Moment, CHANGES};
 use shm::reader::route::Route;
 use shm::reader::{Glimpse, ShardReader, Unread};
 use std::ops::Deref;
-use std::sync::Arc;
 
 /// How many keys before its turn an entry of MGET is fetched into the processor's cache.
 const ENTRIES_AHEAD: usize = 4;
 #[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref)]
 pub struct PyReader {
-    pub(crate) all: Arc<Shards>,
+    pub(crate) all: Shards,
     pub(super) decode: bool,
 }
 
@@ -187,7 +186,7 @@ impl PyReader {
         };
         let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;
         let slots = slot_table(slots, shards.len())?;
-        Ok(PyReader { all: Arc::new(Shards { shards, slots }), decode })
+        Ok(PyReader { all: Shards { shards: shards.into(), slots: slots.into() }, decode })
     }
 
     #[pyo3(signature = (key, /))]
