@@ -23,7 +23,7 @@ def opened(kind, name):
     with open(os.memfd_create(name), "wb") as file:
         file.write(zlib.decompress((FIXTURES / name).read_bytes()))
         file.flush()
-        return contextlib.closing(kind("fixture", file.fileno()))
+        return kind("fixture", file.fileno())
 
 
 def test_the_records_in_etcd():
@@ -39,14 +39,14 @@ def test_the_records_in_etcd():
 
 
 def test_the_cluster_region():
-    with opened(ClusterRegion, "cluster-2.zlib") as region:
+    with contextlib.closing(opened(ClusterRegion, "cluster-2.zlib")) as region:
         memory = region.memory()
         assert (memory.node.id, memory.state.primary, memory.state.standby) == (PRIMARY, PRIMARY, STANDBY)
         assert region.served().mask == memory.owners.mask("s0") == OF_S0
 
 
 def test_the_directory_of_a_sharded_node():
-    with opened(Directory, "directory-3.zlib") as directory:
-        snapshot = directory.snapshot()
-    assert snapshot.is_sharded
-    assert [shard.state for shard in snapshot.shards] == ["serving"] * 2
+    directory = opened(Directory, "directory-3.zlib")
+    snapshot = directory.snapshot()
+assert snapshot.is_sharded
+assert [shard.state for shard in snapshot.shards] == ["serving"] * 2
