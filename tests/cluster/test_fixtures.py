@@ -48,5 +48,5 @@ def test_the_cluster_region():
 def test_the_directory_of_a_sharded_node():
     directory = opened(Directory, "directory-3.zlib")
     snapshot = directory.snapshot()
-assert snapshot.is_sharded
-assert [shard.state for shard in snapshot.shards] == ["serving"] * 2
+    assert snapshot.is_sharded
+    assert [shard.state for shard in snapshot.shards] == ["serving"] * 2
