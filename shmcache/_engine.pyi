@@ -902,6 +902,8 @@ class Reader:
         """Value or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""
     def mget(self, keys: Sequence[bytes | str | int], /) -> list[Any]:
         """Values in order, None for a missing key."""
+    def __getitem__(self, key: bytes | str | int, /) -> Any:
+        """The same as `get`."""
     def hget(self, key: bytes | str | int, field: bytes | str | int, /) -> Any:
         """A hash's field or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""
     def sismember(self, key: bytes | str | int, member: bytes | str | int, /) -> int:

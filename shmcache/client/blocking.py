@@ -43,13 +43,12 @@ class Client(ClientCore):
         """Return the value, or None. On the server's host it reads shared memory, without a
         socket or lock.
         """
-        # CPython specializes the load of an instance attribute, but not a method call through one.
-        read = self._reader_get
         try:
-            return read(name)
+            return self._values[name]
         except (EngineError, CommandError, TypeError):
             # Not attached, busy, retired, or an unusual kind of key: the general way deals with it.
-            return self._run(("GET", name), timeout)
+            pass
+        return self._run(("GET", name), timeout)
 
     def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
         """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""

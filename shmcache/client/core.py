@@ -78,9 +78,10 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     """Where the client is connected, and its commands as steps."""
 
     # Copying a client creates its `__dict__`, and CPython 3.11 does not specialize loads from that.
-    __slots__ = ("__dict__", "_call", "_reader_get", "_reader_hget", "_reader_mget", "_reader_sismember", "_reader_zscore")
+    __slots__ = ("__dict__", "_call", "_reader_hget", "_reader_mget", "_reader_sismember", "_reader_zscore", "_values")
 
-    _reader_get: Callable[[Any], Any]
+    _values: Any
+    """A reader, whose subscript is faster than a call. While there is none it is None, which raises TypeError."""
     """The reader's own methods, as long as it is attached."""
     _reader_mget: Callable[[Any], Any]
     _reader_hget: Callable[[Any, Any], Any]
@@ -318,7 +319,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         return self.decode_responses and self._database != 0
 
     def _leave_reader(self) -> None:
-        self._reader_get = self._reader_mget = _not_attached
+        self._values, self._reader_mget = None, _not_attached
         self._reader_hget = self._reader_sismember = self._reader_zscore = _not_attached
         self._dispatcher, self._call, self._call_many = None, no_call, no_call
         self._known_sets = None
@@ -349,7 +350,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         route = self._route
         if isinstance(route, LocalRoute) and route.attachment is not None and self._options.max_staleness is None and not self._decodes_itself:
             reader = DatabaseReader(route.attachment.reader, self._database) if self._database else route.attachment.reader
-            self._reader_get = reader.get
+            self._values = reader
             self._reader_mget = reader.mget
             self._reader_hget = reader.hget
             self._reader_sismember = reader.sismember

@@ -39,8 +39,8 @@ class DatabaseReader:
     def __init__(self, reader: Reader, database: int) -> None:
         self._reader, self._prefix = reader, DATABASE_PREFIXES[database]
 
-    def get(self, key: Any) -> Any:
-        return self._reader.get(_stored(self._prefix, key))
+    def __getitem__(self, key: Any) -> Any:
+        return self._reader[_stored(self._prefix, key)]
 
     def mget(self, keys: Any) -> Any:
         return self._reader.mget([_stored(self._prefix, key) for key in keys])

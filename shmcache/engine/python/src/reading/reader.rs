@@ -22,7 +22,7 @@ use std::ops::Deref;
 
 /// How many keys before its turn an entry of MGET is fetched into the processor's cache.
 const ENTRIES_AHEAD: usize = 4;
-#[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref)]
+#[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref, mapping)]
 pub struct PyReader {
     pub(crate) all: Shards,
     pub(super) decode: bool,
@@ -80,14 +80,7 @@ impl PyReader {
         look: impl Look<'a>,
     ) -> PyResult<Option<(u8, Bound<'py, PyAny>)>> {
         let found = if self.decode {
-            let text = look.read(shard, hash, key, |map, glimpse| {
-                (glimpse.meta.kind_code(), copy_value(map, glimpse))
-            });
-            match text.map_err(errors::unread)? {
-                // The bytes of another kind are no text, and the caller discards them.
-                Some((kind, data)) => Some((kind, value_object(py, &data, kind == Kind::String as u8)?)),
-                None => None,
-            }
+            find_text(py, shard, hash, key, look)?
         } else {
             let bytes = look.read(shard, hash, key, |map, glimpse| {
                 let length = glimpse.meta.value_bytes() as usize;
@@ -120,6 +113,19 @@ impl PyReader {
         let found = bytes_of(key, |key| self.find(py, shard, hash, key, Among(moment, again)))??;
         Ok(found.filter(|(kind, _)| *kind == Kind::String as u8).map(|(_, value)| value))
     }
+}
+
+/// `PyReader::find` with `decode`. Out of line, it keeps the code of the usual GET compact.
+#[inline(never)]
+fn find_text<'a, 'py>(py: Python<'py>, shard: Route<'a>, hash: u64, key: &[u8], look: impl Look<'a>) -> PyResult<Option<(u8, Bound<'py, PyAny>)>> {
+    let text = look.read(shard, hash, key, |map, glimpse| {
+        (glimpse.meta.kind_code(), copy_value(map, glimpse))
+    });
+    Ok(match text.map_err(errors::unread)? {
+        // The bytes of another kind are no text, and the caller discards them.
+        Some((kind, data)) => Some((kind, value_object(py, &data, kind == Kind::String as u8)?)),
+        None => None,
+    })
 }
 
 /// How a key is looked at.
@@ -192,6 +198,11 @@ impl PyReader {
     #[pyo3(signature = (key, /))]
     fn get<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
         bytes_of(key, |key| self.read_value(py, key))?
+    }
+
+    /// The same as `get`. A slot needs no parsing of arguments.
+    fn __getitem__<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        self.get(py, key)
     }
 
     #[pyo3(signature = (key, field, /))]
