@@ -4,6 +4,7 @@ A folder that was brought back from a copy has an older token, one of other data
 """
 
 import contextlib
+import re
 import secrets
 from pathlib import Path
 from typing import Final
@@ -35,7 +36,13 @@ def is_of(region: PersistenceRegion, folder: Path) -> bool:
 
 
 def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
-    """From now on they belong together. Raises OSError, with everything as it was."""
+    """From now on they belong together. Raises OSError: then they share the folder's old token, or none."""
+    # These steps need no disk space. Without them, a cold start on a full disk would disown its own data.
+    found = _read(folder)
+    if found and not re.fullmatch("[0-7][0-9a-f]{15}", found):
+        files.unlink(folder / FILE)
+        found = ""
+    region.store(Word.TOKEN, int(found or "0", 16))
     token = secrets.randbits(63) | 1
     region.store(Word.NEXT_TOKEN, token)
     replace_durably(files, folder / FILE, _text(token).encode())

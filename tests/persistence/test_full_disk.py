@@ -9,6 +9,8 @@ import pytest
 
 import shmcache
 from shmcache.errors import NotDurable, ShmcacheError
+from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.origin import say_restored
 from tests.metrics.test_endpoint import scrape
 from tests.persistence.test_restart import begin_cold, keeper_call
 from tests.support.instance import RunningInstance, running_instance, wait_until
@@ -105,3 +107,24 @@ def test_full_during_a_snapshot(disk: SmallDisk) -> None:
         assert [path.name for path in (data / "snapshots").iterdir()] == ["0000000001"]
         disk.free()
         assert keeper_call(instance, "save")["number"] == 2
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_cold_start_on_a_full_disk_keeps_its_writes_at_the_next_start(disk: SmallDisk, is_restored: bool) -> None:
+    """That start cannot write its token into the directory, but the data in /dev/shm are the directory's."""
+    data = disk.folder / "data"
+    with running_instance(workers=1, data_dir=str(data), ephemeral=False) as instance:
+        with shmcache.connect(instance.url) as client:
+            client.set("saved", 1)
+            client.save()
+        instance.kill()
+        if is_restored:
+            say_restored(OS_FILES, data)
+        disk.fill()
+        begin_cold(instance)
+        with shmcache.connect(instance.url) as client:
+            client.set("later", 1)
+        instance.kill()
+        disk.free()
+        with shmcache.connect(instance.start().url) as client:
+            assert client.mget("saved", "later") == [b"1", b"1"]
