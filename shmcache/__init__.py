@@ -29,12 +29,15 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-def __getattr__(name: str) -> Any:
-    """The clients are imported when they are asked for: servers and tools use parts of the package without them."""
-    if name in _CLIENT:
-        return getattr(import_module(".client.blocking", __name__), name)
-    if name in ("Cache", "cached"):
-        return getattr(import_module(".cache.sync", __name__), name)
-    if name == "aio":
-        return import_module(".aio", __name__)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+# Hidden from type checkers, which would accept any misspelled name.
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> Any:
+        """Import the clients on demand: servers and tools use parts of the package without them."""
+        if name in _CLIENT:
+            return getattr(import_module(".client.blocking", __name__), name)
+        if name in ("Cache", "cached"):
+            return getattr(import_module(".cache.sync", __name__), name)
+        if name == "aio":
+            return import_module(".aio", __name__)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,14 +1,59 @@
-"""The package's annotations are true, as far as mypy can tell."""
+"""The package's annotations are true as far as mypy can tell, and a user's program gets real types."""
 
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from tests.support.markdown import code_blocks
+
 ROOT = Path(__file__).resolve().parents[1]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))
+"""They are only type-checked. `assert_type` pins a result, and `type: ignore` a mistake that mypy finds."""
+
+SKETCHES = {"docs/internals/testing.md"}
+"""Its blocks outline calls of the test harness, and are not programs."""
+NOT_YET = {f"docs/guides/{name}.md" for name in ("backends", "cache", "client", "memoize")}
+
+USERS_SETTINGS = """
+[mypy]
+strict = True
+# redis-py has no annotations for Sentinel.
+untyped_calls_exclude = redis.sentinel
+"""
+
+
+def mypy(*arguments: str, cwd: Path) -> None:
+    command = [sys.executable, "-m", "mypy", *arguments]
+    found = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    assert found.returncode == 0, found.stdout + found.stderr
 
 
 def test_mypy_finds_nothing(tmp_path: Path):
     """With the settings of pyproject.toml: strict, the whole package."""
-    command = [sys.executable, "-m", "mypy", "--cache-dir", str(tmp_path)]
-    found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert found.returncode == 0, found.stdout + found.stderr
+    mypy("--cache-dir", str(tmp_path), cwd=ROOT)
+
+
+def program_of(page: Path) -> str:
+    """The page's Python blocks as one program, with the page's line numbers."""
+    program = ""
+    for block in code_blocks(page):
+        if block.language == "python":
+            program += "\n" * (block.line - program.count("\n")) + block.text
+    return program
+
+
+@pytest.mark.slow
+def test_the_examples_pass_strict_mypy(tmp_path: Path):
+    """Outside the checkout, mypy treats the package as installed, and reads it only if it has `py.typed`."""
+    for page in PAGES:
+        name = page.relative_to(ROOT).as_posix()
+        if name not in SKETCHES | NOT_YET and (program := program_of(page)):
+            module = name.removesuffix(".md").replace("/", "_").replace("-", "_")
+            (tmp_path / f"{module}.py").write_text(program)
+    for path in PROGRAMS:
+        (tmp_path / path.name).write_text(path.read_text())
+    (tmp_path / "mypy.ini").write_text(USERS_SETTINGS)
+    mypy(".", cwd=tmp_path)

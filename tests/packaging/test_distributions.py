@@ -17,16 +17,16 @@ from tests.support.wheels import BUILD_S_MAX, ROOT, build, run
 
 
 def tracked(*folders: str) -> set[str]:
-    """Python sources under the folders that belong to the package, as the wheel should name them."""
+    """Python sources and stubs under the folders that belong to the package, as the wheel should name them."""
     names = set()
     for folder in folders:
-        for path in (ROOT / folder).rglob("*.py"):
+        for path in [*(ROOT / folder).rglob("*.py"), *(ROOT / folder).rglob("*.pyi")]:
             name = path.relative_to(ROOT).as_posix()
             names.add(name if folder == "shmcache" else f"shmcache/{name}")
     return names
 
 
-EXPECTED = tracked("shmcache", "cli", "replication") | {"shmcache/_engine.pyi", "shmcache/LICENSE.luajit"}
+EXPECTED = tracked("shmcache", "cli", "replication") | {"shmcache/py.typed", "shmcache/LICENSE.luajit"}
 EXPECTED |= {f"shmcache/server/metrics/page/static/{name}" for name in ("index.html", "page.css", "page.js")}
 
 
