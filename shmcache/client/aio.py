@@ -1,10 +1,12 @@
 """The asyncio client: `async with shmcache.aio.connect() as cache: await cache.get("k")`."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
@@ -12,20 +14,24 @@ from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
 from .commands.script_methods import AsyncScript
-from .core import NOT_READ, ClientCore
+from .core import NOT_READ
 from .lock import AsyncLock
-from .pipeline import PipelineCore
 from .pubsub.hub import ShardRequest, asking_steps
 from .pubsub.pubsub_aio import PubSub
 from .requests.arguments import Key, Value, key_list, plain
 from .requests.options import RequestOptions
+from .requests.replies import Data
 from .routing.exchange import Request, Steps
 from .routing.url import Url
 from .transport.lines import Rest
 from .transport.loop import LoopChannels
+from .typed import AsyncCommands, QueuedCommands
+
+if TYPE_CHECKING:
+    from .typed import ConnectOptions
 
 
-class Client(ClientCore):
+class Client(AsyncCommands[Data]):
     """The methods of `shmcache.Client`, awaited. It connects at its first call, or at `await client`.
 
     `pipeline`, `pubsub`, `lock`, `register_script` and `with_options` are not awaited, and return asyncio
@@ -62,14 +68,14 @@ class Client(ClientCore):
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
         return self._run_async(args, timeout)
 
-    async def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
+    async def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> list[Data | None]:
         """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""
         wanted = key_list(keys, args)
         try:
             return self._reader_mget(wanted) if wanted else []
         except (EngineError, CommandError, TypeError):
             pass
-        return await self._run_async(("MGET", *wanted), timeout)
+        return await self._run_async(("MGET", *wanted), timeout)  # type: ignore[no-any-return]
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
         steps = self._waiting_steps(args)
@@ -104,7 +110,7 @@ class Client(ClientCore):
             counts += await self._ask_hub(request, list, timeout)
         return counts
 
-    def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub:
+    def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub[Data]:
         """Return a `PubSub`, which subscribes to channels and receives their messages."""
         return PubSub(self, ignore_subscribe_messages)
 
@@ -140,7 +146,7 @@ class Client(ClientCore):
 
     aclose = close
 
-    def pipeline(self, transaction: bool = False, shard_hint: None = None) -> "Pipeline":
+    def pipeline(self, transaction: bool = False, shard_hint: None = None) -> Pipeline:
         """Return a `Pipeline`. Queue commands without `await`, then `await pipeline.execute()`."""
         return Pipeline(self, transaction)
 
@@ -149,8 +155,16 @@ class Client(ClientCore):
         """Like `shmcache.Client.lock`. Use `async with`, or await the lock's methods."""
         return lock_class(self, name, timeout, sleep, blocking, blocking_timeout, thread_local, raise_on_release_error)
 
+    @overload
     async def transaction(
-        self, func: Callable[["Pipeline"], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool = False, watch_delay: float | None = None
+        self, func: Callable[[Pipeline], Any], *watches: Key, shard_hint: None = None, value_from_callable: Literal[False] = False, watch_delay: float | None = None
+    ) -> list[Any]: ...
+    @overload
+    async def transaction(
+        self, func: Callable[[Pipeline], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool, watch_delay: float | None = None
+    ) -> Any: ...
+    async def transaction(
+        self, func: Callable[[Pipeline], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool = False, watch_delay: float | None = None
     ) -> Any:
         """Like `shmcache.Client.transaction`. `func` may be a coroutine function."""
         async with self.pipeline(transaction=True) as pipe:
@@ -169,7 +183,7 @@ class Client(ClientCore):
 
     async def scan_iter(
         self, match: Key | None = None, count: int | None = None, _type: str | None = None
-    ) -> AsyncIterator[Any]:
+    ) -> AsyncIterator[Data]:
         """Iterate over the matching keys with SCAN."""
         cursor = 0
         while True:
@@ -179,6 +193,14 @@ class Client(ClientCore):
             if cursor == 0:
                 return
 
+    @overload
+    def hscan_iter(
+        self, name: Key, match: Key | None = None, count: int | None = None, no_values: Literal[False] | None = None
+    ) -> AsyncIterator[tuple[Data, Data]]: ...
+    @overload
+    def hscan_iter(self, name: Key, match: Key | None = None, count: int | None = None, *, no_values: Literal[True]) -> AsyncIterator[Data]: ...
+    @overload
+    def hscan_iter(self, name: Key, match: Key | None = None, count: int | None = None, no_values: bool | None = None) -> AsyncIterator[Any]: ...
     async def hscan_iter(
         self, name: Key, match: Key | None = None, count: int | None = None, no_values: bool | None = None
     ) -> AsyncIterator[Any]:
@@ -187,13 +209,14 @@ class Client(ClientCore):
         """
         cursor = 0
         while True:
+            found: Any
             cursor, found = await self.hscan(name, cursor, match, count, no_values)
             for item in found if no_values else found.items():
                 yield item
             if cursor == 0:
                 return
 
-    async def sscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> AsyncIterator[Any]:
+    async def sscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> AsyncIterator[Data]:
         """Iterate over the matching members with SSCAN."""
         cursor = 0
         while True:
@@ -203,7 +226,7 @@ class Client(ClientCore):
             if cursor == 0:
                 return
 
-    async def zscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> AsyncIterator[Any]:
+    async def zscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> AsyncIterator[tuple[Data, float]]:
         """Iterate over the matching `(member, score)` pairs with ZSCAN."""
         cursor = 0
         while True:
@@ -214,13 +237,13 @@ class Client(ClientCore):
                 return
 
 
-class Pipeline(PipelineCore):
+class Pipeline(QueuedCommands):
     """Like `shmcache.Pipeline`. Queue commands without `await`; await `execute`, `watch` and `unwatch`.
 
     Between `watch` and `multi`, commands run immediately and are awaited.
     """
 
-    _client: Client
+    _client: Client[Any]
 
     async def execute(self, raise_on_error: bool = True, *, timeout: float | None = None) -> list[Any]:
         """Like `shmcache.Pipeline.execute`."""
@@ -258,6 +281,12 @@ class Pipeline(PipelineCore):
         self.reset()
 
 
+@overload
+def connect(url: Url | None = None, *, decode_responses: Literal[False] = False, **options: Unpack[ConnectOptions]) -> Client[bytes]: ...
+@overload
+def connect(url: Url | None = None, *, decode_responses: Literal[True], **options: Unpack[ConnectOptions]) -> Client[str]: ...
+@overload
+def connect(url: Url | None = None, *, decode_responses: bool, **options: Unpack[ConnectOptions]) -> Client[Any]: ...
 def connect(
     url: Url | None = None,
     *,
@@ -272,7 +301,7 @@ def connect(
     server_key: str | None = None,
     client_key: str | None = None,
     curve: str | None = None,
-) -> Client:
+) -> Client[Any]:
     """Return an asyncio client. Await it, use it in `async with`, or call its methods directly.
 
     The arguments are those of `shmcache.connect`.

@@ -1,32 +1,41 @@
 """The sync client: for threads, forks and everything that may wait."""
 
+# The native calls return Any, and a cast would cost a call.
+# mypy: disable-error-code="no-any-return"
+
+from __future__ import annotations
+
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
 from .commands.script_methods import Script
-from .core import NOT_READ, ClientCore
+from .core import NOT_READ
 from .lock import Lock
-from .pipeline import PipelineCore
 from .pubsub.hub import ShardRequest, asking_steps
 from .pubsub.pubsub import PubSub
 from .requests.arguments import Key, Value, key_list, plain
 from .requests.options import RequestOptions
+from .requests.replies import Data
 from .routing.exchange import Request, Step
 from .routing.routes import LocalRoute
 from .routing.url import Url
 from .transport.channels import Channels
 from .transport.lines import Rest
+from .typed import QueuedCommands, SyncCommands
+
+if TYPE_CHECKING:
+    from .typed import ConnectOptions
 
 _Result = TypeVar("_Result")
 
 
-class Client(ClientCore):
+class Client(SyncCommands[Data]):
     """A client with redis-py's methods (docs/guides/client.md). Threads and forked children may share it.
 
     Leaving a `with` block closes it.
@@ -39,7 +48,7 @@ class Client(ClientCore):
         """Return a `Script`, which is called with `keys=` and `args=`."""
         return Script(self, script)
 
-    def get(self, name: Key, *, timeout: float | None = None) -> Any:
+    def get(self, name: Key, *, timeout: float | None = None) -> Data | None:
         """Return the value, or None. On the server's host it reads shared memory, without a
         socket or lock.
         """
@@ -50,7 +59,7 @@ class Client(ClientCore):
             pass
         return self._run(("GET", name), timeout)
 
-    def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> Any:
+    def mget(self, keys: Any, *args: Key, timeout: float | None = None) -> list[Data | None]:
         """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""
         wanted = key_list(keys, args)
         if not wanted:
@@ -60,21 +69,21 @@ class Client(ClientCore):
         except (EngineError, CommandError, TypeError):
             return self._run(("MGET", *wanted), timeout)
 
-    def hget(self, name: Key, key: Key, *, timeout: float | None = None) -> Any:
+    def hget(self, name: Key, key: Key, *, timeout: float | None = None) -> Data | None:
         """Return the value of a field, or None. On the server's host it reads shared memory."""
         try:
             return self._reader_hget(name, key)
         except (EngineError, CommandError, TypeError):
             return self._run(("HGET", name, key), timeout)
 
-    def sismember(self, name: Key, value: Value, *, timeout: float | None = None) -> Any:
+    def sismember(self, name: Key, value: Value, *, timeout: float | None = None) -> int:
         """Return 1 if `value` is a member, else 0. On the server's host it reads shared memory."""
         try:
             return self._reader_sismember(name, value)
         except (EngineError, CommandError, TypeError):
             return self._run(("SISMEMBER", name, value), timeout)
 
-    def zscore(self, name: Key, value: Value, *, timeout: float | None = None) -> Any:
+    def zscore(self, name: Key, value: Value, *, timeout: float | None = None) -> float | None:
         """Return a member's score, or None. On the server's host it reads shared memory."""
         try:
             return self._reader_zscore(name, value)
@@ -134,7 +143,7 @@ class Client(ClientCore):
             counts += self._ask_hub(request, list, timeout)
         return counts
 
-    def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub:
+    def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub[Data]:
         """Return a `PubSub`, which subscribes to channels and receives their messages."""
         return PubSub(self, ignore_subscribe_messages)
 
@@ -156,7 +165,7 @@ class Client(ClientCore):
         self._leave_reader()
         self._route.detach()
 
-    def pipeline(self, transaction: bool = False, shard_hint: None = None) -> "Pipeline":
+    def pipeline(self, transaction: bool = False, shard_hint: None = None) -> Pipeline:
         """Return a `Pipeline`.
 
         With `transaction=True` it is atomic, also across shards. `shard_hint` is ignored.
@@ -175,8 +184,16 @@ class Client(ClientCore):
         """
         return lock_class(self, name, timeout, sleep, blocking, blocking_timeout, thread_local, raise_on_release_error)
 
+    @overload
     def transaction(
-        self, func: Callable[["Pipeline"], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool = False, watch_delay: float | None = None
+        self, func: Callable[[Pipeline], Any], *watches: Key, shard_hint: None = None, value_from_callable: Literal[False] = False, watch_delay: float | None = None
+    ) -> list[Any]: ...
+    @overload
+    def transaction(
+        self, func: Callable[[Pipeline], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool, watch_delay: float | None = None
+    ) -> Any: ...
+    def transaction(
+        self, func: Callable[[Pipeline], Any], *watches: Key, shard_hint: None = None, value_from_callable: bool = False, watch_delay: float | None = None
     ) -> Any:
         """Call `func` with a pipeline that watches the keys, and execute it.
 
@@ -197,7 +214,7 @@ class Client(ClientCore):
 
     def scan_iter(
         self, match: Key | None = None, count: int | None = None, _type: str | None = None
-    ) -> Iterator[Any]:
+    ) -> Iterator[Data]:
         """Iterate over the matching keys with SCAN."""
         cursor = 0
         while True:
@@ -206,6 +223,14 @@ class Client(ClientCore):
             if cursor == 0:
                 return
 
+    @overload
+    def hscan_iter(
+        self, name: Key, match: Key | None = None, count: int | None = None, no_values: Literal[False] | None = None
+    ) -> Iterator[tuple[Data, Data]]: ...
+    @overload
+    def hscan_iter(self, name: Key, match: Key | None = None, count: int | None = None, *, no_values: Literal[True]) -> Iterator[Data]: ...
+    @overload
+    def hscan_iter(self, name: Key, match: Key | None = None, count: int | None = None, no_values: bool | None = None) -> Iterator[Any]: ...
     def hscan_iter(
         self, name: Key, match: Key | None = None, count: int | None = None, no_values: bool | None = None
     ) -> Iterator[Any]:
@@ -214,12 +239,13 @@ class Client(ClientCore):
         """
         cursor = 0
         while True:
+            found: Any
             cursor, found = self.hscan(name, cursor, match, count, no_values)
             yield from found if no_values else found.items()
             if cursor == 0:
                 return
 
-    def sscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> Iterator[Any]:
+    def sscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> Iterator[Data]:
         """Iterate over the matching members with SSCAN."""
         cursor = 0
         while True:
@@ -228,7 +254,7 @@ class Client(ClientCore):
             if cursor == 0:
                 return
 
-    def zscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> Iterator[Any]:
+    def zscan_iter(self, name: Key, match: Key | None = None, count: int | None = None) -> Iterator[tuple[Data, float]]:
         """Iterate over the matching `(member, score)` pairs with ZSCAN."""
         cursor = 0
         while True:
@@ -248,7 +274,7 @@ class Client(ClientCore):
     def __contains__(self, name: Key) -> bool:
         return bool(self.exists(name))
 
-    def __getitem__(self, name: Key) -> Any:
+    def __getitem__(self, name: Key) -> Data:
         value = self.get(name)
         if value is None:
             raise KeyError(name)
@@ -261,13 +287,13 @@ class Client(ClientCore):
         self.delete(name)
 
 
-class Pipeline(PipelineCore):
+class Pipeline(QueuedCommands):
     """Queues commands and sends them together. Use it from one thread at a time.
 
     It has the command methods of `Client`. Each queues its command and returns the pipeline.
     """
 
-    _client: Client
+    _client: Client[Any]
 
     def execute(self, raise_on_error: bool = True, *, timeout: float | None = None) -> list[Any]:
         """Run the queued commands and return their results in order.
@@ -308,6 +334,12 @@ class Pipeline(PipelineCore):
         self.reset()
 
 
+@overload
+def connect(url: Url | None = None, *, decode_responses: Literal[False] = False, **options: Unpack[ConnectOptions]) -> Client[bytes]: ...
+@overload
+def connect(url: Url | None = None, *, decode_responses: Literal[True], **options: Unpack[ConnectOptions]) -> Client[str]: ...
+@overload
+def connect(url: Url | None = None, *, decode_responses: bool, **options: Unpack[ConnectOptions]) -> Client[Any]: ...
 def connect(
     url: Url | None = None,
     *,
@@ -322,7 +354,7 @@ def connect(
     server_key: str | None = None,
     client_key: str | None = None,
     curve: str | None = None,
-) -> Client:
+) -> Client[Any]:
     """Connect to an instance and return a `Client`.
 
     * `url`: `shm://NAME` or `tcp://HOST:PORT`. The default is `SHMCACHE_URL`, else the instance `default`,

@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Self
 
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired, without_prefixes
@@ -27,7 +28,7 @@ from .requests.databases import DatabaseReader
 from .requests.execution import execute_command
 from .requests.local import read
 from .requests.options import NO_OPTIONS, RequestOptions
-from .requests.replies import finish
+from .requests.replies import Result, finish
 from .requests.session import Session
 from .routing.access import Access, find_access, settings_of
 from .routing.exchange import Deadline, Step, Steps
@@ -147,6 +148,10 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self._leave_reader()
         _clients.add(weakref.ref(self, _clients.discard))
 
+    def __class_getitem__(cls, data: Any) -> GenericAlias:
+        """For annotations such as `Client[str]`."""
+        return GenericAlias(cls, data)
+
     @classmethod
     def from_url(cls, url: Url, **options: Any) -> Self:
         """Create a client that connects at its first call. It takes the arguments of `Client`."""
@@ -194,7 +199,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """The client for reads on which a write depends."""
         return self.with_options(read_from_replicas=False) if self._options.read_from_replicas else self
 
-    def wait(self, num_replicas: int, timeout: int) -> Any:
+    def wait(self, num_replicas: int, timeout: int) -> "Result[int]":
         """Wait until `num_replicas` replicas have all writes so far. Return how many have them.
 
         `timeout` is in milliseconds. The client's own timeout limits it, and applies if it is 0.

@@ -1,10 +1,13 @@
 """Commands on places as methods, with redis-py's names, arguments and results. Longitudes and latitudes are degrees; `unit` is m, km, ft or mi."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value, flags
+from ..requests.replies import Data, Result
 from .base import Methods, Timeout
 
 
@@ -15,7 +18,7 @@ class GeoMethods(Methods):
 
     def geoadd(
         self, name: Key, values: Sequence[Value], nx: bool = False, xx: bool = False, ch: bool = False, *, timeout: Timeout = None
-    ) -> Any:
+    ) -> Result[int]:
         """Add positions from a flat list of longitude, latitude and member.
 
         Return the number of new members; with `ch`, moved members count too.
@@ -26,15 +29,15 @@ class GeoMethods(Methods):
             raise DataError("geoadd needs values in groups of three: longitude, latitude, member")
         return self._run(("GEOADD", name, *flags(nx=nx, xx=xx, ch=ch), *values), timeout)
 
-    def geodist(self, name: Key, place1: Value, place2: Value, unit: str | None = None, *, timeout: Timeout = None) -> Any:
+    def geodist(self, name: Key, place1: Value, place2: Value, unit: str | None = None, *, timeout: Timeout = None) -> Result[float | None]:
         """Return the distance in `unit` (metres by default), or None if a member is missing."""
         return self._run(("GEODIST", name, place1, place2, *(() if unit is None else (unit,))), timeout)
 
-    def geohash(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:
+    def geohash(self, name: Key, *values: Value, timeout: Timeout = None) -> Result[list[str | None]]:
         """Return a list of 11-character geohashes (str), with None for a missing member."""
         return self._run(("GEOHASH", name, *values), timeout)
 
-    def geopos(self, name: Key, *values: Value, timeout: Timeout = None) -> Any:
+    def geopos(self, name: Key, *values: Value, timeout: Timeout = None) -> Result[list[tuple[float, float] | None]]:
         """Return a list of `(longitude, latitude)`, with None for a missing member."""
         return self._run(("GEOPOS", name, *values), timeout)
 
@@ -42,7 +45,7 @@ class GeoMethods(Methods):
         self, name: Key, longitude: float, latitude: float, radius: float, unit: str | None = None, withdist: bool = False,
         withcoord: bool = False, withhash: bool = False, count: int | None = None, sort: str | None = None, store: Key | None = None,
         store_dist: Key | None = None, any: bool = False, *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Annotated[Result[list[Data]], {"store": int, "store_dist": int, "withdist": list[list[Any]], "withcoord": list[list[Any]], "withhash": list[list[Any]]}]:  # fmt: skip
         """Like `geosearch` by radius.
 
         With a key in `store` or `store_dist`, store the members and return their number.
@@ -54,7 +57,7 @@ class GeoMethods(Methods):
         self, name: Key, member: Value, radius: float, unit: str | None = None, withdist: bool = False, withcoord: bool = False,
         withhash: bool = False, count: int | None = None, sort: str | None = None, store: Key | None = None,
         store_dist: Key | None = None, any: bool = False, *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Annotated[Result[list[Data]], {"store": int, "store_dist": int, "withdist": list[list[Any]], "withcoord": list[list[Any]], "withhash": list[list[Any]]}]:  # fmt: skip
         """Like `georadius`, around a member."""
         options = _options(withdist, withcoord, withhash, count, sort, any) + _store(store, store_dist)
         return self._run(("GEORADIUSBYMEMBER", name, member, radius, unit or "m", *options), timeout)
@@ -64,7 +67,7 @@ class GeoMethods(Methods):
         radius: float | None = None, width: float | None = None, height: float | None = None, sort: str | None = None,
         count: int | None = None, any: bool = False, withcoord: bool = False, withdist: bool = False, withhash: bool = False,
         *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Annotated[Result[list[Data]], {"withdist": list[list[Any]], "withcoord": list[list[Any]], "withhash": list[list[Any]]}]:  # fmt: skip
         """Return the members within a radius or box around a member or position.
 
         With `withdist`, `withhash` or `withcoord`, each result is a list: member, distance in `unit`, score
@@ -78,7 +81,7 @@ class GeoMethods(Methods):
         self, dest: Key, name: Key, member: Value | None = None, longitude: float | None = None, latitude: float | None = None,
         unit: str = "m", radius: float | None = None, width: float | None = None, height: float | None = None, sort: str | None = None,
         count: int | None = None, any: bool = False, storedist: bool = False, *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Result[int]:  # fmt: skip
         """Store the result of `geosearch` in `dest` and return its size.
 
         With `storedist`, the scores are the distances.

@@ -3,14 +3,18 @@
 An entry is `(id, {field: value})`, an id text such as `"1700000000000-0"`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Annotated, Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value, flags
+from ..requests.replies import Data, Result
 from .base import Methods, Timeout
 
 Id = int | bytes | str
+Entry = tuple[Data, dict[Data, Data]]
 
 
 class StreamMethods(Methods):
@@ -22,7 +26,7 @@ class StreamMethods(Methods):
     def xadd(
         self, name: Key, fields: Mapping[Any, Value], id: Id = "*", maxlen: int | None = None, approximate: bool = True, nomkstream: bool = False,
         minid: Id | None = None, limit: int | None = None, ref_policy: str | None = None, *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Annotated[Result[Data], {"nomkstream": Data | None}]:  # fmt: skip
         """Append an entry and return its ID, or None if `nomkstream` prevented it.
 
         `maxlen`, `minid` and `ref_policy` trim as in `xtrim`. Raise DataError if `fields` is empty.
@@ -33,25 +37,25 @@ class StreamMethods(Methods):
         pairs = [part for pair in fields.items() for part in pair]
         return self._run(("XADD", name, *flags(nomkstream=nomkstream), *_policy(ref_policy), *trims, id, *pairs), timeout)
 
-    def xlen(self, name: Key, *, timeout: Timeout = None) -> Any:
+    def xlen(self, name: Key, *, timeout: Timeout = None) -> Result[int]:
         """Return the number of entries."""
         return self._run(("XLEN", name), timeout)
 
-    def xrange(self, name: Key, min: Id = "-", max: Id = "+", count: int | None = None, *, timeout: Timeout = None) -> Any:
+    def xrange(self, name: Key, min: Id = "-", max: Id = "+", count: int | None = None, *, timeout: Timeout = None) -> Result[list[Entry[Data]]]:
         """Return the entries from ID `min` to `max`, inclusive. A prefix, as in `"(5-0"`,
         excludes that ID.
         """
         return self._run(("XRANGE", name, min, max, *_count(count)), timeout)
 
-    def xrevrange(self, name: Key, max: Id = "+", min: Id = "-", count: int | None = None, *, timeout: Timeout = None) -> Any:
+    def xrevrange(self, name: Key, max: Id = "+", min: Id = "-", count: int | None = None, *, timeout: Timeout = None) -> Result[list[Entry[Data]]]:
         """Like `xrange`, in reverse order."""
         return self._run(("XREVRANGE", name, max, min, *_count(count)), timeout)
 
-    def xdel(self, name: Key, *ids: Id, timeout: Timeout = None) -> Any:
+    def xdel(self, name: Key, *ids: Id, timeout: Timeout = None) -> Result[int]:
         """Delete entries and return how many existed."""
         return self._run(("XDEL", name, *ids), timeout)
 
-    def xdelex(self, name: Key, *ids: Id, ref_policy: str = "KEEPREF", timeout: Timeout = None) -> Any:
+    def xdelex(self, name: Key, *ids: Id, ref_policy: str = "KEEPREF", timeout: Timeout = None) -> Result[list[int]]:
         """Delete entries. Return for each 1 (deleted), 2 (kept for a group) or -1 (missing).
 
         `DELREF` also removes them from the groups' pending lists. `ACKED` deletes only what all groups have acknowledged.
@@ -61,7 +65,7 @@ class StreamMethods(Methods):
     def xtrim(
         self, name: Key, maxlen: int | None = None, approximate: bool = True, minid: Id | None = None, limit: int | None = None,
         ref_policy: str | None = None, *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Result[int]:  # fmt: skip
         """Delete the oldest entries, keeping `maxlen` or those from `minid` on. Return how many were deleted.
 
         `approximate` deletes in units of 100. Raise DataError unless exactly one of the two limits is given.
@@ -69,7 +73,7 @@ class StreamMethods(Methods):
         """
         return self._run(("XTRIM", name, *_trims(maxlen, minid, approximate, limit), *_policy(ref_policy)), timeout)
 
-    def xread(self, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None) -> Any:
+    def xread(self, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None) -> Result[list[list[Any]]]:
         """Return `[[name, entries], ...]` for the streams with newer entries.
 
         `streams` maps each name to the ID after which to read; `$` is the last ID.
@@ -79,30 +83,30 @@ class StreamMethods(Methods):
     # --- groups -----------------------------------------------------------------------------------
     def xgroup_create(
         self, name: Key, groupname: Key, id: Id = "$", mkstream: bool = False, entries_read: int | None = None, *, timeout: Timeout = None
-    ) -> Any:
+    ) -> Result[bool]:
         """Create a consumer group that reads the entries after `id`. Return True."""
         return self._run(("XGROUP", "CREATE", name, groupname, id, *flags(mkstream=mkstream), *_read(entries_read)), timeout)
 
-    def xgroup_setid(self, name: Key, groupname: Key, id: Id, entries_read: int | None = None, *, timeout: Timeout = None) -> Any:
+    def xgroup_setid(self, name: Key, groupname: Key, id: Id, entries_read: int | None = None, *, timeout: Timeout = None) -> Result[bool]:
         """Make a group continue after `id`. Return True."""
         return self._run(("XGROUP", "SETID", name, groupname, id, *_read(entries_read)), timeout)
 
-    def xgroup_destroy(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
+    def xgroup_destroy(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Result[int]:
         """Delete a group. Return 1 if it existed."""
         return self._run(("XGROUP", "DESTROY", name, groupname), timeout)
 
-    def xgroup_createconsumer(self, name: Key, groupname: Key, consumername: Key, *, timeout: Timeout = None) -> Any:
+    def xgroup_createconsumer(self, name: Key, groupname: Key, consumername: Key, *, timeout: Timeout = None) -> Result[int]:
         """Create a consumer. Return 1 if it is new."""
         return self._run(("XGROUP", "CREATECONSUMER", name, groupname, consumername), timeout)
 
-    def xgroup_delconsumer(self, name: Key, groupname: Key, consumername: Key, *, timeout: Timeout = None) -> Any:
+    def xgroup_delconsumer(self, name: Key, groupname: Key, consumername: Key, *, timeout: Timeout = None) -> Result[int]:
         """Delete a consumer and return the number of its pending entries."""
         return self._run(("XGROUP", "DELCONSUMER", name, groupname, consumername), timeout)
 
     def xreadgroup(
         self, groupname: Key, consumername: Key, streams: Mapping[Any, Id], count: int | None = None, block: int | None = None, noack: bool = False,
         claim_min_idle_time: int | None = None,
-    ) -> Any:  # fmt: skip
+    ) -> Result[list[list[Any]]]:  # fmt: skip
         """Like `xread`, for a consumer of a group.
 
         The ID `>` reads undelivered entries; any other ID reads this consumer's pending entries after it.
@@ -113,22 +117,22 @@ class StreamMethods(Methods):
         options = (*_count(count), *_block(block), *claim, *flags(noack=noack))
         return self._run_waiting(("XREADGROUP", "GROUP", groupname, consumername, *options, *_streams(streams)))
 
-    def xack(self, name: Key, groupname: Key, *ids: Id, timeout: Timeout = None) -> Any:
+    def xack(self, name: Key, groupname: Key, *ids: Id, timeout: Timeout = None) -> Result[int]:
         """Acknowledge entries and return how many were pending."""
         return self._run(("XACK", name, groupname, *ids), timeout)
 
-    def xackdel(self, name: Key, groupname: Key, *ids: Id, ref_policy: str = "KEEPREF", timeout: Timeout = None) -> Any:
+    def xackdel(self, name: Key, groupname: Key, *ids: Id, ref_policy: str = "KEEPREF", timeout: Timeout = None) -> Result[list[int]]:
         """Acknowledge entries and delete them as `xdelex` does. An entry that is not pending gives -1."""
         return self._run(("XACKDEL", name, groupname, ref_policy, "IDS", len(ids), *ids), timeout)
 
-    def xpending(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
+    def xpending(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Result[dict[str, Any]]:
         """Return `{"pending": n, "min": id, "max": id, "consumers": [{"name": ..., "pending": n}, ...]}`."""
         return self._run(("XPENDING", name, groupname), timeout)
 
     def xpending_range(
         self, name: Key, groupname: Key, min: Id, max: Id, count: int, consumername: Key | None = None, idle: int | None = None,
         *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Result[list[dict[str, Any]]]:  # fmt: skip
         """Return a list of pending entries that have been idle for at least `idle` ms.
 
         Each is a dict of `message_id`, `consumer`, `time_since_delivered` (ms) and `times_delivered`.
@@ -139,7 +143,7 @@ class StreamMethods(Methods):
     def xclaim(
         self, name: Key, groupname: Key, consumername: Key, min_idle_time: int, message_ids: Sequence[Id], idle: int | None = None,
         time: int | None = None, retrycount: int | None = None, force: bool = False, justid: bool = False, *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Annotated[Result[list[Entry[Data]]], {"justid": list[Data]}]:  # fmt: skip
         """Take over entries that have been pending for `min_idle_time` ms.
 
         Return them, or with `justid` their IDs.
@@ -156,7 +160,7 @@ class StreamMethods(Methods):
     def xautoclaim(
         self, name: Key, groupname: Key, consumername: Key, min_idle_time: int, start_id: Id = "0-0", count: int | None = None, justid: bool = False,
         *, timeout: Timeout = None,
-    ) -> Any:  # fmt: skip
+    ) -> Annotated[Result[list[Any]], {"justid": list[Data]}]:  # fmt: skip
         """Scan and claim pending entries.
 
         Return `[next ID, entries, deleted IDs]`, or with `justid` only the IDs.
@@ -164,15 +168,15 @@ class StreamMethods(Methods):
         return self._run(("XAUTOCLAIM", name, groupname, consumername, min_idle_time, start_id, *_count(count), *flags(justid=justid)), timeout)
 
     # --- what is known ----------------------------------------------------------------------------
-    def xinfo_stream(self, name: Key, full: bool = False, *, timeout: Timeout = None) -> Any:
+    def xinfo_stream(self, name: Key, full: bool = False, *, timeout: Timeout = None) -> Result[dict[str, Any]]:
         """Return a dict that describes the stream; with `full`, also its first entries and all groups."""
         return self._run(("XINFO", "STREAM", name, *flags(full=full)), timeout)
 
-    def xinfo_groups(self, name: Key, *, timeout: Timeout = None) -> Any:
+    def xinfo_groups(self, name: Key, *, timeout: Timeout = None) -> Result[list[dict[str, Any]]]:
         """Return a dict for each group."""
         return self._run(("XINFO", "GROUPS", name), timeout)
 
-    def xinfo_consumers(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Any:
+    def xinfo_consumers(self, name: Key, groupname: Key, *, timeout: Timeout = None) -> Result[list[dict[str, Any]]]:
         """Return a dict for each consumer of a group."""
         return self._run(("XINFO", "CONSUMERS", name, groupname), timeout)
 

@@ -1,10 +1,13 @@
 """Commands on values of every kind as methods: SORT, DUMP, RESTORE, what a key takes, its stamp. redis-py's names, arguments and results."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any
 
 from ...errors import DataError
 from ..requests.arguments import Key, Seconds, Value, flags, milliseconds
+from ..requests.replies import Data, Result
 from .base import Methods, Timeout
 
 
@@ -26,7 +29,7 @@ class ValueMethods(Methods):
         groups: bool = False,
         *,
         timeout: Timeout = None,
-    ) -> Any:
+    ) -> Annotated[Result[list[Data]], {"store": int, "get": list[Data | None]}]:
         """Return the sorted elements of a list, set or sorted set; with `store`, store them and return their
         number.
 
@@ -52,11 +55,11 @@ class ValueMethods(Methods):
         alpha: bool = False,
         *,
         timeout: Timeout = None,
-    ) -> Any:
+    ) -> Annotated[Result[list[Data]], {"get": list[Data | None]}]:
         """Like `sort` without `store`. It also works on a replica."""
         return self._run(("SORT_RO", key, *_sort_options(start, num, by, _get_list(get), desc, alpha)), timeout)
 
-    def dump(self, name: Key, *, timeout: Timeout = None) -> Any:
+    def dump(self, name: Key, *, timeout: Timeout = None) -> Result[bytes | None]:
         """Serialize a value for `restore`, here or in Redis. Return None for a missing key."""
         return self._run(("DUMP", name), timeout)
 
@@ -71,7 +74,7 @@ class ValueMethods(Methods):
         frequency: int | None = None,
         *,
         timeout: Timeout = None,
-    ) -> Any:
+    ) -> Result[Data]:
         """Create a key from a dump and return `b"OK"`.
 
         Raise ResponseError (BUSYKEY) if it exists, unless `replace`. `ttl` is in milliseconds (0: no expiry),
@@ -84,7 +87,7 @@ class ValueMethods(Methods):
             options += ("FREQ", frequency)
         return self._run(("RESTORE", name, milliseconds(ttl), value, *options), timeout)
 
-    def memory_usage(self, key: Key, samples: int | None = None, *, timeout: Timeout = None) -> Any:
+    def memory_usage(self, key: Key, samples: int | None = None, *, timeout: Timeout = None) -> Result[int | None]:
         """Return the bytes that a key uses, or None.
 
         A large collection is estimated from `samples` parts (0: all).
@@ -92,7 +95,7 @@ class ValueMethods(Methods):
         options = () if samples is None else ("SAMPLES", samples)
         return self._run(("MEMORY", "USAGE", key, *options), timeout)
 
-    def key_stamp(self, name: Key, *, timeout: Timeout = None) -> Any:
+    def key_stamp(self, name: Key, *, timeout: Timeout = None) -> Result[int]:
         """Return the stamp (version) of a key of any type, or 0 for a missing key. It grows with
         every write.
         """

@@ -1,6 +1,6 @@
 """Publishing and subscribing."""
 
 from .pubsub import PubSub, PubSubThread
-from .subscriber import Missed
+from .subscriber import Missed, PubSubMessage
 
-__all__ = ["Missed", "PubSub", "PubSubThread"]
+__all__ = ["Missed", "PubSub", "PubSubMessage", "PubSubThread"]

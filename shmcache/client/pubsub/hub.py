@@ -1,5 +1,7 @@
 """The hub as a client sees it: the commands that go to it instead of a shard."""
 
+from __future__ import annotations
+
 from abc import abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -12,6 +14,7 @@ from ...protocol.wire.codec import decode_results, encode_commands
 from ..requests.arguments import Key, Value, plain
 from ..requests.batches import Results
 from ..requests.redirects import SetPlanner
+from ..requests.replies import Data, Result
 from ..requests.retry import in_place, only_result
 from ..requests.session import Session
 from ..requests.set_plans import Division
@@ -80,7 +83,7 @@ def asking_steps(session: Session, request: Request | ShardRequest, deadline: De
 def _shard_steps(session: Session, request: ShardRequest, deadline: Deadline) -> Steps:
     channels = request.channels or ()
 
-    def divide(sets: "Sets", units: list[ShardRequest]) -> Division:
+    def divide(sets: Sets, units: list[ShardRequest]) -> Division:
         sets.layout.look()
         return Division(units, [sets.of_keys(channels[:1])])
 
@@ -145,7 +148,7 @@ def publishing_steps(session: Session, commands: Sequence[Args], deadline: Deadl
         return [error] * len(commands)
 
 
-def _divide(sets: "Sets", commands: list[Args]) -> Division:
+def _divide(sets: Sets, commands: list[Args]) -> Division:
     sets.layout.look()
     return Division(commands, [sets.of_key(as_bytes(one[1])) if one[0] == "SPUBLISH" else sets.keyless for one in commands])
 
@@ -217,11 +220,11 @@ class ChannelMethods:
     @abstractmethod
     def _ask_hub(self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: Timeout) -> Any: ...
 
-    def publish(self, channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
+    def publish(self, channel: Key, message: Value, *, timeout: Timeout = None) -> Result[int]:
         """Publish a message. Return the number of subscriptions on this instance that it matched."""
         return self._ask_hub(publishing_one(CHANNEL, channel, message), _first, timeout)
 
-    def spublish(self, shard_channel: Key, message: Value, *, timeout: Timeout = None) -> Any:
+    def spublish(self, shard_channel: Key, message: Value, *, timeout: Timeout = None) -> Result[int]:
         """Like `publish`, to a shard channel. In a cluster it goes to the replica set that owns the channel's slot."""
         name = as_bytes(shard_channel)
         request = ShardRequest((name,), lambda _: publishing_one(SHARD, name, message), is_query=False)
@@ -230,20 +233,20 @@ class ChannelMethods:
     def _batches(self, messages: Iterable[tuple[Key, Value]]) -> list[Request]:
         return batches(publish_command("PUBLISH", channel, message) for channel, message in messages)
 
-    def pubsub_channels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
+    def pubsub_channels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Result[list[Data]]:
         """Return the channels that have subscribers and match the pattern."""
         return self._ask_hub(asking(plain(("PUBSUB", "CHANNELS", pattern))), self._names, timeout)
 
-    def pubsub_shardchannels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Any:
+    def pubsub_shardchannels(self, pattern: Key = "*", *, timeout: Timeout = None) -> Result[list[Data]]:
         """Like `pubsub_channels`, for shard channels."""
         command = plain(("PUBSUB", "SHARDCHANNELS", pattern))
         return self._ask_hub(ShardRequest(None, lambda _: asking(command)), self._names, timeout)
 
-    def pubsub_numsub(self, *args: Key, timeout: Timeout = None) -> Any:
+    def pubsub_numsub(self, *args: Key, timeout: Timeout = None) -> Result[list[tuple[Data, int]]]:
         """Return `(channel, number of subscriptions)` for each channel."""
         return self._ask_hub(asking(plain(("PUBSUB", "NUMSUB", *args))), self._counts, timeout)
 
-    def pubsub_shardnumsub(self, *args: Key, timeout: Timeout = None) -> Any:
+    def pubsub_shardnumsub(self, *args: Key, timeout: Timeout = None) -> Result[list[tuple[Data, int]]]:
         """Like `pubsub_numsub`, for shard channels."""
         names = [as_bytes(name) for name in args]
 
@@ -253,7 +256,7 @@ class ChannelMethods:
 
         return self._ask_hub(ShardRequest(names, lambda own: asking(("PUBSUB", "SHARDNUMSUB", *own))), in_order, timeout)
 
-    def pubsub_numpat(self, *, timeout: Timeout = None) -> Any:
+    def pubsub_numpat(self, *, timeout: Timeout = None) -> Result[int]:
         """Return the number of distinct patterns that have subscribers."""
         return self._ask_hub(asking(("PUBSUB", "NUMPAT")), _first, timeout)
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import count
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Generic, Self
 
 import zmq
 
@@ -19,13 +19,14 @@ from ...errors import ConfigError, LimitExceeded, ShmcacheError, WrongSet
 from ...limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, CHANNEL_SUBSCRIPTIONS_MAX
 from ...protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from ..requests.arguments import Key
+from ..requests.replies import Data
 from ..requests.session import Session
 from ..routing.exchange import Deadline
 from ..routing.hub_route import HubRoute
 from ..transport.streams import StreamSub
 from .hub import as_bytes, refused_steps
 from .hub_link import HURRY_S, Call, HubLink, PubSubSteps, Readable, Subscribing
-from .subscriber import Entry, Events, Handler, Missed, Subscriber
+from .subscriber import Entry, Events, Handler, Missed, PubSubMessage, Subscriber
 
 __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
 
@@ -36,7 +37,7 @@ _VERBS = {
 }
 
 
-class PubSubCore:
+class PubSubCore(Generic[Data]):
     """Everything but the waiting."""
 
     def __init__(self, client: Subscribing, ignore_subscribe_messages: bool = False) -> None:
@@ -60,21 +61,21 @@ class PubSubCore:
         return bool(self._count() or self._events)
 
     @property
-    def channels(self) -> dict[Any, Handler | None]:
+    def channels(self) -> dict[Data, Handler | None]:
         """A dict from each subscribed channel to its handler, or to None."""
         return self._named(CHANNEL)
 
     @property
-    def patterns(self) -> dict[Any, Handler | None]:
+    def patterns(self) -> dict[Data, Handler | None]:
         """Like `channels`, for patterns."""
         return self._named(PATTERN)
 
     @property
-    def shard_channels(self) -> dict[Any, Handler | None]:
+    def shard_channels(self) -> dict[Data, Handler | None]:
         """Like `channels`, for shard channels."""
         return self._named(SHARD)
 
-    def _named(self, kind: bytes) -> dict[Any, Handler | None]:
+    def _named(self, kind: bytes) -> dict[Data, Handler | None]:
         return {self._text(e.topic): e.handler for e in self._entries() if e.topic[:1] == kind}
 
     def _entries(self) -> Iterator[Entry]:
@@ -309,7 +310,7 @@ def _flat(names: tuple[Any, ...]) -> Iterator[Any]:
             yield name
 
 
-class PubSub(PubSubCore):
+class PubSub(PubSubCore[Data]):
     """A subscriber with redis-py's methods, from `Client.pubsub`. Use it from one thread at a time."""
 
     def _drive(self, steps: PubSubSteps) -> Any:
@@ -378,7 +379,7 @@ class PubSub(PubSubCore):
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
-    ) -> dict[str, Any] | None:
+    ) -> "PubSubMessage[Data] | Missed | None":
         """Return the next message as a dict (`type`, `pattern`, `channel`, `data`, `seq`), or a `Missed`.
 
         Return None if a handler took the message, or if none arrives within `timeout` seconds. A `timeout` of
@@ -395,7 +396,7 @@ class PubSub(PubSubCore):
             return None
         return message  # type: ignore[no-any-return]
 
-    def listen(self) -> Iterator[dict[str, Any]]:
+    def listen(self) -> Iterator["PubSubMessage[Data] | Missed"]:
         """Yield messages for as long as there are subscriptions."""
         while self.subscribed:
             message = self.get_message(timeout=None)
@@ -407,7 +408,7 @@ class PubSub(PubSubCore):
         callback: Handler | None = None,
         sleep_time: float = 0.1,
         daemon: bool = False,
-        exception_handler: Callable[[BaseException, "PubSub", "PubSubThread"], None] | None = None,
+        exception_handler: Callable[[BaseException, "PubSub[Data]", "PubSubThread"], None] | None = None,
     ) -> "PubSubThread":
         """Start and return a thread that calls the handlers, and `callback` for all other messages.
 
@@ -437,11 +438,11 @@ class PubSubThread(threading.Thread):
 
     def __init__(
         self,
-        pubsub: PubSub,
+        pubsub: "PubSub[Any]",
         callback: Handler | None,
         sleep_time: float,
         daemon: bool,
-        exception_handler: Callable[[BaseException, PubSub, "PubSubThread"], None] | None,
+        exception_handler: Callable[[BaseException, "PubSub[Any]", "PubSubThread"], None] | None,
     ) -> None:
         super().__init__(name="shmcache-pubsub", daemon=daemon)
         self._pubsub, self._callback, self._sleep_time = pubsub, callback, sleep_time

@@ -12,14 +12,15 @@ import zmq
 from ...errors import ShmcacheError
 from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD
 from ..requests.arguments import Key
+from ..requests.replies import Data
 from ..transport.loop import _wake
 from ..transport.streams import StreamSub
 from .hub_link import HURRY_S, HubLink, PubSubSteps, Readable
 from .pubsub import PubSubCore
-from .subscriber import Handler
+from .subscriber import Handler, Missed, PubSubMessage
 
 
-class PubSub(PubSubCore):
+class PubSub(PubSubCore[Data]):
     """The methods of the sync `PubSub`, awaited, without `run_in_thread`. Use it from one task at a time.
 
     Use `async for` with `listen`. A handler may be a coroutine function.
@@ -126,7 +127,7 @@ class PubSub(PubSubCore):
 
     async def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
-    ) -> dict[str, Any] | None:
+    ) -> "PubSubMessage[Data] | Missed | None":
         """As `shmcache.client.pubsub.PubSub.get_message`."""
         found = await self._drive(self._message_steps(timeout))
         if found is None:
@@ -141,7 +142,7 @@ class PubSub(PubSubCore):
             return None
         return message  # type: ignore[no-any-return]
 
-    async def listen(self) -> AsyncIterator[dict[str, Any]]:
+    async def listen(self) -> AsyncIterator["PubSubMessage[Data] | Missed"]:
         """Yield messages for as long as there are subscriptions."""
         while self.subscribed:
             message = await self.get_message(timeout=None)

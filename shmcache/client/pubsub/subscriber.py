@@ -4,7 +4,7 @@ import os
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, Generic, TypedDict
 
 from ...errors import ProtocolError
 from ...protocol.wire.channels import (
@@ -24,10 +24,23 @@ from ...protocol.wire.channels import (
     probed_topic,
     unpack_messages,
 )
+from ..requests.replies import Data
 
 TYPES: Final = {CHANNEL: "message", PATTERN: "pmessage", SHARD: "smessage"}
-Handler = Callable[[dict[str, Any]], Any]
+Handler = Callable[[Any], Any]
+"""It is called with a `PubSubMessage` or a `Missed`, and may declare either as a dict."""
 Events = deque[tuple[dict[str, Any], Handler | None]]
+
+
+class PubSubMessage(TypedDict, Generic[Data]):
+    """The type of the dicts that a subscriber returns."""
+
+    type: str
+    pattern: Data | None
+    channel: Data
+    data: Data | Any
+    """In the confirmation of a subscription or its end, the number of subscriptions."""
+    seq: int | None
 
 
 class Missed(dict[str, Any]):
