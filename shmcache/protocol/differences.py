@@ -54,11 +54,6 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "Values have Redis' layout and hash, so they can move between the two. The estimate (Ertl's "
         "estimator) can differ within the standard error of 0.81 %. PFCOUNT never writes to the key.",
     ),
-    (
-        "PFCOUNT, PFMERGE",
-        "HyperLogLogs that the first releases created (header `SHLL`) use another hash. PFADD still works "
-        "on them, PFCOUNT adds their estimate to that of other keys, and PFMERGE refuses to mix the formats.",
-    ),
     ("PFADD", "If the client retries it after a lost reply, it may return 0 although it changed the key."),
     # Keys
     ("DEL", "If the client retries it after a lost reply, it may return 0 although it deleted the key."),
