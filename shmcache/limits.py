@@ -824,6 +824,11 @@ CACHE_TUPLE_DEPTH_MAX: Final = 512
 """Nesting of tuples in a value that is stored without pickle."""
 CACHE_CHECKED_TYPES_MAX: Final = 1_024
 """Types whose pickles a process remembers as readable."""
+PICKLE_KEY_CHARACTERS_MIN: Final = 16
+"""Of a key from SHMCACHE_PICKLE_KEY or its file. Any reader of a signed value can try keys offline."""
+PICKLE_KEY_FILE_BYTES_MAX: Final = 65_536
+CACHE_CHECK_TTL_MS: Final = 10_000
+"""The TTL of the key that `Cache.check` writes, in case it cannot delete it."""
 CACHE_SCAN_RESTARTS_MAX: Final = 5
 """A scan of a cache's keys starts again after a failover, so many times."""
 CACHE_SCAN_KEYS: Final = 1_000

@@ -2,6 +2,7 @@
 
 sync, aio               the public classes. A hit is one native call; all else goes to the modules below
 store, holds, listing   reads and writes; locks and semaphores; iteration. Written once, as coroutines
+checks                  what `check` verifies at start-up
 memoize, signatures     the decorator
 locators, fingerprints  a call's key (`call_keys`, `key_patterns`), and what else its result depends on
 drivers                 how these coroutines wait: in a thread, where they never suspend, or in an event loop

@@ -8,6 +8,7 @@ from ..client.aio import Client
 from ..limits import LOCK_TTL_S
 from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
+from .checks import check
 from .encoding.keys import key_from
 from .holds import AsyncLock, AsyncSemaphore
 from .listing import key_scan, next_keys, remaining_ttl
@@ -30,6 +31,10 @@ class Cache(BaseCache):
     def client(self) -> Client:
         """The asyncio `Client` of the same instance. It does not apply the prefix."""
         return self._loop_driver.client
+
+    async def check(self, *, pickle: bool = True, eviction: bool = True) -> None:
+        """Connect, and raise now what would make later calls fail. See `shmcache.Cache.check`."""
+        await check(self._loop_driver, pickle=pickle, eviction=eviction)
 
     async def get(self, key: Key, default: Any = None) -> Any:
         """Return the value, or `default` if it is missing or stale."""

@@ -9,7 +9,7 @@ from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl
 from .drivers import LoopDriver, ThreadDriver
-from .encoding.pickles import Keys
+from .encoding.pickle_keys import Keys
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result, memoized
 from .signatures import KeyOption
 from .state import State
@@ -41,7 +41,8 @@ class BaseCache:
         * `ttl`: the default TTL; None means no expiry.
         * `start`: whether to start a server if none runs. The default is true if there is no address.
         * `when_down`: during an outage, "load" treats reads as misses and drops writes; "raise" raises.
-        * `pickle`: secret keys that sign pickled values, the newest first.
+        * `pickle`: secret keys that sign pickled values, the newest first. The default is the variable
+          `SHMCACHE_PICKLE_KEY`, or the file that `SHMCACHE_PICKLE_KEY_FILE` names.
         * `near`: over TCP, how many hot values this process keeps (docs/guides/near-cache.md).
         * `ack`: the replicas that every write waits for, as for `connect`. By default, in a cluster,
           deletions, `add` and locks wait for the standby.

@@ -19,7 +19,7 @@ from ..protocol.shm.search import own_instance
 from ..protocol.wire.needs import Ack
 from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool
-from .encoding import packing, pickles
+from .encoding import packing, pickle_keys
 from .encoding.tables import table_in
 from .encoding.values import Codec
 from .loading.exits import wait_for_refreshes
@@ -95,7 +95,7 @@ class State:
         prefix: str | bytes,
         ttl: Seconds | None,
         when_down: str,
-        pickle: pickles.Keys,
+        pickle: pickle_keys.Keys,
         timeout: float,
         options: dict[str, Any],
         near: int = 0,
@@ -122,7 +122,7 @@ class State:
         self.client_options: dict[str, Any] = {"timeout": self.timeout, "options": request_options(ack, max_staleness, self.timeout), **options}
         self.client = Client(url, **self.client_options)
         self.raises_when_down = when_down == "raise"
-        self._new_codec = partial(Codec, pickles.secret_keys(pickle), checks_pickles=checks_pickles)
+        self._new_codec = partial(Codec, pickle_keys.secret_keys(pickle), checks_pickles=checks_pickles)
         self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
         self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused", "dropped"), 0)
         self._warned_at: dict[str, float] = {}

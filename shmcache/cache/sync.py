@@ -8,6 +8,7 @@ from ..client.blocking import Client
 from ..limits import LOCK_TTL_S
 from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
 from .base import BaseCache
+from .checks import check
 from .drivers import run
 from .encoding.keys import key_from
 from .holds import BlockingLock, BlockingSemaphore
@@ -35,6 +36,17 @@ class Cache(BaseCache):
     def client(self) -> Client:
         """The Redis-style `Client` of the same instance. It does not apply the prefix."""
         return self._state.client
+
+    def check(self, *, pickle: bool = True, eviction: bool = True) -> None:
+        """Connect, and raise now what would make later calls fail, whatever `when_down` says.
+
+        It writes and deletes one key, and raises the error of the connection or of that write. It raises
+        ConfigError for these two conditions, unless their argument is false:
+
+        * `pickle`: objects such as dataclasses cannot be stored, because the cache has no signing key.
+        * `eviction`: the eviction policy lets writes fail once memory is full.
+        """
+        run(check(self._threads.driver, pickle=pickle, eviction=eviction))
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Return the value, or `default` if it is missing or stale."""

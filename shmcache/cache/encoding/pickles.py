@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from ..._engine import is_interrupt
-from ...errors import ConfigError, DataError
+from ...errors import DataError
 from ...limits import CACHE_CHECKED_TYPES_MAX
 
-Keys = str | bytes | Sequence[str | bytes]
 BLANK_SEAL: Final = bytes(32)
 _readable: set[tuple[type, type]] = set()
 
@@ -31,14 +30,6 @@ def check_readable(payload: bytes, outer: type, inner: type) -> None:
     if len(_readable) >= CACHE_CHECKED_TYPES_MAX:
         _readable.clear()
     _readable.add((outer, inner))
-
-
-def secret_keys(given: Keys) -> tuple[bytes, ...]:
-    """Raises ConfigError."""
-    keys = [given] if isinstance(given, str | bytes) else given
-    if not isinstance(keys, Sequence) or not all(isinstance(key, str | bytes) and key for key in keys):
-        raise ConfigError("pickle must be a list of secret keys (str or bytes, not empty), the newest first")
-    return tuple(key.encode() if isinstance(key, str) else key for key in keys)
 
 
 def seal(secret: bytes, name: bytes, envelope: bytes, payload: bytes | memoryview) -> bytes:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from ... import _engine
 from ...errors import DataError
 from . import packing, pickles
+from .pickle_keys import REMEDY
 from .tables import table_bytes, table_in
 
 Generations = Sequence[tuple[bytes, bytes]]
@@ -86,6 +87,13 @@ def _payload(value: Any) -> tuple[int, Any, Shape | None]:
     return _engine.VALUE_MSGPACK, packing.pack(value, expands=False), None
 
 
+def _advice(error: Exception) -> str:
+    """For an error of `pickle.dumps`. Before Python 3.14 a local class raises AttributeError."""
+    if isinstance(error, pickle.PicklingError | AttributeError):
+        return ". Pickle finds classes and functions by name: define them at the top level of a module"
+    return ". Store plain data instead, such as a dict of the fields that you need"
+
+
 @dataclass(frozen=True, slots=True)
 class Codec:
     """For the values of one instance."""
@@ -131,15 +139,14 @@ class Codec:
         if not self.secrets and not self.is_private():
             raise DataError(
                 f"{packing.place_of(item, value)} is a {type(item).__qualname__}, which needs pickle, and "
-                "other users can write to this instance: pass secret keys, as in "
-                "Cache(pickle=[newest_key, older_key])"
+                f"other users can write to this instance: {REMEDY}; or pass Cache(pickle=[key])"
             ) from None
         try:
             payload = pickle.dumps(value, 5)
         except Exception as error:
             if _engine.is_interrupt(error):
                 raise
-            raise DataError(f"cannot store a {type(value).__qualname__}: {error}") from error
+            raise DataError(f"cannot store a {type(value).__qualname__}: {error}{_advice(error)}") from error
         if self.checks_pickles:
             pickles.check_readable(payload, type(value), type(item))
         return payload
@@ -163,6 +170,6 @@ class Codec:
                 if self.secrets and not pickles.is_sealed(self.secrets, name, data[:at], payload):
                     raise Refused("the pickle is not signed with any of this cache's keys")
                 if not self.secrets and not self.is_private():
-                    raise Refused("the value is a pickle, and other users can write to this instance: sign pickles with Cache(pickle=[key])")
+                    raise Refused(f"the value is a pickle, and other users can write to this instance: {REMEDY}")
                 return pickle.loads(payload)
         return _engine.plain_value(data)

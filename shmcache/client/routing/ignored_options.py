@@ -9,7 +9,9 @@ from ...limits import OPTIONS_CHECK_TIMEOUT_S
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.wire.supervisor_requests import ask_supervisor, socket_folder
 
-_CLIENT_VARIABLES: Final = frozenset(("SHMCACHE_URL", "SHMCACHE_CLIENT_KEY"))
+_CLIENT_VARIABLES: Final = frozenset(
+    ("SHMCACHE_URL", "SHMCACHE_CLIENT_KEY", "SHMCACHE_PICKLE_KEY", "SHMCACHE_PICKLE_KEY_FILE")
+)
 _checked: dict[str, int] = {}
 """Instance -> pid of the supervisor that this process has asked."""
 
