@@ -336,18 +336,18 @@ def test_who_waits_for_a_reply_is_not_idle(owing):
     wire.close()
 
 
-@pytest.mark.slow_after_first
-def test_a_client_that_rests_keeps_little_memory(server, client):
-    """A large packet costs nothing when it is answered."""
-    client.set("a", "1")
-    gateway, count = server.child_pid("gateway"), 3000
-    wires = [used(Wire(server.resp_port), GET, b"$1\r\n1\r\n") for _ in range(300)]
-    before = own_bytes(gateway)
-    for wire in wires:
-        wire.ask(GET * count, b"$1\r\n1\r\n" * count)
-    assert own_bytes(gateway) - before < len(wires) * 20_000
-    for wire in wires:
-        wire.close()
+def test_a_client_that_rests_keeps_little_memory():
+    """A large packet costs nothing when it is answered. The gateway is new: free memory would hide growth."""
+    with running_instance(workers=1, resp="127.0.0.1:0") as server, contextlib.ExitStack() as stack:
+        stack.enter_context(redis.Redis(port=server.resp_port)).set("a", "1")
+        gateway, count = server.child_pid("gateway"), 3000
+        wires = [stack.enter_context(contextlib.closing(Wire(server.resp_port))) for _ in range(300)]
+        for wire in wires:
+            used(wire, GET, b"$1\r\n1\r\n")
+        before = own_bytes(gateway)
+        for wire in wires:
+            wire.ask(GET * count, b"$1\r\n1\r\n" * count)
+        assert own_bytes(gateway) - before < len(wires) * 20_000
 
 
 def own_bytes(pid: int) -> int:

@@ -2,7 +2,7 @@
 
 use super::redirects::Slots;
 use super::rows::Row;
-use super::stream::{Buffer, Stream};
+use super::stream::{empty, Buffer, Stream};
 use super::tracking::{Notice, Tracking};
 use super::transactions::{Step, Transaction};
 use super::units::{Kind, Queue};
@@ -350,6 +350,10 @@ impl Connection {
             }
         }
         timer.stop(cx);
+        if self.is_bulk && self.queue.bodies.is_empty() {
+            // Shared memory has answered everything, so no reply will free what was reserved.
+            empty(&mut self.queue.bodies);
+        }
         input.consume(at);
         (self.input, self.parser) = (input, parser);
         has_more
