@@ -59,3 +59,4 @@ def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
     assert all(row["value"] > 0 for row in rows)
     assert {row["peer"] for row in rows} >= {"diskcache", "dogpile.cache, Redis", "Django, Redis", "functools.lru_cache"}
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}
+    assert [row["peer"] for row in rows if "Pydantic" in row["work"]] == ["diskcache"] * 2

@@ -20,7 +20,7 @@ from ..common.launcher import PeerMissing, free_port
 from ..common.peers import redis_server
 from ..common.results import Row, missing
 from ..common.turns import Calls, in_turns
-from . import near
+from . import models, near
 from .crowds import GetOrCompute, at_once, stampede, succession
 
 TEXT = "x" * 100
@@ -41,10 +41,11 @@ class _Peers:
         self.computes: dict[str, GetOrCompute] = {}
         self.memoized: dict[str, Any] = {"functools.lru_cache": functools.lru_cache(_load)}
         self.redis: Any = None
+        self.disk: Any = None
         self.folder = running.enter_context(tempfile.TemporaryDirectory())
         with self._optional(DISKCACHE):
-            disk = running.enter_context(importlib.import_module("diskcache").Cache(self.folder))
-            self.memoized[DISKCACHE] = disk.memoize()(_load)
+            self.disk = running.enter_context(importlib.import_module("diskcache").Cache(self.folder))
+            self.memoized[DISKCACHE] = self.disk.memoize()(_load)
         with self._optional("Redis"):
             server = running.enter_context(redis_server())
             self.redis, self._socket = server.client, server.path
@@ -84,6 +85,8 @@ def run(chosen: list[str], seconds: float, processes: int) -> list[Row]:
             rows += _killed(local, shmcache.Cache(tcp, when_down="raise"), peers)
         if "hit" in chosen:
             rows += _hits(local, peers, seconds)
+        if "model" in chosen:
+            rows += models.run(f"shm://{name}", peers.disk, seconds)
         if "view" in chosen:
             rows += _view(local, peers, seconds)
         if "near" in chosen:

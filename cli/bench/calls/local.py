@@ -1,6 +1,7 @@
 """Reads from shared memory against redis-py over a unix socket, LMDB in /dev/shm and a dict."""
 
 import random
+from functools import partial
 from typing import Any
 
 import shmcache
@@ -11,16 +12,18 @@ from ..common.peers import lmdb_store, redis_server
 from ..common.region import VALUE, engine, fill, key_of, memory_for
 from ..common.results import Row, missing
 from ..common.timing import clock_overhead_ns, per_call_us, percentiles, single_calls
+from ..common.turns import IDLE_S, Calls, in_turns
 
 SMALL = 1000
 CALLS = 100_000
+IDLE_ROUND_S = 0.1
 
 
 def run(keys: int) -> list[Row]:
     """`keys` is for the reads at random over many keys."""
     few = [key_of(n) for n in range(SMALL)]
     hundred = few[:100]
-    rows = []
+    rows, idle = [], []
     with temporary.instance(memory=256 << 20) as name, shmcache.connect(f"shm://{name}") as client:
         client.mset(dict.fromkeys(few, VALUE))
         get, mget = per_call_us(client.get, few), per_call_us(client.mget, [hundred] * 40, 50)
@@ -31,6 +34,8 @@ def run(keys: int) -> list[Row]:
                 redis = peer.client
                 redis.mset(dict.fromkeys(few, VALUE))
                 peer_get, peer_mget = per_call_us(redis.get, few, 50), per_call_us(redis.mget, [hundred] * 40, 20)
+                gets: Calls = {"shmcache": partial(client.get, few[0]), "redis-py": partial(redis.get, few[0])}
+                idle = in_turns("GET after 1 ms idle", "", gets, IDLE_ROUND_S, IDLE_S)
             get_again = per_call_us(client.get, few)
             best = min(get, get_again)
             rows.append(Row("GET", best, "us", "<= 0.25, >= 200x", "redis-py", peer_get, peer_get / best, **times))
@@ -40,8 +45,7 @@ def run(keys: int) -> list[Row]:
             rows.append(Row("MGET of 100", mget, "us"))
     rows.append(_against("LMDB in /dev/shm", _lmdb_us, few, rows[0].value))
     rows.append(_against("dict", _dict_us, few, rows[0].value))
-    rows.append(_many(keys))
-    return rows
+    return [*rows, *idle, _many(keys)]
 
 
 def _against(peer: str, measure: Any, few: list[bytes], ours: float | None) -> Row:

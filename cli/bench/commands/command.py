@@ -20,12 +20,11 @@ from ..common.peers import echo, lmdb_store, redis_server, round_trip
 from ..common.plot import Plot
 from ..common.region import VALUE
 from ..common.results import Libraries, Row, chosen_rows, emit, missing
-from ..common.turns import ROUNDS, Call, Calls, in_turns
+from ..common.turns import IDLE_S, ROUNDS, Call, Calls, in_turns
 from . import groups
 from .resp import rate_rows
 
 CORES = 2
-IDLE_S = 0.001
 COMMANDS = ("set", "get", "incr", "lpush", "hset", "zadd")
 PIPELINES = {1: 40_000, 16: 400_000}
 """Requests a second, roughly: how many are sent goes by it."""

@@ -9,6 +9,8 @@ from .results import Row
 from .timing import clock_overhead_ns, percentiles
 
 ROUNDS = 5
+IDLE_S = 0.001
+"""A pause before each call, as between the requests of an application: the server falls asleep in it."""
 STEADY = 1.2
 """A peer's slowest round may take so many times what its quickest one does."""
 
