@@ -122,7 +122,7 @@ def backend_entry(module: str, name: str) -> str:
 
 def exception_lines(kind: type, depth: int = 0) -> Iterator[str]:
     also = "".join(f" (also `{base.__name__}`)" for base in kind.__bases__[1:])
-    yield f"{'  ' * depth}* **`{kind.__name__}`**{also}: {' '.join(markdown(kind.__doc__).split())}"
+    yield f"{'    ' * depth}* **`{kind.__name__}`**{also}: {' '.join(markdown(kind.__doc__).split())}"
     for child in vars(errors).values():
         if isinstance(child, type) and child.__bases__[0] is kind:
             yield from exception_lines(child, depth + 1)
