@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import runpy
 import sys
 from pathlib import Path
 from xml.etree import ElementTree
@@ -14,7 +15,8 @@ from shmcache.cli.bench import command, report
 from shmcache.cli.bench.common import plot
 from shmcache.cli.bench.common.results import Row
 
-PUBLISHED = Path(__file__).parents[2] / "docs/reference/benchmark-results"
+ROOT = Path(__file__).parents[2]
+PUBLISHED = ROOT / "docs/reference/benchmark-results"
 ROWS = [
     Row("GET", 0.2, "us", peer="Redis", peer_value=80, ratio=400),
     Row("EVAL", 20, "us", peer="Redis", peer_value=10, ratio=0.5),
@@ -34,6 +36,13 @@ def test_the_published_page_is_that_of_its_results() -> None:
     results = json.loads((PUBLISHED / "results.json").read_text())
     assert results["benchmarks"].keys() == report.SECTIONS.keys()
     assert (PUBLISHED / "README.md").read_text() == report.page(results)
+
+
+def test_the_chart_of_the_readme_is_that_of_the_published_results() -> None:
+    """If not, run `python scripts/readme_chart.py > docs/assets/latency.svg`."""
+    chart = runpy.run_path(str(ROOT / "scripts/readme_chart.py"))["chart"]()
+    assert (ROOT / "docs/assets/latency.svg").read_text() == chart
+    assert any((each.text or "").startswith("Redis ") for each in ElementTree.fromstring(chart))
 
 
 def test_a_plot_has_the_rows_with_a_peer_and_is_deterministic(tmp_path: Path) -> None:
