@@ -57,5 +57,7 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
 
 
 def on_page_content(html: str, page: Page, config: MkDocsConfig, files: Files) -> str:
-    """Marks short code, so that a line does not break inside an option such as `--data-dir`."""
+    # GitHub needs the backslash for a bar in a table's code, and removes it.
+    html = re.sub(r"<td>.*</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+    # site.css keeps short code on one line, so that none breaks inside an option such as `--data-dir`.
     return re.sub(r"<code>(?=[^<\n]{1,30}</code>)", '<code class="short">', html)

@@ -38,6 +38,10 @@ def test_a_linked_file_outside_docs_is_on_the_site(site: Path) -> None:
     assert (site / "packaging/alerts.yml").read_text() == (ROOT / "packaging/alerts.yml").read_text()
 
 
+def test_a_bar_in_a_table_loses_its_backslash(site: Path) -> None:
+    assert ">(A|B)</code>" in (site / "reference/commands/index.html").read_text()
+
+
 def structure(html: str) -> Counter[str]:
     return Counter(re.findall(r"<(h\d|ul|ol|li|table|td|pre|code|strong|em|img)[ >]", html))
 
