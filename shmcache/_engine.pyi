@@ -35,6 +35,8 @@ POLICIES: Final[tuple[str, ...]]
 FAIL_POINTS: Final[tuple[str, ...]]
 """Named places inside the engine's mutations where `arm_fail_point` may end the process."""
 DEBUG_BUILD: Final[bool]
+BOOT_CLOCK: Final[int]
+"""For `time.clock_gettime`: the monotonic clock that goes on while the host is suspended."""
 
 EVENTS: Final[dict[str, str]]
 """Names of changes of keys -> the letter of their class in `notify-keyspace-events`."""
@@ -274,6 +276,9 @@ class Port:
 
 def arm_fail_point(name: str, after: int = 0) -> None:
     """Kill this process by SIGKILL at the `after`+1-th passage of the named point. For tests."""
+
+def use_portable_backing() -> None:
+    """Treat regions as on macOS from now on. For tests, before the process makes its first region."""
 
 LOG_HEAD_STAMP_AT: Final[int]
 """Offset in a log region of the largest stamp of its published records."""

@@ -17,6 +17,15 @@ lj_str.patched:
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
+    println!("cargo:rerun-if-env-changed=SHMCACHE_SKIP_LUAJIT");
+    // For `cargo check` of a target whose C compiler is missing (scripts/check-macos).
+    if env::var_os("SHMCACHE_SKIP_LUAJIT").is_some() {
+        return;
+    }
+    if env::var("CARGO_CFG_TARGET_OS").as_deref() == Ok("macos") {
+        // Else the Makefile assumes the system that it runs on.
+        env::set_var("TARGET_SYS", "Darwin");
+    }
     let optimization = if env::var("OPT_LEVEL").as_deref() == Ok("0") {
         "-O0"
     } else {

@@ -44,9 +44,10 @@ fn is_interrupt(error: &Bound<PyAny>) -> PyResult<bool> {
 
 /// The code objects of the functions and methods that are installed as handlers.
 fn handler_codes(py: Python<'_>) -> PyResult<Vec<Bound<'_, PyAny>>> {
-    let handler_of = py.import("_signal")?.getattr("getsignal")?;
+    let signals = py.import("_signal")?;
+    let handler_of = signals.getattr("getsignal")?;
     let mut codes = Vec::new();
-    for number in 1..=libc::SIGRTMAX() {
+    for number in 1..signals.getattr("NSIG")?.extract::<i32>()? {
         codes.extend(handler_of.call1((number,))?.getattr_opt("__code__")?);
     }
     Ok(codes)

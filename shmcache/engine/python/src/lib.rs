@@ -6,6 +6,7 @@ mod convert;
 mod dispatcher;
 mod dumps;
 mod errors;
+#[cfg(target_os = "linux")]
 mod hub;
 mod interrupts;
 mod keys;
@@ -14,6 +15,7 @@ mod lines;
 mod log;
 mod owning;
 mod pages;
+#[cfg(target_os = "linux")]
 mod port;
 mod reading;
 mod regions;
@@ -64,6 +66,11 @@ fn arm_fail_point(name: &str, after: u32) -> PyResult<()> {
 }
 
 #[pyfunction]
+fn use_portable_backing() {
+    shm::system::use_portable();
+}
+
+#[pyfunction]
 fn key_slot(key: &Bound<PyAny>) -> PyResult<u16> {
     bytes_of(key, slot_of)
 }
@@ -85,7 +92,7 @@ fn checksum(data: &[u8], so_far: u32) -> u32 {
 fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     let py = module.py();
     // Now rather than at the first attach: it is free while the process has one thread.
-    shm::grace::register_process();
+    shm::system::register_for_barriers();
     if cfg!(debug_assertions) {
         let warnings = py.import("warnings")?;
         warnings.call_method1("warn", ("shmcache._engine is a debug build: slow, not for use",))?;
@@ -94,6 +101,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LAYOUT_VERSION", layout::LAYOUT_VERSION)?;
     module.add("SHORT_LAYOUT_VERSION", layout::SHORT_LAYOUT_VERSION)?;
     module.add("LOG_VERSION", layout::LOG_VERSION)?;
+    module.add("BOOT_CLOCK", shm::system::CLOCK_BOOTTIME)?;
     module.add("SLOT_COUNT", layout::SLOT_COUNT)?;
     module.add("MAX_KEY_BYTES", layout::MAX_KEY_BYTES)?;
     module.add("MAX_VALUE_BYTES", layout::MAX_VALUE_BYTES)?;
@@ -118,6 +126,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
     module.add("MARK_KEY", PyBytes::new(py, &shm::log::mark::KEY))?;
     module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
+    module.add_function(wrap_pyfunction!(use_portable_backing, module)?)?;
     module.add_function(wrap_pyfunction!(glob_matches, module)?)?;
     module.add_function(wrap_pyfunction!(merge_info, module)?)?;
     module.add_function(wrap_pyfunction!(key_slot, module)?)?;
@@ -133,9 +142,11 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     dispatcher::register(module)?;
     dumps::register(module)?;
     lines::register(module)?;
+    #[cfg(target_os = "linux")]
     module.add_class::<hub::PyHubCore>()?;
     reading::near::register(module)?;
     owning::owner::register(module)?;
+    #[cfg(target_os = "linux")]
     port::register(module)?;
     pages::register(module)?;
     owning::parked::register(module)?;

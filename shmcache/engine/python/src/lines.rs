@@ -1,10 +1,13 @@
 //! `Line` and `Lines`: both sides of `protocol::lines`.
+// What only `serve` needs.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
 use crate::convert::{borrow_fd, owned_fd};
 use crate::errors::{EngineError, LineGone};
 use crate::owning::owner::{damaged, PyOwner};
 use crate::owning::suspended::PySuspended;
 use protocol::lines::{self, Bell, Gone, Header, Line, Link, Wire};
+#[cfg(target_os = "linux")]
 use protocol::sockets::{watch, Events, ENDED};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
@@ -227,6 +230,7 @@ impl PyLines {
     }
 
     /// `others`: descriptors that are none of a line.
+    #[cfg(target_os = "linux")]
     fn hear(&mut self, fd: i32, events: u32, others: &mut Vec<i32>) {
         match self.by_fd.get(&fd) {
             Some(&number) if self.lines.contains(number) => self.lines.wake(number, events & ENDED != 0),
@@ -365,6 +369,7 @@ impl PyLines {
     }
 
     /// Frames that were passed on, number of those that were answered, other descriptors that were heard.
+    #[cfg(target_os = "linux")]
     fn serve<'py>(
         &mut self,
         py: Python<'py>,

@@ -19,13 +19,13 @@ pub fn now_ms() -> u64 {
 /// Microseconds of the monotonic clock that all processes of the host share (`time.monotonic` in Python).
 #[inline]
 pub fn monotonic_us() -> u64 {
-    clock_us(libc::CLOCK_MONOTONIC)
+    clock_us(crate::system::CLOCK_MONOTONIC)
 }
 
 /// The same clock at its last tick, up to COARSE_US ago: a sixth of the time that the exact one takes.
 #[inline]
 pub fn monotonic_coarse_us() -> u64 {
-    clock_us(libc::CLOCK_MONOTONIC_COARSE)
+    clock_us(crate::system::CLOCK_MONOTONIC_COARSE)
 }
 
 /// The longest tick that kernels have (100 a second).
@@ -49,7 +49,7 @@ fn clock_us(clock: libc::clockid_t) -> u64 {
 /// Monotonic time that goes on while the host is suspended.
 #[inline]
 pub fn boot_us() -> u64 {
-    clock_us(libc::CLOCK_BOOTTIME)
+    clock_us(crate::system::CLOCK_BOOTTIME)
 }
 
 /// Both clocks by one look at the monotonic one: how far they are apart is asked again after a millisecond.

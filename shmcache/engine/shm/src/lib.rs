@@ -30,5 +30,6 @@ pub mod samples;
 pub mod served;
 pub mod slots;
 pub mod sync;
+pub mod system;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -6,21 +6,17 @@
 
 use crate::memory::SharedMap;
 use crate::sync::Ordering;
-use std::fs::OpenOptions;
+use crate::system::{self, Lock};
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
+
+pub use system::reopen;
 
 /// Fields of a place: the holder's number, and, if it holds the lock, the same once more, below the pid namespace in which it is told.
 const PID: u64 = 0;
 pub const LOCKED: u64 = 48;
-
-/// The same object, opened anew: a lock belongs to what was opened, and says nothing to whoever shares that.
-pub fn reopen(fd: BorrowedFd) -> io::Result<OwnedFd> {
-    let path = format!("/proc/self/fd/{}", fd.as_raw_fd());
-    Ok(OpenOptions::new().read(true).write(true).open(path)?.into())
-}
 
 /// Take a place if it is free. `own`: what `reopen` gave, and `map` maps; None (no /proc): the number has to do.
 pub fn take(own: Option<BorrowedFd>, map: &SharedMap, place: u64) -> bool {
@@ -28,7 +24,7 @@ pub fn take(own: Option<BorrowedFd>, map: &SharedMap, place: u64) -> bool {
     let word = map.word(place + PID);
     let holder = word.load(Ordering::Relaxed);
     let mark = map.load(place + LOCKED);
-    let locked = own.is_some_and(|fd| lock(fd, place, libc::F_WRLCK, libc::F_OFD_SETLK).is_ok());
+    let locked = own.is_some_and(|fd| system::set_lock(fd, place, Lock::Write).is_ok());
     // A forked child may still map what the last holder has given up: then there is no lock to be had, and the place is free all the same.
     let free = match holder {
         0 => true,
@@ -44,7 +40,7 @@ pub fn take(own: Option<BorrowedFd>, map: &SharedMap, place: u64) -> bool {
         return true;
     }
     if let (true, Some(fd)) = (locked, own) {
-        let _ = lock(fd, place, libc::F_UNLCK, libc::F_OFD_SETLK);
+        let _ = system::set_lock(fd, place, Lock::None);
     }
     false
 }
@@ -55,7 +51,7 @@ pub fn lives(fd: Option<BorrowedFd>, map: &SharedMap, place: u64) -> bool {
     match fd {
         _ if holder == 0 => false,
         Some(fd) if mark as u32 as u64 == holder => {
-            !has_ended(mark) && lock(fd, place, libc::F_WRLCK, libc::F_OFD_GETLK).is_ok_and(|kind| kind != libc::F_UNLCK)
+            !has_ended(mark) && matches!(system::conflict(fd, place..place + 1, Lock::Write), Ok(Some(_)))
         }
         _ => process_lives(holder),
     }
@@ -69,32 +65,12 @@ pub fn has_locked(map: &SharedMap, place: u64) -> bool {
 
 /// Whether another open file has a lock of any kind on the byte at `at`. In doubt it has.
 pub fn is_locked(fd: BorrowedFd, at: u64) -> bool {
-    !lock(fd, at, libc::F_WRLCK, libc::F_OFD_GETLK).is_ok_and(|kind| kind == libc::F_UNLCK)
+    !matches!(system::conflict(fd, at..at + 1, Lock::Write), Ok(None))
 }
 
 /// The start of some write lock that another open file has on these bytes.
 pub fn write_locked(fd: BorrowedFd, bytes: Range<u64>) -> Option<u64> {
-    let found = lock_range(fd, bytes, libc::F_RDLCK, libc::F_OFD_GETLK).ok()?;
-    (found.l_type as i32 != libc::F_UNLCK).then_some(found.l_start as u64)
-}
-
-/// Set or ask for a lock on the byte at `at`; returns the kind that is there.
-pub fn lock(fd: BorrowedFd, at: u64, kind: i32, command: i32) -> io::Result<i32> {
-    lock_range(fd, at..at + 1, kind, command).map(|found| found.l_type as i32)
-}
-
-fn lock_range(fd: BorrowedFd, bytes: Range<u64>, kind: i32, command: i32) -> io::Result<libc::flock> {
-    // SAFETY: `flock` is plain data; zero is right for all that is not set below.
-    let mut wanted: libc::flock = unsafe { std::mem::zeroed() };
-    wanted.l_type = kind as libc::c_short;
-    wanted.l_whence = libc::SEEK_SET as libc::c_short;
-    wanted.l_start = bytes.start as libc::off_t;
-    wanted.l_len = (bytes.end - bytes.start) as libc::off_t;
-    // SAFETY: a borrowed descriptor, and a `flock` that outlives the call.
-    match unsafe { libc::fcntl(fd.as_raw_fd(), command, &mut wanted) } {
-        0 => Ok(wanted),
-        _ => Err(io::Error::last_os_error()),
-    }
+    system::conflict(fd, bytes, Lock::Read).ok()?
 }
 
 /// Whether who left this mark is certainly gone. Its lock may be held all the same, by a forked child that still maps the region.
@@ -115,13 +91,14 @@ fn process_lives(pid: u64) -> bool {
     pid > 0 && (unsafe { libc::kill(pid, 0) } == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ESRCH))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
     use std::os::fd::AsFd;
 
     #[test]
     fn a_place_is_free_when_its_lock_is_whatever_its_number_says() {
+        crate::testing::simulate(crate::testing::Simulated::Nothing);
         let object = crate::testing::memory();
         crate::memory::format_object(object.as_fd(), 4096, 4096).unwrap();
         let open = || {

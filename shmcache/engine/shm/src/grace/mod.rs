@@ -117,23 +117,11 @@ impl Busy {
     }
 }
 
-#[allow(unsafe_code)]
-fn membarrier(command: libc::c_int) -> bool {
-    // SAFETY: the call takes no pointers.
-    unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) == 0 }
-}
-
-/// Let owners' barriers reach this process and its forks. False before Linux 4.16, or if seccomp refuses.
-/// The first call waits some 15 ms for the kernel if the process has several threads.
-pub fn register_process() -> bool {
-    membarrier(libc::MEMBARRIER_CMD_REGISTER_GLOBAL_EXPEDITED)
-}
-
 /// [O]. False if the kernel refuses.
 fn barrier() -> bool {
     // With one processor online the kernel returns at once.
     fence(Ordering::SeqCst);
-    membarrier(libc::MEMBARRIER_CMD_GLOBAL_EXPEDITED)
+    crate::system::barrier()
 }
 
 #[cfg(all(test, loom))]

@@ -3,10 +3,11 @@
 //! A forked child takes a place of its own at its first lookup. If it cannot open the hints again, it uses its parent's
 //! shared counter, whose lock it has inherited.
 
-use super::{enter_serial, enter_shared, leave_serial, leave_shared, next_idle, register_process, Counter};
+use super::{enter_serial, enter_shared, leave_serial, leave_shared, next_idle, Counter};
 use crate::clock::now_ms;
 use crate::layout::{hints, PAGE_BYTES};
 use crate::memory::SharedMap;
+use crate::system::{self, Lock};
 use crate::{forks, presence};
 use std::fs::{File, OpenOptions};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -68,7 +69,7 @@ fn begin(map: &SharedMap, place: u64) {
 
 /// A place that no other process maps a lock for, so that its counters are this reader's alone.
 fn take_place(own: BorrowedFd, map: &SharedMap) -> Option<u64> {
-    let lock = |place, kind| presence::lock(own, place, kind, libc::F_OFD_SETLK).is_ok();
+    let lock = |place, kind| system::set_lock(own, place, kind).is_ok();
     // Earlier releases share the last place when the table is full. The reads there and in the places that they have used
     // may be the only sign of such a reader (`period.rs`), so these are taken last.
     let places = || hints::client_places().take(hints::CLIENTS as usize - 1);
@@ -76,11 +77,11 @@ fn take_place(own: BorrowedFd, map: &SharedMap) -> Option<u64> {
         presence::has_locked(map, place) || map.load(place + hints::CLIENT_PID) == 0 && recent_reads(map, place) == 0
     };
     let place = (places().filter(is_unused).chain(places().filter(|place| !is_unused(place))))
-        .find(|&place| lock(place, libc::F_WRLCK) && presence::take(Some(own), map, place))?;
+        .find(|&place| lock(place, Lock::Write) && presence::take(Some(own), map, place))?;
     map.half(place + hints::CLIENT_SERIAL_LOOKUPS).set(0);
     map.half(place + hints::CLIENT_SHARED_LOOKUPS).set(0);
     begin(map, place);
-    lock(place, libc::F_RDLCK);
+    lock(place, Lock::Read);
     Some(place)
 }
 
@@ -91,7 +92,7 @@ fn join_common_place(own: BorrowedFd, map: &SharedMap) -> bool {
         // A reader may have been killed in a lookup.
         counter.replace(|value| (value == left).then(|| next_idle(value)));
     }
-    presence::lock(own, hints::COMMON_PLACE, libc::F_RDLCK, libc::F_OFD_SETLK).is_ok()
+    system::set_lock(own, hints::COMMON_PLACE, Lock::Read).is_ok()
 }
 
 /// Without /proc or locks. The owner takes such a reader for one of an earlier release.
@@ -133,7 +134,7 @@ impl Registration {
     pub fn set_serial(&self, map: &SharedMap, is_serial: bool) {
         self.is_serial.store(is_serial, Relaxed);
         let is_alone = self.place() != hints::COMMON_PLACE && presence::has_locked(map, self.place());
-        let is_usable = is_serial && is_alone && register_process();
+        let is_usable = is_serial && is_alone && system::register_for_barriers();
         // Release: `enter_command` in another thread of a forked child must see the new place.
         self.serial_depth
             .store(if is_usable { forks::depth() } else { NEVER }, Release);

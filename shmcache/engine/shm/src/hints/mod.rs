@@ -16,8 +16,10 @@ use crate::memory::{format_object, object_bytes, SharedMap};
 use crate::presence;
 use crate::samples::{self, Samples};
 use crate::sync::Ordering;
+use crate::system;
 use std::collections::HashSet;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 pub const MARK_NONE: u64 = 0;
@@ -54,6 +56,14 @@ pub struct Hints {
 #[inline]
 pub fn mark_at(index_base: u64, word_at: u64) -> u64 {
     hints::MARKS_AT + (word_at - index_base) / WORD
+}
+
+/// The system's pages that have the marks of these heap pages, numbered from that of the first.
+pub fn heap_mark_pages(heap_pages: Range<u64>) -> Range<u64> {
+    let page_bytes = system::page_bytes();
+    // The index takes whole extents, so its marks take whole pages.
+    let at = |heap_page| hints::MARKS_AT % page_bytes + heap_page * PAGE_BYTES / WORD;
+    at(heap_pages.start) / page_bytes..at(heap_pages.end).div_ceil(page_bytes)
 }
 
 impl Hints {
@@ -126,12 +136,21 @@ impl Hints {
 
     /// For the owner: memory for this page of the overflow buckets' marks.
     pub fn commit_heap_marks(&mut self, page: u64) -> io::Result<()> {
-        self.commit_marks(self.heap_marks_at + page * PAGE_BYTES, 1)
+        let bytes = self.heap_mark_bytes(page);
+        self.commit_marks(bytes.start, bytes.end.min(self.map.bytes()) - bytes.start)
     }
 
     /// For the owner: give back this page of the overflow buckets' marks.
     pub fn release_heap_marks(&mut self, page: u64) -> io::Result<()> {
-        self.release_marks(self.heap_marks_at + page * PAGE_BYTES, PAGE_BYTES)
+        let bytes = self.heap_mark_bytes(page);
+        self.release_marks(bytes.start, bytes.end - bytes.start)
+    }
+
+    /// The first page may also have marks of the index, which are left out.
+    fn heap_mark_bytes(&self, page: u64) -> Range<u64> {
+        let page_bytes = system::page_bytes();
+        let start = (self.heap_marks_at / page_bytes + page) * page_bytes;
+        start.max(self.heap_marks_at)..start + page_bytes
     }
 
     /// For the owner: give back pages of marks that no reader can reach.
@@ -145,9 +164,11 @@ impl Hints {
     /// For an owner that attaches: the pages of the overflow buckets' marks that a former owner has written.
     pub fn find_heap_marks(&mut self) -> Vec<u64> {
         let runs = std::iter::successors(self.map.next_data(self.heap_marks_at), |run| self.map.next_data(run.end));
-        let pages: Vec<u64> = runs.flat_map(|run| run.start / PAGE_BYTES..run.end / PAGE_BYTES).collect();
-        self.committed_pages.extend(&pages);
-        pages.into_iter().map(|page| page - self.heap_marks_at / PAGE_BYTES).collect()
+        let runs: Vec<_> = runs.collect();
+        self.committed_pages.extend(runs.iter().flat_map(|run| run.start / PAGE_BYTES..run.end / PAGE_BYTES));
+        let page_bytes = system::page_bytes();
+        let pages = runs.into_iter().flat_map(|run| run.start / page_bytes..run.end.div_ceil(page_bytes));
+        pages.map(|page| page - self.heap_marks_at / page_bytes).collect()
     }
 
     /// For the owner: the sample rings at `at`, with memory.

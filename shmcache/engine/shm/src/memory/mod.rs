@@ -19,7 +19,7 @@ mod private;
 mod reader;
 mod shared;
 
-pub use object::{commit, format_object, object_bytes, release, system_page_bytes};
+pub use object::{commit, format_object, object_bytes, release};
 pub use owner::OwnerMap;
 pub use pages::Pages;
 pub use private::PrivateVec;
@@ -28,6 +28,7 @@ pub use shared::SharedMap;
 
 use crate::layout::{padded, WORD};
 use crate::sync::Ordering;
+use crate::system::{self, Advice};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicU8};
@@ -65,28 +66,25 @@ impl Mapping {
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        // Readers jump about: read-ahead would be wasted. Huge pages, where /dev/shm offers them, save most TLB misses. Both are
-        // advice, so failure is no error.
-        // SAFETY: the range is the mapping just made.
-        unsafe {
-            libc::madvise(base, bytes as usize, libc::MADV_HUGEPAGE);
-            libc::madvise(base, bytes as usize, libc::MADV_DONTDUMP);
-        }
-        Ok(Mapping {
+        let mapping = Mapping {
             base: base.cast(),
             bytes,
-        })
+        };
+        // Huge pages, where /dev/shm offers them, save most TLB misses.
+        mapping.advise(0, bytes, Advice::HugePages);
+        mapping.advise(0, bytes, Advice::NoCoreDump);
+        Ok(mapping)
     }
 
-    /// Fault in pages for writing, so that the mapping's advice decides their size. Failure is no error: kernels before 5.14 lack the call.
+    /// Fault in pages for writing, so that the mapping's advice decides their size. Failure is no error.
     fn populate(&self, at: u64, bytes: u64) {
-        self.advise(at, bytes, libc::MADV_POPULATE_WRITE);
+        self.advise(at, bytes, Advice::Populate);
     }
 
-    fn advise(&self, at: u64, bytes: u64, advice: libc::c_int) {
+    fn advise(&self, at: u64, bytes: u64, advice: Advice) {
         self.check(at, bytes);
-        // SAFETY: the range is within the mapping. No advice given here changes a byte, and a missing page is an error, not a SIGBUS.
-        unsafe { libc::madvise(self.base.add(at as usize).cast(), bytes as usize, advice) };
+        // SAFETY: the range is within the mapping.
+        unsafe { system::advise(self.base.add(at as usize), bytes as usize, advice) };
     }
 
     #[inline(always)]

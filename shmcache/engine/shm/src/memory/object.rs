@@ -2,8 +2,9 @@
 
 use crate::clock::now_ms;
 use crate::layout::PAGE_BYTES;
+use crate::system;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Size of the object behind a descriptor, bytes.
@@ -17,11 +18,6 @@ pub fn object_bytes(fd: BorrowedFd) -> io::Result<u64> {
     Ok(stat.st_size as u64)
 }
 
-pub fn system_page_bytes() -> u64 {
-    // SAFETY: the call only asks.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
-}
-
 /// Take memory for a part of an object.
 pub fn commit(fd: BorrowedFd, at: u64, bytes: u64) -> io::Result<()> {
     Growing::new(fd)?.commit(at, bytes)
@@ -29,12 +25,7 @@ pub fn commit(fd: BorrowedFd, at: u64, bytes: u64) -> io::Result<()> {
 
 /// Give the memory of whole pages back; they read as zeros from then on.
 pub fn release(fd: BorrowedFd, at: u64, bytes: u64) -> io::Result<()> {
-    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-    // SAFETY: plain system call on a borrowed descriptor.
-    match unsafe { libc::fallocate(fd.as_raw_fd(), mode, at as libc::off_t, bytes as libc::off_t) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    system::punch(fd, at..at + bytes)
 }
 
 /// A shared memory object that grows: address space up to its size, memory only where committed.
@@ -67,16 +58,6 @@ impl Growing {
         })
     }
 
-    /// Of the object's file system; 0 if it does not tell.
-    pub fn free_bytes(&self) -> u64 {
-        // SAFETY: zeros are a valid `statvfs`, and the call writes only into it.
-        unsafe {
-            let mut found: libc::statvfs = std::mem::zeroed();
-            libc::fstatvfs(self.fd.as_raw_fd(), &mut found);
-            found.f_bavail.saturating_mul(found.f_frsize)
-        }
-    }
-
     /// The next position from `at` on that has data (SEEK_DATA) or none (SEEK_HOLE). A page that was never written counts as none.
     pub fn seek(&self, at: u64, whence: libc::c_int) -> Option<u64> {
         // SAFETY: plain system call on our own descriptor, whose position nothing uses.
@@ -93,26 +74,17 @@ impl Growing {
                 return Err(io::Error::from_raw_os_error(libc::ENOSPC));
             }
         }
-        loop {
-            // SAFETY: plain system call on our own descriptor.
-            match unsafe { libc::posix_fallocate(self.fd.as_raw_fd(), at as libc::off_t, bytes as libc::off_t) } {
-                0 => {
-                    if bytes >= refused_bytes {
-                        self.refused_bytes.store(u64::MAX, Ordering::Relaxed);
-                        self.wait_ms.store(0, Ordering::Relaxed);
-                    }
-                    return Ok(());
-                }
-                libc::EINTR => continue,
-                error => {
-                    let wait_ms = (self.wait_ms.load(Ordering::Relaxed) * 2).clamp(FIRST_WAIT_MS, LONGEST_WAIT_MS);
-                    self.wait_ms.store(wait_ms, Ordering::Relaxed);
-                    self.refused_until_ms.store(now_ms() + wait_ms, Ordering::Relaxed);
-                    self.refused_bytes.store(bytes.min(refused_bytes), Ordering::Relaxed);
-                    return Err(io::Error::from_raw_os_error(error));
-                }
-            }
+        let result = system::allocate(self.fd.as_fd(), at..at + bytes);
+        if result.is_err() {
+            let wait_ms = (self.wait_ms.load(Ordering::Relaxed) * 2).clamp(FIRST_WAIT_MS, LONGEST_WAIT_MS);
+            self.wait_ms.store(wait_ms, Ordering::Relaxed);
+            self.refused_until_ms.store(now_ms() + wait_ms, Ordering::Relaxed);
+            self.refused_bytes.store(bytes.min(refused_bytes), Ordering::Relaxed);
+        } else if bytes >= refused_bytes {
+            self.refused_bytes.store(u64::MAX, Ordering::Relaxed);
+            self.wait_ms.store(0, Ordering::Relaxed);
         }
+        result
     }
 }
 
@@ -127,10 +99,9 @@ pub fn format_object(fd: BorrowedFd, bytes: u64, committed: u64) -> io::Result<(
     Growing::new(fd)?.commit(0, committed.next_multiple_of(PAGE_BYTES).min(bytes))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
-    use std::os::fd::AsFd;
     use std::time::{Duration, Instant};
 
     #[test]

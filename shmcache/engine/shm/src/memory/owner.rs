@@ -4,6 +4,7 @@ use super::object::{release, Growing};
 use super::Mapping;
 use crate::layout::{EXTENT_BYTES, WORD};
 use crate::sync::Ordering;
+use crate::system;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::AtomicU64;
@@ -25,7 +26,7 @@ impl OwnerMap {
 
     pub fn commit(&self, at: u64, bytes: u64) -> io::Result<()> {
         // A failed `fallocate` frees only the pages that it has taken itself.
-        if self.growing.free_bytes() >= bytes + EXTENT_BYTES {
+        if system::free_bytes(self.growing.fd.as_fd()).unwrap_or(0) >= bytes + EXTENT_BYTES {
             self.request_huge_pages(at, bytes);
         }
         self.growing.commit(at, bytes)

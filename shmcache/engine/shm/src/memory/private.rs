@@ -3,7 +3,7 @@
 //! The C library keeps freed memory that lies below memory in use, and copies a buffer to grow it. This vector grows
 //! without a copy and returns its pages as it shrinks, so it takes its length plus at most `SPARE_BYTES_MAX`.
 
-use super::system_page_bytes;
+use crate::system::{self, Advice};
 use std::alloc::{handle_alloc_error, Layout};
 use std::ops::{Deref, DerefMut};
 use std::ptr::{self, NonNull};
@@ -78,20 +78,14 @@ impl<T> PrivateVec<T> {
 
     #[cold]
     fn remap(&mut self, bytes: usize) {
-        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: a new mapping, or this vector's own, into which no reference exists while `self` is borrowed mutably.
-        let base = unsafe {
-            match self.mapped_bytes {
-                0 => libc::mmap(ptr::null_mut(), bytes, access, flags, -1, 0),
-                mapped => libc::mremap(self.base.as_ptr().cast(), mapped, bytes, libc::MREMAP_MAYMOVE),
-            }
-        };
+        // SAFETY: the mapping is this vector's own, and no reference into it exists while `self` is borrowed mutably.
+        let base = unsafe { system::grow_private(self.base.as_ptr().cast(), self.mapped_bytes, bytes) };
         let Some(mapped) = NonNull::new(base.cast()).filter(|_| base != libc::MAP_FAILED) else {
             handle_alloc_error(Layout::array::<u8>(bytes).expect("a size that fits into memory"));
         };
         // A huge page would take up to 2 MB beyond the length. Kernels without huge pages refuse the advice.
         // SAFETY: advice on the mapping that was just made; it changes no content.
-        unsafe { libc::madvise(base, bytes, libc::MADV_NOHUGEPAGE) };
+        unsafe { system::advise(base.cast(), bytes, Advice::SmallPages) };
         (self.base, self.mapped_bytes) = (mapped, bytes);
     }
 
@@ -101,7 +95,7 @@ impl<T> PrivateVec<T> {
         if self.touched_bytes - used <= SPARE_BYTES_MAX {
             return;
         }
-        let kept = (used + SPARE_BYTES_MAX / 2).next_multiple_of(system_page_bytes() as usize);
+        let kept = (used + SPARE_BYTES_MAX / 2).next_multiple_of(system::page_bytes() as usize);
         if kept < self.touched_bytes {
             let bytes = self.touched_bytes - kept;
             // SAFETY: the range lies in the mapping, beyond the last element. After an error it merely keeps its memory.
@@ -154,7 +148,7 @@ mod tests {
             }
             (numbers.len() as u64..length).for_each(|number| numbers.push(Box::new(number)));
             assert!(numbers.iter().map(|boxed| **boxed).eq(0..length));
-            assert!(numbers.touched_bytes <= length as usize * 8 + SPARE_BYTES_MAX + system_page_bytes() as usize);
+            assert!(numbers.touched_bytes <= length as usize * 8 + SPARE_BYTES_MAX + system::page_bytes() as usize);
         }
     }
 }

@@ -4,6 +4,7 @@ use super::object::{release, Growing};
 use super::Mapping;
 use crate::layout::WORD;
 use crate::sync::Ordering;
+use crate::system::Advice;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -50,7 +51,7 @@ impl SharedMap {
 
     /// From `at` on the region is used sparsely, so a huge page would be mostly waste.
     pub fn avoid_huge_pages(&self, at: u64) {
-        self.mapping.advise(at, self.bytes() - at, libc::MADV_NOHUGEPAGE);
+        self.mapping.advise(at, self.bytes() - at, Advice::SmallPages);
     }
 
     /// Before `commit` of a page there: `fallocate` does not follow the mapping's advice.

@@ -17,7 +17,7 @@
 //!       63                               20 19              0
 //! pin  | first page in the data region     | number of pages |
 //! ```
-//! A viewer locks the first byte of its page. The kernel ends the lock with the last mapping, in whatever process.
+//! A viewer holds the first byte of its page (`system::hold`). That ends with the last process that has the page.
 
 pub mod table;
 pub mod viewer;

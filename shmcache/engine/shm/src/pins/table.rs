@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::memory::{object_bytes, release, OwnerMap, SharedMap};
-use crate::presence;
+use crate::system;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -144,7 +144,7 @@ impl Table {
             self.swept = self.swept % used + 1;
             let page = self.swept * PAGE_BYTES;
             let pid = self.map.word(page + PID);
-            if pid.load(Ordering::Acquire) != 0 && !presence::is_locked(self.object.as_fd(), self.at + page) {
+            if pid.load(Ordering::Acquire) != 0 && !system::is_held(self.object.as_fd(), self.at + page) {
                 self.map.store(page + USED, 0);
                 pid.store(0, Ordering::Release); // pairs with `Page::claim`
             }

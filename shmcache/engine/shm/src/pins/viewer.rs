@@ -5,8 +5,9 @@
 
 use super::*;
 use crate::memory::{commit, object_bytes, ReaderMap, SharedMap};
-use crate::{forks, presence};
+use crate::forks;
 use crate::reader::ShardReader;
+use crate::system::{self, Lock, Token};
 use std::fs::OpenOptions;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -16,18 +17,23 @@ use std::time::{Duration, Instant};
 /// After no page was to be had.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// It keeps no descriptor: its mappings hold the lock.
+/// On Linux it keeps no descriptor: its mappings hold the lock.
 struct Page {
     /// One page of the system, in which ours begins at `at`.
     own: SharedMap,
     at: u64,
     table: ReaderMap,
     forks: u64,
+    _token: Token,
 }
 
 impl Page {
     fn claim(path: &PathBuf, shard: &ShardReader) -> Option<Page> {
         let forks = forks::watch().then(forks::count)?;
+        // The owner would not see a forked child's token. The child keeps the page that it has inherited.
+        if system::is_portable() && shard.header(header::OWNER_PID) != std::process::id() as u64 {
+            return None;
+        }
         let object = OpenOptions::new().read(true).write(true).open(path).ok()?;
         let (fd, table_at) = (object.as_fd(), table_at(|field| shard.header(field)));
         object_bytes(fd).ok().filter(|&bytes| bytes >= table_at + TABLE_BYTES)?;
@@ -44,21 +50,24 @@ impl Page {
                 table.word(USED).fetch_max(number, Ordering::SeqCst);
             }
             let is_free = || table.word(page + PID).load(Ordering::Acquire) == 0;
-            let lock = |kind| presence::lock(fd, table_at + page, kind, libc::F_OFD_SETLK);
-            if !is_free() || lock(libc::F_WRLCK).is_err() {
+            if !is_free() {
                 continue;
             }
+            let Some(token) = system::hold(fd, table_at + page).ok()? else {
+                continue;
+            };
             if !is_free() {
-                lock(libc::F_UNLCK).ok()?;
+                system::set_lock(fd, table_at + page, Lock::None).ok()?;
                 continue;
             }
             table.word(page + PID).store(std::process::id() as u64, Ordering::Release);
-            let at = page % crate::memory::system_page_bytes();
+            let at = page % system::page_bytes();
             return Some(Page {
                 own: SharedMap::part(fd, table_at + page - at, at + PAGE_BYTES).ok()?,
                 at,
                 table: ReaderMap::part(fd, table_at, TABLE_BYTES).ok()?,
                 forks,
+                _token: token,
             });
         }
         None

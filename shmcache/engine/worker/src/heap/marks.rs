@@ -1,13 +1,14 @@
-//! Which pages of marks no overflow bucket needs any more. A page of marks covers eight heap pages, so neighbouring slabs may share it.
+//! Which pages of marks no overflow bucket needs any more. These are the system's pages. One covers at least eight heap pages,
+//! so neighbouring slabs may share it.
 
-use shm::layout::{PAGE_BYTES, WORD};
+use shm::hints::heap_mark_pages;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// Pages of marks are numbered from that of the heap's first page.
-#[derive(Default)]
 pub struct IdleMarks {
+    page_bytes: u64,
     /// Page -> slabs of overflow buckets that need it.
     users: BTreeMap<u64, u8>,
     /// Needed pages that may have no memory yet.
@@ -17,13 +18,21 @@ pub struct IdleMarks {
     leaving: BTreeSet<u64>,
 }
 
-fn covering(heap_pages: Range<u64>) -> Range<u64> {
-    heap_pages.start / WORD..heap_pages.end.div_ceil(WORD)
+impl Default for IdleMarks {
+    fn default() -> IdleMarks {
+        IdleMarks {
+            page_bytes: shm::system::page_bytes(),
+            users: BTreeMap::new(),
+            uncommitted: BTreeSet::new(),
+            idle: BTreeSet::new(),
+            leaving: BTreeSet::new(),
+        }
+    }
 }
 
 impl IdleMarks {
     pub(super) fn add_slab(&mut self, heap_pages: Range<u64>) {
-        for page in covering(heap_pages) {
+        for page in heap_mark_pages(heap_pages) {
             *self.users.entry(page).or_default() += 1;
             self.uncommitted.insert(page);
             self.idle.remove(&page);
@@ -32,7 +41,7 @@ impl IdleMarks {
     }
 
     pub(super) fn remove_slab(&mut self, heap_pages: Range<u64>) {
-        for page in covering(heap_pages) {
+        for page in heap_mark_pages(heap_pages) {
             if let Entry::Occupied(mut users) = self.users.entry(page) {
                 *users.get_mut() -= 1;
                 if *users.get() == 0 {
@@ -57,12 +66,12 @@ impl IdleMarks {
     }
 
     pub fn bytes(&self) -> u64 {
-        (self.idle.len() + self.leaving.len()) as u64 * PAGE_BYTES
+        (self.idle.len() + self.leaving.len()) as u64 * self.page_bytes
     }
 
     /// Bytes of the pages that are not idle.
     pub fn needed_bytes(&self) -> u64 {
-        self.users.len() as u64 * PAGE_BYTES
+        self.users.len() as u64 * self.page_bytes
     }
 
     pub fn begin_leaving(&mut self) {

@@ -8,6 +8,8 @@
 //! ```
 //! Only holes outlive the owner: the page table marks each of their pages. The address space behind HEAP_COMMITTED is one more hole,
 //! without marks.
+//!
+//! The system takes and frees only its own pages, which may be several of ours. So holes begin and end at those.
 
 use super::runs::Runs;
 use super::Full;
@@ -20,6 +22,8 @@ use std::ops::Range;
 pub struct Pool {
     base: u64,
     table: u64,
+    /// Pages in one page of the system.
+    grain: u64,
     /// Pages of the heap's address space.
     pub reserved_pages: u64,
     /// Pages below HEAP_COMMITTED.
@@ -28,6 +32,11 @@ pub struct Pool {
     retired: Runs,
     leaving: Runs,
     pub holes: Runs,
+}
+
+/// The largest part that begins and ends at a multiple of `unit`. It may be empty.
+fn aligned(pages: Range<u64>, unit: u64) -> Range<u64> {
+    pages.start.next_multiple_of(unit)..pages.end / unit * unit
 }
 
 impl Pool {
@@ -43,6 +52,7 @@ impl Pool {
         Pool {
             base,
             table: map.load(header::PAGE_TABLE_BASE),
+            grain: shm::system::page_bytes() / PAGE_BYTES,
             reserved_pages,
             end,
             free: Runs::default(),
@@ -64,7 +74,7 @@ impl Pool {
 
     /// Pages that may be filled before `taken_max` are taken.
     pub fn room(&self, taken_max: u64) -> u64 {
-        taken_max.min(self.reserved_pages).saturating_sub(self.taken_pages())
+        taken_max.min(self.reserved_pages).saturating_sub(self.taken_pages()) & !(self.grain - 1)
     }
 
     /// The run of retired pages that has this page.
@@ -127,9 +137,11 @@ impl Pool {
         (missing <= self.room(taken_max).min(hole.end - hole.start)).then_some((hole, missing))
     }
 
-    /// Take memory for pages of one hole. They become free pages.
+    /// Take memory for pages of one hole, and for the rest of the system's pages that they touch. They become free pages.
     pub fn fill(&mut self, map: &mut OwnerMap, pages: Range<u64>) -> Result<(), Full> {
         assert!(pages.start <= self.end, "no gap before HEAP_COMMITTED");
+        let hole = self.holes.around(pages.start).expect("pages of one hole");
+        let pages = hole.start.max(pages.start / self.grain * self.grain)..hole.end.min(pages.end.next_multiple_of(self.grain));
         let (count, marked) = (pages.end - pages.start, pages.start..pages.end.min(self.end));
         let table = self.table_end(self.end)..self.table_end(pages.end);
         if !table.is_empty() {
@@ -170,26 +182,32 @@ impl Pool {
     /// Send the free ones of these pages on their way back to the system.
     pub fn retire(&mut self, pages: Range<u64>) {
         for (first, count) in self.free.within(pages) {
-            self.free.claim(first, count);
-            self.retired.give(first, count);
+            let whole = aligned(first..first + count, self.grain);
+            if !whole.is_empty() {
+                self.free.claim(whole.start, whole.end - whole.start);
+                self.retired.give(whole.start, whole.end - whole.start);
+            }
         }
     }
 
     /// Retire the whole extents of a long free run, for at least `pages` if it has them. False if there are none.
     pub fn retire_extents(&mut self, pages: u64) -> bool {
-        // A run of two extents has a whole one; of the shorter runs only a few are tried.
-        let aligned = |run: Range<u64>| run.start.next_multiple_of(EXTENT_PAGES)..run.end / EXTENT_PAGES * EXTENT_PAGES;
-        let Some(run) = self.free.longest().take(8).map(aligned).find(|run| !run.is_empty()) else {
-            return false;
-        };
-        self.retire(run.start.max(run.end.saturating_sub(pages.next_multiple_of(EXTENT_PAGES)))..run.end);
-        true
+        self.retire_units(pages, EXTENT_PAGES)
     }
 
-    /// Retire up to `pages` of the longest free run. False if no page is free.
+    /// The same with the system's pages.
     pub fn retire_longest(&mut self, pages: u64) -> bool {
-        let Some(run) = self.free.longest().next() else { return false };
-        self.retire(run.start.max(run.end.saturating_sub(pages))..run.end);
+        self.retire_units(pages, self.grain)
+    }
+
+    fn retire_units(&mut self, pages: u64, unit: u64) -> bool {
+        // A run of two units has a whole one; of the shorter runs only a few are tried.
+        let mut runs = self.free.longest().take(8).map(|run| aligned(run, unit));
+        let Some(run) = runs.find(|run| !run.is_empty()) else {
+            return false;
+        };
+        drop(runs);
+        self.retire(run.start.max(run.end.saturating_sub(pages.next_multiple_of(unit)))..run.end);
         true
     }
 
@@ -206,8 +224,17 @@ impl Pool {
 
     /// Give up to an extent back to the system, once the grace period has passed. Returns the bytes; 0 if no page is leaving.
     pub fn punch_some(&mut self, map: &mut OwnerMap) -> io::Result<u64> {
-        let Some(run) = self.leaving.longest().next() else {
-            return Ok(0);
+        let run = loop {
+            let Some(run) = self.leaving.longest().next() else {
+                return Ok(0);
+            };
+            let whole = aligned(run.clone(), self.grain);
+            if !whole.is_empty() {
+                break whole;
+            }
+            // `take` has used the rest of their system page.
+            self.leaving.claim(run.start, run.end - run.start);
+            self.free.give(run.start, run.end - run.start);
         };
         let pages = run.start..run.end.min((run.start + 1).next_multiple_of(EXTENT_PAGES));
         let count = pages.end - pages.start;

@@ -108,10 +108,15 @@ impl Index {
         }
         let first = kept.max((end - 1) / EXTENT_BUCKETS * EXTENT_BUCKETS);
         self.pages.committed = self.pages.committed.min(first);
+        // Up to a system page of unused marks more: the previous hole has left the page that the two share.
+        let unused = (end + shm::system::page_bytes() / WORD - STEP_BUCKETS_MIN)
+            .min(self.pages.max)
+            .max(end)
+            - first;
         // The marks first: after a kill, the buckets' pages tell the next owner what is left.
-        hints.release_marks(self.mark_at(self.bucket_at(first)), (end - first) * WORD)?;
+        hints.release_marks(self.mark_at(self.bucket_at(first)), unused * WORD)?;
         pass(FailPoint::IndexPunched);
-        map.release(self.bucket_at(first), (end - first) * BUCKET_BYTES)?;
+        map.release(self.bucket_at(first), unused * BUCKET_BYTES)?;
         (self.pages.taken, self.pages.first_version) = (first, unused_version());
         Ok((end - first) * (BUCKET_BYTES + WORD))
     }

@@ -69,7 +69,7 @@ mod tests {
     const BYTES: usize = 100_000;
 
     fn viewer_of(regions: &Regions) -> Viewer {
-        Viewer::new(format!("/proc/self/fd/{}", regions.hints.as_raw_fd()).into())
+        Viewer::new(format!("/dev/fd/{}", regions.hints.as_raw_fd()).into())
     }
 
     /// Where the value lies, if it could be pinned.

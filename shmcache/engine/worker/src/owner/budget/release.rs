@@ -9,6 +9,7 @@ use crate::owner::Owner;
 use shm::grace::period::Period;
 use shm::layout::classes::CLASSES;
 use shm::layout::*;
+use shm::system;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,8 @@ const GRACE_WAIT_MAX: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 8;
 /// Header, client table, pin table and sample rings.
 const FIXED_BYTES: u64 = 1 << 20;
+/// The parts of the regions end inside so many of the system's pages.
+const PARTIAL_PAGES: u64 = 12;
 
 /// What a shard with this limit takes from /dev/shm at most, without its log. `uses_reserve`: it cannot evict when it is full.
 pub fn taken_bytes_max(limit_bytes: u64, uses_reserve: bool) -> u64 {
@@ -36,7 +39,7 @@ pub fn taken_bytes_max(limit_bytes: u64, uses_reserve: bool) -> u64 {
         false => bound.max((bound + slabs).min(bound_of(STRICT_LIMIT_BYTES_MIN))),
     };
     // The page table has a byte for each page.
-    most + most / PAGE_BYTES + FIXED_BYTES
+    most + most / PAGE_BYTES + FIXED_BYTES + PARTIAL_PAGES * (system::page_bytes() - PAGE_BYTES)
 }
 
 fn bound_of(limit_bytes: u64) -> u64 {
@@ -109,9 +112,11 @@ impl Owner {
         self.taken_bytes() > self.bound_bytes(0) && !self.is_release_blocked()
     }
 
-    /// Only layout 2 has holes: a worker of an earlier release would write into them.
+    /// Only layout 2 has holes: a worker of an earlier release would write into them. The portable backing has none.
     fn has_holes(&self) -> bool {
-        self.map.load(header::STAMP_BASE) != 0 && !matches!(self.budget.release.stage, Stage::Unsupported)
+        self.map.load(header::STAMP_BASE) != 0
+            && !system::is_portable()
+            && !matches!(self.budget.release.stage, Stage::Unsupported)
     }
 
     pub fn is_release_blocked(&self) -> bool {
@@ -266,7 +271,7 @@ impl Owner {
     fn punch_next(&mut self) -> io::Result<u64> {
         if let Some(page) = self.heap.idle_marks_mut().next_leaving() {
             self.hints.release_heap_marks(page)?;
-            return Ok(PAGE_BYTES);
+            return Ok(system::page_bytes());
         }
         match self.index.punch_some(&mut self.map, &mut self.hints)? {
             0 => self.heap.pool.punch_some(&mut self.map),

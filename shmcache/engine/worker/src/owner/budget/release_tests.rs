@@ -8,7 +8,8 @@ use shm::layout::policy::Policy;
 use shm::layout::*;
 use shm::pins::viewer::Viewer;
 use shm::pins::Pin;
-use shm::testing::Random;
+use shm::testing::{simulate, Random, Simulated};
+use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -18,6 +19,14 @@ const KEYS: u64 = 12_000;
 
 fn settle(owner: &mut Owner) {
     while owner.tick(Duration::from_millis(10)).expect("a sound region") {}
+}
+
+/// Free runs that contain no page of the system stay until there are enough to empty an extent.
+fn stranded_bytes_max() -> u64 {
+    match shm::system::page_bytes() {
+        PAGE_BYTES => 0,
+        _ => EXTENT_BYTES + 2 * SLAB_BYTES,
+    }
 }
 
 fn data_bytes(regions: &Regions) -> u64 {
@@ -60,6 +69,9 @@ fn scattered(regions: &Regions) -> Owner {
 
 #[test]
 fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
+    if shm::system::is_portable() {
+        return;
+    }
     let _turn = take_turn();
     let points = [
         (FailPoint::EntryCopied, 40),
@@ -75,7 +87,7 @@ fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
     for (point, after) in points {
         let regions = Regions::new();
         let mut owner = scattered(&regions);
-        let mut viewer = Viewer::new(format!("/proc/self/fd/{}", regions.hints.as_raw_fd()).into());
+        let mut viewer = Viewer::new(format!("/dev/fd/{}", regions.hints.as_raw_fd()).into());
         let reader = regions.reader();
         let viewed = reader.read(b"0", |_, glimpse| {
             let at = glimpse.offset.at() + glimpse.meta.value_at();
@@ -95,8 +107,11 @@ fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
         assert_eq!(owner.digest(), digest, "{point:?}");
         owner.set_memory(MB).unwrap();
         settle(&mut owner);
-        assert!(data_bytes(&regions) <= owner.taken_bytes() + 2 * PAGE_BYTES, "{point:?}");
-        assert!(owner.taken_bytes() < 2 * MB, "{point:?}");
+        assert!(
+            data_bytes(&regions) <= owner.taken_bytes() + 2 * shm::system::page_bytes(),
+            "{point:?}"
+        );
+        assert!(owner.taken_bytes() < 2 * MB + stranded_bytes_max(), "{point:?}");
         assert_eq!(owner.digest(), digest, "{point:?}");
         owner.set_memory(16 * MB).unwrap();
         fill(&mut owner);
@@ -107,6 +122,9 @@ fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
 
 #[test]
 fn idle_memory_goes_back_in_whole_extents_while_writes_go_on() {
+    if shm::system::is_portable() {
+        return;
+    }
     let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = scattered(&regions);
@@ -123,12 +141,15 @@ fn idle_memory_goes_back_in_whole_extents_while_writes_go_on() {
     let pool = &owner.heap.pool;
     let is_hole = |extent: &u64| pool.holes.are_free(extent * EXTENT_PAGES, EXTENT_PAGES);
     assert!((0..pool.end / EXTENT_PAGES).filter(is_hole).count() >= 2);
-    assert!(data_bytes(&regions) < 2 * MB);
+    assert!(data_bytes(&regions) < 2 * MB + stranded_bytes_max());
     owner.verify().unwrap();
 }
 
 #[test]
 fn a_bucket_in_a_punched_page_gets_a_version_that_it_never_had() {
+    if shm::system::is_portable() {
+        return;
+    }
     let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(16 * MB, 64 << 10, Policy::NoEviction);
@@ -162,5 +183,98 @@ fn compaction_inside_a_transaction_does_not_bring_deleted_elements_back() {
     while owner.compact(false) {}
     assert_eq!(run(&mut owner, &[b"HLEN", b"hash"]), [1]);
     owner.commit_group().unwrap();
+    owner.verify().unwrap();
+}
+
+/// The system's pages in a range of a region that have been written.
+fn resident_bytes(region: &std::os::fd::OwnedFd, from: u64) -> u64 {
+    let (page, fd) = (shm::system::page_bytes(), std::os::fd::AsFd::as_fd(region));
+    let map = shm::memory::SharedMap::new(fd, shm::memory::object_bytes(fd).unwrap()).unwrap();
+    let runs = std::iter::successors(map.next_data(from), |run| map.next_data(run.end));
+    let pages: BTreeSet<u64> = runs.flat_map(|run| run.start / page..run.end.div_ceil(page)).collect();
+    pages.len() as u64 * page
+}
+
+#[test]
+fn large_pages_of_the_system_go_back_and_are_counted() {
+    let _turn = take_turn();
+    for page in [16 << 10, 64 << 10] {
+        simulate(Simulated::Pages(page));
+        let regions = Regions::new();
+        let (mut owner, mut random) = (scattered(&regions), Random(7));
+        for (round, memory) in [8, 3, 6, 2, 16, 1].into_iter().enumerate() {
+            owner.set_memory(memory * MB).unwrap();
+            for _ in 0..600 {
+                let name = format!("large{}", random.below(200));
+                match random.below(2) {
+                    0 => run(&mut owner, &[b"DEL", name.as_bytes()]),
+                    _ => run(
+                        &mut owner,
+                        &[b"SET", name.as_bytes(), &vec![7; 17_000 + random.below(50_000) as usize]],
+                    ),
+                };
+                owner.tidy_heap();
+            }
+            let digest = owner.digest();
+            if round == 3 {
+                drop(owner);
+                owner = regions.attach().unwrap();
+            }
+            owner.budget.release.is_shedding = true;
+            settle(&mut owner);
+            assert_eq!(owner.digest(), digest);
+            owner.verify().unwrap();
+            let kept = owner.used_bytes() / 16 + stranded_bytes_max();
+            assert!(owner.releasable_bytes() <= kept, "{} of {kept}", owner.releasable_bytes());
+            let grain = page / PAGE_BYTES;
+            assert!(owner
+                .heap
+                .pool
+                .holes
+                .longest()
+                .all(|hole| hole.start % grain == 0 && hole.end % grain == 0));
+            let heap_base = owner.map.load(header::HEAP_BASE);
+            assert!(resident_bytes(&regions.data, heap_base) <= owner.heap.committed_bytes());
+            // Without the first page, which the index shares, and that of the pins.
+            let (marks, counted) = (owner.index.mark_at(heap_base).next_multiple_of(page), owner.heap.idle_marks());
+            assert!(resident_bytes(&regions.hints, marks) <= counted.bytes() + counted.needed_bytes() + page);
+        }
+        assert!(owner.counters.released_bytes > 4 * MB);
+        run(&mut owner, &[b"FLUSHALL"]);
+        owner.budget.release.is_shedding = true;
+        settle(&mut owner);
+        assert!(resident_bytes(&regions.data, 0) <= owner.taken_bytes() + 3 * page && owner.taken_bytes() < MB);
+    }
+}
+
+#[test]
+fn the_portable_backing_keeps_its_limit_and_its_views_without_holes() {
+    let _turn = take_turn();
+    simulate(Simulated::Portable);
+    let regions = Regions::new();
+    let mut owner = regions.create(2 * MB, 64 << 10, Policy::AllKeysLru);
+    run(&mut owner, &[b"SET", b"viewed", &[9; 40_000]]);
+    let (mut viewer, reader) = (
+        Viewer::new(format!("/dev/fd/{}", regions.hints.as_raw_fd()).into()),
+        regions.reader(),
+    );
+    let viewed = reader.read(b"viewed", |_, glimpse| {
+        let at = glimpse.offset.at() + glimpse.meta.value_at();
+        viewer.pin(&reader, Pin::of(at, 40_000)).map(|_| at)
+    });
+    let viewed = viewed.unwrap().unwrap().unwrap();
+    for _ in 0..2 {
+        run(&mut owner, &[b"FLUSHALL"]);
+        owner.budget.release.is_shedding = true;
+        settle(&mut owner);
+        owner.heap.pins.as_mut().unwrap().sweep();
+        (0..KEYS).for_each(|number| drop(run(&mut owner, &[b"SET", number.to_string().as_bytes(), &[1; 900]])));
+        assert_eq!(reader.read(b"11999", |_, glimpse| glimpse.meta.value_bytes()), Ok(Some(900)));
+    }
+    assert!(owner.map.slice(viewed, 40_000) == [9; 40_000] && owner.viewed_bytes() > 0);
+    assert!(owner.counters.released_bytes == 0 && data_bytes(&regions) <= super::release::taken_bytes_max(2 * MB, true));
+    drop(viewer);
+    owner.heap.pins.as_mut().unwrap().sweep();
+    assert_eq!(owner.viewed_bytes(), 0);
     owner.verify().unwrap();
 }

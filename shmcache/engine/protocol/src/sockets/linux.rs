@@ -1,5 +1,4 @@
-//! System calls on descriptors that others have opened: waiting for many, receiving, sending, waking.
-#![allow(unsafe_code)]
+//! What only servers use: epoll, eventfd and TCP_CORK.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -51,7 +50,11 @@ pub fn watch(epoll: BorrowedFd, fd: RawFd, token: u64) -> io::Result<()> {
     let mut event = libc::epoll_event { events, u64: token };
     // SAFETY: the call reads the one structure that it is given.
     let result = unsafe { libc::epoll_ctl(epoll.as_raw_fd(), libc::EPOLL_CTL_ADD, fd, &mut event) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(())
+    }
 }
 
 /// Tells of each change once (edge-triggered).
@@ -101,7 +104,9 @@ pub struct Alarm(OwnedFd);
 impl Alarm {
     pub fn new() -> io::Result<Alarm> {
         // SAFETY: as in `Epoll::new`.
-        Ok(Alarm(owned(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) })?))
+        Ok(Alarm(owned(unsafe {
+            libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK)
+        })?))
     }
 
     pub fn ring(&self) {
@@ -122,51 +127,16 @@ impl AsRawFd for Alarm {
     }
 }
 
-/// As `receive`, appending up to `most` bytes.
-pub fn append(socket: &OwnedFd, into: &mut Vec<u8>, most: usize) -> io::Result<Option<usize>> {
-    into.reserve(most);
-    // SAFETY: the call fills in at most the reserved bytes, and the length then covers only those that it has filled in.
-    unsafe {
-        let count = done(libc::recv(socket.as_raw_fd(), into.as_mut_ptr().add(into.len()).cast(), most, libc::MSG_DONTWAIT))?;
-        into.set_len(into.len() + count.unwrap_or(0));
-        Ok(count)
-    }
-}
-
-/// What is there, up to the room; None if there is nothing. Zero: the other side has ended.
-pub fn receive(socket: &OwnedFd, room: &mut [u8]) -> io::Result<Option<usize>> {
-    // SAFETY: the call fills in as many bytes as it is told that there is room for.
-    let count = unsafe { libc::recv(socket.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), libc::MSG_DONTWAIT) };
-    done(count)
-}
-
-/// Send as much as the kernel takes at once: how many bytes.
-pub fn send(socket: &impl AsRawFd, data: &[u8]) -> io::Result<usize> {
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // SAFETY: the call reads the bytes that it is given.
-    let count = unsafe { libc::send(socket.as_raw_fd(), data.as_ptr().cast(), data.len(), flags) };
-    Ok(done(count)?.unwrap_or(0))
-}
-
 /// Have TCP hold back a partial packet until the socket is closed.
 pub fn cork(socket: &OwnedFd) {
     // SAFETY: the call reads the one integer that it is given.
-    unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_CORK, std::ptr::from_ref(&1i32).cast(), 4) };
-}
-
-/// Send what is corked, and the end of the stream.
-pub fn end_writes(socket: &OwnedFd) {
-    // SAFETY: the call takes no pointer.
-    unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_WR) };
-}
-
-fn done(count: isize) -> io::Result<Option<usize>> {
-    if count >= 0 {
-        return Ok(Some(count as usize));
-    }
-    let error = io::Error::last_os_error();
-    match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => Ok(None),
-        _ => Err(error),
-    }
+    unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_CORK,
+            std::ptr::from_ref(&1i32).cast(),
+            4,
+        )
+    };
 }
