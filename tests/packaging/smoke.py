@@ -35,6 +35,15 @@ def use_command_line(instance):
     cli("get", "--no-such-option", code=2)
 
 
+def use_client(instance):
+    for url in (instance.url, instance.tcp):
+        with shmcache.connect(url, timeout=60) as client:
+            assert client.pipeline(True).set("count", 1).incr("count").execute()[1] == 2
+            assert client.rpush("queue", "job") == 1
+            assert client.blpop(["queue"], 60)[1] == b"job"
+            assert client.eval("return redis.call('GET', KEYS[1])", 1, "count") == b"2"
+
+
 def use_cache(instance):
     """numpy, msgpack, posix-ipc."""
     calls = []
@@ -88,6 +97,7 @@ if __name__ == "__main__":
     assert "site-packages" in shmcache.__file__
     with running_instance(resp="127.0.0.1:0", metrics="0") as server, tempfile.TemporaryDirectory() as name:
         use_command_line(server)
+        use_client(server)
         use_cache(server)
         use_ports(server)
         use_disk(server, Path(name))

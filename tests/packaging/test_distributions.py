@@ -1,11 +1,9 @@
 """What is installed is what is tested: the contents of wheel and sdist, and the wheel in an environment of its own."""
 
-import re
+import os
 import subprocess
 import sys
 import tarfile
-import tempfile
-import uuid
 import venv
 import zipfile
 from functools import partial
@@ -13,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.wheels import BUILD_S_MAX, ROOT, build, run
+from shmcache import _engine
+from tests.support.wheels import BUILD_S_MAX, ROOT, build, run, run_readme_example
 
 
 def tracked(*folders: str) -> set[str]:
@@ -54,17 +53,7 @@ def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
     bare("pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary=:all:", "--no-compile", str(wheel))
     bare("python", "-c", "import shmcache.cli, shmcache.replication.tail, shmcache.cli.bench.traces.replay")
     bare("python", "-c", "import importlib.util as u; assert not u.find_spec('cli') and not u.find_spec('replication')")
-    name = f"t{uuid.uuid4().hex[:10]}"
-    cache = f"shmcache.Cache('shm://{name}', start=True)"
-    example = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0]
-    assert "shmcache.Cache()" in example
-    (tmp_path / "example.py").write_text(example.replace("shmcache.Cache()", cache))
-    with tempfile.TemporaryDirectory(prefix="shmc-") as folder:
-        try:
-            bare("python", "example.py", SHMCACHE_RUNTIME_DIR=folder, XDG_STATE_HOME=folder, SHMCACHE_MEMORY="64MB")
-            assert bare("python", "-c", f"import shmcache; print({cache}.get('user:7'))") == "{'name': 'Ann'}\n"
-        finally:
-            bare("shmcache", "stop", name, "--purge")
+    run_readme_example(tmp_path)
 
 
 @pytest.mark.slow
@@ -83,6 +72,14 @@ def test_sdist_builds_the_same_wheel(tmp_path: Path):
     assert not [name for name in names if "__pycache__" in name or "/target/" in name or name.endswith(".so")]
     rebuilt = contents(build(source, tmp_path / "wheel"))
     assert {name for name in rebuilt if ".dist-info/" not in name and not name.endswith(".so")} == EXPECTED
+
+
+def test_the_engine_is_small_and_keeps_its_function_names():
+    """CI's engine is optimised as the published wheel's is. Other builds may be larger."""
+    engine = Path(_engine.__file__).read_bytes()
+    assert b"\0.symtab\0" in engine
+    assert b"6worker5owner" in engine
+    assert len(engine) <= 15_000_000 or os.environ.get("CI") != "true"
 
 
 def test_sources_without_an_engine_say_what_to_do(tmp_path: Path):

@@ -1,8 +1,7 @@
-"""The wheel with the lowest versions of its dependencies, and on the newest Python with the newest ones."""
+"""The wheel with the lowest versions of its dependencies, and on later Pythons with the newest ones."""
 
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -14,9 +13,10 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from tests.support.programs import find_program
-from tests.support.wheels import BUILD_S_MAX, ROOT, Environment, run
+from tests.support.wheels import BUILD_S_MAX, ROOT, Environment, run, run_readme_example
 
 SUITE_S_MAX = 3600
+LATER_PYTHONS = "3.12", "3.13", "3.14"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 # What the chosen tests do not use, and what would hold redis-py back.
 LEFT_OUT = {"celery", "maturin", "moto", "mypy", "redis", "rq", "ruff", "selenium", "uv", "ziglang"}
@@ -63,31 +63,23 @@ def lowest_environment(folder, wheel, *tools):
     return found
 
 
-def newest_installed_python():
-    """SHMCACHE_TEST_PYTHON, else the newest CPython on PATH or of pyenv, if it is newer than this one."""
-    if named := os.environ.get("SHMCACHE_TEST_PYTHON"):
-        return named
+def find_python(version):
+    """A CPython of this version: on PATH, of pyenv, or installed under target/ by micromamba."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    found = {}
-    for folder in (*map(Path, os.get_exec_path()), *pyenv.glob("versions/*/bin")):
-        for path in folder.glob("python3.*"):
-            if minor := re.fullmatch(r"python3\.(\d+)", path.name):
-                found.setdefault(int(minor[1]), []).append(path)
+    own = ROOT / "target/pythons" / version
     # A shim of pyenv may not run, and the wheel does not fit a free-threaded build.
     check = "import sys; assert 't' not in sys.abiflags"
-    for minor in sorted(found, reverse=True):
-        for path in found[minor] if minor > sys.version_info.minor else ():
-            if not subprocess.run([path, "-c", check], capture_output=True, check=False).returncode:
-                return path
-    pytest.skip("no newer Python is installed; SHMCACHE_TEST_PYTHON can name one")
-
-
-def newest_python(folder):
-    """As `newest_installed_python`, but micromamba installs the newest release if it is there."""
-    if "SHMCACHE_TEST_PYTHON" in os.environ or not (micromamba := find_program("micromamba")):
-        return newest_installed_python()
-    run(micromamba, "create", "-y", "-p", folder / "conda", "-c", "conda-forge", "python", cwd=folder)
-    return folder / "conda/bin/python"
+    for folder in (*map(Path, os.get_exec_path()), *pyenv.glob("versions/*/bin"), own / "bin"):
+        path = folder / f"python{version}"
+        if (
+            path.exists()
+            and not subprocess.run([path, "-c", check], capture_output=True, check=False).returncode
+        ):
+            return path
+    if not (micromamba := find_program("micromamba")):
+        pytest.skip(f"neither Python {version} nor micromamba is installed")
+    run(micromamba, "create", "-y", "-p", own, "-c", "conda-forge", f"python={version}", cwd=ROOT)
+    return own / "bin/python"
 
 
 @pytest.mark.slow
@@ -98,9 +90,11 @@ def test_smoke_with_the_lowest_versions(wheel, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(2 * BUILD_S_MAX)
-def test_smoke_on_a_newer_python(wheel, tmp_path):
-    found = environment(tmp_path, newest_installed_python())
+@pytest.mark.parametrize("version", LATER_PYTHONS)
+def test_smoke_on_a_later_python(wheel, tmp_path, version):
+    found = environment(tmp_path, find_python(version))
     found.pip("install", f"{wheel}[redis]")
+    run_readme_example(tmp_path)
     found.run("-W", "error", "-m", "tests.packaging.smoke")
 
 
@@ -117,7 +111,7 @@ def test_suites_with_the_lowest_versions(wheel, tmp_path):
 @pytest.mark.long("endurance: it repeats whole suites on another Python")
 @pytest.mark.timeout(2 * SUITE_S_MAX)
 def test_client_and_cache_on_the_newest_python(wheel, tmp_path):
-    found = environment(tmp_path, newest_python(tmp_path))
+    found = environment(tmp_path, os.environ.get("SHMCACHE_TEST_PYTHON") or find_python(LATER_PYTHONS[-1]))
     found.pip("install", f"{wheel}[redis]", *TEST_TOOLS, "hiredis")
     # The copy has no git history to build a release from, and the wheel's engine is not optimised:
     # it takes minutes for some hundred megabytes.

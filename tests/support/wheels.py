@@ -2,8 +2,12 @@
 
 import fcntl
 import os
+import re
 import subprocess
 import sys
+import tempfile
+import uuid
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -38,6 +42,30 @@ def shared_wheel(tmp_path_factory):
     with open(out.with_suffix(".lock"), "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         return next(out.glob("*.whl"), None) or build(ROOT, out)
+
+
+def run_readme_example(folder):
+    """With nothing on the path but the environment `folder/env`. A second process must see the example's values."""
+    bare = partial(run, cwd=folder, PATH=str(folder / "env/bin"), PYTHONPATH="")
+    name = f"t{uuid.uuid4().hex[:10]}"
+    cache = f"shmcache.Cache('shm://{name}', start=True)"
+    example = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0]
+    assert "shmcache.Cache()" in example
+    (folder / "example.py").write_text(example.replace("shmcache.Cache()", cache))
+    with tempfile.TemporaryDirectory(prefix="shmc-") as state:
+        try:
+            bare(
+                "python",
+                "example.py",
+                SHMCACHE_RUNTIME_DIR=state,
+                XDG_STATE_HOME=state,
+                SHMCACHE_MEMORY="64MB",
+            )
+            assert (
+                bare("python", "-c", f"import shmcache; print({cache}.get('user:7'))") == "{'name': 'Ann'}\n"
+            )
+        finally:
+            bare("shmcache", "stop", name, "--purge")
 
 
 class Environment:
