@@ -8,9 +8,11 @@ import sys
 
 import typer
 
+from shmcache.protocol.platforms import HAS_SERVER
+
 from .common.instance import add_choice
 from .common.options import add_key_options
-from .common.outcome import one_line_errors
+from .common.outcome import NO_CONNECTION, fail, one_line_errors
 from .common.spellings import add_spellings
 
 _GROUPS: dict[str, tuple[str, ...]] = {
@@ -35,6 +37,13 @@ _GROUPS: dict[str, tuple[str, ...]] = {
     "moving.redis_command": ("import",),
 }
 """Module -> the commands that it registers, so that `shmcache get` imports one of them only."""
+_PORTABLE = ("execute", "keys", "channels", "stats.command", "curve_keys")
+"""The modules that also work on macOS."""
+
+
+def _needs_linux(context: typer.Context) -> None:
+    """Needs Linux."""
+    fail(f"`shmcache {context.info_name}` needs Linux: run it there, for example in a container", NO_CONNECTION)
 
 
 def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
@@ -62,7 +71,12 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
             raise typer.Exit
 
     for module in modules:
-        importlib.import_module(f".{module}", __package__).register(app)
+        if HAS_SERVER or module in _PORTABLE:
+            importlib.import_module(f".{module}", __package__).register(app)
+            continue
+        for command in _GROUPS[module]:
+            settings = {"allow_extra_args": True, "ignore_unknown_options": True}
+            app.command(command, context_settings=settings, add_help_option=False)(_needs_linux)
     add_key_options(app)
     add_choice(app)
     add_spellings(app)

@@ -5,14 +5,14 @@ from collections import OrderedDict, defaultdict
 from dataclasses import dataclass
 from typing import Any
 
-from .._engine import NearTable
+from .._engine import BOOT_CLOCK, NearTable
 from ..limits import NEAR_BYTES_MAX, NEAR_CALL_KEYS_MAX, NEAR_SECOND_READ_S
 from .replica_sets.sets import SetName
 
 
 def now() -> float:
     """The table's clock. Unlike `time.monotonic` it goes on while the host is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(BOOT_CLOCK)
 
 
 @dataclass(eq=False, slots=True)

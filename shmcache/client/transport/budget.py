@@ -107,7 +107,7 @@ def _has_spare_descriptors() -> bool:
     probes: list[int] = []
     try:
         for _ in range(_DESCRIPTORS_PER_OPENING):
-            probes.append(os.open("/", os.O_PATH))
+            probes.append(os.open("/", getattr(os, "O_PATH", os.O_RDONLY)))
     except OSError as error:
         if is_interrupt(error):
             raise

@@ -16,6 +16,7 @@ import posix_ipc
 
 from ..._engine import EngineError, Pages, give_back, retire_region
 from ...errors import InstanceNotFound, LayoutMismatch, NoSpace, StartFailed
+from ..platforms import check_local_instances
 from .names import instance_of
 
 _START: Final = struct.Struct("<8sI")
@@ -24,6 +25,7 @@ _START: Final = struct.Struct("<8sI")
 
 def open_region(name: str, *, writable: bool = False) -> int:
     """A descriptor of the object. Raises FileNotFoundError, InstanceNotFound if it is another user's."""
+    check_local_instances()
     try:
         return int(posix_ipc.SharedMemory(name, read_only=not writable).fd)
     except posix_ipc.ExistentialError:
@@ -38,7 +40,9 @@ def create_region(name: str, *, gid: int = -1, group_mode: int = 0o640, is_new: 
     Raises PermissionError; FileExistsError if it must be a new one.
     """
     try:
-        fd = int(posix_ipc.SharedMemory(name, posix_ipc.O_CREX if is_new else posix_ipc.O_CREAT, mode=0o600).fd)
+        fd = int(
+            posix_ipc.SharedMemory(name, posix_ipc.O_CREX if is_new else posix_ipc.O_CREAT, mode=0o600).fd
+        )
     except posix_ipc.ExistentialError:
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), name) from None
     except posix_ipc.PermissionsError:
@@ -113,7 +117,9 @@ def check_owner(name: str, uid: int | None) -> None:
         whose = str(uid)
         with contextlib.suppress(KeyError):
             whose = pwd.getpwuid(uid).pw_name
-        raise StartFailed(f"/dev/shm{name} belongs to user {whose}: have it removed, or use another instance name")
+        raise StartFailed(
+            f"/dev/shm{name} belongs to user {whose}: have it removed, or use another instance name"
+        )
 
 
 def not_permitted(name: str) -> str:
@@ -145,7 +151,9 @@ def opened(name: str, absent: str = "", *, writable: bool = False) -> Iterator[i
 
 
 @contextlib.contextmanager
-def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: Callable[[Pages], None]) -> Iterator[int]:
+def taken(
+    name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: Callable[[Pages], None]
+) -> Iterator[int]:
     """A descriptor of the object to write in, as it was left or new: `form` fills in what a new one begins with, but for the magic. Raises NoSpace."""
     fd = create_region(name, gid=gid)
     try:
@@ -164,7 +172,15 @@ def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: 
 
 
 def mapped(
-    fd: int, magic: bytes, layout: int, least_bytes: int, whose: str, advice: str, *, writable: bool = False, also: int | None = None
+    fd: int,
+    magic: bytes,
+    layout: int,
+    least_bytes: int,
+    whose: str,
+    advice: str,
+    *,
+    writable: bool = False,
+    also: int | None = None,
 ) -> Pages:
     """All of an open object, whose version is `layout` or `also`.
 

@@ -32,9 +32,13 @@ _TYPE: Final = _READY + b"\x0bSocket-Type" + struct.pack(">I", 6) + b"DEALER" + 
 _POLL: Final = struct.pack("@ll", 0, CLIENT_POLL_MS * 1000)
 _GONE_MS: Final = 30_000
 """What is not acknowledged for so long has nobody at the other end."""
-_KEEPALIVE_TCP: Final = {
-    socket.TCP_NODELAY: 1, socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 2, socket.TCP_USER_TIMEOUT: _GONE_MS
+_TCP_OPTIONS: Final = {
+    "TCP_NODELAY": 1, "TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 2, "TCP_USER_TIMEOUT": _GONE_MS
 }  # fmt: skip
+"""macOS calls TCP_KEEPIDLE TCP_KEEPALIVE, and lacks TCP_USER_TIMEOUT."""
+_KEEPALIVE_TCP: Final = {
+    getattr(socket, name): value for name, value in _TCP_OPTIONS.items() if hasattr(socket, name)
+}
 
 
 class _Handshake:
@@ -51,7 +55,9 @@ class _Handshake:
         else:
             host, _, port = place.rpartition(":")
             ip = addresses_of(host.strip("[]"))[0]
-            family, _, _, _, address = socket.getaddrinfo(ip, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+            family, _, _, _, address = socket.getaddrinfo(
+                ip, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+            )[0]
         self._socket = PlainSocket(family)
         self._socket.setblocking(False)
         self._steps = self._shake_hands(address)
