@@ -88,6 +88,7 @@ nav:
       - internals/replication.md
       - internals/cluster.md
       - internals/slot-moves.md
+      - internals/platforms.md
       - internals/testing.md
       - internals/conformance.md
       - internals/fault-rounds.md
