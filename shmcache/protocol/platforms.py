@@ -1,4 +1,4 @@
-"""What works only on Linux: the server, and everything that opens its shared memory (docs/internals/platforms.md)."""
+"""What works only on Linux: the server and its shared memory (docs/internals/platforms.md)."""
 
 from typing import Final
 

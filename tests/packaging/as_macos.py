@@ -1,6 +1,6 @@
 """`python as_macos.py PROGRAM ARGUMENT...` runs a program, or `shmcache`, without what macOS lacks.
 
-The names are those that typeshed marks as Linux-only in these modules, by family. Opening /proc or /dev/shm fails.
+It also loses the server's part of the engine, and cannot open /proc or /dev/shm.
 """
 
 import errno

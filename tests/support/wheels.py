@@ -45,7 +45,7 @@ def shared_wheel(tmp_path_factory):
 
 
 def run_readme_example(folder):
-    """With nothing on the path but the environment `folder/env`. A second process must see the example's values."""
+    """With only the environment `folder/env` on the path. A second process must see the values."""
     bare = partial(run, cwd=folder, PATH=str(folder / "env/bin"), PYTHONPATH="")
     name = f"t{uuid.uuid4().hex[:10]}"
     cache = f"shmcache.Cache('shm://{name}', start=True)"
