@@ -89,6 +89,7 @@ nav:
       - internals/cluster.md
       - internals/slot-moves.md
       - internals/platforms.md
+      - internals/platforms.md
       - internals/testing.md
       - internals/conformance.md
       - internals/fault-rounds.md
