@@ -1,7 +1,7 @@
 """Keys, times and options that callers give, checked. No I/O."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
@@ -110,6 +110,14 @@ class Rules:
     load_timeout_ms: int
     function_tag: bytes | None = None
     """The one of `tags` that all results of a memoized function share."""
+    may_store: Callable[[bool], bool] | None = None
+    """Called after a load, with whether it ran in the background. False: the value is not stored."""
+    refreshes_inline: bool = False
+    """The load uses objects that end with the call, so the caller itself refreshes a stale value."""
+
+    def __setstate__(self, state: list[Any]) -> None:
+        """A pickle of an earlier release has fewer fields."""
+        Rules.__init__(self, *state)
 
     @classmethod
     def of(cls, life_ms: int | None, options: LoadOptions, prefix: bytes) -> "Rules":

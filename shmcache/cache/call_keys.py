@@ -32,6 +32,7 @@ from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
 from .fingerprints.sources import file_of, is_application, module_name
+from .fingerprints.watches import on_expiry
 
 Arguments = tuple[Any, ...]
 """A value for each parameter."""
@@ -47,6 +48,14 @@ SIMPLE_ZONES: Final = frozenset({type(None), timezone, ZoneInfo})
 _SPELLED_IN_PICKLES: Final = frozenset({set, frozenset, Decimal, UUID, date, datetime})
 _PICKLED_FULLY: Final = frozenset({int, float, bool, bytes, type(None), tuple, list, dict})
 _LOCKS: Final = (type(threading.Lock()), type(threading.RLock()))
+
+
+def is_plain_data(value: Any, depth: int = 4) -> bool:
+    """Whether it certainly holds no resource."""
+    if type(value) in (tuple, list, set, frozenset, dict):
+        items = value.values() if type(value) is dict else value
+        return depth > 0 and all(is_plain_data(item, depth - 1) for item in items)
+    return type(value) in _SPELLED or issubclass(type(value), Enum | type)
 
 
 def _module(named: Any) -> str:
@@ -83,6 +92,9 @@ def _class(kind: type, package: str) -> _Class:
     is_own = is_application(namespace_of(kind), package) or "<locals>" in kind.__qualname__
     code = definition_digest(kind, None, package) if is_own else ""
     return _Class(_module(kind), issubclass(kind, Enum), code, fields, has_only_attributes, pickle_omits)
+
+
+on_expiry(_class.cache_clear)
 
 
 class _KeyPickler(pickle.Pickler):
@@ -214,7 +226,7 @@ class Speller:
         describer = Describer(self.package, opens_holders=True)
         parts = [
             describer.text(value),
-            reach_of(describer.definitions, self.package, {}) if describer.definitions else "",
+            reach_of(describer.definitions, self.package, {}).digest if describer.definitions else "",
         ]
         for opaque in describer.opaque:
             if type(opaque) is object:

@@ -58,6 +58,13 @@ class Pattern:
                 self.fields.append(Field(self.end, parameter, _getter(field[len(first) :]), formatter))
                 self.end = ""
 
+    @property
+    def parameters(self) -> set[str]:
+        """Those that it names, also inside a format specification."""
+        specs = [spec for _, _, spec, _ in string.Formatter().parse(self.text) if spec and "{" in spec]
+        inner = {name for spec in specs for name in re.findall(r"\{(\w+)", spec)}
+        return {field.parameter for field in self.fields} | inner
+
     def _parameter(self, name: str) -> str:
         if name.isdecimal() and int(name) < len(self._names):
             return self._names[int(name)]

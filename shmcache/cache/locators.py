@@ -13,11 +13,10 @@ from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_ARGUMENT_CHARACTERS_MAX
 from .call_keys import SIMPLE, SIMPLE_ZONES, Arguments, Details, Speller
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import definition_digest, fingerprint_of
+from .fingerprints.tracking import Locator
+from .fingerprints.watches import on_expiry
 from .key_patterns import Pattern, refuse_address
 from .signatures import Signature
-
-Locator = Callable[..., tuple[str, bytes]]
-"""Takes the function's arguments."""
 
 _CONTAINERS: Final = (tuple, list, dict, set, frozenset)
 _NAMES: Final = {"simple": SIMPLE, "type": type, "len": len, "repr": repr}
@@ -42,6 +41,9 @@ def _refined(fingerprint: bytes, package: str, *details: Any) -> bytes:
     """For short details that many calls have in common: classes, lengths and names."""
     texts = [definition_digest(one, None, package) if isinstance(one, type) else one for one in details]
     return fingerprint_of(repr(texts), fingerprint)
+
+
+on_expiry(_refined.cache_clear)
 
 
 def locator_of(signature: Signature, name: str, fingerprint: bytes, *, is_lenient: bool) -> Locator:

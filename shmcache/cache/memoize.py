@@ -13,9 +13,11 @@ from .arguments import LoadOptions, Rules, Ttl, listed, tag_key, tag_keys
 from .drivers import run
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
+from .fingerprints.isolation import Doubles, shared_key
+from .fingerprints.tracking import Identity, Locator, Tracker
 from .loading.handover import Handover
 from .loading.loads import compute, recompute
-from .locators import Locator, locator_of
+from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
 from .store import Store
@@ -106,12 +108,18 @@ class Memo:
     """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper."""
 
     def __init__(
-        self, cache: "BaseCache", function: Any, plan: _Plan, resolve: Callable[[], tuple[str, bytes]]
+        self,
+        cache: "BaseCache",
+        function: Any,
+        plan: _Plan,
+        resolve: Callable[[], Identity],
+        find_doubles: Callable[[], Doubles] | None = None,
     ) -> None:
-        """`resolve` returns the start of the keys and the fingerprint. It is called at the first use."""
-        self._cache, self._function, self._plan, self._resolve = cache, function, plan, resolve
+        """`resolve` is called at the first use, and when a global variable that counts has changed."""
+        self._cache, self._function, self._plan = cache, function, plan
         self._driver = (cache._loops if plan.is_async else cache._threads).driver
-        self._resolved: tuple[str, bytes] | None = None
+        make_locator = partial(locator_of, plan.signature, is_lenient=not plan.tags)
+        self._tracker = Tracker(resolve, make_locator, cache._state.name, find_doubles)
         signature = plan.signature
         self._tags = [signature.pattern(tag) for tag in plan.tags]
         self._bind = signature.compiled() if plan.tags else None
@@ -123,24 +131,19 @@ class Memo:
 
     def __reduce__(self) -> tuple[Any, ...]:
         """The copy gets this fingerprint: its process may lack the source, and has other objects."""
-        return _unpickled, (self._cache, self._function, self._plan, self._identity())
-
-    def _identity(self) -> tuple[str, bytes]:
-        if self._resolved is None:
-            self._resolved = self._resolve()
-        return self._resolved
+        return _unpickled, (self._cache, self._function, self._plan, self._tracker.fixed())
 
     def _locate_first(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
-        self.locate = locator_of(self._plan.signature, *self._identity(), is_lenient=not self._tags)
+        self.locate = self._tracker.locator()
         return self.locate(*args, **kwargs)
 
     def _plain_key(self, key: str) -> str:
-        name, plain = self._identity()[0], self._plan.signature.name
+        name, plain = self._tracker.name, self._plan.signature.name
         return key if name == plain else plain + key.removeprefix(name)
 
     def _call_tag(self, key: str) -> bytes:
         """On results whose key has a suffix, so `delete` of any closure in any process reaches them."""
-        return tag_key(digest(self._plain_key(key), 8), self.state.prefix)
+        return tag_key(digest(shared_key(self._plain_key(key)), 8), self.state.prefix)
 
     def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
         prefix, arguments = self.state.prefix, self._bind(*args, **kwargs) if self._bind else ()
@@ -148,10 +151,16 @@ class Memo:
         tags = [own, *tag_keys([tag.format(arguments) for tag in self._tags], prefix)]
         if self._plain_key(key) != key:
             tags.append(self._call_tag(key))
-        return replace(self._plan.rules, tags=tuple(tags), function_tag=own)
+        return replace(
+            self._plan.rules, tags=tuple(tags), function_tag=own, may_store=self._tracker.guard(args, kwargs)
+        )
 
     def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:
+        if self._tracker.needs_new_locator():
+            (key, fingerprint), fetched = self._locate_first(*args, **kwargs), UNSURE
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
+        if rules.stale_ms and self._plan.signature.borrows(args, kwargs):
+            rules = replace(rules, refreshes_inline=True)
         return Handover(compute(Store(self._driver, fingerprint), key, fetched, load, rules, hands_over=True))
 
     def checked(self, result: Any) -> Any:
@@ -177,7 +186,7 @@ class Memo:
         return self._finish(delete(self.key(*args, **kwargs)))
 
     def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
-        key, fingerprint = self.locate(*args, **kwargs)
+        key, fingerprint = self._locate_first(*args, **kwargs)
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
 
         async def refresh() -> Any:
@@ -203,36 +212,40 @@ def _unpickled(cache: "BaseCache", function: Any, plan: _Plan, identity: tuple[s
     """A worker gets a copy of the function with each task. The copies share one cache and its connections."""
     if len(_unpickled_caches) >= MEMO_UNPICKLED_CACHES_MAX:
         _unpickled_caches.clear()
-    return Memo(_unpickled_caches.setdefault(repr(cache._made), cache), function, plan, lambda: identity)
+    shared = _unpickled_caches.setdefault(repr(cache._made), cache)
+    return Memo(shared, function, plan, lambda: Identity(*identity))
 
 
-def _resolver(state: State, function: Any, plan: _Plan, version: object) -> Callable[[], tuple[str, bytes]]:
+def _described(state: State, function: Any, signature: Signature, version: object) -> Function:
     if not isinstance(version, str | int | None):
         raise DataError(f"version must be a str or an int, not {type(version).__name__}")
-    signature = plan.signature
     omits = [name for name in signature.ignored if isinstance(name, str)]
     if signature.key is None and not signature.spelling_counts:
         # They are in the key.
         omits.append("__defaults__")
-    described = Function(
+    return Function(
         function,
         has_project=state.is_shared_by_projects,
         version=None if version is None else str(version),
         omits=omits,
         numbering="ordinal" if signature.key is None else "reused",
     )
-    first = _FirstClosure(described.origin)
+
+
+def _resolver(state: State, described: Function, plan: _Plan) -> Callable[[], Identity]:
+    signature, first = plan.signature, _FirstClosure(described.origin)
     if plan.has_closures:
         firsts = _first_closures.setdefault(state, {})
         if len(firsts) >= FINGERPRINT_CACHE_ENTRIES:
             firsts.clear()
         first = firsts.setdefault(signature.name + described.code, first)
 
-    def resolve() -> tuple[str, bytes]:
-        fingerprint, captured = described.resolve()
+    def resolve() -> Identity:
+        fingerprint, captured, reach = described.resolve()
         if not first.captured and first.origin == described.origin:
             first.captured = captured
-        return signature.name if captured == first.captured else f"{signature.name}.{captured}", fingerprint
+        name = signature.name if captured == first.captured else f"{signature.name}.{captured}"
+        return Identity(name, fingerprint, reach)
 
     return resolve
 
@@ -247,7 +260,9 @@ def memoized(
     is_plain = inspect.isfunction(function) and not function.__closure__ and not signature.is_wrapped
     rules, is_async = cache._state.rules(ttl, load_options), inspect.iscoroutinefunction(function)
     plan = _Plan(signature, rules, tags, is_async, has_closures=key is None and not is_plain)
-    memo = Memo(cache, function, plan, _resolver(cache._state, function, plan, version))
+    described = _described(cache._state, function, signature, version)
+    find_doubles = partial(described.doubles, omits_arguments=key is not None or bool(signature.ignored))
+    memo = Memo(cache, function, plan, _resolver(cache._state, described, plan), find_doubles)
 
     # On a miss the wrapper itself calls the function: a level of recursion takes only their two frames.
     def call(*args: Any, **kwargs: Any) -> Any:

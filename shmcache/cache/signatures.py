@@ -4,15 +4,16 @@ import inspect
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from types import FunctionType
 from typing import Any, Final, Self
 
 from ..errors import DataError
 from .arguments import listed
-from .call_keys import name_of
+from .call_keys import is_plain_data, name_of
 from .fingerprints.bytecode import facts_of
 from .fingerprints.functions import globals_of, layers_of
-from .fingerprints.sources import package_of
+from .fingerprints.sources import is_program, package_of
 from .key_patterns import Pattern
 
 KeyOption = str | Callable[..., Any] | None
@@ -96,6 +97,8 @@ class Signature:
         parameters = list(signature.parameters.values())
         positional = [one.name for one in parameters if one.kind < one.VAR_POSITIONAL]
         variables = layers[-1].__code__.co_freevars if type(layers[-1]) is FunctionType else ()
+        if is_program(namespace) and type(layers[-1]) is FunctionType:
+            variables += (*namespace, *(path[0] for path in facts_of(layers[-1].__code__).paths))
         ignored = frozenset(_ignored(item, signature, variables) for item in listed(ignore, "ignore"))
         first = next(iter(signature.parameters), "")
         if key is None and (inspect.ismethod(function) or (first in _SELF and first not in ignored)):
@@ -125,6 +128,23 @@ class Signature:
     @property
     def is_method(self) -> bool:
         return next(iter(self.signature.parameters), "") in _SELF
+
+    @cached_property
+    def unnamed(self) -> tuple[str, ...]:
+        """The parameters that a key pattern omits."""
+        named = self.pattern(self.key).parameters if isinstance(self.key, str) else self.signature.parameters
+        return tuple(name for name in self.signature.parameters if name not in named)
+
+    def borrows(self, args: Any, kwargs: Any) -> bool:
+        """Whether the call may have an argument that is valid only until it returns, such as a session."""
+        if self.ignored:
+            return True
+        if callable(self.key) or (self.unnamed and self.is_wrapped):
+            return not is_plain_data((args, kwargs))
+        if not self.unnamed:
+            return False
+        given = self.signature.bind(*args, **kwargs).arguments
+        return not is_plain_data([given.get(name) for name in self.unnamed])
 
     def compiled(self, body: str = "$arguments", **names: Any) -> Callable[..., Any]:
         """A function with this signature. `inspect.Signature.bind` takes longer than a whole hit.

@@ -15,6 +15,7 @@ from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_k
 from .background import Command
 from .drivers import Driver, failed_at, run
 from .encoding.values import Envelope, Generations, envelope_of
+from .fingerprints.isolation import private_twins
 from .near import note_sent
 from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
@@ -335,6 +336,7 @@ class Store:
 
     async def delete(self, names: Sequence[bytes]) -> int:
         """A command for each key: one for all would hold all their shards."""
+        names = [*names, *private_twins(names)]
         try:
             return sum(await self.driver.batch([("DEL", name) for name in names], needed=True))
         except UNREACHED as error:

@@ -33,6 +33,10 @@ class Facts(NamedTuple):
     """It takes only `*args, **kwargs`, and does nothing with them but pass them on."""
     prepends: int
     """How many arguments it puts before its `*args` in a call."""
+    words: frozenset[str]
+    """Its strings, and the names of its globals, attributes and imports."""
+    consulted: frozenset[str]
+    """Global variables that it uses in another way than to change their objects."""
 
 
 def digest(data: str | bytes, size: int = 16) -> str:
@@ -94,11 +98,16 @@ def facts_of(code: CodeType) -> Facts:
     paths: set[Path] = set()
     rebound: set[str] = set()
     modified: set[str] = set()
+    consulted: set[str] = set()
+    words = {*code.co_names, *(value for value in code.co_consts if isinstance(value, str))}
     for at, instruction in enumerate(instructions):
         operation, name = instruction.opname, instruction.argval
         if operation in _GLOBAL_LOADS:
             loads = takewhile(lambda one: one.opname in _ATTRIBUTE_LOADS, instructions[at + 1 : at + 8])
             paths.add((name, *(load.argval for load in loads)))
+            following = instructions[at + 1 : at + 3]
+            if not _modifies(following) or following[0].argval in ("pop", "setdefault"):
+                consulted.add(name)
         if operation in ("STORE_GLOBAL", "STORE_DEREF"):
             rebound.add(name)
         elif operation in ("LOAD_GLOBAL", "LOAD_DEREF") and _modifies(instructions[at + 1 : at + 3]):
@@ -107,10 +116,19 @@ def facts_of(code: CodeType) -> Facts:
         paths.update(nested.paths)
         rebound |= nested.rebound
         modified |= nested.modified
+        words |= nested.words
+        consulted |= nested.consulted
     counts = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags & _VARIADIC
     names = code.co_names, code.co_varnames, code.co_freevars
     text = repr((code.co_code, code.co_exceptiontable, counts, names, _constant(code.co_consts)))
     forwards, prepends = _only_forwards(code, instructions), _prepends(code, instructions)
     return Facts(
-        digest(text), tuple(sorted(paths)), frozenset(rebound), frozenset(modified), forwards, prepends
+        digest(text),
+        tuple(sorted(paths)),
+        frozenset(rebound),
+        frozenset(modified),
+        forwards,
+        prepends,
+        frozenset(words),
+        frozenset(consulted),
     )

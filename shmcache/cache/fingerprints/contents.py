@@ -23,11 +23,13 @@ from ...limits import (
     FINGERPRINT_OBJECTS_MAX,
 )
 from .bytecode import digest, facts_of
+from .doubles import is_mock
 from .sources import Namespace, is_application, module_name, package_of, source_of
 
 SCALARS: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, range})
 _DATA_PACKAGES: Final = frozenset({"numpy", "pandas", "pyarrow", "polars", "scipy"})
 _MIXIN_MODULES: Final = frozenset({"abc", "typing", "collections.abc", "contextlib"})
+_NAMESPACES: Final = frozenset({"argparse.Namespace", "optparse.Values", "types.SimpleNamespace"})
 _IMMUTABLE_TYPE_FLAG: Final = 1 << 8
 _TEXT_CHARACTERS_MAX: Final = 100
 
@@ -113,6 +115,10 @@ class Describer:
         """Objects that only their identity can tell from others of their class."""
         self.has_mutable = False
         self.is_truncated = False
+        self.is_oversized = False
+        """An array is opaque only because of its size."""
+        self.modified: set[int] = set()
+        """The addresses of captured objects that their function changes."""
         self._known: dict[int, tuple[object, str]] = {}
         self._depth = self._holders = self._bytes = 0
 
@@ -149,6 +155,7 @@ class Describer:
 
     def remembered(self, value: object) -> str:
         """The text that the value had when it was first seen."""
+        self.modified.add(id(value))
         if id(value) not in self.first_seen:
             return self.text(value)
         if (seen := self.first_seen[id(value)]) is None:
@@ -202,6 +209,8 @@ class Describer:
         code, namespace, attributes = function.__code__, function.__globals__, vars(function)
         if package_of(namespace) == "shmcache" and "__wrapped__" in attributes:
             return self.text(attributes["__wrapped__"])
+        if is_mock(function):
+            return self.text(attributes["mock"])
         name = f"{module_name(namespace.get('__name__'))}.{code.co_qualname}"
         if is_application(namespace, self.package):
             self.definitions.append(function)
@@ -256,6 +265,7 @@ class Describer:
         is_open = (
             wrapped is not None
             or dataclasses.is_dataclass(kind)
+            or (self.opens_holders and class_name(kind) in _NAMESPACES)
             or (self.opens_holders and is_application(namespace_of(kind), self.package))
         )
         definitions, was_truncated = len(self.definitions), self.is_truncated
@@ -289,6 +299,7 @@ class Describer:
             return [*state, frozenset(value)]
         if any(map(is_native, kind.__mro__)):
             if hasattr(kind, "nbytes") and self._bytes + value.nbytes > FINGERPRINT_BYTES_MAX:
+                self.is_oversized = True
                 raise _Opaque
             reduce: Any = copyreg.dispatch_table.get(kind)
             reduced = reduce(value) if reduce else value.__reduce_ex__(4)

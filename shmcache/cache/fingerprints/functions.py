@@ -14,8 +14,10 @@ from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEPTH_MAX
 from .bytecode import digest, facts_of
 from .contents import Describer, class_name, namespace_of, wrapped_by
 from .identities import Numbering, claim, identify
-from .reach import reach_of
-from .sources import Namespace, file_of, is_application, module_name, package_of, source_of
+from .isolation import Doubles
+from .reach import Definition, Reach, reach_of
+from .sources import Namespace, file_of, is_application, is_test_module, module_name, package_of, source_of
+from .watches import Watch, cached_while_current
 
 _real_path: Callable[[str], str] = lru_cache(FINGERPRINT_CACHE_ENTRIES)(os.path.realpath)
 
@@ -56,21 +58,23 @@ def globals_of(function: Any) -> Namespace:
     return namespace_of(inner if isinstance(inner, type) else type(inner))
 
 
-@lru_cache(FINGERPRINT_CACHE_ENTRIES)
-def definition_digest(definition: FunctionType | type, _code: CodeType | None, package: str) -> str:
+@cached_while_current
+def definition_digest(definition: Definition, _code: CodeType | None, package: str) -> tuple[str, Watch]:
     """For a function or class in a call's arguments. `_code`: a notebook may replace a function's code."""
     describer = Describer(package)
     text = describer.text(definition)
     if describer.opaque or describer.is_truncated:
         numbering: Numbering = "random" if describer.is_truncated else "ordinal"
         text += identify(f"{definition.__module__}.{definition.__qualname__}", [definition], numbering).number
-    return digest(text + reach_of(describer.definitions, package, {}))
+    reach = reach_of(describer.definitions, package, {})
+    return digest(text + reach.digest), reach.variables
 
 
 class Resolved(NamedTuple):
     fingerprint: bytes
     captured: str
     """A digest that tells closures and wrappers of one function apart."""
+    reach: Reach
 
 
 class Function:
@@ -102,6 +106,8 @@ class Function:
             self._name += self.code
         self._project = _real_path(file_of(namespace) or os.getcwd()) if has_project else ""
         self._sources = {id(namespace): source_of(namespace)}
+        self._omits, self._module = tuple(omits), module_name(namespace.get("__name__"))
+        self._captured: tuple[str, list[Definition]] | None = None
         self._describer = partial(
             Describer, self.package, root=root, root_omits=omits, opens_holders=opens_holders
         )
@@ -111,8 +117,25 @@ class Function:
         self.origin = f"{self._shape} {self._identity.number}"
         """Equal for functions that were decorated with the same constants and objects."""
 
+    def doubles(self, omits_arguments: bool) -> Doubles:
+        shallow = self._describer(reads_objects=False)
+        shallow.text(self._function)
+        return Doubles(self.package, shallow.objects, not is_test_module(self._module), omits_arguments)
+
     def resolve(self, *, remembers: bool = False) -> Resolved:
-        """`remembers`: all captured objects count with the contents that they had when first seen."""
+        """Captured values are read once, and global variables each time.
+
+        `remembers`: all captured objects count with the contents that they had when first seen.
+        """
+        if self._captured is None:
+            self._captured = self._read_captured(remembers)
+        captured, definitions = self._captured
+        reach = reach_of(definitions, self.package, self._sources, self._omits)
+        code = self.code + reach.digest if self._version is None else f"version {self._version}{reach.values}"
+        fingerprint = fingerprint_of(repr((self._name, code, captured, self._project)))
+        return Resolved(fingerprint, digest(captured, 6), reach)
+
+    def _read_captured(self, remembers: bool) -> tuple[str, list[Definition]]:
         shallow = self._describer(reads_objects=False, reads_variables=False)
         shallow.text(self._function)
         identity = identify(self._name, shallow.objects, self._numbering)
@@ -127,23 +150,18 @@ class Function:
             captured += identify(self._name, shallow.objects, "random").number
         elif describer.opaque or (describer.has_mutable and not claim(identity, captured)):
             captured += f"{self._identity.number} {identity.number}"
-        if self._version is None:
-            code = self.code + reach_of(describer.definitions, self.package, self._sources)
-        else:
-            code = f"version {self._version}"
-        return Resolved(
-            fingerprint_of(repr((self._name, code, captured, self._project))), digest(captured, 6)
-        )
+        return captured, describer.definitions
 
 
-def _of_loader(load: Callable[..., Any], has_project: bool) -> bytes:
-    return Function(load, has_project=has_project, opens_holders=True).resolve(remembers=True).fingerprint
+def _of_loader(load: Callable[..., Any], has_project: bool) -> tuple[bytes, Watch]:
+    resolved = Function(load, has_project=has_project, opens_holders=True).resolve(remembers=True)
+    return resolved.fingerprint, resolved.reach.variables
 
 
-_of_plain_loader = lru_cache(FINGERPRINT_CACHE_ENTRIES)(_of_loader)
+_of_plain_loader = cached_while_current(_of_loader)
 
 
 def loader_fingerprint(load: Callable[..., Any], has_project: bool) -> bytes:
     """For `get_or_compute_many` without a key pattern, where the keys do not say what they hold."""
     is_plain = type(load) is FunctionType and "<" not in load.__qualname__ and not load.__closure__
-    return (_of_plain_loader if is_plain else _of_loader)(load, has_project)
+    return _of_plain_loader(load, has_project) if is_plain else _of_loader(load, has_project)[0]

@@ -1,11 +1,11 @@
-"""The code that a function can reach through global names: helpers, classes and module-level statements."""
+"""The code that a function can reach through global names: helpers, classes, statements and variables."""
 
 import ast
 import contextlib
 import importlib.util
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
@@ -13,10 +13,23 @@ from typing import Any, Final
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEFINITIONS_MAX
 from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
-from .sources import Namespace, Source, file_of, is_application, module_name, paths_in, source_of
+from .doubles import is_mock
+from .sources import (
+    Namespace,
+    Source,
+    cell_with,
+    file_of,
+    is_application,
+    is_program,
+    module_name,
+    package_of,
+    paths_in,
+    source_of,
+)
+from .variables import first_text, is_library_export, read
+from .watches import ABSENT, Variables, Watch, follow_cells, on_expiry, steps_of
 
 Definition = FunctionType | type
-_ABSENT: Final = object()
 _CONTAINERS: Final = (tuple, list, dict, set, frozenset)
 
 
@@ -32,40 +45,94 @@ def _is_literal(statement: ast.stmt) -> bool:
     )
 
 
-class _Reach:
-    def __init__(self, roots: Sequence[Definition], package: str, sources: dict[int, Source | None]) -> None:
-        self._package, self._sources = package, sources
+def _label(namespace: Namespace, name: str) -> str:
+    return f"{module_name(namespace.get('__name__'))}.{name}"
+
+
+def _package(value: Any) -> str:
+    """The top-level package that a module, function, class or object comes from."""
+    if issubclass(type(value), ModuleType):
+        return package_of(vars(value))
+    owner = value if issubclass(type(value), FunctionType | type) else type(value)
+    return str(owner.__module__).partition(".")[0]
+
+
+class Reach:
+    """What some functions and classes refer to, directly or not."""
+
+    def __init__(
+        self,
+        roots: Sequence[Definition],
+        package: str,
+        sources: dict[int, Source | None],
+        omits: Collection[str] = (),
+    ) -> None:
+        """`omits`: variables of a script or notebook whose values do not count."""
+        self.digest = self.values = ""
+        """Of everything; and only of the variables of a script or notebook, or empty if there are none."""
+        self.bindings = Watch()
+        """All variables whose values count."""
+        self.variables = Watch()
+        """Those of them that a script or notebook may assign again."""
+        self.places: list[tuple[Variables, str]] = []
+        """All variables and attributes that the code reads by a global name."""
+        self.words: set[str] = set()
+        """The names and strings in the code."""
+        self.packages: set[str] = set()
+        """Those of the modules and objects that it names."""
+        self.is_reusable = True
+        """False if the contents of a mutable object count."""
+        self._package, self._sources, self._omits = package, sources, omits
         self._describer = Describer(package, reads_objects=False, reads_variables=False)
         self._parts: set[str] = set()
+        self._values: set[str] = set()
         self._visited: set[tuple[int, Path]] = set()
-        self._bindings: list[tuple[Namespace, str, object]] | None = []
-        """The global variables whose values count. None if one is an object, which may change or be large."""
+        self._pending: list[tuple[Namespace, Path]] = []
+        """Variables of a script or notebook. They are read when it is known whether the code writes them."""
+        self._settled: set[tuple[int, Path]] = set()
+        self._rebound: set[tuple[int, str]] = set()
+        self._modified: set[tuple[int, str]] = set()
+        self._consulted: set[tuple[int, str]] = set()
         self._roots = [
             (root.__code__, root.__globals__) if isinstance(root, FunctionType) else root for root in roots
         ]
         """Keeps their addresses, by which the result is cached, from being reused."""
-        queue = self._describer.definitions
+        try:
+            self._walk(roots)
+        except RecursionError:
+            self._add_data(os.urandom(16).hex())
+            self.is_reusable = False
+        self.digest = digest("\n".join(sorted(self._parts)))
+        self.values = digest("\n".join(sorted(self._values))) if self._values else ""
+        del self._describer, self._parts, self._values, self._visited, self._pending, self._settled
+
+    def _walk(self, roots: Sequence[Definition]) -> None:
+        queue, count = self._describer.definitions, 0
         queue += roots
-        for count, definition in enumerate(queue):
-            if count == FINGERPRINT_DEFINITIONS_MAX:
-                break
+        while (has_next := count < min(len(queue), FINGERPRINT_DEFINITIONS_MAX)) or self._pending:
+            if not has_next:
+                self._add_variable(*self._pending.pop())
+                continue
+            definition, count = queue[count], count + 1
             if isinstance(definition, FunctionType):
-                facts = facts_of(definition.__code__)
-                for path in facts.paths:
-                    self._add_global(definition.__globals__, path, path[0] in facts.rebound | facts.modified)
+                self._add_function(definition)
             else:
                 self._add_class(definition)
-        self.digest = digest("\n".join(sorted(self._parts)))
-        del self._describer, self._parts, self._visited
-
-    def is_current(self) -> bool:
-        bindings = self._bindings
-        return bindings is not None and all(names.get(name, _ABSENT) is old for names, name, old in bindings)
 
     def _source(self, namespace: Namespace) -> Source | None:
         if id(namespace) not in self._sources:
             self._sources[id(namespace)] = source_of(namespace)
         return self._sources[id(namespace)]
+
+    def _add_function(self, function: FunctionType) -> None:
+        code, namespace = function.__code__, function.__globals__
+        facts, cells = facts_of(code), {*code.co_cellvars, *code.co_freevars}
+        self.words |= facts.words
+        self._rebound |= {(id(namespace), name) for name in facts.rebound - cells}
+        self._modified |= {(id(namespace), name) for name in facts.modified - cells}
+        self._consulted |= {(id(namespace), name) for name in facts.consulted}
+        for path in facts.paths:
+            self._add_global(namespace, path, path[0] in facts.rebound | facts.modified)
 
     def _add_class(self, kind: type) -> None:
         namespace, label = namespace_of(kind), self._describer.text(kind)
@@ -81,39 +148,53 @@ class _Reach:
                 self._add_global(namespace, path)
 
     def _add_value(self, namespace: Namespace, name: str, label: str) -> None:
-        value = namespace.get(name, _ABSENT)
-        if self._bindings is not None:
-            self._bindings.append((namespace, name, value))
-        if value is not _ABSENT:
+        self.bindings.add(namespace, name)
+        if (value := namespace.get(name, ABSENT)) is not ABSENT:
             self._parts.add(f"{label}={self._describer.text(value)}")
 
     def _add_global(self, namespace: Namespace, path: Path, is_written: bool = False) -> None:
         """`is_written`: the function that reads the variable also changes it."""
-        name, value = path[0], namespace.get(path[0], _ABSENT)
-        is_module = issubclass(type(value), ModuleType)
-        if (visit := (id(namespace), path if is_module else path[:1])) in self._visited:
+        name, value = path[0], namespace.get(path[0], ABSENT)
+        is_module, is_own = (
+            issubclass(type(value), ModuleType),
+            str(type(value).__module__).startswith("shmcache."),
+        )
+        if (id(namespace), path) in self._visited or is_own or name in ("__name__", "__spec__"):
             return
-        self._visited.add(visit)
-        label = f"{module_name(namespace.get('__name__'))}.{name}"
+        self._visited.add((id(namespace), path))
+        self.places += steps_of(namespace, path)
+        self.packages.add(_package(value))
+        label = _label(namespace, name)
         if name == "__file__" and (file := file_of(namespace)):
             # The code may read files next to it, which differ from one directory to another.
             self._parts.add(os.path.realpath(file))
-        elif name in ("__name__", "__spec__") or str(type(value).__module__).startswith("shmcache."):
-            return
+        elif is_mock(value):
+            self.bindings.add(namespace, name)
         elif is_module:
             self._add_value(namespace, name, label)
             if path[1:] and is_application(vars(value), self._package):
                 self._add_global(vars(value), path[1:])
+            if is_program(namespace):
+                self._pending.append((namespace, path))
+        elif is_program(namespace):
+            self._pending.append((namespace, path))
+        elif not self._is_first(namespace, path[:1]):
+            return
         elif source := self._source(namespace):
             self._add_from_source(namespace, source, name, label)
-        elif _is_code(value) or value is _ABSENT or (type(value) in SCALARS and not is_written):
+        elif _is_code(value) or value is ABSENT or (type(value) in SCALARS and not is_written):
             self._add_value(namespace, name, label)
         elif not is_written:
             is_data = type(value) in _CONTAINERS or hasattr(type(value), "__array__")
             self._parts.add(
                 f"{label}={(Describer(self._package) if is_data else self._describer).text(value)}"
             )
-            self._bindings = None
+            self.is_reusable = False
+
+    def _is_first(self, namespace: Namespace, path: Path) -> bool:
+        count = len(self._settled)
+        self._settled.add((id(namespace), path))
+        return len(self._settled) > count
 
     def _add_from_source(self, namespace: Namespace, source: Source, name: str, label: str) -> None:
         index, is_code = source.index, _is_code(namespace.get(name))
@@ -130,25 +211,139 @@ class _Reach:
         elif is_code or all(map(_is_literal, assignments)):
             self._add_value(namespace, name, label)
 
+    # --- scripts and notebooks ----------------------------------------------------------------------
+    def _add_data(self, text: str) -> None:
+        self._parts.add(text)
+        self._values.add(text)
 
-_cache: dict[object, _Reach] = {}
+    def _watch(self, variables: Variables, name: str) -> None:
+        self.bindings.add(variables, name)
+        self.variables.add(variables, name)
+
+    def _add_variable(self, namespace: Namespace, path: Path) -> None:
+        name, source = path[0], self._source(namespace)
+        value, label = namespace.get(name, ABSENT), _label(namespace, name)
+        if name in self._omits:
+            return
+        if (id(namespace), name) in self._rebound:
+            # A counter, or an object that the code creates at its first use.
+            if source:
+                self._add_from_source(namespace, source, name, label)
+            return
+        # `frame.add(1)` looks like a change, and is none.
+        is_modified = (id(namespace), name) in self._modified and not hasattr(type(value), "__array__")
+        if is_modified and (id(namespace), name) not in self._consulted and type(value) in _CONTAINERS:
+            # A log that the code only writes.
+            if source:
+                self._add_from_source(namespace, source, name, label)
+            return
+        if self._is_first(namespace, path[:1]):
+            is_named = _is_code(value) or issubclass(type(value), ModuleType) or value is ABSENT
+            is_assigned = source is None or name in source.index.variables or name in source.index.targets
+            if is_assigned or not is_named:
+                self._watch(namespace, name)
+            if issubclass(type(value), ModuleType):
+                pass
+            elif is_named or (type(value) not in SCALARS and is_library_export(value, self._package)):
+                self._add_code(namespace, source, name)
+            elif type(value) in SCALARS:
+                if source and all(map(_is_literal, source.index.assignments.get(name, ()))):
+                    self._add_from_source(namespace, source, name, label)
+                self._add_data(f"{label}={self._describer.text(value)}")
+            elif not self._add_object(label, value, is_modified):
+                self._add_origin(namespace, source, name)
+        if not is_modified and path[1:]:
+            self._add_attribute(namespace, path)
+
+    def _add_object(self, label: str, value: object, is_modified: bool = False) -> bool:
+        """False if its contents do not say all about it."""
+        if is_modified:
+            self._add_data(
+                f"{label}={self._describer.text(type(value))} {first_text(label, value, self._package)}"
+            )
+            return type(value) in _CONTAINERS
+        reading = read(label, value, self._package)
+        self._add_data(f"{label}={reading.text}")
+        for definition in reading.describer.definitions:
+            self._describer.text(definition)
+        self.is_reusable &= reading.is_opaque
+        return reading.is_complete
+
+    def _add_code(self, namespace: Namespace, source: Source | None, name: str) -> None:
+        """A function or class counts with the objects that it holds, such as a default argument."""
+        value, label = namespace.get(name, ABSENT), _label(namespace, name)
+        if source:
+            self._add_from_source(namespace, source, name, label)
+        self._add_value(namespace, name, label)
+        if value is ABSENT or is_library_export(value, self._package):
+            return
+        shallow = Describer(self._package, reads_objects=False, reads_variables=False)
+        shallow.text(value)
+        held = [one for one in shallow.objects if wrapped_by(one) is None and not is_mock(one)]
+        are_read = [
+            self._add_object(f"{label}:{n}", one, id(one) in shallow.modified) for n, one in enumerate(held)
+        ]
+        if not all(are_read):
+            self._add_origin(namespace, source, name)
+        if issubclass(type(value), type):
+            if source:
+                self._add_statements(namespace, f"{label}:changes", source.index.changes.get(name, ()))
+            elif cell := cell_with(namespace, name):
+                # Pydantic and attrs keep the defaults of fields elsewhere than in the class's attributes.
+                for body in cell.index.classes.get(name, ()):
+                    self._add_statements(namespace, label, body)
+
+    def _add_origin(self, namespace: Namespace, source: Source | None, name: str) -> None:
+        """A connection cannot be read, but the statement that has opened it says where it leads."""
+        label = _label(namespace, name)
+        if source and name in source.index.variables:
+            # A function assigns it, most likely from the command line.
+            self._add_data(f"{label}:{sys.argv[1:]}")
+        if origin := source or cell_with(namespace, name):
+            statements = [*origin.index.assignments.get(name, ()), *origin.index.contexts.get(name, ())]
+            self._values.update(map(ast.dump, statements))
+            self._add_statements(namespace, f"{label}:origin", statements)
+        if source:
+            self._add_from_source(namespace, source, name, label)
+
+    def _add_attribute(self, namespace: Namespace, path: Path) -> None:
+        """`args.rate` counts also if the rest of `args` cannot be read, and a loop may assign it."""
+        root = namespace.get(path[0])
+        if root is sys and path[1] == "argv":
+            self._add_data(f"argv={sys.argv[1:]}")
+        if issubclass(type(root), ModuleType) or is_library_export(root, self._package):
+            return
+        for variables, name in list(steps_of(namespace, path))[1:]:
+            value = variables.get(name, ABSENT)
+            if value is not ABSENT and not hasattr(type(value), "__get__"):
+                self._watch(variables, name)
+            if type(value) in SCALARS:
+                self._add_data(f"{_label(namespace, '.'.join(path))}={self._describer.text(value)}")
 
 
-def reach_of(roots: Sequence[Definition], package: str, sources: dict[int, Source | None]) -> str:
-    """A digest of what these functions and classes refer to.
+_cache: dict[object, Reach] = {}
+on_expiry(_cache.clear)
 
-    `sources`, by the `id` of a module's globals, has files that were read earlier: a file may have changed
+
+def reach_of(
+    roots: Sequence[Definition],
+    package: str,
+    sources: dict[int, Source | None],
+    omits: Collection[str] = (),
+) -> Reach:
+    """`sources`, by the `id` of a module's globals, has files that were read earlier: a file may have changed
     since it was imported. The result is cached for closures that are decorated again in each request.
     """
     addresses = [
         (id(one.__code__), id(one.__globals__)) if isinstance(one, FunctionType) else id(one) for one in roots
     ]
-    key = package, *addresses, *sources.values()
-    if (reach := _cache.get(key)) is None or not reach.is_current():
+    key = package, *addresses, *sources.values(), *omits
+    if (reach := _cache.get(key)) is None or not reach.bindings.is_current():
         if len(_cache) >= FINGERPRINT_CACHE_ENTRIES:
             _cache.clear()
-        try:
-            reach = _cache[key] = _Reach(roots, package, dict(sources))
-        except RecursionError:
-            return os.urandom(16).hex()
-    return reach.digest
+        _cache.pop(key, None)
+        follow_cells()
+        reach = Reach(roots, package, dict(sources), omits)
+        if reach.is_reusable:
+            _cache[key] = reach
+    return reach

@@ -1,7 +1,7 @@
 """Facts about a module's source: whether it belongs to the application, and which statements set a name.
 
-A global variable counts by the statements that set it, not by its value. `RATE = 2` then differs from
-`RATE = 3`, while `STARTED = time.time()` is the same in all processes.
+A global variable of an imported module counts by the statements that set it, not by its value.
+`RATE = 2` then differs from `RATE = 3`, while `STARTED = time.time()` is the same in all processes.
 """
 
 import ast
@@ -53,6 +53,24 @@ def is_application(namespace: Namespace, package: str = "") -> bool:
     return not path.startswith(_STANDARD_LIBRARY)
 
 
+def is_program(namespace: Namespace) -> bool:
+    """Whether these are the globals of the running script, of a notebook or of `exec`."""
+    return module_name(namespace.get("__name__")) == "__main__" or file_of(namespace) is None
+
+
+def is_test(kind: type) -> bool:
+    """Whether a class is defined in a module of tests, by the naming rules of pytest and unittest."""
+    return is_test_module(str(kind.__module__))
+
+
+@lru_cache(FINGERPRINT_SOURCES_MAX)
+def is_test_module(name: str) -> bool:
+    parts = name.split(".")
+    return any(
+        one in ("tests", "conftest") or one.startswith("test_") or one.endswith("_test") for one in parts
+    )
+
+
 def paths_in(node: ast.AST) -> Iterator[Path]:
     """The variables that a statement reads."""
     attributes: list[str] = []
@@ -91,6 +109,10 @@ class Index:
     """By qualified name: the assignments in each definition of the class."""
     variables: set[str] = field(default_factory=set)
     """Names in `global` statements. Their values change while the program runs."""
+    contexts: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
+    """For `with connect(url) as name`: the expression."""
+    targets: set[str] = field(default_factory=set)
+    """Names that an assignment, a loop or a `with` sets."""
 
     def add(self, statement: ast.stmt) -> None:
         match statement:
@@ -103,6 +125,13 @@ class Index:
             case ast.ImportFrom(module=module, names=names, level=level):
                 origin = "." * level + (module or "")
                 self.imports |= {alias.asname or alias.name: (origin, alias.name) for alias in names}
+            case ast.With(items=items):
+                for item in items:
+                    if isinstance(item.optional_vars, ast.Name):
+                        self.contexts[item.optional_vars.id].append(ast.Expr(item.context_expr))
+                        self.targets.add(item.optional_vars.id)
+            case ast.For(target=target):
+                self.targets |= {node.id for node in ast.walk(target) if isinstance(node, ast.Name)}
             case ast.ClassDef():
                 self._add_class(statement, statement.name)
 
@@ -113,6 +142,7 @@ class Index:
             else:
                 table = self.assignments if isinstance(target, ast.Name) else self.changes
                 table[_root(target)].append(statement)
+                self.targets |= {target.id} if isinstance(target, ast.Name) else set()
 
     def _add_class(self, node: ast.ClassDef, name: str) -> None:
         body = list(_statements(node))
@@ -154,6 +184,22 @@ def _read(path: str, _modified_ns: int, _size: int) -> Source:
 @lru_cache(1)
 def _command() -> Source:
     return Source(os.fsencode(sys.orig_argv[sys.orig_argv.index("-c") + 1]))
+
+
+@lru_cache(FINGERPRINT_SOURCES_MAX)
+def _cell(text: str) -> Source:
+    return Source(text.encode("utf-8", "replace"))
+
+
+def cell_with(namespace: Namespace, name: str) -> Source | None:
+    """The last cell in IPython's history that sets this name."""
+    history = namespace.get("_ih")
+    for text in reversed(history) if isinstance(history, list) else ():
+        if isinstance(text, str) and name in text:
+            cell = _cell(text)
+            if name in cell.index.targets or name in cell.index.classes:
+                return cell
+    return None
 
 
 def source_of(namespace: Namespace) -> Source | None:

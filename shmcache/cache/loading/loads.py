@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final
 
+from ..._engine import is_interrupt
 from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
 from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
 from ..arguments import Key, Rules, expiry, listed
@@ -85,6 +86,8 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
     """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
     call, name = _Call(store, _loader_of(store, load), rules), store.state.name(key)
     (entry,) = await store.look([key], [fetched])
+    if rules.refreshes_inline and entry.is_usable(rules.stale_ms):
+        return await _Call(store, hand_over, rules).refreshed(name, entry)
     usable = call.usable({name: entry})
     if hands_over and not usable:
         call = _Call(store, hand_over, rules)
@@ -136,6 +139,7 @@ class _Call:
         self._failure: Failure | None = None
         """Of its own load."""
         self._unstored: set[bytes] = set()
+        self._is_background = False
 
     # --- stale values -------------------------------------------------------------------------------
     def usable(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
@@ -147,7 +151,26 @@ class _Call:
             _Call(self._store, self._loader, self._rules)._refresh(claimed)
         return values
 
+    async def refreshed(self, name: bytes, entry: Entry) -> Any:
+        """The new value if this caller gets the lease of a stale one. Other callers do not wait."""
+        if entry.is_usable():
+            return entry.value
+        loaded: dict[bytes, Any] = {}
+        if self._state.refreshes.claim(name):
+            try:
+                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                    loaded = await self._load_free(leases, {name: entry}, is_refresh=True)
+            except Exception as error:
+                if is_interrupt(error):
+                    raise
+                self._state.warn("a refresh failed; the stale value is kept", error)
+            finally:
+                self._state.refreshes.release(name, 0 if loaded else REFRESH_REST_MS / 1000)
+        self._state.counts["stale"] += not loaded
+        return loaded.get(name, entry.value)
+
     def _refresh(self, entries: Mapping[bytes, Entry]) -> None:
+        self._is_background = True
         refreshes, loaded = self._state.refreshes, {}
         until = time.monotonic() + self._rules.load_timeout_ms / 1000
 
@@ -322,7 +345,7 @@ class _Call:
         """The last arguments of its FILL or SET; None if it is not to be stored."""
         rules = self._rules
         life_ms, fresh_until_ms = rules.none_ttl_ms if value is None else rules.ttl_ms, 0
-        if life_ms == 0:
+        if life_ms == 0 or (rules.may_store and not rules.may_store(self._is_background)):
             self._unstored.add(name)
             return None
         if tags is None:

@@ -1,0 +1,107 @@
+"""Finds the test doubles of this process: mocks, and the patches of `unittest.mock` and pytest.
+
+Neither library lists its active patches, so their patchers are found through the garbage collector.
+"""
+
+import gc
+import sys
+import weakref
+from collections.abc import Iterator
+from types import FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+_MOCK_MODULES: Final = ("unittest.mock", "mock.mock")
+_MONKEYPATCH_MODULE: Final = "_pytest.monkeypatch"
+_YOUNG_GENERATIONS: Final = (0, 1)
+
+
+def may_have_doubles() -> bool:
+    modules = sys.modules
+    return _MONKEYPATCH_MODULE in modules or _MOCK_MODULES[0] in modules or _MOCK_MODULES[1] in modules
+
+
+def is_mock(value: object) -> bool:
+    """Also true for the function that `autospec` makes. It asks the object nothing."""
+    if type(value) is FunctionType:
+        value = vars(value).get("mock")
+    for module in _MOCK_MODULES:
+        if issubclass(type(value), getattr(sys.modules.get(module), "NonCallableMock", ())):
+            return True
+    return False
+
+
+class _Instances:
+    """The live objects of a class. Each holds a reference to the class, so its count reveals new ones."""
+
+    def __init__(self, kind: type) -> None:
+        self._kind = kind
+        self._known: list[weakref.ref[Any]] = []
+        self._other_references = -1
+
+    def __call__(self) -> list[Any]:
+        found = [one for reference in self._known if (one := reference()) is not None]
+        if not self._is_all(found):
+            # A search of the whole heap takes tens of milliseconds.
+            for generation in _YOUNG_GENERATIONS:
+                found = self._among(found + gc.get_objects(generation))
+            if not self._is_all(found):
+                found = self._among(gc.get_referrers(self._kind))
+                self._other_references = sys.getrefcount(self._kind) - len(found)
+            self._known = list(map(weakref.ref, found))
+        return found
+
+    def _is_all(self, found: list[Any]) -> bool:
+        return sys.getrefcount(self._kind) - len(found) == self._other_references
+
+    def _among(self, objects: list[Any]) -> list[Any]:
+        return list({id(one): one for one in objects if type(one) is self._kind}.values())
+
+
+_instances: dict[type, _Instances] = {}
+
+
+def _patchers(module: str, name: str) -> list[Any]:
+    if (kind := getattr(sys.modules.get(module), name, None)) is None:
+        return []
+    if kind not in _instances:
+        _instances[kind] = _Instances(kind)
+    return _instances[kind]()
+
+
+class Patch(NamedTuple):
+    name: object
+    """Of the attribute or the item."""
+    package: str
+    """The top-level package of the module or class that has the attribute."""
+    mark: object
+    """An object that only this activation of the patch has."""
+
+
+def _package(target: Any) -> str:
+    if issubclass(type(target), ModuleType):
+        return str(vars(target).get("__name__")).partition(".")[0]
+    return str((target if issubclass(type(target), type) else type(target)).__module__).partition(".")[0]
+
+
+def _differ(one: object, other: object) -> bool:
+    """`os.environ` returns a new str each time."""
+    return one != other if type(one) is type(other) is str else one is not other
+
+
+def active_patches() -> Iterator[Patch]:
+    for module in _MOCK_MODULES:
+        for state in map(vars, _patchers(module, "_patch")):
+            if (mark := state.get("_exit_stack")) is not None:
+                yield Patch(state.get("attribute"), _package(state.get("target")), mark)
+        for patcher in _patchers(module, "_patch_dict"):
+            # It keeps the original items after its end.
+            if (original := getattr(patcher, "_original", None)) is not None:
+                for name in list(patcher.values):
+                    if _differ(patcher.in_dict.get(name), original.get(name)):
+                        yield Patch(name, "", original)
+    for patcher in _patchers(_MONKEYPATCH_MODULE, "MonkeyPatch"):
+        for entry in list(getattr(patcher, "_setattr", ())):
+            if (package := _package(entry[0])) != "_pytest":
+                yield Patch(entry[1], package, entry)
+        for entry in list(getattr(patcher, "_setitem", ())):
+            yield Patch(entry[1], "", entry)

@@ -1,0 +1,107 @@
+"""Keeps a memoized function's fingerprint current while global variables change and patches come and go."""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from .doubles import may_have_doubles
+from .functions import fingerprint_of
+from .isolation import Doubles, private_key
+from .reach import Reach
+from .watches import Watch
+
+Locator = Callable[..., tuple[str, bytes]]
+"""Takes the function's arguments, and returns the key and the fingerprint of the call."""
+
+
+class Identity(NamedTuple):
+    name: str
+    """The start of the keys."""
+    fingerprint: bytes
+    reach: Reach | None = None
+    """None in a copy from another process, whose fingerprint is fixed."""
+
+
+class _Prepared(NamedTuple):
+    identity: Identity
+    locate: Locator
+    watch: Watch
+    """The other fields are valid while it is current."""
+
+
+class Tracker:
+    """It does not refer to its owner, so a closure of one request is freed without the garbage collector."""
+
+    def __init__(
+        self,
+        resolve: Callable[[], Identity],
+        locator_of: Callable[[str, bytes], Locator],
+        full_name: Callable[[str], bytes],
+        find_doubles: Callable[[], Doubles] | None,
+    ) -> None:
+        """`full_name` adds the cache's prefix to a key."""
+        self._resolve, self._locator_of, self._full_name = resolve, locator_of, full_name
+        self._find_doubles = find_doubles
+        self._prepared: _Prepared | None = None
+        self._doubles: Doubles | None = None
+        """None unless the process has imported a library for mocks."""
+
+    def needs_new_locator(self) -> bool:
+        """Whether a library for mocks was imported after the function's first call."""
+        return self._doubles is None and self._find_doubles is not None and may_have_doubles()
+
+    def locator(self) -> Locator:
+        """The quickest one that notices all changes that count."""
+        if self._find_doubles and self.needs_new_locator():
+            self._doubles, self._prepared = self._find_doubles(), None
+        prepared = self._current()
+        if self._doubles:
+            return self._locate_tested
+        return self._locate_watched if prepared.watch.bindings else prepared.locate
+
+    @property
+    def name(self) -> str:
+        return (self._prepared or self._current()).identity.name
+
+    def fixed(self) -> tuple[str, bytes]:
+        """The name and the fingerprint for a copy of the function."""
+        self.locator()
+        salt = self._salt((), {})
+        name, fingerprint, _ = self._current().identity
+        return (f"{name}.{salt}", fingerprint_of(salt, fingerprint)) if salt else (name, fingerprint)
+
+    def guard(self, args: Any, kwargs: Any) -> Callable[[bool], bool] | None:
+        """For `Rules.may_store`: a patch may begin during a load, and a script goes on during a refresh."""
+        prepared = self._prepared
+        if prepared is None or not (self._doubles or prepared.watch.bindings):
+            return None
+        salt, fingerprint = self._salt(args, kwargs), prepared.identity.fingerprint
+
+        def may_store(is_background: bool) -> bool:
+            if not salt and self._salt(args, kwargs):
+                return False
+            return not is_background or self._current().identity.fingerprint == fingerprint
+
+        return may_store
+
+    def _current(self) -> _Prepared:
+        if (prepared := self._prepared) is None or not prepared.watch.is_current():
+            name, fingerprint, reach = identity = self._resolve()
+            watch = Watch() if reach is None else reach.bindings if self._doubles else reach.variables
+            prepared = self._prepared = _Prepared(identity, self._locator_of(name, fingerprint), watch)
+        return prepared
+
+    def _salt(self, args: Any, kwargs: Any) -> str:
+        """Empty unless the call can reach a test double."""
+        if self._doubles is None or (reach := self._current().identity.reach) is None:
+            return ""
+        return self._doubles.salt(reach, (*args, *kwargs.values()))
+
+    def _locate_watched(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
+        return self._current().locate(*args, **kwargs)
+
+    def _locate_tested(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
+        salt = self._salt(args, kwargs)
+        key, fingerprint = self._current().locate(*args, **kwargs)
+        if salt:
+            return private_key(key, self._full_name(key)), fingerprint_of(salt, fingerprint)
+        return key, fingerprint

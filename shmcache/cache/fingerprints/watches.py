@@ -1,0 +1,96 @@
+"""Notices that a fingerprint is outdated: a variable has another object, or a notebook runs another cell."""
+
+import contextlib
+import sys
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, Final, TypeVar
+
+from ...limits import FINGERPRINT_CACHE_ENTRIES
+from .bytecode import Path
+
+ABSENT: Final = object()
+Variables = Mapping[str, Any]
+"""The globals of a module, or the attributes of an object."""
+
+_Result = TypeVar("_Result")
+_EXPIRED: Final[tuple[Variables, str, object]] = ({}, "", None)
+"""A binding that is never current."""
+
+_watches: "set[weakref.ref[Watch]]" = set()
+_clearers: list[Callable[[], None]] = []
+
+
+class Watch:
+    """Variables and the objects that they had. It keeps these objects alive until it expires."""
+
+    def __init__(self) -> None:
+        self.bindings: list[tuple[Variables, str, object]] = []
+        _watches.add(weakref.ref(self, _watches.discard))
+
+    def add(self, variables: Variables, name: str) -> None:
+        self.bindings.append((variables, name, variables.get(name, ABSENT)))
+
+    def is_current(self) -> bool:
+        for variables, name, old in self.bindings:  # noqa: SIM110 - a generator takes three times as long
+            if variables.get(name, ABSENT) is not old:
+                return False
+        return True
+
+    def expire(self) -> None:
+        self.bindings = [_EXPIRED]
+
+
+def steps_of(namespace: Variables, path: Path) -> Iterator[tuple[Variables, str]]:
+    """Where each name of `config.model.rate` is stored. It evaluates no property and no `__getattr__`."""
+    variables = namespace
+    for name in path:
+        yield variables, name
+        value = variables.get(name, ABSENT)
+        try:
+            variables = (
+                vars(value) if issubclass(type(value), type) else object.__getattribute__(value, "__dict__")
+            )
+        except Exception:
+            return
+        if not isinstance(variables, Mapping):
+            return
+
+
+def on_expiry(clear: Callable[[], None]) -> None:
+    """Register the function that empties a cache of digests."""
+    _clearers.append(clear)
+
+
+def expire_all() -> None:
+    """Any object may have changed, so each fingerprint that has a watch is computed again at its next use."""
+    for reference in list(_watches):
+        if (watch := reference()) is not None and watch.bindings:
+            watch.expire()
+    for clear in _clearers:
+        clear()
+
+
+def follow_cells() -> None:
+    """In IPython and Jupyter, let all watches expire before each cell."""
+    with contextlib.suppress(AttributeError):
+        events = getattr(sys.modules.get("IPython"), "get_ipython")().events  # noqa: B009
+        if expire_all not in events.callbacks["pre_execute"]:
+            events.register("pre_execute", expire_all)
+
+
+def cached_while_current(compute: Callable[..., tuple[_Result, Watch]]) -> Callable[..., _Result]:
+    """Like `lru_cache`, for a function that also returns the watch of its result."""
+    slots = lru_cache(FINGERPRINT_CACHE_ENTRIES)(lambda *arguments: [compute(*arguments)])
+    on_expiry(slots.cache_clear)
+
+    def cached(*arguments: Any) -> _Result:
+        slot = slots(*arguments)
+        result: _Result
+        result, watch = slot[0]
+        if watch.bindings and not watch.is_current():
+            result, _ = slot[0] = compute(*arguments)
+        return result
+
+    return cached

@@ -1,0 +1,247 @@
+"""In scripts and notebooks, a memoized function's global variables count by their values."""
+
+import builtins
+import logging
+import re
+import runpy
+import subprocess
+import sys
+import textwrap
+import threading
+
+import pytest
+from IPython.core.interactiveshell import InteractiveShell
+from traitlets.config import Config
+
+from shmcache.cache.fingerprints import contents
+from tests.support.instance import wait_until
+
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed database")
+
+IMPORTS = """
+import argparse, collections, dataclasses, enum, functools, pathlib, sqlite3, sys, threading, types, typing
+import numpy, pandas, pydantic
+"""
+CLASS = "class Config:\n def __init__(self, rate): self.rate = rate\n def get(self): return self.rate\n"
+PARSER = "parser = argparse.ArgumentParser(); parser.add_argument('--rate', type=int)\n"
+SETTINGS = {
+    "scalar": ("rate = N", "rate"),
+    "instance": (CLASS + "config = Config(N)", "config.get()"),
+    "slots": ("class C:\n __slots__ = ['rate']\nconfig = C(); config.rate = N", "config.rate"),
+    "instance with a lock": (CLASS + "config = Config(N); config.lock = threading.Lock()", "config.get()"),
+    "argparse": (PARSER + "args = parser.parse_args(['--rate', str(N)])", "args.rate"),
+    "argparse with a file": ("args = argparse.Namespace(rate=N, out=sys.stdout)", "vars(args)['rate']"),
+    "dataclass": ("@dataclasses.dataclass\nclass C: rate: int\nconfig = C(N)", "config.rate"),
+    "pydantic": ("class C(pydantic.BaseModel): rate: int\nconfig = C(rate=N)", "config.rate"),
+    "pydantic default": ("class C(pydantic.BaseModel): rate: int = N", "C().rate"),
+    "class attribute": (CLASS + "class C: config = Config(N)", "C.config.get()"),
+    "class attribute set later": ("class C: rate = 0\nC.rate = N", "C().rate"),
+    "enum": ("Level = enum.Enum('Level', 'A B'); level = Level(N)", "level.value"),
+    "path": ("path = pathlib.Path(str(N))", "int(path.name)"),
+    "counter": ("counts = collections.Counter(a=N)", "counts['a']"),
+    "objects in a list": (CLASS + "configs = [Config(N)]", "configs[0].rate"),
+    "array": ("array = numpy.zeros(5000); array[2500] = N", "int(array.sum())"),
+    "frame": ("frame = pandas.DataFrame({'a': [N], 'b': ['text']})", "int(frame.a.sum())"),
+    "frame.add": ("frame = pandas.DataFrame({'a': [N]})", "int(frame.add(0).a.sum())"),
+    "dict that is also written": ("options = {'rate': N}", "options.setdefault('rate', 0)"),
+    "bound method": (CLASS + "get = Config(N).get", "get()"),
+    "partial": (CLASS + "get = functools.partial(Config.get, Config(N))", "get()"),
+    "closure": (CLASS + "get = (lambda config: lambda: config.rate)(Config(N))", "get()"),
+    "helper's default": (CLASS + "def get(config=Config(N)): return config.rate", "get()"),
+    "helper's global": (CLASS + "config = Config(N)\ndef get(): return config.rate", "get()"),
+    "connection": (
+        "db = sqlite3.connect(str(folder / f'{N}.db')); db.execute(f'pragma user_version={N}')",
+        "db.execute('pragma user_version').fetchone()[0]",
+    ),
+}
+
+
+@pytest.fixture
+def kernel(local, tmp_path, monkeypatch):
+    """Starts IPython anew, and returns a function that runs cells and returns the last one's value."""
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
+    monkeypatch.setitem(sys.modules, "__main__", sys.modules["__main__"])
+    original = vars(builtins).copy()
+
+    def started():
+        InteractiveShell.clear_instance()
+        shell = InteractiveShell.instance(config=Config(HistoryManager={"enabled": False}))
+        shell.push({"cache": local, "folder": tmp_path})
+
+        def run(*cells):
+            for cell in cells:
+                (done := shell.run_cell(cell, store_history=True)).raise_error()
+            return done.result
+
+        run(IMPORTS)
+        return run
+
+    yield started
+    InteractiveShell.clear_instance()
+    for name in vars(builtins).keys() - original.keys():
+        delattr(builtins, name)
+
+
+@pytest.fixture
+def script(local, tmp_path, monkeypatch):
+    """Runs a program as `__main__`. Its source is the same each time; `N` comes from the command line."""
+
+    def run(program, number=1):
+        (path := tmp_path / "job.py").write_text(
+            IMPORTS + "N = int(sys.argv[1])\n" + textwrap.dedent(program)
+        )
+        monkeypatch.setattr(sys, "argv", [str(path), str(number)])
+        given = {"cache": local, "folder": tmp_path}
+        return runpy.run_path(str(path), given, "__main__")["result"]
+
+    return run
+
+
+def function(expression, options=""):
+    return f"\n@cache.memoize({options})\ndef f(): return {expression}\n"
+
+
+@pytest.mark.parametrize("name", SETTINGS)
+def test_a_script_hits_only_with_the_same_values(script, name):
+    setup, expression = SETTINGS[name]
+    program = setup + function(expression) + "result = f(), f(), f.cache_info().misses"
+    first, again, changed = script(program, 1), script(program, 1), script(program, 2)
+    assert (first, changed) == ((1, 1, 1), (2, 2, 1))
+    # A second object with a resource is new to this process; a real restart is tested below.
+    assert again == (1, 1, 0) or name in ("connection", "instance with a lock", "argparse with a file")
+
+
+@pytest.mark.parametrize("options", ["", "version=1", "key='k'"])
+def test_a_notebook_notices_each_edited_cell(kernel, options):
+    run = kernel()
+    for name, (setup, expression) in SETTINGS.items():
+        if options and name not in ("scalar", "instance", "frame"):
+            continue
+        run(re.sub(r"\bN\b", "1", setup))
+        assert run(function(expression, options), "f()", "f(), f.cache_info().hits") == (1, 1), name
+        assert run("N = 2", setup, "f()") == 2, name
+
+
+def test_a_notebook_notices_changes_in_place_and_in_loops(kernel):
+    run = kernel()
+    run(CLASS, "config = Config(1); frame = pandas.DataFrame({'a': [10]}); factor = 1")
+    assert run(function("factor * (config.rate + int(frame.a.sum()))"), "f()") == 11
+    assert run("frame.loc[0, 'a'] = 20", "f()") == 21
+    assert run("seen = []\nfor factor in (2, 3): seen.append(f())\nseen") == [42, 63]
+    assert run("seen = []\nfor config.rate in (2, 3): seen.append(f())\nseen") == [66, 69]
+
+
+def test_the_globals_of_arguments_and_loaders_count(kernel):
+    run = kernel()
+    run(
+        CLASS,
+        "config = Config(1)\ndef get(): return config.rate\nclass Model:\n def get(self): return config.rate",
+    )
+    run("def load(ids): return [config.rate for _ in ids]")
+    run("@cache.memoize\ndef call(get): return get()\n@cache.memoize\ndef use(model): return model.get()")
+    results = "call(get), use(Model()), cache.get_or_compute_many([0], load)[0]"
+    assert [run(results), run("config.rate = 2", results)] == [(1, 1, 1), (2, 2, 2)]
+
+
+def test_a_notebook_can_free_a_deleted_variable(kernel):
+    run = kernel()
+    run("import weakref; array = numpy.ones(3); alive = weakref.ref(array)", function("array.size"), "f()")
+    assert run("del array\nalive() is None")
+
+
+def test_logs_counters_and_ignored_variables_do_not_count(script):
+    program = """
+        import time
+        from random import randint, random
+        log, stats, total = [], types.SimpleNamespace(calls=0), 0
+        started = time.time()
+        getattr(log, 'append')(N)
+        @cache.memoize(ignore=["started"])
+        def f(x):
+            global total
+            log.append(x)
+            stats.calls += 1
+            total += 1
+            return x, started, random(), randint(0, 9)
+        result = [f(x) for x in (1, 2, 1, 2)], total
+    """
+    (first, calls), again = script(program, 1), script(program, 2)
+    assert (first[:2], calls, again) == (first[2:], 2, (first, 0))
+
+
+def test_the_command_line_counts_where_it_is_read(script):
+    program = function("int(sys.argv[1])") + "result = f()"
+    assert [script(program, 1), script(program, 2)] == [1, 2]
+
+
+def test_a_variable_that_main_assigns_counts(script):
+    program = (
+        function("args.rate") + "def main():\n global args\n args = argparse.Namespace(rate=N)\n return f()"
+    )
+    assert [script(program + "\nresult = main()", number) for number in (1, 2)] == [1, 2]
+
+
+def test_a_variable_that_is_too_large_is_not_shared(script, monkeypatch, caplog):
+    monkeypatch.setattr(contents, "FINGERPRINT_BYTES_MAX", 100)
+    program = (
+        "large = numpy.full(100, N)" + function("int(large[0])") + "result = f(), f(), f.cache_info().hits"
+    )
+    with caplog.at_level(logging.WARNING, "shmcache"):
+        assert [script(program, 1), script(program, 2)] == [(1, 1, 1), (2, 2, 1)]
+    assert caplog.text.count("__main__.large is too large") == 1
+
+
+def test_a_background_refresh_is_not_stored_under_earlier_values(local):
+    namespace = {"__name__": "__main__", "cache": local, "go": threading.Event(), "rate": 1}
+    exec(function("go.wait(30) and rate", "0.001, stale=60, key='k'"), namespace)
+    namespace["go"].set()
+    assert namespace["f"]() == 1
+    wait_until(lambda: local.get("k") is None)
+    namespace["go"].clear()
+    assert namespace["f"]() == 1
+    namespace["rate"] = 2
+    namespace["go"].set()
+    local.close()
+    namespace["rate"] = 1
+    assert namespace["f"]() == 1
+
+
+@pytest.mark.slow
+def test_a_restarted_jupyter_kernel_hits_only_with_the_same_values(instance, prefix, tmp_path, monkeypatch):
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
+    monkeypatch.setenv("JUPYTER_RUNTIME_DIR", str(tmp_path))
+    monkeypatch.setenv("JUPYTER_PLATFORM_DIRS", "1")
+    from jupyter_client.manager import KernelManager
+
+    def run_all(numbers):
+        cells = [f"{IMPORTS}\nimport shmcache; folder = pathlib.Path({str(tmp_path)!r})"]
+        cells += [f"cache = shmcache.Cache({instance.url!r}, prefix={prefix!r}, timeout=30); seen = []"]
+        for at, (setup, expression) in enumerate(SETTINGS.values()):
+            cells += [
+                f"N = {numbers[at]}",
+                setup,
+                function(expression, f"key='{at}'"),
+                "seen.append((f(), f.cache_info().hits))",
+            ]
+        manager = KernelManager(transport="ipc", ip=str(tmp_path / "k"))
+        manager.start_kernel(stderr=subprocess.DEVNULL)
+        client = manager.client()
+        try:
+            client.start_channels()
+            client.wait_for_ready(60)
+            for cell in cells:
+                reply = client.execute(cell, user_expressions={"seen": "seen"}, reply=True, timeout=60)[
+                    "content"
+                ]
+                assert reply["status"] == "ok", reply
+            return dict(
+                zip(SETTINGS, eval(reply["user_expressions"]["seen"]["data"]["text/plain"]), strict=True)
+            )
+        finally:
+            client.stop_channels()
+            manager.shutdown_kernel(now=True)
+
+    assert run_all([1] * len(SETTINGS)) == dict.fromkeys(SETTINGS, (1, 0))
+    changed = {"instance", "connection"}
+    expected = {name: (2, 0) if name in changed else (1, 1) for name in SETTINGS}
+    assert run_all([number for number, _ in expected.values()]) == expected

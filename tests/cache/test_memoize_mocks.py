@@ -1,0 +1,217 @@
+"""A result that was computed with a test double in reach stays in its process, and ends with the double."""
+
+import asyncio
+import contextlib
+import importlib
+import subprocess
+import sys
+import threading
+import types
+from unittest import mock
+
+import pytest
+
+from tests.support.instance import wait_until
+
+SHOP = """
+import os, time, msgpack, shmcache
+cache = shmcache.Cache({url!r}, prefix={prefix!r}, when_down="raise", timeout=20)
+RATE = int("1")
+OPTIONS = dict(fee=1)
+
+class Database:
+    def query(self):
+        return fetch()
+
+def fetch():
+    return "real"
+
+async def download():
+    return "real"
+
+db = Database()
+
+@cache.memoize(key="price:{{sku}}")
+def price(sku):
+    from colorsys import rgb_to_hls
+    library = msgpack.Packer().pack(1), msgpack.packb(1), rgb_to_hls(0, 0, 0)
+    return repr((db.query(), RATE, OPTIONS["fee"], os.environ.get("SHOP_MODE"), time.gmtime(0)[0], library))
+
+@cache.memoize
+async def page():
+    return await download()
+
+@cache.memoize(ignore=["session"])
+def user(session):
+    return session.query()
+
+class Orders:
+    def __init__(self, session):
+        self.session = session
+
+    @cache.memoize(key="orders")
+    def all(self):
+        return self.load()
+
+    def load(self):
+        return self.session.query()
+
+@cache.memoize(0.001, key="slow", stale=60)
+def slow():
+    wait()
+    return fetch()
+
+wait = lambda: None
+"""
+
+
+class FakeDatabase:
+    def query(self):
+        return "fake"
+
+
+@pytest.fixture
+def shop(instance, prefix, tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(SHOP.format(url=instance.url, prefix=prefix))
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("shop")
+    yield module
+    module.cache.close()
+    del sys.modules["shop"]
+
+
+@contextlib.contextmanager
+def monkeypatched(method, *arguments):
+    with pytest.MonkeyPatch.context() as patcher:
+        getattr(patcher, method)(*arguments)
+        yield
+
+
+@contextlib.contextmanager
+def assigned(target, name, value):
+    old = getattr(target, name)
+    setattr(target, name, value)
+    yield
+    setattr(target, name, old)
+
+
+PATCHES = {
+    "function": lambda shop: mock.patch("shop.fetch", return_value="fake"),
+    "autospec": lambda shop: mock.patch("shop.fetch", autospec=True, return_value="fake"),
+    "object": lambda shop: mock.patch("shop.db", **{"query.return_value": "fake"}),
+    "fake object": lambda shop: mock.patch("shop.db", FakeDatabase()),
+    "attribute": lambda shop: mock.patch.object(shop.db, "query", return_value="fake"),
+    "method": lambda shop: mock.patch.object(shop.Database, "query", autospec=True, return_value="fake"),
+    "multiple": lambda shop: mock.patch.multiple(shop, OPTIONS={"fee": 1}, RATE=2),
+    "dict": lambda shop: mock.patch.dict(shop.OPTIONS, fee=2),
+    "environment": lambda shop: mock.patch.dict("os.environ", SHOP_MODE="fake"),
+    "standard library": lambda shop: mock.patch("time.gmtime", return_value=[1]),
+    "inside a library": lambda shop: mock.patch("msgpack.Packer", **{"return_value.pack.return_value": 1}),
+    "local import": lambda shop: mock.patch("colorsys.rgb_to_hls", return_value="fake"),
+    "monkeypatch function": lambda shop: monkeypatched("setattr", shop, "fetch", lambda: "fake"),
+    "monkeypatch method": lambda shop: monkeypatched("setattr", shop.Database, "query", lambda _: "fake"),
+    "monkeypatch constant": lambda shop: monkeypatched("setattr", "shop.RATE", 2),
+    "monkeypatch setenv": lambda shop: monkeypatched("setenv", "SHOP_MODE", "fake"),
+    "monkeypatch setitem": lambda shop: monkeypatched("setitem", shop.OPTIONS, "fee", 2),
+    "assigned mock": lambda shop: assigned(shop, "db", mock.Mock(**{"query.return_value": "fake"})),
+    "assigned attribute": lambda shop: assigned(shop.db, "query", mock.Mock(return_value="fake")),
+}
+
+
+@pytest.mark.parametrize("is_called_before", [False, True], ids=["first call", "later call"])
+@pytest.mark.parametrize("name", PATCHES)
+def test_a_patched_call_shares_nothing(shop, local, name, is_called_before):
+    real = shop.price.__wrapped__("a")
+    if is_called_before:
+        shop.price("a")
+    with PATCHES[name](shop):
+        assert shop.price("a") == shop.price("a") == shop.price.__wrapped__("a") != real
+        assert shop.price.cache_info().hits == 1
+        assert local.get("price:a") == (real if is_called_before else None)
+    assert (shop.price("a"), local.get("price:a")) == (real, real)
+    assert shop.price.cache_info().hits == 1 + is_called_before
+
+
+def test_each_activation_of_a_patch_has_its_own_results(shop):
+    @mock.patch("shop.fetch")
+    def run(result, fetch):
+        fetch.return_value = result
+        return result in shop.price("a")
+
+    assert run("first") and run("second")
+
+
+def test_an_unrelated_patch_changes_nothing(shop, local, monkeypatch):
+    monkeypatch.setenv("SHOP_OTHER", "1")
+    with mock.patch("shop.download"), mock.patch("os.getlogin"):
+        assert shop.price("a") == local.get("price:a")
+
+
+def test_an_async_mock(shop):
+    with mock.patch("shop.download", return_value="fake") as download:
+        assert (asyncio.run(shop.page()), asyncio.run(shop.page()), download.await_count) == (
+            "fake",
+            "fake",
+            1,
+        )
+    assert asyncio.run(shop.page()) == "real"
+
+
+@pytest.mark.parametrize(
+    "double", [FakeDatabase(), mock.Mock(**{"query.return_value": "fake"})], ids=["fake", "mock"]
+)
+def test_a_double_that_the_key_omits(shop, double):
+    assert [shop.user(session) for session in (double, shop.db, double)] == ["fake", "real", "fake"]
+    assert [shop.Orders(session).all() for session in (double, shop.db)] == ["fake", "real"]
+
+
+def test_a_patch_that_a_method_reaches_through_its_object(shop):
+    with mock.patch("shop.fetch", return_value="fake"):
+        assert shop.user(shop.db) == "fake"
+    with mock.patch.object(shop.Database, "query", return_value="fake"):
+        assert shop.Orders(shop.db).all() == "fake"
+    assert (shop.user(shop.db), shop.Orders(shop.db).all()) == ("real", "real")
+
+
+def test_the_code_under_test_can_invalidate(shop):
+    with mock.patch("shop.fetch", return_value="fake") as fetch:
+        for invalidate in (
+            lambda: shop.cache.delete("price:a"),
+            lambda: shop.price.delete("a"),
+            shop.price.cache_clear,
+        ):
+            shop.price("a")
+            invalidate()
+        shop.price("a")
+    assert fetch.call_count == 4
+
+
+def test_a_patch_that_begins_during_a_refresh(shop, local):
+    go = threading.Event()
+    shop.wait = types.MethodType(threading.Event.wait, go)
+    go.set()
+    assert shop.slow() == "real"
+    wait_until(lambda: local.get("slow") is None)
+    go.clear()
+    assert shop.slow() == "real"
+    with mock.patch("shop.fetch", return_value="fake"):
+        go.set()
+        shop.cache.close()
+    assert shop.slow() == "real"
+
+
+@pytest.mark.slow
+def test_the_running_application_does_not_get_a_mock_s_result(shop, tmp_path):
+    def output(program):
+        return subprocess.check_output(
+            [sys.executable, "-c", f"import shop\n{program}"], cwd=tmp_path, text=True
+        )
+
+    # The mock library is imported after the function's first call.
+    patched = "from unittest import mock\nwith mock.patch('shop.RATE', 777): print(shop.price('b'))"
+    assert "777" in output(f"shop.price('a')\n{patched}")
+    assert "777" not in output("print(shop.price('b'))")
+    with mock.patch.object(shop.Database, "query", return_value="fake"):
+        shop.price("c")
+    assert (shop.price("b"), shop.price.cache_info().hits) == (shop.price.__wrapped__("b"), 1)
+    assert "fake" not in output("print(shop.price('c'))")
