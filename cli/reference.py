@@ -31,6 +31,9 @@ A command finds its instance by a `NAME` argument, `--name` or `--url`, then by 
 instances of the host; `status` also obeys `SHMCACHE_URL`. Options may come before or after arguments, and
 `--url` also before the command. Everything after `--` is an argument.
 
+If the default search chooses among several running instances, commands that read or write keys or channels
+name the chosen one on stderr.
+
 If a running instance has the name of a `stats` subcommand, such as `memory`, then `shmcache stats memory`
 shows that instance, and `shmcache stats memory NAME` is the subcommand.
 """

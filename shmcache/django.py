@@ -43,6 +43,15 @@ def _test_worker() -> int:
     return getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
 
 
+def _is_session(key: object) -> bool:
+    """Whether the key has the prefix of Django's cache sessions, or of a subclass of their store."""
+    store = getattr(sys.modules.get("django.contrib.sessions.backends.cache"), "SessionStore", None)
+    stores = [store] if store and isinstance(key, str) else []
+    for each in stores:
+        stores += each.__subclasses__()
+    return any(isinstance(prefix := each.cache_key_prefix, str) and str(key).startswith(prefix) for each in stores)
+
+
 def _cache_of(location: object, key_prefix: str, options: Mapping[str, Any]) -> BackendCache:
     if not isinstance(location, str | list | tuple | None):
         raise ImproperlyConfigured("shmcache: LOCATION must be shm://NAME, tcp://HOST:PORT, or a list of a cluster's tcp:// addresses")
@@ -150,8 +159,10 @@ class Cache(BaseCache):  # type: ignore[misc]
         return [key for name, key in names.items() if name in dropped]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """During an outage, return False, but raise for a new session: Django would try 10,000 other keys."""
+        add = self._cache.add_or_raise if _is_session(key) else self._cache.add
         with pickle_errors():
-            return self._cache.add(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
+            return add(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         return self._cache.touch(self.make_and_validate_key(key, version), self.get_backend_timeout(timeout))

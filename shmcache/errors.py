@@ -68,7 +68,10 @@ class InstanceNotFound(ShmcacheError):
 
 
 class StartFailed(InstanceNotFound):
-    """An auto-started server failed to start. The message is its last line; `log` is the path of its log."""
+    """An auto-started server failed to start, or /dev/shm is missing or read-only.
+
+    The message is the cause or the server's last line; `log` is the path of its log.
+    """
 
     def __init__(self, message: str, log: str = "") -> None:
         super().__init__(message)

@@ -1,5 +1,6 @@
 """From a URL to a client, or to the control calls that only the command line makes."""
 
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -76,7 +77,22 @@ def open_client(url: str | None, timeout: float) -> Any:
     """A client whose values are bytes; a context manager."""
     import shmcache
 
+    if not url:
+        _note_choice()
     return shmcache.connect(client_url(url), timeout=timeout)
+
+
+def _note_choice() -> None:
+    """Say on stderr which instance a command without an address uses, if others run too."""
+    from shmcache.protocol.shm.directory import listed_instances, named
+    from shmcache.protocol.shm.presence import is_running
+    from shmcache.protocol.shm.search import find_running, own_instance
+
+    running, chosen = list(filter(is_running, listed_instances())), find_running()
+    if chosen in running and len(running) > 1:
+        kind = "the auto-started instance" if chosen == own_instance() else "instance"
+        others = named([name for name in running if name != chosen])
+        print(f"shmcache: using {kind} {chosen!r}; also running: {others} (select one with --name)", file=sys.stderr)
 
 
 def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:

@@ -15,7 +15,7 @@ import psutil
 from shmcache._engine import EngineError
 from shmcache.errors import InstanceNotFound, ShmcacheError
 from shmcache.protocol.shm.directory import Directory
-from shmcache.protocol.shm.regions import opened, owner_of
+from shmcache.protocol.shm.regions import opened, owner_of, shm_fault
 from shmcache.server.supervisor import regions
 from shmcache.server.supervisor.cgroups import allowance
 
@@ -78,6 +78,9 @@ def _remove_ipc_check(uid: int) -> Check:
 
 def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
     """Checks that concern the host. `owners`: the users who have regions."""
+    if fault := shm_fault(to_create=True):
+        finding, _, advice = fault.partition(": ")
+        return [Check("space in /dev/shm", "fail", finding, advice)]
     space = os.statvfs("/dev/shm")
     allowed = allowance()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -13,6 +13,7 @@ from .._engine import MAX_KEY_BYTES
 from ..errors import DataError
 from ..limits import CACHE_TAG_BYTES_MAX, CACHE_TAGS_MAX, CACHE_TTL_S_MAX, LOAD_TIMEOUT_S, LOAD_TIMEOUT_S_MAX
 from .encoding.keys import packed_key
+from .encoding.reserved import TAG
 
 
 class Default(Enum):
@@ -87,7 +88,7 @@ def expiry(life_ms: int | None) -> tuple[Any, ...]:
 def tag_key(tag: Key, prefix: bytes) -> bytes:
     if len(name := key_bytes(tag)) > CACHE_TAG_BYTES_MAX:
         raise DataError(f"a tag can have at most {CACHE_TAG_BYTES_MAX} bytes; {tag!r:.40} has {len(name)}")
-    return prefix + b"tag:" + name
+    return prefix + TAG + name
 
 
 def tag_keys(tags: Tags, prefix: bytes) -> tuple[bytes, ...]:

@@ -76,6 +76,10 @@ class BackendCache(Cache):
         with pickle_errors():
             return set(run(self._threads.set(values.items(), ttl, ())))
 
+    def add_or_raise(self, key: Key, value: Any, ttl: Ttl) -> bool:
+        """`add` for a caller that retries after False: an outage raises."""
+        return run(self._threads.add(key, value, ttl, (), tolerant=False))
+
     def sealed_with(self, keys: list[bytes]) -> "BackendCache":
         """A cache with the same settings, but for `pickle`."""
         return cast(BackendCache, self._made(pickle=keys))

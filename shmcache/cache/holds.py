@@ -31,6 +31,8 @@ from ..limits import (
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
 from .drivers import Driver, run
+from .encoding import reserved
+from .encoding.values import envelope_of
 from .loading.leases import LOAD, new_holder
 from .near import catch_up
 from .replica_sets.acks import is_replicated
@@ -58,6 +60,8 @@ def _owner() -> object:
 
 class _Guard(ABC):
     """For `with` and `async with`. Threads and tasks may share one."""
+
+    _new_holder = staticmethod(new_holder)
 
     def __init__(self, threads: Driver, loops: Driver, name: bytes, timeout: Seconds | None) -> None:
         self._threads, self._loops, self._state = threads, loops, threads.state
@@ -97,7 +101,7 @@ class _Guard(ABC):
 
     async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
         # The first try does not wait, so that a server that is down is told after the cache's timeout.
-        holder, began, wait_ms = new_holder(), time.monotonic(), 0
+        holder, began, wait_ms = self._new_holder(), time.monotonic(), 0
         hold = None
         try:
             while (taken := await self._try(driver, holder, wait_ms)) is None:
@@ -195,8 +199,10 @@ class _AsyncGuard(_Guard):
 class Lock(_Guard):
     """See `Cache.lock`."""
 
+    _new_holder = staticmethod(reserved.new_lock_holder)
+
     def __init__(self, threads: Driver, loops: Driver, name: Key, ttl: Seconds, timeout: Seconds | None) -> None:
-        super().__init__(threads, loops, key_bytes(name, threads.state.prefix + b"lock:"), timeout)
+        super().__init__(threads, loops, key_bytes(name, threads.state.prefix + reserved.LOCK), timeout)
         self._ttl_ms = milliseconds(ttl, "ttl", LOCK_TTL_S_MIN)
 
     @property
@@ -213,11 +219,19 @@ class Lock(_Guard):
             may_hold = await driver.call(*take, wait_ms=wait_ms, needed=True)
         if is_replicated(driver.client):
             token = await confirm_lock(driver, renew, self._ttl_ms) if may_hold else None
+            if token is None and not wait_ms:
+                self._refuse_value(await driver.call("GETSTAMP", self.name, needed=True))
             return None if token is None else (token, LockRenewal(renew, self._ttl_ms))
         found = await driver.call("GETSTAMP", self.name, needed=True)
         if found is None or found[0] != holder:
+            self._refuse_value(found)
             return None
         return found[1], Renewal([renew], self._ttl_ms / 3000)
+
+    def _refuse_value(self, found: tuple[bytes, int] | None) -> None:
+        """Plain text at the lock's key may be another client's token. A value with an envelope is none."""
+        if found is not None and envelope_of(found[0])[1]:
+            raise reserved.collision(self.name[len(self._state.prefix) :])
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder), ("DELEX", self.name, "IFEQ", holder)]

@@ -1,24 +1,16 @@
 """A cache's keys, their number and their remaining TTL. Only envelopes are read, never whole values."""
 
 import math
-import re
 from collections.abc import Sequence
-from typing import Final
 
 from .._engine import MAX_ENVELOPE_BYTES
 from ..errors import WrongType
 from .arguments import Key
+from .encoding.reserved import may_be_reserved
 from .encoding.values import Envelope, envelope_of
 from .outages.outage import UNREACHED
 from .scans import Scan
 from .store import Entry, Store, now_ms
-
-_INTERNAL: Final = {b"tag:": re.compile(b".{8}", re.DOTALL), b"lock:": re.compile(b"[0-9a-f]{24}")}
-"""The keys of tags and locks, by their start and their value."""
-
-
-def _is_internal(key: bytes, data: bytes) -> bool:
-    return any(key.startswith(start) and value.fullmatch(data) for start, value in _INTERNAL.items())
 
 
 async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> dict[bytes, Envelope]:
@@ -31,7 +23,7 @@ async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> d
         if isinstance(data, Exception):
             raise data
         envelope, at = envelope_of(data)
-        if at or not _is_internal(name[len(store.state.prefix) :], data):
+        if at or not may_be_reserved(name[len(store.state.prefix) :], data):
             found[name] = envelope
     tags = list({tag for envelope in found.values() for tag, _ in envelope.tags})
     valid = set(zip(tags, await driver.batch([("GET", tag) for tag in tags], needed=needed), strict=True))

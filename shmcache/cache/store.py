@@ -2,7 +2,6 @@
 
 import contextlib
 import math
-import os
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -14,6 +13,7 @@ from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
 from .drivers import Driver, failed_at, run
+from .encoding import reserved
 from .encoding.values import Envelope, Generations, envelope_of
 from .fingerprints.isolation import private_twins
 from .near import note_sent
@@ -23,7 +23,6 @@ from .replica_sets.sets import tag_names
 from .scans import Scan
 from .state import MISSING, UNSURE
 
-_GENERATION_BYTES: Final = 8
 _OTHER_FINGERPRINT: Final = (
     "a value was computed by other code, with other arguments or in another project, and counts as missing. "
     "This is expected after a code change; otherwise give each function or loader its own key"
@@ -53,6 +52,10 @@ class Store:
     def __init__(self, driver: Driver, fingerprint: bytes | None = None) -> None:
         """`fingerprint` is written with each value. A value with another fingerprint is read as missing."""
         self.driver, self.state, self.fingerprint = driver, driver.state, fingerprint
+        self._reserved = tuple(self.state.prefix + start for start in reserved.STARTS)
+
+    def _key(self, name: bytes) -> bytes:
+        return name[len(self.state.prefix) :]
 
     # --- reading ------------------------------------------------------------------------------------
     async def read(self, names: Sequence[bytes]) -> list[Entry]:
@@ -97,6 +100,8 @@ class Store:
         entries = []
         for name, one, envelope in zip(names, found, envelopes, strict=True):
             value = MISSING
+            if one and name.startswith(self._reserved):
+                reserved.refuse_reserved(self._key(name), one[0])
             if self.fingerprint and envelope.fingerprint not in (None, self.fingerprint):
                 self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
             elif one and standing.issuperset(envelope.tags):
@@ -149,15 +154,26 @@ class Store:
         """Those that the tags have now; a missing tag gets a new one. The tag `lasting` lives FUNCTION_TAG_S longer."""
         if not tags:
             return ()
-        new = [(tag, os.urandom(_GENERATION_BYTES)) for tag in tags]
+        new = [(tag, reserved.new_generation()) for tag in tags]
         commands = [("SET", *pair, "NX", "GET", *expiry(self._with_margin(life_ms))) for pair in new]
         long_ms = None if life_ms is None else life_ms + FUNCTION_TAG_S * 1000
+        commands += [("PTTL", tag) for tag in tags]
         found, _ = await self.driver.persevere(commands + [self.outlast(tag, long_ms if tag == lasting else life_ms) for tag in tags])
         generations = [(tag, own if old is None else old) for (tag, own), old in zip(new, found, strict=False)]
-        for tag, generation in generations:
-            if len(generation) != _GENERATION_BYTES:
-                raise DataError(f"the key {tag!r} holds a value, but keys that begin with tag: are reserved for tags")
+        left = zip(generations, found[len(tags) :], strict=False)
+        if taken := {tag: left_ms for (tag, data), left_ms in left if not reserved.may_be_reserved(self._key(tag), data)}:
+            # `outlast` has prolonged a user's value.
+            await self.driver.each([("PEXPIRE", tag, left_ms) for tag, left_ms in taken.items() if left_ms >= 0])
+            raise reserved.collision(self._key(min(taken)))
         return generations
+
+    async def _spare_reserved(self, names: Iterable[bytes]) -> None:
+        """Raises DataError if a write of these keys would destroy a tag or a lock."""
+        if suspects := [name for name in names if name.startswith(self._reserved)]:
+            found = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in suspects])
+            for name, data in zip(suspects, found, strict=True):
+                if isinstance(data, bytes):
+                    reserved.refuse_reserved(self._key(name), data)
 
     async def stand(self, tags: Generations | None) -> bool:
         """Whether the tags are known to have these generations still."""
@@ -187,8 +203,12 @@ class Store:
 
     # --- writing ------------------------------------------------------------------------------------
     async def encode(self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = ()) -> bytes:
+        is_reserved = name.startswith(self._reserved)
+        if is_reserved and name in dict(tags):
+            raise reserved.collision(self._key(name))
         try:
-            return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
+            data = self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
+            return reserved.as_users(self._key(name), data) if is_reserved else data
         except DataError:
             if self.state.codec.secrets:
                 raise
@@ -200,7 +220,7 @@ class Store:
         """The one command for a value without tags; None if `set` has to store it."""
         state = self.state
         name, life_ms = state.name(key), ttl_ms(ttl, state.ttl_ms)
-        if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending:
+        if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending or name.startswith(self._reserved):
             return None
         try:
             return ("SET", name, state.codec.encode(name, value, 0, (), self.fingerprint), *expiry(life_ms))
@@ -261,6 +281,7 @@ class Store:
             else:
                 standing, ends = await self.generations(keys, life_ms), expiry(life_ms)
                 commands = [("SET", name, await self.encode(name, value, 0, standing), *ends) for name, value in named]
+            await self._spare_reserved(name for name, _ in named)
             results = await self.driver.each(commands)
         except UNREACHED as error:
             results = [error] * len(named)
@@ -269,7 +290,8 @@ class Store:
         self._tolerated(results)
         return [pairs[at][0] for at in failed]
 
-    async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags) -> bool:
+    async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags, *, tolerant: bool = True) -> bool:
+        """Not `tolerant`: an outage raises, whatever `when_down` says."""
         state = self.state
         name, life_ms, keys = state.name(key), ttl_ms(ttl, state.ttl_ms), tag_keys(tags, state.prefix)
         try:
@@ -288,6 +310,8 @@ class Store:
                 if entry.is_usable():
                     return False
         except UNREACHED as error:
+            if not tolerant:
+                raise
             state.tolerate(error)
             return False
 
@@ -358,6 +382,7 @@ class Store:
 
     async def pop(self, key: Key, default: Any) -> Any:
         name = self.state.name(key)
+        await self._spare_reserved([name])
         data = await self.driver.call("GETDEL", name, needed=True)
         (entry,) = await self._entries([name], [None if data is None else (data, 0)], tolerant=True)
         self.state.counts["hits" if (is_found := entry.is_usable()) else "misses"] += 1

@@ -5,6 +5,7 @@ from typing import Any
 from .. import _engine
 from ..errors import DataError
 from .arguments import Key
+from .encoding.reserved import refuse_reserved
 from .encoding.tables import table_in
 from .encoding.values import Envelope, array_in, envelope_of
 from .outages.outage import UNREACHED
@@ -43,12 +44,13 @@ async def _copy(store: Store, name: bytes) -> Any:
     state = store.state
     if (data := await store.driver.call("GET", name)) is None:
         return MISSING
+    refuse_reserved(name[len(state.prefix) :], data)
     envelope, at = envelope_of(data)
     generations = await store.driver.batch([("GET", tag) for tag, _ in envelope.tags])
     if generations != [generation for _, generation in envelope.tags] or not Entry(0, data, envelope).is_usable():
         return MISSING
     if envelope.kind in (_engine.VALUE_MSGPACK, _engine.VALUE_PICKLE):
-        raise DataError(f"view needs an array, an Arrow table, bytes or text, but {name!r:.80} holds another type: use get")
+        raise DataError(f"view needs an array without objects, an Arrow table, bytes or text, but {name!r:.80} holds another type: use get")
     try:
         view = view_of(memoryview(data)[at:], envelope)
     except Exception as error:

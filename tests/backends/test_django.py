@@ -8,6 +8,7 @@ from fractions import Fraction
 import django
 import pytest
 from django.conf import settings
+from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import caches
 from django.core.exceptions import ImproperlyConfigured
 from django.http import Http404, HttpResponse
@@ -16,6 +17,7 @@ from django.urls import path
 from django.views.decorators.cache import cache_page
 
 from shmcache.django import Cache, _shared
+from shmcache.errors import InstanceNotFound
 from tests.support.instance import wait_until
 
 
@@ -135,6 +137,18 @@ def test_a_site_goes_on_without_a_server(instance):
     cache = Cache(f"{instance.url}-gone", {"OPTIONS": {"timeout": 0.1, "MAX_ENTRIES": 5}})
     assert cache.set_many({"key": 1}) == ["key"]
     assert cache.get_or_set("key", lambda: 2) == 2
+
+
+@pytest.mark.parametrize("prefix", [None, "own-sessions:"])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_new_session_fails_at_once_without_a_server(instance, prefix, is_async):
+    location = f"{instance.url}-gone"
+    with override_settings(CACHES={"default": {"BACKEND": "shmcache.django.Cache", "LOCATION": location, "OPTIONS": {"timeout": 0.1}}}):
+        session = (type("Store", (SessionStore,), {"cache_key_prefix": prefix}) if prefix else SessionStore)()
+        with pytest.raises(InstanceNotFound, match="-gone"):
+            asyncio.run(session.acreate()) if is_async else session.create()
+        assert caches["default"].add("key", 1) is False
+        assert caches["default"].get_or_set("key", 2) == 2
 
 
 @pytest.mark.slow

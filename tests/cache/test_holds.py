@@ -49,7 +49,7 @@ def test_a_lock_is_renewed_and_outlives_workers(local, instance, client, prefix)
 
 def test_a_lost_lock_is_told_and_left_to_its_new_holder(local):
     with pytest.raises(LockLost), local.lock("l"):
-        local.set("lock:l", "another")
+        local.client.set(local.lock("l").name, "another")
     assert local["lock:l"] == "another"
     with pytest.raises(KeyError), local.lock("m"):
         local.delete("lock:m")

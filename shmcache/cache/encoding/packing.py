@@ -40,9 +40,8 @@ def _is_numpys(dtype: Any) -> Any:
     return dtype.isbuiltin == 1 or dtype.type.__module__ == "numpy"
 
 
-def is_plain_array(array: Any) -> bool:
-    """Whether the text of its dtype, its shape and its bytes say all about a numpy array."""
-    dtype = array.dtype
+def is_plain_dtype(dtype: Any) -> bool:
+    """Whether its text says all about a dtype."""
     is_known = _is_numpys(dtype) or (dtype.type.__module__ == "ml_dtypes" and dtype.isnative)
     return bool(dtype.kind in "biufcmMSU" and dtype.itemsize and dtype.metadata is None and is_known)
 
@@ -52,18 +51,24 @@ def dtype_text(dtype: Any) -> str:
     return dtype.str if _is_numpys(dtype) else dtype.name  # type: ignore[no-any-return]
 
 
+def dtype_of(text: str) -> Any:
+    import numpy
+
+    if text[0] not in "<>|":
+        # The import registers its dtypes with numpy.
+        import_module("ml_dtypes")
+    return numpy.dtype(text)
+
+
 def flat_array(data: Any, dtype: str) -> Any:
     """An ndarray that uses this buffer. `frombuffer` refuses dtypes with pointers."""
     import numpy
 
-    if dtype[0] not in "<>|":
-        # The import registers its dtypes with numpy.
-        import_module("ml_dtypes")
-    return numpy.frombuffer(data, dtype)
+    return numpy.frombuffer(data, dtype if dtype[0] in "<>|" else dtype_of(dtype))
 
 
 def _array_fields(array: Any) -> Iterable[Any]:
-    if not is_plain_array(array):
+    if not is_plain_dtype(array.dtype):
         raise Unpackable(array)
     return dtype_text(array.dtype), array.tobytes(), *array.shape
 

@@ -1,9 +1,10 @@
-"""`pyarrow.Table` values in Arrow's IPC stream format."""
+"""`pyarrow.Table` values in Arrow's IPC stream format. Structured arrays share their envelope type."""
 
 from typing import Any
 
 from ..._engine import is_interrupt
 from .packing import Unpackable
+from .records import MAGIC, records_in
 
 
 def _storage_type(kind: Any) -> Any:
@@ -34,7 +35,9 @@ def _storage_type(kind: Any) -> Any:
 
 
 def table_in(payload: Any) -> Any:
-    """A table that uses this buffer. Its offsets and indices are checked: Arrow itself trusts them."""
+    """A table or structured array that uses this buffer. Offsets are checked: Arrow itself trusts them."""
+    if (view := memoryview(payload))[: len(MAGIC)].tobytes() == MAGIC:
+        return records_in(view)
     import pyarrow
 
     table = pyarrow.ipc.open_stream(pyarrow.py_buffer(payload)).read_all()

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ... import _engine
 from ...errors import DataError
-from . import packing, pickles
+from . import packing, pickles, records
 from .pickle_keys import REMEDY
 from .tables import table_bytes, table_in
 
@@ -78,7 +78,9 @@ def _payload(value: Any) -> tuple[int, Any, Shape | None]:
             return _engine.VALUE_TEXT, value.encode(), None
     # A program that has such a value has imported its package.
     numpy, pyarrow = sys.modules.get("numpy"), sys.modules.get("pyarrow")
-    if numpy and kind is numpy.ndarray and packing.is_plain_array(value) and value.ndim <= _engine.MAX_DIMENSIONS:
+    if numpy and kind is numpy.ndarray:
+        if not packing.is_plain_dtype(value.dtype) or value.ndim > _engine.MAX_DIMENSIONS:
+            return _engine.VALUE_ARROW, records.records_bytes(value), None
         is_fortran = value.flags.fnc
         flat = value.ravel("F" if is_fortran else "C").view(numpy.uint8)
         return _engine.VALUE_ARRAY, flat, (packing.dtype_text(value.dtype), is_fortran, value.shape)
@@ -164,6 +166,8 @@ class Codec:
                 return packing.unpack(data[at:])
             case _engine.VALUE_ARRAY if envelope.shape:
                 return array_in(payload, envelope.shape).copy("K")
+            case _engine.VALUE_ARROW if data.startswith(records.MAGIC, at):
+                return records.records_in(payload).copy("K")
             case _engine.VALUE_ARROW:
                 return table_in(payload)
             case _engine.VALUE_PICKLE:

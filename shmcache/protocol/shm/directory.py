@@ -79,7 +79,16 @@ from ...errors import InstanceExists, InstanceNotFound, LayoutMismatch, Shmcache
 from ...limits import PREDECESSOR_WAIT_S
 from ..wire.clocks import Offsets, own_offsets
 from .names import directory_name, instance_of, region_name
-from .regions import create_region, is_current, is_locked, mapped, not_permitted, opened, unlink_region
+from .regions import (
+    check_shm,
+    create_region,
+    is_current,
+    is_locked,
+    mapped,
+    not_permitted,
+    opened,
+    unlink_region,
+)
 from .slot_table import SlotTable
 
 DIRECTORY_LAYOUT_VERSION: Final = 2
@@ -260,10 +269,19 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
     return _U32.pack(zlib.crc32(body) ^ (_INVERTED if snapshot.is_sharded else 0)) + body
 
 
+def listed_instances() -> list[str]:
+    """Those that have a directory on this host, running or not."""
+    return sorted(filter(None, map(instance_of, glob.glob("shmcache.*.directory", root_dir=_SHM))))
+
+
+def named(instances: list[str]) -> str:
+    """For a message."""
+    return f"{', '.join(instances[:_NAMED_MAX])}{' ...' if len(instances) > _NAMED_MAX else ''}"
+
+
 def _absence(instance: str) -> str:
     """What to do where there is no such instance."""
-    others = sorted(filter(None, map(instance_of, glob.glob("shmcache.*.directory", root_dir=_SHM))))
-    here = f"; instances on this host: {', '.join(others[:_NAMED_MAX])}{' ...' if len(others) > _NAMED_MAX else ''}" if others else ""
+    here = f"; instances on this host: {named(others)}" if (others := listed_instances()) else ""
     option = "" if instance == "default" else f" --name {instance}"
     own = "" if option else "; `shmcache.Cache()` and `connect(start=True)` start one automatically"
     return f"no instance {instance!r} on this host{here}. `shmcache serve{option}` starts it{own}"
@@ -344,6 +362,7 @@ class Directory:
         """
         name = directory_name(instance)
         if not os.path.exists(f"{_SHM}{name}"):
+            check_shm()
             raise InstanceNotFound(_absence(instance))
         with opened(name, f"no instance {instance!r} on this host") as fd:
             return cls(instance, fd)

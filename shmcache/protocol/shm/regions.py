@@ -23,6 +23,28 @@ _START: Final = struct.Struct("<8sI")
 """All begin with a magic and a layout version."""
 
 
+def shm_fault(*, to_create: bool = False) -> str:
+    """Why /dev/shm cannot be used, and the remedies; empty if it can. Clients write there too."""
+    if not os.path.isdir("/dev/shm"):
+        cause = "is not a directory" if os.path.exists("/dev/shm") else "does not exist"
+    elif os.statvfs("/dev/shm").f_flag & os.ST_RDONLY:
+        cause = "is read-only"
+    elif to_create and not os.access("/dev/shm", os.W_OK | os.X_OK, effective_ids=True):
+        cause = "is not writable by this user"
+    else:
+        return ""
+    return (
+        f"/dev/shm {cause}, and shared memory needs it: mount a tmpfs with mode 1777 there, connect to another "
+        "host with tcp://HOST:PORT, or use memory:// (SHMCACHE_URL=memory://) for a cache inside the process"
+    )
+
+
+def check_shm(*, to_create: bool = False) -> None:
+    """Raises StartFailed, which no cache takes for an outage: waiting does not repair this."""
+    if fault := shm_fault(to_create=to_create):
+        raise StartFailed(fault) from None
+
+
 def open_region(name: str, *, writable: bool = False) -> int:
     """A descriptor of the object. Raises FileNotFoundError, InstanceNotFound if it is another user's."""
     check_local_instances()
@@ -32,13 +54,17 @@ def open_region(name: str, *, writable: bool = False) -> int:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name) from None
     except posix_ipc.PermissionsError:
         raise InstanceNotFound(not_permitted(name)) from None
+    except OSError:
+        check_shm()
+        raise
 
 
 def create_region(name: str, *, gid: int = -1, group_mode: int = 0o640, is_new: bool = False) -> int:
     """A descriptor to write by, of an object that is made if there is none. Members of the group `gid` may use it as `group_mode` says.
 
-    Raises PermissionError; FileExistsError if it must be a new one.
+    Raises PermissionError; FileExistsError if it must be a new one; StartFailed if /dev/shm cannot be used.
     """
+    check_shm(to_create=owner_of(name) is None)
     try:
         fd = int(
             posix_ipc.SharedMemory(name, posix_ipc.O_CREX if is_new else posix_ipc.O_CREAT, mode=0o600).fd

@@ -81,6 +81,17 @@ impl PyFetcher {
         Some(())
     }
 
+    /// Whether a value without an envelope may be that of a tag or lock. `cache/encoding/reserved.py` decides.
+    #[inline]
+    fn may_be_reserved(&self, name: &[u8], value_bytes: usize) -> bool {
+        let key = &name[self.cache.prefix.len()..];
+        match value_bytes {
+            8 => key.starts_with(b"tag:"),
+            24 => key.starts_with(b"lock:"),
+            _ => false,
+        }
+    }
+
     /// None: it is not a plain hit or miss.
     #[inline(always)]
     fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
@@ -112,6 +123,7 @@ impl PyFetcher {
         };
         let data = large.as_ref().map_or_else(|| &small[..length], |large| large.as_bytes());
         let value = match Envelope::read(data) {
+            None if self.may_be_reserved(&name, length) => return Ok(None),
             None => plain_value(py, data),
             Some((envelope, _)) if !envelope::matches(envelope.fingerprint, expected) => return Ok(None),
             Some((envelope, _)) if is_current(reader, &envelope) != Ok(true) => return Ok(None),
@@ -144,19 +156,22 @@ impl PyFetcher {
                     map.read(at, buffer);
                     Ok(())
                 };
-                (claimed, viewers.pin(&shard, map, at, bytes).ok_or_else(|| PyBytes::new_with(py, bytes as usize, copy)))
+                (claimed, bytes as usize, viewers.pin(&shard, map, at, bytes).ok_or_else(|| PyBytes::new_with(py, bytes as usize, copy)))
             })
         });
         let miss = || {
             shard.count(false);
             Ok(Some(self.cache.missing.bind(py).clone()))
         };
-        let (claimed, pinned) = match found {
+        let (claimed, length, pinned) = match found {
             Ok(Some(Some(found))) => found,
             Ok(None) => return miss(),
             _ => return Ok(None),
         };
         let (envelope, at) = Envelope::read(&start[..claimed]).unwrap_or_default();
+        if at == 0 && self.may_be_reserved(&name, length) {
+            return Ok(None);
+        }
         match is_current(reader, &envelope) {
             Ok(true) => {}
             Ok(false) => return miss(),

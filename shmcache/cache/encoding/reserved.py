@@ -1,0 +1,65 @@
+"""Tells the values of tags and locks from a user's value at a key such as `tag:rust`. No I/O.
+
+    key        value of this release                value of earlier releases
+    tag:NAME   ff and 7 random bytes: never UTF-8   8 random bytes
+    lock:NAME  10c4ed and 18 random hex digits      24 random hex digits
+
+A user's value of the same shape gets an envelope. The native reader leaves values of these shapes to Python
+(`may_be_reserved` in `fetcher.rs`). Semaphores are leases, not keys, so they cannot collide.
+"""
+
+import os
+import re
+from typing import Final
+
+from ... import _engine
+from ...errors import DataError
+
+TAG: Final = b"tag:"
+LOCK: Final = b"lock:"
+STARTS: Final = (TAG, LOCK)
+READ_BYTES: Final = 25
+"""So many bytes of a value decide."""
+_GENERATION_BYTES: Final = 8
+_HOLDER_START: Final = b"10c4ed"
+_HOLDER: Final = re.compile(b"[0-9a-f]{24}")
+
+
+def new_generation() -> bytes:
+    return b"\xff" + os.urandom(_GENERATION_BYTES - 1)
+
+
+def new_lock_holder() -> bytes:
+    return _HOLDER_START + os.urandom(9).hex().encode()
+
+
+def may_be_reserved(key: bytes, data: bytes) -> bool:
+    """Whether some release may have written this for a tag or lock. `key` has no prefix."""
+    if key.startswith(TAG):
+        is_plain = len(data) == _GENERATION_BYTES and _engine.read_envelope(data) is None
+        return is_plain and type(_engine.plain_value(data)) is not int
+    return key.startswith(LOCK) and _HOLDER.fullmatch(data) is not None
+
+
+def refuse_reserved(key: bytes, data: bytes) -> None:
+    """Raises DataError for a tag or lock. Text that an earlier release has stored for a user is neither."""
+    if key.startswith(STARTS) and may_be_reserved(key, data):
+        is_tag = key.startswith(TAG)
+        if type(_engine.plain_value(data)) is bytes if is_tag else data.startswith(_HOLDER_START):
+            raise collision(key)
+
+
+def as_users(key: bytes, data: bytes) -> bytes:
+    """A user's encoded value, in a form that no tag or lock has."""
+    if may_be_reserved(key, data):
+        return _engine.write_envelope(_engine.VALUE_TEXT, 0, (), None, None, None) + data
+    return data
+
+
+def collision(key: bytes) -> DataError:
+    text = key.decode("utf-8", "backslashreplace")
+    kind, _, name = text.partition(":")
+    return DataError(
+        f"the key {text!r:.120} is used both for a value and for the {kind} {name!r:.120}: keys that begin "
+        f"with {kind}: are reserved for {kind}s, so give the value another key"
+    )
