@@ -103,9 +103,9 @@ class Cache(BaseCache):
         """Return the seconds until the value expires or becomes stale. See `shmcache.Cache.ttl`."""
         return await remaining_ttl(self._loops, key)
 
-    async def keys(self) -> AsyncIterator[Any]:
-        """Iterate over the keys that have a value, without the prefix, using SCAN."""
-        scan = key_scan(self._loops)
+    async def keys(self, pattern: str | bytes = "*") -> AsyncIterator[Any]:
+        """Iterate over the keys that have a value and match a pattern. See `shmcache.Cache.keys`."""
+        scan = key_scan(self._loops, pattern)
         while not scan.is_done:
             for name in await next_keys(self._loops, scan):
                 yield key_from(name)
@@ -130,6 +130,14 @@ class Cache(BaseCache):
     async def delete_many(self, keys: Iterable[Key]) -> int:
         """Delete keys and return how many existed."""
         return await self._loops.delete_many(keys)
+
+    async def delete_matching(self, pattern: str | bytes) -> int:
+        """Delete the values whose keys match a pattern. See `shmcache.Cache.delete_matching`."""
+        scan, total = key_scan(self._loops, pattern), 0
+        while not scan.is_done:
+            total += await self._loops.delete_next(scan)
+            await asyncio.sleep(0)
+        return total
 
     async def delete_tag(self, *tags: Key) -> None:
         """Invalidate all values that have one of these tags."""

@@ -34,8 +34,8 @@ async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> d
     }
 
 
-def key_scan(store: Store, *, counts: bool = False) -> Scan:
-    return Scan(store.driver, "TYPE", "string", counts=counts)
+def key_scan(store: Store, pattern: str | bytes = "*", *, counts: bool = False) -> Scan:
+    return Scan(store.driver, "TYPE", "string", pattern=pattern, counts=counts)
 
 
 async def next_keys(store: Store, scan: Scan) -> list[bytes]:

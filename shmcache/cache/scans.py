@@ -1,10 +1,12 @@
-"""A scan of the keys that have a cache's prefix."""
+"""A scan of the keys that have a cache's prefix and match a pattern."""
 
 import re
 
-from ..errors import Unavailable
+from ..errors import DataError, Unavailable
 from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
+from .arguments import key_bytes
 from .drivers import Driver
+from .encoding.keys import is_packed
 
 
 class Scan:
@@ -13,10 +15,17 @@ class Scan:
     The client's SCAN follows slots that move, but repeats their keys, so a scan that `counts` restarts.
     """
 
-    def __init__(self, driver: Driver, *options: str, counts: bool = False) -> None:
-        self._driver, self._counts = driver, counts
-        pattern = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", driver.state.prefix) + b"*"
-        self._options = ("MATCH", pattern, "COUNT", CACHE_SCAN_KEYS, *options)
+    def __init__(
+        self, driver: Driver, *options: str, pattern: str | bytes = "*", counts: bool = False
+    ) -> None:
+        """`pattern`: a Redis glob for the keys without their prefix. Raises DataError."""
+        if not isinstance(pattern, str | bytes):
+            raise DataError(f'a pattern must be str or bytes, such as "user:*", not {type(pattern).__name__}')
+        self._driver, self._counts, self._pattern = driver, counts, key_bytes(pattern)
+        self.common_start = driver.state.prefix + re.split(rb"[\\*?\[]", self._pattern)[0]
+        """All names that match begin with it."""
+        escaped = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", driver.state.prefix)
+        self._options = ("MATCH", escaped + self._pattern, "COUNT", CACHE_SCAN_KEYS, *options)
         self._cursor = self._restarts = 0
         self._marks: dict[object, object] = {}
         self.is_done = False
@@ -33,7 +42,9 @@ class Scan:
         cursor, names = await self._driver.call("SCAN", self._cursor, *self._options, needed=True)
         if all(self._marks.setdefault(name, mark) == mark for name, mark in self._present_marks().items()):
             self._cursor, self.is_done = cursor, not cursor
-            return list(names)
+            # The bytes of a tuple or UUID would match a pattern by chance.
+            at = len(self._driver.state.prefix)
+            return [name for name in names if self._pattern == b"*" or not is_packed(name[at:])]
         self._cursor, self._restarts = 0, self._restarts + 1
         if self._restarts > CACHE_SCAN_RESTARTS_MAX:
             raise Unavailable(

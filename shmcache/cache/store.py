@@ -169,11 +169,14 @@ class Store:
 
     async def _spare_reserved(self, names: Iterable[bytes]) -> None:
         """Raises DataError if a write of these keys would destroy a tag or a lock."""
-        if suspects := [name for name in names if name.startswith(self._reserved)]:
-            found = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in suspects])
-            for name, data in zip(suspects, found, strict=True):
-                if isinstance(data, bytes):
-                    reserved.refuse_reserved(self._key(name), data)
+        for name, data in (await self._reserved_starts(names)).items():
+            reserved.refuse_reserved(self._key(name), data)
+
+    async def _reserved_starts(self, names: Iterable[bytes], *, needed: bool = False) -> dict[bytes, bytes]:
+        """The first bytes of the values whose keys begin like those of tags and locks."""
+        suspects = [name for name in names if name.startswith(self._reserved)]
+        found = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in suspects], needed=needed)
+        return {name: data for name, data in zip(suspects, found, strict=True) if isinstance(data, bytes)}
 
     async def stand(self, tags: Generations | None) -> bool:
         """Whether the tags are known to have these generations still."""
@@ -394,6 +397,20 @@ class Store:
     async def delete_many(self, keys: Iterable[Key]) -> int:
         return await self.delete([self.state.name(key) for key in listed(keys, "keys")])
 
+    async def _void_loads(self, scan: Scan) -> None:
+        with contextlib.suppress(CommandFailed):
+            # Keys that are being loaded are not found by SCAN. An older server has neither leases nor this command.
+            await self.driver.call("UNLEASE", scan.common_start, needed=True)
+        await self.driver.catch_up()
+
+    async def delete_next(self, scan: Scan) -> int:
+        """One step of a scan of strings: delete the values, also stale ones, but no tag or lock."""
+        if scan.is_at_start:
+            await self._void_loads(scan)
+        names = await scan.step()
+        starts = await self._reserved_starts(names, needed=True)
+        return await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
+
     async def clear(self) -> None:
         if not self.state.prefix:
             await self.driver.call("FLUSHDB", needed=True)
@@ -401,8 +418,5 @@ class Store:
         scan = Scan(self.driver)
         while not scan.is_done:
             if scan.is_at_start:
-                with contextlib.suppress(CommandFailed):
-                    # Keys that are being loaded are not found by SCAN. An older server has neither leases nor this command.
-                    await self.driver.call("UNLEASE", self.state.prefix, needed=True)
-                await self.driver.catch_up()
+                await self._void_loads(scan)
             await self.driver.batch([("DEL", name) for name in await scan.step()], needed=True)

@@ -137,11 +137,13 @@ class Cache(BaseCache):
         """
         return run(remaining_ttl(self._threads, key))
 
-    def keys(self) -> Iterator[Any]:
-        """Iterate over the keys that have a value, without the prefix, using SCAN. Int keys come
-        back as str. After a failover the scan starts again, and repeats keys.
+    def keys(self, pattern: str | bytes = "*") -> Iterator[Any]:
+        """Iterate over the keys that have a value and match a Redis glob pattern, using SCAN.
+
+        Neither the pattern nor the keys include the prefix. Int keys come back as str. Tuple and UUID keys
+        match only "*". After a failover the scan starts again, and repeats keys.
         """
-        scan = key_scan(self._threads)
+        scan = key_scan(self._threads, pattern)
         while not scan.is_done:
             yield from map(key_from, run(next_keys(self._threads, scan)))
 
@@ -159,6 +161,17 @@ class Cache(BaseCache):
     def delete_many(self, keys: Iterable[Key]) -> int:
         """Delete keys and return how many existed."""
         return run(self._threads.delete_many(keys))
+
+    def delete_matching(self, pattern: str | bytes) -> int:
+        """Delete the values whose keys match a pattern, as for `keys`, and return how many there were.
+
+        It includes stale values and spares tags and locks. It scans the instance and is not atomic. Loads
+        of matching keys that are in progress will not be stored.
+        """
+        scan, total = key_scan(self._threads, pattern), 0
+        while not scan.is_done:
+            total += run(self._threads.delete_next(scan))
+        return total
 
     def delete_tag(self, *tags: Key) -> None:
         """Invalidate all values that have one of these tags, in constant time."""
