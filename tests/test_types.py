@@ -15,7 +15,7 @@ PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))
 
 SKETCHES = {"docs/internals/testing.md"}
 """Its blocks outline calls of the test harness, and are not programs."""
-NOT_YET = {f"docs/guides/{name}.md" for name in ("backends", "cache", "memoize")}
+NOT_YET = {"docs/guides/memoize.md"}
 
 USERS_SETTINGS = """
 [mypy]

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.aio import Client
 from ..limits import LOCK_TTL_S
@@ -53,6 +53,14 @@ class Cache(BaseCache):
         """Return a dict of the keys that were found and their values."""
         return await self._loops.get_many(keys)
 
+    @overload
+    async def get_or_compute(
+        self, key: Key, load: Callable[[], Awaitable[_Value]], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
+    ) -> _Value: ...
+    @overload
+    async def get_or_compute(
+        self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
+    ) -> _Value: ...
     async def get_or_compute(
         self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value:
