@@ -378,6 +378,9 @@ def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=settings.ca or None)
     except OSError as error:
         raise ConfigError(f"etcd_ca: {settings.ca} is not a readable PEM certificate: {error}") from None
+    # Python 3.13 sets it, and then refuses certificates that etcd and earlier Pythons accept, such as
+    # those without an authority key identifier. The chain and the host name are verified all the same.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if settings.cert:
         try:
             # An empty password, or OpenSSL would prompt for that of an encrypted key.

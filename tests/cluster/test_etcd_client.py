@@ -4,6 +4,7 @@ import contextlib
 import datetime
 import ipaddress
 import signal
+import ssl
 import subprocess
 
 import pytest
@@ -138,6 +139,23 @@ def test_a_renewed_certificate_is_used(tmp_path):
             # A renewal that has replaced only one file so far.
             (tmp_path / "node.key").write_text("")
             assert client.read(SETTLE_S) == {}
+
+
+def test_certificates_need_not_pass_the_strict_checks_of_python_3_13(tmp_path, monkeypatch):
+    def strict_context(**arguments):
+        context = create(**arguments)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    create = ssl.create_default_context
+    monkeypatch.setattr(ssl, "create_default_context", strict_context)
+    (tmp_path / "other").mkdir()
+    authority, other = Authority(tmp_path), Authority(tmp_path / "other")
+    cert, key = authority.issue("node", Usage.CLIENT_AUTH)
+    with authority.etcd(Usage.SERVER_AUTH, Usage.CLIENT_AUTH) as etcd:
+        etcd.wait_ready(ca=authority.file, cert=cert, key=key)
+        with contextlib.closing(etcd.client("/", ca=other.file, cert=cert, key=key)) as client:
+            assert "certificate verify failed" in error_of(client)
 
 
 def test_a_server_certificate_without_client_auth_is_named(tmp_path):

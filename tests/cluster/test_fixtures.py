@@ -5,11 +5,11 @@ The fixtures are of node s0a, the primary of s0 with two workers, after slots 0-
 
 import contextlib
 import json
-import os
 import zlib
 from pathlib import Path
 
 from shmcache.cluster.registry import Registry
+from shmcache.protocol.connections.kernel import memfd_create
 from shmcache.protocol.shm.cluster import ClusterRegion
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.wire.slot_owners import SlotOwners, mask_of
@@ -20,7 +20,7 @@ PRIMARY, STANDBY = "s0a.b95e975c10efdf12", "s0b.2d5a81ccc794c8aa"
 
 
 def opened(kind, name):
-    with open(os.memfd_create(name), "wb") as file:
+    with open(memfd_create(name), "wb") as file:
         file.write(zlib.decompress((FIXTURES / name).read_bytes()))
         file.flush()
         return kind("fixture", file.fileno())

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from shmcache import _engine
+from shmcache.protocol.connections.kernel import memfd_create
 
 PAGE_BYTES = 4096
 WORD_BYTES = 8
@@ -28,7 +29,7 @@ class Regions:
 
     @staticmethod
     def anonymous() -> "Regions":
-        return Regions(*(os.memfd_create(f"shmcache-test-{name}") for name in ("data", "hints", "log")))
+        return Regions(*(memfd_create(f"shmcache-test-{name}") for name in ("data", "hints", "log")))
 
     def create(self, memory_bytes: int = 4 << 20, **options: Any) -> _engine.Owner:
         options = {"log_bytes": 1 << 20, "capacity_bytes": memory_bytes, **options}

@@ -9,6 +9,7 @@ from typing import Any
 import msgpack
 
 from shmcache import _engine
+from shmcache.protocol.connections.kernel import memfd_create
 
 MEMORY_BYTES = 16 << 20
 ONE_SHARD = bytes(2 * _engine.SLOT_COUNT)
@@ -38,7 +39,7 @@ class Regions:
 
 
 def new_regions() -> Regions:
-    return Regions(*(os.memfd_create(f"shmcache-test-{part}") for part in ("data", "hints", "log")))
+    return Regions(*(memfd_create(f"shmcache-test-{part}") for part in ("data", "hints", "log")))
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from shmcache._engine import EngineError, Pages
+from shmcache.protocol.connections.kernel import memfd_create
 from shmcache.protocol.shm import cluster, persistence, replication
 from shmcache.protocol.shm.names import cluster_name, persistence_name, replication_name
 from shmcache.protocol.shm.regions import unlink_region
@@ -49,7 +50,7 @@ def test_python_has_no_other_way_to_write_shared_memory(pattern):
 
 @pytest.fixture
 def descriptor() -> Iterator[int]:
-    fd = os.memfd_create("shmcache-test-words")
+    fd = memfd_create("shmcache-test-words")
     os.write(fd, bytes(range(27)))
     yield fd
     os.close(fd)

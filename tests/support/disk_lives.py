@@ -20,6 +20,7 @@ from typing import Any
 from shmcache import _engine
 from shmcache.persistence.files import OS_FILES, Files
 from shmcache.persistence.recovery import NOWHERE, close_open_segments, find_restore, load, prepare_folder
+from shmcache.protocol.connections.kernel import memfd_create
 from shmcache.protocol.shm import persistence
 from shmcache.protocol.shm.persistence import PersistenceRegion, Row, State, Word
 from tests.engine.regions import new_regions
@@ -110,7 +111,7 @@ class Shards:
 
 def new_region(shards: int) -> PersistenceRegion:
     """A persistence region in anonymous memory."""
-    fd = os.memfd_create("shmcache-test-persistence")
+    fd = memfd_create("shmcache-test-persistence")
     os.ftruncate(fd, persistence._BYTES)
     os.pwrite(fd, persistence._HEADER.pack(persistence._MAGIC, persistence.PERSISTENCE_LAYOUT_VERSION, shards), 0)
     region = PersistenceRegion("test", fd, writable=True)
