@@ -17,7 +17,7 @@ import shmcache.django
 from shmcache._engine import key_slot
 from shmcache.cache.state import MISSING, UNSURE
 from shmcache.cachelib import ShmCache
-from shmcache.errors import CacheTimeout, Unavailable
+from shmcache.errors import CacheTimeout, ConfigError, DataError, Unavailable
 from shmcache.limits import NEAR_STALE_S_MAX, PERMIT_CLUSTER_MS
 from tests.cluster.test_cache import stopped
 from tests.support.instance import wait_until
@@ -119,6 +119,33 @@ def test_a_tag_of_either_set_invalidates_values_of_both(caches, way):
         for cache, key in itertools.product((here, there), keys):
             assert cache.get(key) is cache.view(key) is cache.ttl(key) is None
         assert len(there) == 0
+
+
+def test_patterns_and_collisions_in_both_sets(caches, way):
+    here, there = caches.pair(way)
+    keys, tags = caches.names(), caches.names("tag:")
+    here.set_many(dict.fromkeys([*keys, "other"], 1), tags=tags)
+    for tag in tags:
+        with pytest.raises(DataError, match="for the tag"):
+            there.get(f"tag:{tag}")
+    assert sorted(there.keys("n*")) == sorted(keys)
+    assert (there.delete_matching("[nt]*"), list(here.keys())) == (2, ["other"])
+    for name in caches.names("lock:"):
+        here.set(f"lock:{name}", [])
+        with pytest.raises(DataError, match="for the lock"):
+            there.lock(name, timeout=1).acquire()
+
+
+def test_check_reads_the_policy_of_each_set(caches, way):
+    cache = caches.at(caches.url("s0", way), pickle="key")
+    cache.check()
+    with shmcache.connect(caches.url("s1", "tcp") + "?direct=true") as other:
+        other.config_set("maxmemory-policy", "noeviction")
+        try:
+            with pytest.raises(ConfigError, match="noeviction"):
+                cache.check()
+        finally:
+            other.config_set("maxmemory-policy", "allkeys-density")
 
 
 def test_shared_memory_answers_only_for_its_own_set(caches):
