@@ -31,6 +31,7 @@ nav:
   - Python:
       - guides/cache.md
       - guides/memoize.md
+      - guides/notebooks.md
       - guides/locks.md
       - guides/views.md
       - guides/near-cache.md

@@ -15,13 +15,16 @@ PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))
 
 SKETCHES = {"docs/internals/testing.md"}
 """Its blocks outline calls of the test harness, and are not programs."""
-NOT_YET = {"docs/guides/memoize.md"}
 
 USERS_SETTINGS = """
 [mypy]
 strict = True
 # redis-py has no annotations for Sentinel.
 untyped_calls_exclude = redis.sentinel
+
+[mypy-pandas.*]
+# Its annotations are a separate package.
+ignore_missing_imports = True
 """
 
 
@@ -50,7 +53,7 @@ def test_the_examples_pass_strict_mypy(tmp_path: Path):
     """Outside the checkout, mypy treats the package as installed, and reads it only if it has `py.typed`."""
     for page in PAGES:
         name = page.relative_to(ROOT).as_posix()
-        if name not in SKETCHES | NOT_YET and (program := program_of(page)):
+        if name not in SKETCHES and (program := program_of(page)):
             module = name.removesuffix(".md").replace("/", "_").replace("-", "_")
             (tmp_path / f"{module}.py").write_text(program)
     for path in PROGRAMS:

@@ -6,7 +6,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.aio import Client
 from ..limits import LOCK_TTL_S
-from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
+from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl, TtlOf
 from .base import BaseCache
 from .checks import check
 from .encoding.keys import key_from
@@ -55,14 +55,14 @@ class Cache(BaseCache):
 
     @overload
     async def get_or_compute(
-        self, key: Key, load: Callable[[], Awaitable[_Value]], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
+        self, key: Key, load: Callable[[], Awaitable[_Value]], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value: ...
     @overload
     async def get_or_compute(
-        self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
+        self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value: ...
     async def get_or_compute(
-        self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]
+        self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value:
         """Return the value, or load it with stampede protection. See `shmcache.Cache.get_or_compute`."""
         value: _Value = self._state.fetch(key)
@@ -76,7 +76,7 @@ class Cache(BaseCache):
         load_many: Callable[[list[_Argument]], Any],
         *,
         key: str = "{}",
-        ttl: Ttl = DEFAULT,
+        ttl: Ttl | TtlOf[Any] = DEFAULT,
         **how: Unpack[LoadOptions],
     ) -> dict[_Argument, Any]:
         """Return a dict with a value for each argument. See `shmcache.Cache.get_or_compute_many`."""

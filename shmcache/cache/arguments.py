@@ -2,11 +2,12 @@
 
 import math
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import Enum
+from functools import partial
 from numbers import Integral, Real
-from typing import Any, Final, TypedDict
+from typing import Any, Final, TypedDict, TypeVar
 from uuid import UUID
 
 from .._engine import MAX_KEY_BYTES
@@ -26,10 +27,13 @@ class Default(Enum):
 
 
 DEFAULT: Final = Default.DEFAULT
+_Value = TypeVar("_Value")
 
 Key = str | bytes | int | UUID | tuple[Any, ...]
 Seconds = float | timedelta
 Ttl = Seconds | Default | None
+TtlOf = Callable[[_Value], Ttl]
+"""Takes the result of a load."""
 Tags = Iterable[Key]
 
 
@@ -100,6 +104,12 @@ def tag_keys(tags: Tags, prefix: bytes) -> tuple[bytes, ...]:
     return keys
 
 
+def _life_ms(function: TtlOf[Any], default_ms: int | None, none_ms: int | Default | None, value: object) -> int | None:
+    if value is None and none_ms is not DEFAULT:
+        return none_ms
+    return ttl_ms(function(value), default_ms, "the result of the ttl function")
+
+
 @dataclass(frozen=True, slots=True)
 class Rules:
     """How a value is loaded and kept."""
@@ -115,6 +125,8 @@ class Rules:
     """Called after a load, with whether it ran in the background. False: the value is not stored."""
     refreshes_inline: bool = False
     """The load uses objects that end with the call, so the caller itself refreshes a stale value."""
+    ttl_of: Callable[[Any], int | None] | None = None
+    """Gives each value its TTL in milliseconds. `ttl_ms` is then 0."""
 
     def __setstate__(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
@@ -132,6 +144,18 @@ class Rules:
             tag_keys(options.get("tags", ()), prefix),
             milliseconds(options.get("load_timeout", LOAD_TIMEOUT_S), "load_timeout", 0.001, LOAD_TIMEOUT_S_MAX),
         )
+
+    @classmethod
+    def by_result(cls, function: TtlOf[Any], default_ms: int | None, options: LoadOptions, prefix: bytes) -> "Rules":
+        """For a `ttl` that is a function. It gets None too, unless there is a `none_ttl`."""
+        rules = cls.of(0, options, prefix)
+        has_none_ttl = options.get("none_ttl", DEFAULT) is not DEFAULT
+        return replace(rules, ttl_of=partial(_life_ms, function, default_ms, rules.none_ttl_ms if has_none_ttl else DEFAULT))
+
+    def life_ms(self, value: object) -> int | None:
+        if self.ttl_of:
+            return self.ttl_of(value)
+        return self.none_ttl_ms if value is None else self.ttl_ms
 
     @property
     def longest_ms(self) -> int | None:

@@ -7,7 +7,7 @@ from typing import Any, Literal, Unpack, overload
 from ..client.routing.url import OPTIONS, Url, given_url
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
-from .arguments import DEFAULT, Seconds, Ttl
+from .arguments import DEFAULT, Seconds, Ttl, TtlOf
 from .drivers import LoopDriver, ThreadDriver
 from .encoding.pickle_keys import Keys
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result, memoized
@@ -69,23 +69,33 @@ class BaseCache:
         return f"<shmcache cache of {address}, prefix {self._state.prefix!r}>"
 
     @overload
-    def memoize(self, ttl: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]: ...
+    def memoize(
+        self, function: Callable[Parameters, Result], /, *, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None,
+        **how: Unpack[MemoizeOptions]
+    ) -> Memoized[Parameters, Result]: ...
     @overload
-    def memoize(self, ttl: Ttl = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
-    def memoize(self, ttl: Any = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
+    def memoize(self, ttl: Ttl, /, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+    @overload
+    def memoize(self, /, *, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+    def memoize(
+        self, ttl_or_function: Any = DEFAULT, /, *, ttl: Any = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]
+    ) -> Any:
         """Decorate a function or coroutine function to cache its results (docs/guides/memoize.md).
 
         The decorated function has the methods of `Memoized`. `ttl`, `stale`, `none_ttl` and `load_timeout`
-        are those of `get_or_compute`.
+        are those of `get_or_compute`. A `ttl` that is a function of the result must be passed by keyword.
 
         * `key`: a pattern over the parameters, such as "price:{sku}", or a function of the same arguments.
         * `tags`: patterns of the same form.
         * `ignore`: names or positions of arguments that do not affect the result.
         * `version`: results stay valid until this changes, instead of until the code changes.
+        * `hash_key`: replace the arguments in the key by a digest, so that monitoring does not show them.
         """
-        if callable(ttl):
-            return memoized(self, DEFAULT, key, how, ttl)
-        return partial(memoized, self, ttl, key, how)
+        if callable(ttl_or_function) or isinstance(ttl_or_function, classmethod | property):
+            return memoized(self, ttl, key, how, ttl_or_function)
+        if ttl is not DEFAULT and ttl_or_function is not DEFAULT:
+            raise TypeError("memoize() got multiple values for argument 'ttl'")
+        return partial(memoized, self, ttl_or_function if ttl is DEFAULT else ttl, key, how)
 
     def stats(self) -> dict[str, int]:
         """Return this object's counters: `hits`, `misses`, `loads`, `waits`, `stale`, `refused` and

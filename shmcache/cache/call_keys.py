@@ -129,9 +129,13 @@ class _KeyPickler(pickle.Pickler):
 class Speller:
     """Writes the arguments of one function as text."""
 
-    def __init__(self, package: str = "", sentinels: Mapping[str, object] | None = None) -> None:
-        """`package`: see `Describer`. `sentinels`: plain `object()`s by their variable names."""
-        self.package, self._sentinels = package, sentinels or {}
+    def __init__(
+        self, package: str = "", sentinels: Mapping[str, object] | None = None, example: str = ""
+    ) -> None:
+        """`package`: see `Describer`. `sentinels`: plain `object()`s by their variable names. `example`: a
+        key pattern for error messages.
+        """
+        self.package, self._sentinels, self._example = package, sentinels or {}, example
 
     def arguments(self, arguments: Arguments, details: Details) -> str:
         try:
@@ -216,8 +220,9 @@ class Speller:
             if not isinstance(error, RecursionError) and is_interrupt(error):
                 raise
             raise DataError(
-                f'a {type(value).__qualname__} cannot be part of a key: pass key="name:{{argument}}" or '
-                'ignore=["argument"]'
+                f"a {type(value).__qualname__} cannot be part of a key: name its parameter in ignore=[...] "
+                "if it does not affect the result. Otherwise pass a key with all parameters, and replace "
+                f'this one by an attribute that identifies it: key="{self._example}"'
             ) from error
         return file.getvalue()
 

@@ -9,6 +9,19 @@ from typing import Any, Final, NamedTuple
 from ..errors import DataError
 
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]{6,}[>,;]")
+_ELISION: Final = re.compile(
+    r"\.\.\.|…|xxxx|\b(secret|hidden|masked|filtered)\b|^<\w+>$|^\w+\(\)$", re.IGNORECASE
+)
+
+
+def has_mask(text: str) -> bool:
+    """Whether it contains a placeholder for a secret. A regular expression would slow down hits."""
+    return "***" in text or (not text.isascii() and "•••" in text) or "edacted" in text or "REDACTED" in text
+
+
+def hides_value(value: object, text: str) -> bool:
+    """Whether an object's text is likely to be the same for other values, as that of a `SecretStr` is."""
+    return bool(hasattr(type(value), "get_secret_value") or has_mask(text) or _ELISION.search(text))
 
 
 def refuse_address(text: str, origin: object) -> None:

@@ -4,19 +4,24 @@ This runs in every hit, so the usual cases are compiled into one function with t
 """
 
 import dataclasses
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Mapping
 from datetime import datetime
+from enum import Enum
 from functools import lru_cache
 from typing import Any, Final
 
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_ARGUMENT_CHARACTERS_MAX
-from .call_keys import SIMPLE, SIMPLE_ZONES, Arguments, Details, Speller
+from .call_keys import SIMPLE, SIMPLE_ZONES, Arguments, Details, Speller, is_plain_data
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import definition_digest, fingerprint_of
 from .fingerprints.tracking import Locator
 from .fingerprints.watches import on_expiry
-from .key_patterns import Pattern, refuse_address
+from .key_patterns import Pattern, has_mask, hides_value, refuse_address
 from .signatures import Signature
+
+Warn = Callable[[str, object, float], None]
+"""`State.warn`."""
 
 _CONTAINERS: Final = (tuple, list, dict, set, frozenset)
 _NAMES: Final = {"simple": SIMPLE, "type": type, "len": len, "repr": repr}
@@ -31,7 +36,9 @@ def _owner(first: object) -> type:
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
 def _abbreviates(kind: type) -> bool:
     """Whether the text of its objects may leave out or round some of their data."""
-    is_record = dataclasses.is_dataclass(kind) and kind.__str__ is object.__str__
+    printer = next(base for base in kind.__mro__ if "__str__" in vars(base))
+    has_fields = dataclasses.is_dataclass(kind) or hasattr(kind, "__attrs_attrs__")
+    is_record = (has_fields and printer is object) or str(printer.__module__).startswith("pydantic.main")
     is_array = hasattr(kind, "__array__") or hasattr(kind, "__arrow_c_stream__")
     return is_record or is_array or kind in _CONTAINERS
 
@@ -46,11 +53,29 @@ def _refined(fingerprint: bytes, package: str, *details: Any) -> bytes:
 on_expiry(_refined.cache_clear)
 
 
-def locator_of(signature: Signature, name: str, fingerprint: bytes, *, is_lenient: bool) -> Locator:
+def locator_of(
+    signature: Signature, name: str, fingerprint: bytes, *, is_lenient: bool, warn: Warn
+) -> Locator:
     """`name` starts the keys. `is_lenient`: a wrapper may take other arguments than its signature shows."""
     if signature.ignored:
         fingerprint = fingerprint_of(repr(sorted(map(str, signature.ignored))), fingerprint)
-    builder = _Builder(signature, name, fingerprint)
+    locate = _plain_locator(signature, _Builder(signature, name, fingerprint, warn), is_lenient)
+    if not signature.hashes_key:
+        return locate
+    start = name
+    if isinstance(signature.key, str):
+        pattern = signature.pattern(signature.key)
+        start = pattern.fields[0].before if pattern.fields else ""
+
+    def locate_hashed(*args: Any, **kwargs: Any) -> tuple[str, bytes]:
+        key, refined = locate(*args, **kwargs)
+        # Closures of one function differ in `name`, and must agree on the rest.
+        return f"{start}#{digest(key.removeprefix(start))}", refined
+
+    return locate_hashed
+
+
+def _plain_locator(signature: Signature, builder: "_Builder", is_lenient: bool) -> Locator:
     if callable(signature.key):
         return builder.by_function(signature.key)
     if signature.key is not None:
@@ -61,10 +86,31 @@ def locator_of(signature: Signature, name: str, fingerprint: bytes, *, is_lenien
 
 
 class _Builder:
-    def __init__(self, signature: Signature, name: str, fingerprint: bytes) -> None:
+    def __init__(self, signature: Signature, name: str, fingerprint: bytes, warn: Warn) -> None:
+        self._warn = warn
         self._signature, self._name, self._fingerprint = signature, name, fingerprint
         self._parameters, self._package = list(signature.signature.parameters.values()), signature.package
-        self._speller = Speller(signature.package, signature.sentinels)
+        self._speller = Speller(signature.package, signature.sentinels, signature.example_key)
+
+    def _hidden(self, value: object) -> str:
+        """A digest of a value that its key does not show. The key stays, for `cache.delete`."""
+        self._warn(
+            "a key hides the value of an argument, so calls with different values overwrite each other's "
+            "results. Leave out `key`, or use the revealed value with hash_key=True",
+            self._signature.qualified_name,
+            math.inf,
+        )
+        return digest(self._speller.described(value))
+
+    def _for_text(self, key: str, args: Arguments, kwargs: Mapping[str, Any]) -> bytes:
+        """The fingerprint for a key of which it is unknown which argument has made which part."""
+        if not has_mask(key):
+            return self._base(args)
+        ignored = self._signature.ignored
+        names = [one.name for one in self._parameters if one.kind < one.VAR_POSITIONAL]
+        given = [*zip([*names, *range(len(names), len(args))], args, strict=False), *kwargs.items()]
+        objects = [value for name, value in given if name not in ignored and not is_plain_data(value)]
+        return fingerprint_of(self._hidden(objects), self._base(args)) if objects else self._base(args)
 
     def _locate(self, arguments: Arguments, base: bytes = b"") -> tuple[str, bytes]:
         """For arguments of any type."""
@@ -120,11 +166,13 @@ class _Builder:
         def detail(value: object, text: str) -> object:
             refuse_address(text, pattern.text)
             kind: type = type(value)
-            return self._speller.described(value) if _abbreviates(kind) else kind
+            if _abbreviates(kind):
+                return self._speller.described(value)
+            return self._hidden(value) if not issubclass(kind, Enum) and hides_value(value, text) else kind
 
         def locate_nested(arguments: Arguments) -> tuple[str, bytes]:
             refuse_address(key := pattern.format(arguments), pattern.text)
-            return key, self._base(arguments)
+            return key, self._for_text(key, arguments, {})
 
         if pattern.has_nested_fields:
             return self._signature.compiled("$locate($arguments)", locate=locate_nested)
@@ -148,7 +196,7 @@ class _Builder:
             if not isinstance(key := key_of(*args, **kwargs), str):
                 return self._locate((key,), self._base(args))
             refuse_address(key, key_of)
-            return key, self._base(args)
+            return key, self._for_text(key, args, kwargs)
 
         return locate
 

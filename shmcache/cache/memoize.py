@@ -1,15 +1,27 @@
 """The decorator behind `Cache.memoize`."""
 
 import inspect
+import math
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
 from functools import partial, update_wrapper
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    NamedTuple,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
 from weakref import WeakKeyDictionary
 
 from ..errors import DataError, ShmcacheError
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_UNPICKLED_CACHES_MAX
-from .arguments import LoadOptions, Rules, Ttl, listed, tag_key, tag_keys
+from .arguments import LoadOptions, Rules, Ttl, TtlOf, listed, tag_key, tag_keys
 from .drivers import run
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
@@ -27,11 +39,16 @@ if TYPE_CHECKING:
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result", covariant=True)
+_Rest = ParamSpec("_Rest")
+_Object = TypeVar("_Object")
+_Value = TypeVar("_Value")
+_Awaited = Coroutine[Any, Any, _Value]
 
 
 class MemoizeOptions(LoadOptions, total=False):
     ignore: Ignored
     version: str | int | None
+    hash_key: bool
 
 
 class CacheInfo(NamedTuple):
@@ -43,7 +60,47 @@ class CacheInfo(NamedTuple):
     currsize: None = None
 
 
-class Memoized(Protocol[Parameters, Result]):
+class _Controls(Protocol[Parameters, Result]):
+    __name__: str
+    __qualname__: str
+
+    def __wrapped__(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result: ...
+
+    def key(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> str:
+        """Return the key for these arguments, without the cache's prefix."""
+
+    @overload
+    def delete(  # type: ignore[overload-overlap]
+        self: "_Controls[Parameters, _Awaited[object]]", *args: Parameters.args, **kwargs: Parameters.kwargs
+    ) -> _Awaited[bool]: ...
+    @overload
+    def delete(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> bool: ...
+    def delete(self, *args: Any, **kwargs: Any) -> Any:
+        """Delete the stored result for these arguments."""
+
+    def refresh(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+        """Call the function now, store its result and return it."""
+
+    @overload
+    def cache_clear(  # type: ignore[overload-overlap]
+        self: "_Controls[Parameters, _Awaited[object]]",
+    ) -> _Awaited[None]: ...
+    @overload
+    def cache_clear(self) -> None: ...
+    def cache_clear(self) -> Any:
+        """Delete all results of the function, and reset `cache_info`."""
+
+    def cache_info(self) -> CacheInfo:
+        """Return this process's `hits` and `misses`, as in functools."""
+
+
+class Bound(_Controls[Parameters, Result], Protocol[Parameters, _Rest, Result]):
+    """A memoized method of an object or class. Its attributes still take that as their first argument."""
+
+    def __call__(self, *args: _Rest.args, **kwargs: _Rest.kwargs) -> Result: ...
+
+
+class Memoized(_Controls[Parameters, Result], Protocol[Parameters, Result]):
     """A function decorated with `memoize`. `__wrapped__` is the original function.
 
     For a coroutine function, `delete`, `refresh` and `cache_clear` are awaited too.
@@ -51,27 +108,20 @@ class Memoized(Protocol[Parameters, Result]):
 
     def __call__(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result: ...
 
-    def __wrapped__(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result: ...
-
+    # A type checker does not tell `__get__` about @classmethod and @staticmethod, so the first parameter
+    # decides: the class, an instance, or neither.
+    @overload
+    def __get__(
+        self: Callable[Concatenate[_Object, _Rest], _Value], instance: object, owner: _Object, /
+    ) -> "Bound[Parameters, _Rest, _Value]": ...
     @overload
     def __get__(self, instance: None, owner: type, /) -> Self: ...
     @overload
-    def __get__(self, instance: object, owner: type, /) -> "Memoized[..., Result]": ...
-
-    def key(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> str:
-        """Return the key for these arguments, without the cache's prefix."""
-
-    def delete(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Any:
-        """Delete the stored result for these arguments."""
-
-    def refresh(self, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
-        """Call the function now, store its result and return it."""
-
-    def cache_clear(self) -> Any:
-        """Delete all results of the function, and reset `cache_info`."""
-
-    def cache_info(self) -> CacheInfo:
-        """Return this process's `hits` and `misses`, as in functools."""
+    def __get__(
+        self: Callable[Concatenate[_Object, _Rest], _Value], instance: _Object, owner: type, /
+    ) -> "Bound[Parameters, _Rest, _Value]": ...
+    @overload
+    def __get__(self, instance: object, owner: type, /) -> Self: ...
 
 
 class Decorator(Protocol):
@@ -118,7 +168,7 @@ class Memo:
         """`resolve` is called at the first use, and when a global variable that counts has changed."""
         self._cache, self._function, self._plan = cache, function, plan
         self._driver = (cache._loops if plan.is_async else cache._threads).driver
-        make_locator = partial(locator_of, plan.signature, is_lenient=not plan.tags)
+        make_locator = partial(locator_of, plan.signature, is_lenient=not plan.tags, warn=cache._state.warn)
         self._tracker = Tracker(resolve, make_locator, cache._state.name, find_doubles)
         signature = plan.signature
         self._tags = [signature.pattern(tag) for tag in plan.tags]
@@ -161,7 +211,12 @@ class Memo:
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
         if rules.stale_ms and self._plan.signature.borrows(args, kwargs):
             rules = replace(rules, refreshes_inline=True)
-        return Handover(compute(Store(self._driver, fingerprint), key, fetched, load, rules, hands_over=True))
+        # Other fingerprints are expected if global variables count, and no other function has a default key.
+        warns = shared_key(key) == key and (
+            self._plan.signature.key is not None or not self._tracker.has_values
+        )
+        store = Store(self._driver, fingerprint, warns=warns)
+        return Handover(compute(store, key, fetched, load, rules, hands_over=True))
 
     def checked(self, result: Any) -> Any:
         """Raises DataError if a plain function has returned a coroutine."""
@@ -251,11 +306,18 @@ def _resolver(state: State, described: Function, plan: _Plan) -> Callable[[], Id
 
 
 def memoized(
-    cache: "BaseCache", ttl: Ttl, key: KeyOption, options: MemoizeOptions, function: Any
+    cache: "BaseCache", ttl: Ttl | TtlOf[Any], key: KeyOption, options: MemoizeOptions, function: Any
 ) -> Memoized[Any, Any]:
     load_options: Any = dict(options)
     ignore, version = load_options.pop("ignore", ()), load_options.pop("version", None)
-    signature = Signature.of(function, key, ignore)
+    signature = Signature.of(function, key, ignore, load_options.pop("hash_key", False))
+    if forgotten := signature.forgotten:
+        cache._state.warn(
+            f"the key of {signature.qualified_name} omits {', '.join(forgotten)}, so calls that differ only "
+            f"there get the same result. Add each to the key, or confirm it with ignore={forgotten}",
+            key,
+            math.inf,
+        )
     tags = load_options["tags"] = listed(options.get("tags", ()), "tags")
     is_plain = inspect.isfunction(function) and not function.__closure__ and not signature.is_wrapped
     rules, is_async = cache._state.rules(ttl, load_options), inspect.iscoroutinefunction(function)

@@ -2,7 +2,7 @@
 
 import inspect
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from types import FunctionType
@@ -24,6 +24,8 @@ _SELF: Final = ("self", "cls")
 
 def _signature(function: Any) -> inspect.Signature:
     """Without annotations. Raises DataError for what cannot be memoized."""
+    if isinstance(function, classmethod | property):
+        raise DataError(f"memoize needs a function: put @{type(function).__name__} above it, not below")
     if not callable(function) or not hasattr(function, "__qualname__"):
         raise DataError(f"memoize needs a function, not {type(function).__name__}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -72,6 +74,13 @@ def _ignored(item: object, signature: inspect.Signature, variables: tuple[str, .
     raise DataError(f"ignore names {item!r:.40}; the parameters are {', '.join(signature.parameters)}")
 
 
+def _example_key(qualified_name: str, names: Iterable[str], ignored: Collection[str | int]) -> str:
+    """A pattern that leaves out no parameter."""
+    fields = {"self": "{self.id}", "cls": "{cls.__name__}"}
+    start = qualified_name.rpartition(".")[2]
+    return ":".join([start, *(fields.get(name, f"{{{name}}}") for name in names if name not in ignored)])
+
+
 @dataclass(frozen=True)
 class Signature:
     """It can be pickled."""
@@ -89,10 +98,13 @@ class Signature:
     """A wrapper may treat `f(1)`, `f(x=1)` and `f(1, y=default)` differently."""
     is_shifted: bool
     """The signature gives the wrong names to positional arguments, so none of them may be left out."""
+    hashes_key: bool = False
 
     @classmethod
-    def of(cls, function: Any, key: KeyOption, ignore: Ignored) -> Self:
+    def of(cls, function: Any, key: KeyOption, ignore: Ignored, hashes_key: bool = False) -> Self:
         """Raises DataError."""
+        if type(hashes_key) is not bool:
+            raise DataError(f"hash_key must be True or False, not {hashes_key!r:.40}")
         signature, namespace, layers = _signature(function), globals_of(function), layers_of(function)
         parameters = list(signature.parameters.values())
         positional = [one.name for one in parameters if one.kind < one.VAR_POSITIONAL]
@@ -102,9 +114,10 @@ class Signature:
         ignored = frozenset(_ignored(item, signature, variables) for item in listed(ignore, "ignore"))
         first = next(iter(signature.parameters), "")
         if key is None and (inspect.ismethod(function) or (first in _SELF and first not in ignored)):
+            example = _example_key(function.__qualname__, signature.parameters, ignored)
             raise DataError(
-                f"{function.__qualname__} is a method, so it needs a key that identifies the object, such "
-                f'as key="{function.__name__}:{{self.id}}"'
+                f"{function.__qualname__} is a method, so it needs a key that identifies the object and "
+                f'names all other parameters, such as key="{example}"'
             )
         if key is not None and not callable(key):
             Pattern(key, list(signature.parameters))
@@ -120,6 +133,7 @@ class Signature:
             hasattr(function, "__wrapped__"),
             not all(map(_forwards, layers[:-1])),
             not inspect.ismethod(function) and any(_shifts(layer, positional) for layer in layers[:-1]),
+            hashes_key,
         )
 
     def pattern(self, text: str) -> Pattern:
@@ -128,6 +142,15 @@ class Signature:
     @property
     def is_method(self) -> bool:
         return next(iter(self.signature.parameters), "") in _SELF
+
+    @property
+    def example_key(self) -> str:
+        return _example_key(self.qualified_name, self.signature.parameters, self.ignored)
+
+    @property
+    def forgotten(self) -> list[str]:
+        """The parameters that neither the key pattern nor `ignore` names. The class counts anyway."""
+        return [name for name in self.unnamed if name not in self.ignored and name != "cls"]
 
     @cached_property
     def unnamed(self) -> tuple[str, ...]:

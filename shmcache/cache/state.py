@@ -17,7 +17,7 @@ from ..errors import ConfigError, DataError, TooStale
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
 from ..protocol.shm.search import own_instance
 from ..protocol.wire.needs import Ack
-from .arguments import LoadOptions, Rules, Seconds, Ttl, key_bytes, milliseconds, ttl_ms
+from .arguments import LoadOptions, Rules, Seconds, Ttl, TtlOf, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool
 from .encoding import packing, pickle_keys
 from .encoding.tables import table_in
@@ -203,7 +203,9 @@ class State:
         """`fetch`, or `fetch_matching` with this fingerprint."""
         return self.fetch if fingerprint is None else lambda key: self.fetch_matching(key, fingerprint)
 
-    def rules(self, ttl: Ttl, options: LoadOptions) -> Rules:
+    def rules(self, ttl: Ttl | TtlOf[Any], options: LoadOptions) -> Rules:
+        if callable(ttl):
+            return Rules.by_result(ttl, self.ttl_ms, options, self.prefix)
         return Rules.of(ttl_ms(ttl, self.ttl_ms), options, self.prefix)
 
     def stats(self) -> dict[str, int]:

@@ -49,8 +49,11 @@ class Entry(NamedTuple):
 
 
 class Store:
-    def __init__(self, driver: Driver, fingerprint: bytes | None = None) -> None:
-        """`fingerprint` is written with each value. A value with another fingerprint is read as missing."""
+    def __init__(self, driver: Driver, fingerprint: bytes | None = None, *, warns: bool = True) -> None:
+        """`fingerprint` is written with each value. A value with another fingerprint is read as missing,
+        and logged if `warns`.
+        """
+        self._warns = warns
         self.driver, self.state, self.fingerprint = driver, driver.state, fingerprint
         self._reserved = tuple(self.state.prefix + start for start in reserved.STARTS)
 
@@ -103,7 +106,8 @@ class Store:
             if one and name.startswith(self._reserved):
                 reserved.refuse_reserved(self._key(name), one[0])
             if self.fingerprint and envelope.fingerprint not in (None, self.fingerprint):
-                self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
+                if self._warns:
+                    self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
             elif one and standing.issuperset(envelope.tags):
                 try:
                     value = codec.decode(name, one[0])

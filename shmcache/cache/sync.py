@@ -6,7 +6,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.blocking import Client
 from ..limits import LOCK_TTL_S
-from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl
+from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl, TtlOf
 from .base import BaseCache
 from .checks import check
 from .drivers import run
@@ -68,11 +68,12 @@ class Cache(BaseCache):
         """Return a dict of the keys that were found and their values."""
         return run(self._threads.get_many(keys))
 
-    def get_or_compute(self, key: Key, load: Callable[[], _Value], ttl: Ttl = DEFAULT, **how: Unpack[LoadOptions]) -> _Value:
+    def get_or_compute(self, key: Key, load: Callable[[], _Value], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]) -> _Value:
         """Return the value, or call `load()` and store its result, with stampede protection.
 
         If many callers in any processes miss at once, one loads and the others wait for its result.
 
+        * `ttl`: may be a function that takes the result and returns its TTL; with 0 it is not stored.
         * `stale`: seconds after `ttl` in which the old value is returned while it is refreshed in the
           background.
         * `none_ttl`: the TTL of a None result; `ttl` by default.
@@ -93,7 +94,7 @@ class Cache(BaseCache):
         load_many: Callable[[list[_Argument]], Any],
         *,
         key: str = "{}",
-        ttl: Ttl = DEFAULT,
+        ttl: Ttl | TtlOf[Any] = DEFAULT,
         **how: Unpack[LoadOptions],
     ) -> dict[_Argument, Any]:
         """Return a dict with a value for each argument, like `get_or_compute`.
@@ -237,9 +238,13 @@ _default = functools.cache(Cache)
 
 
 @overload
-def cached(ttl: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]: ...
+def cached(
+    function: Callable[Parameters, Result], /, *, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]
+) -> Memoized[Parameters, Result]: ...
 @overload
-def cached(ttl: Ttl = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
-def cached(ttl: Any = DEFAULT, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
+def cached(ttl: Ttl, /, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+@overload
+def cached(*, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+def cached(ttl_or_function: Any = DEFAULT, /, *, ttl: Any = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
     """Like `Cache.memoize`, on a default `Cache()` that all such functions share."""
-    return _default().memoize(ttl, key=key, **how)
+    return _default().memoize(ttl_or_function, ttl=ttl, key=key, **how)

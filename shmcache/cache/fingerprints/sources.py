@@ -54,8 +54,8 @@ def is_application(namespace: Namespace, package: str = "") -> bool:
 
 
 def is_program(namespace: Namespace) -> bool:
-    """Whether these are the globals of the running script, of a notebook or of `exec`."""
-    return module_name(namespace.get("__name__")) == "__main__" or file_of(namespace) is None
+    """Whether these are the globals of the running script or of a notebook."""
+    return module_name(namespace.get("__name__")) == "__main__" or "_ih" in namespace
 
 
 def is_test(kind: type) -> bool:

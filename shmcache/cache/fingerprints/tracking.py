@@ -62,6 +62,12 @@ class Tracker:
     def name(self) -> str:
         return (self._prepared or self._current()).identity.name
 
+    @property
+    def has_values(self) -> bool:
+        """Whether global variables of a script or notebook count."""
+        reach = (self._prepared or self._current()).identity.reach
+        return reach is not None and bool(reach.values)
+
     def fixed(self) -> tuple[str, bytes]:
         """The name and the fingerprint for a copy of the function."""
         self.locator()

@@ -14,12 +14,13 @@ from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
 from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
 from ..arguments import Key, Rules, expiry, listed
 from ..background import Command, Renewal
+from ..call_keys import is_plain_data
 from ..drivers import failed_at
 from ..encoding.pickles import Unreadable
 from ..encoding.values import Generations
 from ..failures import Failure
 from ..fingerprints.functions import loader_fingerprint
-from ..key_patterns import refuse_address
+from ..key_patterns import has_mask, refuse_address
 from ..outages.outage import UNREACHED
 from ..replica_sets.sets import tag_beside
 from ..store import Entry, Store, now_ms
@@ -110,6 +111,8 @@ async def compute_many(
     for argument, key in zip(wanted, keys, strict=True):
         if not isinstance(argument, str | bytes):
             refuse_address(key, pattern)
+        if has_mask(key) and not has_mask(pattern) and not is_plain_data(argument):
+            raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
         store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
     by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
@@ -344,7 +347,7 @@ class _Call:
     async def _stored_as(self, name: bytes, value: Any, tags: Generations | None) -> Command | None:
         """The last arguments of its FILL or SET; None if it is not to be stored."""
         rules = self._rules
-        life_ms, fresh_until_ms = rules.none_ttl_ms if value is None else rules.ttl_ms, 0
+        life_ms, fresh_until_ms = rules.life_ms(value), 0
         if life_ms == 0 or (rules.may_store and not rules.may_store(self._is_background)):
             self._unstored.add(name)
             return None
@@ -356,6 +359,9 @@ class _Call:
             fresh_until_ms = now_ms() + life_ms if rules.stale_ms else 0
             life_ms += rules.stale_ms
         try:
+            if rules.ttl_of and tags:
+                # The TTL was unknown when the tags were read.
+                await self._driver.batch([self._store.outlast(tag, life_ms) for tag, _ in tags])
             return await self._store.encode(name, value, fresh_until_ms, tags), *expiry(life_ms)
         except (Unreadable, *UNREACHED) as error:
             self._note_unstored([name], error)
