@@ -480,6 +480,27 @@ def encode_reply(args: Sequence[Any], value: Any, resp3: bool, typed: Callable[[
     """The same as a Redis client gets it; `args` may be empty. `typed` gives RESP3's mark and the content of a value that is no plain result."""
 
 @final
+class Embedded:
+    """Executes requests for an owner in this process (`memory://`). For any number of threads."""
+
+    def __init__(self, owner: Owner, *, script_time_ms: int, redis_version: str, log: Callable[[int, str], None]) -> None:
+        """`log` gets the level (0 to 3) and the text of what scripts log."""
+
+    def send(self, header: bytes, payload: bytes, receiver: Callable[[tuple[bytes, bytes]], None]) -> None:
+        """Execute a batch. `receiver` gets its reply: at once, or in the thread whose call ends its wait."""
+
+    def forget(self, request: int) -> None:
+        """Drop the reply to a request that may still wait. A blocked command takes no element afterwards."""
+
+    def catch_up(self) -> float | None:
+        """Answer the waiters that are due, and tick if it is time. Returns the seconds until the next waiter is due."""
+
+    def set_clock(self, unix_us: int) -> None:
+        """Stop the clock of the owner and its readers at this time, until the next call."""
+
+    def retire(self) -> None:
+        """Refuse all waiting and all further requests as UNAVAILABLE."""
+
 class Dispatcher:
     """Runs a command, pipeline or transaction in one call. For any number of threads.
 
@@ -493,6 +514,7 @@ class Dispatcher:
         /,
         *,
         reader: Reader | None,
+        embedded: Embedded | None,
         ways: list[tuple[LinePool, Any] | None],
         guards: list[tuple[Pages, int, int]],
         epoch: int,
@@ -507,6 +529,7 @@ class Dispatcher:
         """Describe an instance.
 
         * `reader`: None behind a router.
+        * `embedded`: on `memory://`, the engine that executes all frames instead of the lines' workers.
         * `ways`: for each shard the lines to its worker, and what the caller knows it by.
         * `guards`: words (region, offset, value) that stay the same as long as all of this is true.
         * `epoch`, `plan`: for the header of a command with one key, and of all other frames.

@@ -1,6 +1,7 @@
 //! `Dispatcher`: a client's command, pipeline or transaction as one native call (`protocol::dispatch`).
 
 use crate::convert::slot_table;
+use crate::embedded::PyEmbedded;
 use crate::errors::Detour;
 use crate::interrupts::keep_interrupt;
 use crate::line_pool::PyLinePool;
@@ -47,6 +48,7 @@ type Way = (Py<PyLinePool>, Py<PyAny>);
 #[pyo3(from_item_all)]
 struct Instance {
     reader: Option<Py<PyReader>>,
+    embedded: Option<Py<PyEmbedded>>,
     ways: Vec<Option<Way>>,
     guards: Vec<(Py<PyPages>, u64, u64)>,
     epoch: u32,
@@ -79,6 +81,13 @@ struct Flight {
 }
 
 const OK: &[u8] = b"\x91\xa2OK";
+
+#[inline(always)]
+fn keep_scratch(payload: Vec<u8>) {
+    if payload.capacity() <= SCRATCH_BYTES_MAX {
+        SCRATCH.set(payload);
+    }
+}
 
 /// Nothing was sent.
 fn detour<T>() -> PyResult<T> {
@@ -274,6 +283,36 @@ impl PyDispatcher {
         Err(Detour::new_err((PyList::new(py, done)?.unbind(), sent.unbind(), until_us as f64 / 1e6)))
     }
 
+    /// Executes a frame in this process, and `take`s its results. Any other reply is handed over, as that of a flight.
+    #[inline(never)]
+    fn call_embedded<T>(&self, engine: &Bound<PyEmbedded>, frame: &Frame, until_us: u64, payload: &[u8], take: impl FnOnce(&[u8]) -> Option<PyResult<T>>) -> PyResult<T> {
+        let (py, request) = (engine.py(), Request { flags: frame.flags, slot: 0, epoch: 0, until_us, ahead_us: 0 });
+        let (number, header) = request.numbered();
+        let Some((header, reply)) = PyEmbedded::call(engine, header, payload)? else {
+            return detour();
+        };
+        if let Some(result) = is_plain(&header).then(|| take(&reply)).flatten() {
+            return result;
+        }
+        let known = self.instance.ways[0].as_ref().map(|way| &way.1);
+        let sent = (0, 0, &frame.places[..], known, py.None(), number, (PyBytes::new(py, &header), PyBytes::new(py, &reply)));
+        Err(Detour::new_err((PyList::empty(py).unbind(), PyList::new(py, [sent])?.unbind(), until_us as f64 / 1e6)))
+    }
+
+    /// A pipeline or transaction as one frame, in this process.
+    fn run_embedded<'py>(&self, engine: &Bound<'py, PyEmbedded>, mut frame: Frame, until_us: u64, data: &[u8]) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let (count, mut payload) = (frame.places.len(), Vec::new());
+        if data.len() > self.instance.frame_bytes || count > self.instance.frame_commands {
+            return detour();
+        }
+        frame.flags = self.begin(&mut payload, frame.flags, count);
+        payload.extend_from_slice(data);
+        self.call_embedded(engine, &frame, until_us, &payload, |reply| {
+            let mut unpacker = Unpacker::new(engine.py(), reply, count, false)?;
+            (0..count).map(|_| unpacker.result()).collect::<Option<_>>().map(Ok)
+        })
+    }
+
     fn read<'py>(&self, reader: &PyReader, spec: &Spec, args: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
         match reader.command(args.py(), args) {
             Ok(result) => result_of(Some(spec), args, result, self.instance.decode),
@@ -281,10 +320,13 @@ impl PyDispatcher {
         }
     }
 
-    /// The only result of a reply, as the client's method returns it.
+    /// The only result of a reply, as the client's method returns it, unless `is_raw`.
     #[inline]
-    fn finished<'py>(&self, kind: Kind, args: &Bound<'py, PyTuple>, payload: &[u8]) -> Option<PyResult<Bound<'py, PyAny>>> {
+    fn finished<'py>(&self, kind: Kind, args: &Bound<'py, PyTuple>, is_raw: bool, payload: &[u8]) -> Option<PyResult<Bound<'py, PyAny>>> {
         let (py, reply) = (args.py(), kind.spec().map_or(&Reply::Plain, |spec| spec.reply));
+        if is_raw {
+            return Unpacker::new(py, payload, 1, false)?.result().map(Ok);
+        }
         if payload == OK && matches!(reply, Reply::Status("OK")) {
             return Some(Ok(true.into_pyobject(py).ok()?.to_owned().into_any()));
         }
@@ -374,21 +416,23 @@ impl PyDispatcher {
             flags,
             places: smallvec![0],
         };
+        if let Some(engine) = instance.embedded.as_ref().filter(|_| payload.len() <= instance.frame_bytes) {
+            let result = self.call_embedded(engine.bind(py), &frame, until_us, &payload, |reply| self.finished(kind, args, is_raw, reply));
+            keep_scratch(payload);
+            return result;
+        }
         let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(frame, slot)).flatten() else {
             return detour();
         };
         let flights = &mut [flight];
         let epoch = if slot.is_some() { instance.epoch } else { instance.plan };
         self.send(py, &mut flights[0], epoch, until_us, &payload);
-        if payload.capacity() <= SCRATCH_BYTES_MAX {
-            SCRATCH.set(payload);
-        }
+        keep_scratch(payload);
         // Thousands of processes may wait for one load.
         let is_parked = instance.reader.is_some() && kind.spec().is_some_and(|spec| spec.command == Command::Lease);
         let result = match self.wait(py, flights, is_parked.then_some(timeout)) {
             Err(interrupt) => Some(Err(interrupt)),
-            Ok(()) if is_raw => flights[0].with_results(py, |payload| Unpacker::new(py, payload, 1, false)?.result().map(Ok)),
-            Ok(()) => flights[0].with_results(py, |payload| self.finished(kind, args, payload)),
+            Ok(()) => flights[0].with_results(py, |payload| self.finished(kind, args, is_raw, payload)),
         };
         let Some(result) = result else {
             return self.hand_over(py, flights, &[], until_us);
@@ -410,6 +454,11 @@ impl PyDispatcher {
             let (reach, _) = self.pack(&mut data, kind, args, true)?;
             let (bytes, flags) = (start..data.len(), kind.flags());
             units.push(Unit { bytes, reach, flags });
+        }
+        if let Some(engine) = &instance.embedded {
+            let mut frame = Frame::joined(&units, 0..units.len(), 0);
+            frame.flags |= if is_transaction { TRANSACTION } else { 0 };
+            return self.run_embedded(engine.bind(py), frame, until_us, &data);
         }
         let mut results = vec![py.None().into_bound(py); units.len()];
         let mut done = 0;

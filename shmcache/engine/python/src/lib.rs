@@ -5,6 +5,7 @@ mod calls;
 mod convert;
 mod dispatcher;
 mod dumps;
+mod embedded;
 mod errors;
 #[cfg(target_os = "linux")]
 mod hub;
@@ -141,6 +142,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     owning::decisions::register(module)?;
     dispatcher::register(module)?;
     dumps::register(module)?;
+    module.add_class::<embedded::PyEmbedded>()?;
     lines::register(module)?;
     #[cfg(target_os = "linux")]
     module.add_class::<hub::PyHubCore>()?;

@@ -40,7 +40,7 @@ impl View for Local<'_> {
     type Large<'a> = Infallible where Self: 'a;
 
     fn time_ms(&mut self) -> u64 {
-        now_ms()
+        self.reader.shards[0].time_ms()
     }
 
     fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
@@ -344,7 +344,7 @@ impl Walk for ShardWalk<'_> {
         let (reader, serial) = (self.reader, self.served_serial);
         let mut matching = Matching {
             keep: |key: &[u8]| keep(key) && reader.serves(serial, None, key),
-            now_ms: now_ms(),
+            now_ms: reader.time_ms(),
             key: KeyBuffer::default(),
             names,
         };

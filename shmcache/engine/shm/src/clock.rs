@@ -58,6 +58,8 @@ pub struct Clock {
     pub at: Instant,
     /// Unix time in microseconds at that moment.
     pub wall_us: u64,
+    /// If set, `wall_us` stays at it.
+    pub fixed_us: Option<u64>,
     asked_at: Instant,
     asked_us: u64,
 }
@@ -80,6 +82,7 @@ impl Default for Clock {
         Clock {
             at,
             wall_us,
+            fixed_us: None,
             asked_at: at,
             asked_us: wall_us,
         }
@@ -91,7 +94,9 @@ impl Clock {
     pub fn read(&mut self) {
         self.at = Instant::now();
         let since = self.at - self.asked_at;
-        if since >= ASKED_EVERY {
+        if let Some(fixed_us) = self.fixed_us {
+            self.wall_us = fixed_us;
+        } else if since >= ASKED_EVERY {
             *self = Clock::default();
         } else {
             self.wall_us = self.asked_us + since.as_micros() as u64;

@@ -41,16 +41,25 @@ pub struct Request {
     pub ahead_us: i64,
 }
 
+impl Request {
+    /// A new request id, and the header with it.
+    #[inline(always)]
+    pub fn numbered(&self) -> (u64, Header) {
+        let number = NUMBERS.fetch_add(1, Relaxed);
+        let mut header: Header = [0; size_of::<Header>()];
+        header[0] = fields::VERSION;
+        header[1] = fields::HOST_CLOCK | self.flags;
+        header[2..4].copy_from_slice(&self.slot.to_le_bytes());
+        header[4..8].copy_from_slice(&self.epoch.to_le_bytes());
+        header[8..16].copy_from_slice(&number.to_le_bytes());
+        header[16..].copy_from_slice(&self.until_us.saturating_add_signed(self.ahead_us).max(1).to_le_bytes());
+        (number, header)
+    }
+}
+
 #[inline(always)]
 pub fn ask(line: &mut Link, request: &Request, payload: &[u8]) -> Result<Asked, Gone> {
-    let number = NUMBERS.fetch_add(1, Relaxed);
-    let mut header: Header = [0; size_of::<Header>()];
-    header[0] = fields::VERSION;
-    header[1] = fields::HOST_CLOCK | request.flags;
-    header[2..4].copy_from_slice(&request.slot.to_le_bytes());
-    header[4..8].copy_from_slice(&request.epoch.to_le_bytes());
-    header[8..16].copy_from_slice(&number.to_le_bytes());
-    header[16..].copy_from_slice(&request.until_us.saturating_add_signed(request.ahead_us).max(1).to_le_bytes());
+    let (number, header) = request.numbered();
     line.send(&header, payload)?;
     Ok(Asked {
         number,

@@ -58,7 +58,7 @@ impl PyScripts {
         let (gid, time_limit) = (gid.try_into().ok(), Duration::from_millis(time_limit_ms));
         scripts.with_owner(owner.py(), |owner| {
             let (shard, shards) = (owner.shard().0 as u16, owner.shard().1 as u16);
-            let settings = Settings { folder, instance, shard, shards, gid, time_limit, redis_version, run_id, host };
+            let settings = Settings { folder: Some(folder), instance, shard, shards, gid, time_limit, redis_version, run_id, host };
             owner.scripts = Some(Box::new(Scripts::new(settings)));
         })?;
         Ok(scripts)

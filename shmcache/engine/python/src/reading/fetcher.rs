@@ -6,7 +6,6 @@ use crate::interrupts::keep_interrupt;
 use crate::values::envelopes::plain_value;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
-use shm::clock::now_ms;
 use shm::envelope::{self, Envelope, Fingerprint};
 use shm::layout::Kind;
 use shm::memory::ReaderMap;
@@ -62,7 +61,7 @@ fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
             return Ok(false);
         }
     }
-    Ok(envelope.fresh_until_ms == 0 || now_ms() < envelope.fresh_until_ms)
+    Ok(envelope.fresh_until_ms == 0 || reader.shards[0].time_ms() < envelope.fresh_until_ms)
 }
 
 impl PyFetcher {

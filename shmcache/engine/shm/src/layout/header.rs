@@ -13,6 +13,8 @@ pub const SHARDS: u64 = 64;
 pub const CREATED_MS: u64 = 72;
 /// Short headers store their stamp relative to this (`entry.rs`). 0: the region has none (layout 1). It is set once.
 pub const STAMP_BASE: u64 = 80;
+/// Unix time in ms at which the clock of a `memory://` cache stands; 0: the system's clock counts, as for every server.
+pub const FIXED_MS: u64 = 88;
 /// 1: the instance gives neighbouring slots to different shards (`protocol/shm/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 

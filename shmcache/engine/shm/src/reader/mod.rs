@@ -49,6 +49,15 @@ pub struct Ticket {
     served_serial: u64,
 }
 
+/// The Unix time by which the region's keys expire.
+#[inline]
+fn time_ms(fixed_ms: u64) -> u64 {
+    match fixed_ms {
+        0 => now_ms(),
+        fixed => fixed,
+    }
+}
+
 /// An entry in the middle of a lookup: nothing is certain yet.
 #[derive(Clone, Copy)]
 pub struct Glimpse {
@@ -65,7 +74,7 @@ impl Glimpse {
     #[inline]
     fn is_live(self, map: &ReaderMap) -> bool {
         let deadline = self.deadline(map);
-        self.meta.kind_code() != TOMBSTONE_CODE && (deadline == 0 || deadline > now_ms())
+        self.meta.kind_code() != TOMBSTONE_CODE && (deadline == 0 || deadline > time_ms(map.load(header::FIXED_MS)))
     }
 
     fn key(self, map: &ReaderMap) -> Vec<u8> {
@@ -148,6 +157,12 @@ impl ShardReader {
 
     pub fn header(&self, field: u64) -> u64 {
         self.map.load(field)
+    }
+
+    /// The Unix time by which its keys expire.
+    #[inline]
+    pub fn time_ms(&self) -> u64 {
+        time_ms(self.map.load(header::FIXED_MS))
     }
 
     /// As `header`; what the owner wrote before this field is seen afterwards.

@@ -14,6 +14,8 @@ pub const MAX_LEASES: usize = 65_536;
 pub const MAX_LEASE_KEYS_BYTES: usize = 64 << 20;
 /// Set in the number of a line that carries many clients' requests: its end ends no lease.
 pub const SHARED_LINE: u64 = 1 << 62;
+/// The line of all callers in the owner's own process (`serving/embedded.rs`). It has no memory, and never ends.
+pub const OWN_LINE: u64 = 1 << 61;
 /// The ticket of a request that is passed on to the worker if it has to wait.
 pub const TICKET_LATER: u64 = u64::MAX;
 

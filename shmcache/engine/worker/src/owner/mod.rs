@@ -73,7 +73,7 @@ use shm::log::{Effect, LogWriter};
 use shm::memory::OwnerMap;
 use slots::Slots;
 use stats::{Counters, Work};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tally::Tally;
 
 /// An entry as commands see it: valid until the next write.
@@ -168,6 +168,15 @@ impl Owner {
         self.clock.read();
         self.now_us = self.clock.wall_us;
         self.now_ms = self.now_us / 1000;
+    }
+
+    /// Stop the clock at this Unix time, for readers too. Returns how much more than the real time has passed since the last reading.
+    pub fn fix_time(&mut self, unix_us: u64) -> Duration {
+        let before = self.clock;
+        self.clock.fixed_us = Some(unix_us);
+        self.set_time();
+        self.map.store(header::FIXED_MS, self.now_ms.max(1));
+        Duration::from_micros(unix_us.saturating_sub(before.wall_us)).saturating_sub(self.clock.at - before.at)
     }
 
     /// The moment of the last `set_time`.

@@ -5,6 +5,7 @@ use super::watches::Watches;
 use super::{encoded, reply_with, NIL};
 use crate::ack::Ack;
 use crate::commands::latencies::Latencies;
+use crate::owner::lease_table::OWN_LINE;
 use protocol::lines::Header;
 use protocol::Fail;
 use shm::clock::monotonic_us;
@@ -314,14 +315,20 @@ impl Parked {
     }
 
     pub(super) fn has_line(&self, line: u64) -> bool {
-        self.lines.contains_key(&line)
+        line == OWN_LINE || self.lines.contains_key(&line)
     }
 
     /// Tell a request's line that it is about to write. Returns the function that takes this back.
     pub(super) fn announce_write(&self, origin: &Origin) -> impl FnOnce() + use<> {
-        let memory = self.lines[&origin.line].clone();
-        let before = memory.word(PARK_WROTE).fetch_max(origin.request(), Ordering::SeqCst);
-        move || memory.word(PARK_WROTE).store(before, Ordering::SeqCst)
+        let memory = self.lines.get(&origin.line).cloned();
+        let before = memory
+            .as_ref()
+            .map(|memory| memory.word(PARK_WROTE).fetch_max(origin.request(), Ordering::SeqCst));
+        move || {
+            if let Some((memory, before)) = memory.zip(before) {
+                memory.word(PARK_WROTE).store(before, Ordering::SeqCst);
+            }
+        }
     }
 
     /// Cancel the waiters of a line that has ended.

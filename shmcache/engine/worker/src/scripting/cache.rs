@@ -78,7 +78,7 @@ pub struct Cache {
     bytes: usize,
     compiled: Compiled,
     flushes: u64,
-    own_folder: PathBuf,
+    own_folder: Option<PathBuf>,
     other_folders: Vec<PathBuf>,
 }
 
@@ -88,7 +88,7 @@ impl Cache {
             .map(|shard| settings.worker_path(shard, "texts"))
             .collect();
         let own_folder = folders.remove(settings.shard.into());
-        let _ = fs::remove_dir_all(&own_folder);
+        let _ = own_folder.as_ref().map(fs::remove_dir_all);
         let (scripts, shas) = (LruCache::new_unbounded(), LinkedHashMap::new());
         Cache {
             scripts,
@@ -97,7 +97,7 @@ impl Cache {
             compiled: Compiled::default(),
             flushes: 0,
             own_folder,
-            other_folders: folders,
+            other_folders: folders.into_iter().flatten().collect(),
         }
     }
 
@@ -152,15 +152,18 @@ impl Cache {
                 },
             )
             .map_or(0, |old| old.text.len());
-        if !self.other_folders.is_empty() {
-            let _ = fs::DirBuilder::new().mode(0o700).create(&self.own_folder);
-            let _ = fs::write(self.own_folder.join(&*program.name), text);
+        if let Some(folder) = self.own_folder.as_ref().filter(|_| !self.other_folders.is_empty()) {
+            let _ = fs::DirBuilder::new().mode(0o700).create(folder);
+            let _ = fs::write(folder.join(&*program.name), text);
         }
         while self.scripts.len() > CACHED_MAX || self.bytes > CACHED_BYTES_MAX {
             let (sha, old) = self.scripts.remove_lru().expect("the cache is over its limit");
             self.bytes -= old.text.len();
             self.shas.remove(&xxh3_64(&old.text));
-            let _ = fs::remove_file(self.own_folder.join(&*lossy(&sha)));
+            let _ = self
+                .own_folder
+                .as_ref()
+                .map(|folder| fs::remove_file(folder.join(&*lossy(&sha))));
         }
         Ok(program)
     }
@@ -226,7 +229,7 @@ impl Cache {
                 // No worker may learn a flushed script again from another one.
                 self.other_folders
                     .iter()
-                    .chain([&self.own_folder])
+                    .chain(&self.own_folder)
                     .for_each(|folder| drop(fs::remove_dir_all(folder)));
                 self.clear(runtime);
                 out.ok();
@@ -243,6 +246,6 @@ impl Cache {
 
 impl Drop for Cache {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.own_folder);
+        let _ = self.own_folder.as_ref().map(fs::remove_dir_all);
     }
 }

@@ -33,7 +33,9 @@ type Version = Option<(u64, i64, i64, u64)>;
 
 pub struct Functions {
     settings: Arc<Settings>,
-    path: std::path::PathBuf,
+    /// None without a server: then `kept` stands for the file, with the number of its writes.
+    path: Option<std::path::PathBuf>,
+    kept: Option<(u64, Vec<u8>)>,
     /// The file's version and the Lua state's generation that the libraries belong to.
     loaded: Option<(Version, u64)>,
     libraries: LinkedHashMap<String, Library>,
@@ -92,6 +94,7 @@ impl Functions {
         Functions {
             settings,
             path,
+            kept: None,
             loaded: None,
             libraries,
             programs,
@@ -114,7 +117,10 @@ impl Functions {
     }
 
     fn version(&self) -> Version {
-        fs::metadata(&self.path)
+        let Some(path) = &self.path else {
+            return self.kept.as_ref().map(|(writes, _)| (*writes, 0, 0, 0));
+        };
+        fs::metadata(path)
             .ok()
             .map(|file| (file.ino(), file.mtime(), file.mtime_nsec(), file.size()))
     }
@@ -126,17 +132,28 @@ impl Functions {
         out
     }
 
-    fn write(&self, data: &[u8]) -> io::Result<()> {
+    fn read(&self) -> Option<Vec<u8>> {
+        match &self.path {
+            Some(path) => fs::read(path).ok(),
+            None => self.kept.as_ref().map(|(_, data)| data.clone()),
+        }
+    }
+
+    fn write(&mut self, data: &[u8]) -> io::Result<()> {
         let fresh = self.settings.path(&format!("functions.{}", std::process::id()));
+        let Some((path, fresh)) = self.path.as_ref().zip(fresh) else {
+            self.kept = Some((self.kept.as_ref().map_or(0, |(writes, _)| writes + 1), data.to_vec()));
+            return Ok(());
+        };
         let mode = if self.settings.gid.is_some() { 0o640 } else { 0o600 };
         fs::write(&fresh, data)
             .and_then(|()| std::os::unix::fs::chown(&fresh, None, self.settings.gid))
             .and_then(|()| fs::set_permissions(&fresh, fs::Permissions::from_mode(mode)))
-            .and_then(|()| fs::rename(&fresh, &self.path))
+            .and_then(|()| fs::rename(&fresh, path))
             .inspect_err(|_| drop(fs::remove_file(&fresh)))
     }
 
-    fn save(&self) -> Result<(), Fail> {
+    fn save(&mut self) -> Result<(), Fail> {
         self.write(&self.packed())
             .map_err(|error| Fail::err(format!("the function libraries cannot be stored: {error}")))
     }
@@ -162,7 +179,7 @@ impl Functions {
             version = self.version();
         }
         let texts = if version.is_some() {
-            fs::read(&self.path).ok().and_then(|data| unpack(&data))
+            self.read().and_then(|data| unpack(&data))
         } else {
             Some(Vec::new())
         };

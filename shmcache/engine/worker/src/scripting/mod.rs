@@ -57,8 +57,8 @@ pub trait Host: Send + Sync {
 }
 
 pub struct Settings {
-    /// The runtime directory.
-    pub folder: PathBuf,
+    /// The runtime directory. None in an application's process (`memory://`), where scripts use no file, signal or hub.
+    pub folder: Option<PathBuf>,
     pub instance: String,
     pub shard: u16,
     pub shards: u16,
@@ -71,11 +71,11 @@ pub struct Settings {
 }
 
 impl Settings {
-    fn path(&self, suffix: &str) -> PathBuf {
-        self.folder.join(format!("{}.{suffix}", self.instance))
+    fn path(&self, suffix: &str) -> Option<PathBuf> {
+        Some(self.folder.as_ref()?.join(format!("{}.{suffix}", self.instance)))
     }
 
-    fn worker_path(&self, shard: u16, suffix: &str) -> PathBuf {
+    fn worker_path(&self, shard: u16, suffix: &str) -> Option<PathBuf> {
         self.path(&format!("w{shard}.{suffix}"))
     }
 }
@@ -188,7 +188,7 @@ struct Attempt {
 impl Scripts {
     pub fn new(settings: Settings) -> Scripts {
         // A marker of the previous worker describes no running script.
-        let _ = std::fs::remove_file(settings.worker_path(settings.shard, "script"));
+        let _ = settings.worker_path(settings.shard, "script").map(std::fs::remove_file);
         let settings = Arc::new(settings);
         Scripts {
             cache: Cache::new(&settings),

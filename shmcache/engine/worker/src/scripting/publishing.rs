@@ -64,7 +64,11 @@ impl Publisher {
     }
 
     fn connect(&self) -> Result<UnixStream, Fail> {
-        let connect = || UnixStream::connect(self.settings.path("stream.sock"));
+        let path = self
+            .settings
+            .path("stream.sock")
+            .ok_or(Fail::err("pub/sub needs a server, and memory:// has none"))?;
+        let connect = || UnixStream::connect(&path);
         let mut socket = connect();
         if socket.is_err() && self.settings.host.start_hub() {
             let until = Instant::now() + HUB_TIMEOUT;

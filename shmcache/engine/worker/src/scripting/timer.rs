@@ -21,8 +21,8 @@ const MARKER_WORD_BYTES_MAX: usize = 128;
 
 pub struct Timer {
     limit: Duration,
-    marker: PathBuf,
-    kill: PathBuf,
+    /// The marker, and the file that asks for the script's end. None without a server.
+    files: Option<(PathBuf, PathBuf)>,
     begun: Cell<Instant>,
     /// Times since `begun`.
     hooked: Cell<Duration>,
@@ -38,8 +38,7 @@ impl Timer {
     pub fn new(settings: &Settings) -> Timer {
         Timer {
             limit: settings.time_limit,
-            marker: settings.worker_path(settings.shard, "script"),
-            kill: settings.worker_path(settings.shard, "kill"),
+            files: (settings.worker_path(settings.shard, "script")).zip(settings.worker_path(settings.shard, "kill")),
             begun: Cell::new(Instant::now()),
             hooked: Cell::default(),
             next_notice: Cell::default(),
@@ -59,9 +58,9 @@ impl Timer {
 
     /// Returns whether the script was stopped.
     pub fn finish(&self) -> bool {
-        if self.is_marked.take() {
+        if let Some((marker, kill)) = self.files.as_ref().filter(|_| self.is_marked.take()) {
             set_alarm(0);
-            let _ = (fs::remove_file(&self.marker), fs::remove_file(&self.kill));
+            let _ = (fs::remove_file(marker), fs::remove_file(kill));
         }
         self.is_stopped.take()
     }
@@ -81,18 +80,18 @@ impl Timer {
         if self.is_stopped.get() || elapsed >= self.limit {
             lua.stop();
         }
-        if elapsed >= self.next_notice.get() {
+        if let Some((marker, kill)) = self.files.as_ref().filter(|_| elapsed >= self.next_notice.get()) {
             self.next_notice.set(elapsed + NOTICE / 5);
             if !self.is_marked.replace(true) {
                 set_alarm((self.limit + GRACE).as_secs().try_into().unwrap_or(u32::MAX));
-                let _ = fs::remove_file(&self.kill);
+                let _ = fs::remove_file(kill);
                 let text = lua.with_session(|session| describe(session.command, session.function_counts, elapsed));
                 // Without the file, the time limit still ends the script.
                 let _ = fs::write(
-                    &self.marker,
+                    marker,
                     text.unwrap_or_else(|| describe(&[b"function", b"load"], (0, 0), elapsed)),
                 );
-            } else if self.kill.exists() {
+            } else if kill.exists() {
                 lua.stop();
             }
         }

@@ -5,6 +5,7 @@
 //! bell does (the caller waits for all bells at once).
 
 mod admission;
+pub mod embedded;
 pub mod held;
 mod parked_replies;
 mod relayed;
@@ -19,7 +20,7 @@ use crate::ack::Ack;
 use crate::commands::batch::{Job, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::commands::suspended::Suspended;
-use crate::owner::lease_table::{Caller, TICKET_LATER};
+use crate::owner::lease_table::{Caller, OWN_LINE, TICKET_LATER};
 use crate::owner::Owner;
 use crate::{cross, parked};
 use admission::{admit, conclude, reply_header, Admitted};
@@ -121,6 +122,8 @@ pub struct Lines {
     pub held: HeldReplies,
     /// Messages that the caller has yet to send by its socket.
     pub outbox: Vec<Vec<Vec<u8>>>,
+    /// Replies to `OWN_LINE` that the caller has yet to take.
+    own_replies: Vec<(Header, Vec<u8>)>,
     /// Encoded options that ask only for acknowledgements. Batches behind them are plain.
     pub known_options: Vec<(Vec<u8>, Ack)>,
     /// Requests that were refused for lack of the primary lease.
@@ -222,6 +225,7 @@ impl Lines {
 
     fn send(&mut self, route: Route, (header, payload): (Header, Vec<u8>)) {
         match route {
+            Route::Line(OWN_LINE) => self.own_replies.push((header, payload)),
             Route::Line(number) => self.reply(number, &header, &payload),
             Route::Socket(mut message) => {
                 message.extend([header.to_vec(), payload]);
@@ -467,7 +471,7 @@ fn answer(
     Ok(Answered::Passed(*header, payload.to_vec()))
 }
 
-fn request_id(header: &Header) -> u64 {
+pub fn request_id(header: &Header) -> u64 {
     u64::from_le_bytes(header[8..16].try_into().expect("eight bytes"))
 }
 

@@ -31,7 +31,10 @@ impl Lines {
                 let frame = Admitted::new(line, &header, ack, reply.lease, HAS_WRITTEN);
                 self.finish(&frame, Route::Line(line), reply.payload, &reply.rests, owner);
             } else {
-                self.reply(line, &reply_header(&header, owner.last_stamp(), &self.rule), &reply.payload);
+                self.send(
+                    Route::Line(line),
+                    (reply_header(&header, owner.last_stamp(), &self.rule), reply.payload),
+                );
             }
         }
     }

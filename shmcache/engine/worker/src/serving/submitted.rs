@@ -6,7 +6,7 @@ use crate::ack::Ack;
 use crate::commands::batch::{FLAG_READ_ONLY, FLAG_SCRIPTS};
 use crate::commands::latencies::Latencies;
 use crate::commands::suspended::{Outcome, Suspended};
-use crate::owner::lease_table::Caller;
+use crate::owner::lease_table::{Caller, OWN_LINE};
 use crate::owner::Owner;
 use crate::parked;
 use crate::scripting::{Entry, Scripts};
@@ -69,7 +69,7 @@ impl Lines {
         } else {
             owner.execute_for(Caller { line, ticket }, batch, flags, latencies).map(Some)
         };
-        frame.changes_libraries = frame.lease.is_some() && library_changes(owner) != changes_before;
+        frame.changes_libraries = frame.lease.is_some() && line != OWN_LINE && library_changes(owner) != changes_before;
         match outcome {
             Ok(None) => {}
             Ok(Some(Outcome::Reply(reply))) => self.finish(&frame, route, reply, &owner.take_rests(), owner),
@@ -141,7 +141,7 @@ impl Lines {
         self.refuse(route, request, denied.refusal(), owner);
     }
 
-    fn refuse(&mut self, route: Route, request: &Header, refusal: Refusal, owner: &mut Owner) {
+    pub(super) fn refuse(&mut self, route: Route, request: &Header, refusal: Refusal, owner: &mut Owner) {
         self.send(route, refused(reply_header(request, 0, &self.rule), refusal, &[], owner));
     }
 }
