@@ -36,6 +36,8 @@ nav:
       - guides/views.md
       - guides/near-cache.md
       - guides/auto-start.md
+      - guides/memory.md
+      - guides/testing.md
       - Django, Flask and others: guides/backends.md
       - guides/client.md
       - guides/failover.md

@@ -2,7 +2,6 @@
 
 import os
 import sys
-import weakref
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -13,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .cache.backend import BackendCache, namespace, pickle_errors, seal_keys
 from .cache.state import MISSING, UNSURE
+from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
@@ -38,9 +38,10 @@ def _home() -> str:
     return os.path.dirname(getattr(module, "__file__", None) or "")
 
 
-def _test_worker() -> int:
-    """The number of this worker of `manage.py test --parallel`; 0 in any other process."""
-    return getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
+def _is_in_tests() -> bool:
+    """Whether a test runner, Django's or pytest-django, has called `setup_test_environment`."""
+    utils = sys.modules.get("django.test.utils")
+    return utils is not None and hasattr(getattr(utils, "_TestState", None), "saved_data")
 
 
 def _is_session(key: object) -> bool:
@@ -52,47 +53,31 @@ def _is_session(key: object) -> bool:
     return any(isinstance(prefix := each.cache_key_prefix, str) and str(key).startswith(prefix) for each in stores)
 
 
-def _cache_of(location: object, key_prefix: str, options: Mapping[str, Any]) -> BackendCache:
+def _is_test_command() -> bool:
+    """`manage.py test` loads the applications before it sets up the test environment."""
+    return sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
+
+
+def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_tests: bool) -> BackendCache:
     if not isinstance(location, str | list | tuple | None):
-        raise ImproperlyConfigured("shmcache: LOCATION must be shm://NAME, tcp://HOST:PORT, or a list of a cluster's tcp:// addresses")
+        raise ImproperlyConfigured("shmcache: LOCATION must be shm://NAME, tcp://HOST:PORT, memory://, or a list of a cluster's tcp:// addresses")
     secrets = _secrets()
-    worker = _test_worker()
-    identity = repr((location, key_prefix, options, secrets, worker))
+    identity = repr((location, key_prefix, options, secrets, is_in_tests))
     if identity not in _shared:
         arguments: dict[str, Any] = {
             "prefix": namespace("django", key_prefix, location, _home()),
             "pickle": seal_keys(secrets),
             **{name.lower(): value for name, value in options.items() if name not in _CULL_OPTIONS},
         }
-        if worker and isinstance(prefix := arguments["prefix"], str | bytes):
-            # Django gives each worker its own database, so their cached rows must not mix.
-            arguments["prefix"] = f"test{worker}:{prefix}" if isinstance(prefix, str) else b"test%d:%b" % (worker, prefix)
         try:
-            _shared.setdefault(identity, BackendCache(location or None, **arguments))
+            url = location or None
+            if is_in_tests:
+                # Tests have a database of their own, so their cached rows must not mix with the site's.
+                url, arguments["ack"] = in_memory(address_of(url)), None
+            _shared.setdefault(identity, BackendCache(url, **arguments))
         except (ConfigError, TypeError) as error:
             raise ImproperlyConfigured(f"shmcache: {error}") from error
     return _shared[identity]
-
-
-class _CacheAfterFork:
-    """Looks up a backend's cache again at its first use after a fork: a test worker gets its number only then."""
-
-    backends: Final["weakref.WeakSet[Cache]"] = weakref.WeakSet()
-
-    def __get__(self, backend: "Cache | None", owner: object = None) -> BackendCache:
-        if backend is None:
-            raise AttributeError("_cache belongs to instances")
-        found = backend.__dict__["_cache"] = _cache_of(*backend._settings)
-        return found
-
-    @classmethod
-    def forget(cls) -> None:
-        if "django.test.runner" in sys.modules:
-            for backend in cls.backends:
-                backend.__dict__.pop("_cache", None)
-
-
-os.register_at_fork(after_in_child=_CacheAfterFork.forget)
 
 
 class Cache(BaseCache):  # type: ignore[misc]
@@ -103,13 +88,20 @@ class Cache(BaseCache):  # type: ignore[misc]
     connections.
     """
 
-    _cache = _CacheAfterFork()
-
     def __init__(self, location: Url | None, params: Mapping[str, Any]) -> None:
         super().__init__(params)
         self._settings = (location, str(self.key_prefix), params.get("OPTIONS", {}))
-        self.__dict__["_cache"] = _cache_of(*self._settings)
-        _CacheAfterFork.backends.add(self)
+        self._usual = _cache_of(*self._settings, _is_test_command() or _is_in_tests())
+        self._of_tests: BackendCache | None = None
+
+    @property
+    def _cache(self) -> BackendCache:
+        """A backend may be older than the test environment."""
+        if "django.test.utils" not in sys.modules or not _is_in_tests():
+            return self._usual
+        if self._of_tests is None:
+            self._of_tests = _cache_of(*self._settings, True)
+        return self._of_tests
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Return the TTL in seconds. None means no expiry, and 0 stores nothing."""

@@ -169,7 +169,7 @@ class DataError(ShmcacheError, TypeError):
 
 
 class Unsupported(ShmcacheError, AttributeError):
-    """This client lacks a redis-py method. The message names the alternative."""
+    """This client lacks a redis-py method, or a call on `memory://` needs a server. The message names the alternative."""
 
 
 class NotReplicated(ShmcacheError):

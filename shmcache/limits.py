@@ -85,6 +85,13 @@ assert CLIENT_RETRY_DELAY_MS <= CLIENT_RETRY_DELAY_MAX_MS <= CLIENT_POLL_MS * 2
 assert CLIENT_SEARCH_MS < CLIENT_OVERDUE_MS < CLIENT_HOLD_MS < CLIENT_ANSWER_AGE_MS_MAX
 assert REQUEST_BYTES_SOFT_MAX < MESSAGE_BYTES_MAX
 
+# --- memory:// --------------------------------------------------------------------------------------
+MEMORY_URL_BYTES: Final = 1 << 30
+"""The memory limit of a `memory://` cache without SHMCACHE_MEMORY. It takes only what it uses."""
+MEMORY_URL_LOG_BYTES: Final = 1 << 20
+SCRIPT_TIME_MS: Final = 4_000
+"""How long a script may run: the default of `--script-time`, and the limit on `memory://`."""
+
 # --- a server that a client starts ------------------------------------------------------------------
 START_WAIT_S_MAX: Final = 30.0
 """A call waits so long for a server to start, on top of its own timeout."""

@@ -5,9 +5,7 @@ import re
 from typing import Final
 
 from .protocol.durations import milliseconds_of
-
-_SIZE: Final = re.compile(r"(\d{1,20}(?:\.\d{1,20})?)\s*([kmgt]?)i?b?", re.IGNORECASE | re.ASCII)
-_POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
+from .protocol.sizes import bytes_of
 
 
 def parse_size(value: object) -> object:
@@ -16,10 +14,9 @@ def parse_size(value: object) -> object:
     """
     if not isinstance(value, str):
         return value
-    match = _SIZE.fullmatch(value.strip())
-    if match is None:
+    if (size_bytes := bytes_of(value)) is None:
         raise ValueError("expected a size such as 512MB or 4GB")
-    return int(float(match[1]) * 1024 ** _POWERS[match[2].lower()])
+    return size_bytes
 
 
 def format_size(size_bytes: float) -> str:

@@ -57,9 +57,18 @@ def _function_of(item: pytest.Item) -> str:
     return item.nodeid.partition("[")[0]
 
 
+def _lacks_its_server(item: pytest.Item) -> bool:
+    """Whether it is the `memory://` case of a test that needs another process, or a way through one."""
+    texts = [one for one in getattr(getattr(item, "callspec", None), "params", {}).values() if type(one) is str]
+    return "memory://" in texts and (
+        item.get_closest_marker("needs_server") is not None or any(text.startswith("tcp") for text in texts)
+    )
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Runs before `-m` selects, so that `-m slow` sees the marks that are added here."""
+    items[:] = [item for item in items if not _lacks_its_server(item)]
     marks = [(_function_of(item), item.get_closest_marker("long")) for item in items]
     in_ci = {function for function, mark in marks if mark is None}
     config.stash[_long_only] = {function: "".join(mark.args) for function, mark in marks if function not in in_ci}

@@ -26,7 +26,8 @@ LAYERS = (
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
     {"cache"},
-    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask"},
+    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask", "testing"},
+    {"pytest_plugin"},
     {"cli"},
 )
 """A module imports from its own part of the package and from lower layers."""

@@ -4,7 +4,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, Unpack, overload
 
-from ..client.routing.url import OPTIONS, Url, given_url
+from ..client.routing.isolation import address_of
+from ..client.routing.url import OPTIONS, Url
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl, TtlOf
@@ -50,7 +51,7 @@ class BaseCache:
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
-        url = given_url(url)
+        url = address_of(url)
         options = {"start": url is None if start is None else start, **keys}
         self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles, ack, max_staleness)
         self._loop_driver = LoopDriver(self._state)
@@ -65,7 +66,8 @@ class BaseCache:
         return self._made, ()
 
     def __repr__(self) -> str:
-        address = (self._state.url or "this host").partition("?")[0]
+        memory = self._state.memory
+        address = memory.where if memory else (self._state.url or "this host").partition("?")[0]
         return f"<shmcache cache of {address}, prefix {self._state.prefix!r}>"
 
     @overload

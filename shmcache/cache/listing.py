@@ -10,7 +10,7 @@ from .encoding.reserved import may_be_reserved
 from .encoding.values import Envelope, envelope_of
 from .outages.outage import UNREACHED
 from .scans import Scan
-from .store import Entry, Store, now_ms
+from .store import Entry, Store
 
 
 async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> dict[bytes, Envelope]:
@@ -30,7 +30,7 @@ async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> d
     return {
         name: envelope
         for name, envelope in found.items()
-        if valid.issuperset(envelope.tags) and Entry(0, None, envelope).is_usable()
+        if valid.issuperset(envelope.tags) and Entry(0, None, envelope, store.state.now_ms).is_usable()
     }
 
 
@@ -56,5 +56,5 @@ async def remaining_ttl(store: Store, key: Key) -> float | None:
         return None
     if left_ms is None or left_ms == -2:
         return None
-    fresh_ms = max(0, envelope.fresh_until_ms - now_ms()) if envelope.fresh_until_ms else math.inf
+    fresh_ms = max(0, envelope.fresh_until_ms - store.state.now_ms()) if envelope.fresh_until_ms else math.inf
     return min(math.inf if left_ms == -1 else left_ms, fresh_ms) / 1000

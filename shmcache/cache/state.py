@@ -12,11 +12,12 @@ from typing import Any, Final
 from .._engine import Fetcher, Reader
 from ..client.blocking import Client
 from ..client.core import ClientCore
-from ..client.routing.url import parse
+from ..client.routing.url import Address, parse
 from ..errors import ConfigError, DataError, TooStale
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
 from ..protocol.shm.search import own_instance
 from ..protocol.wire.needs import Ack
+from . import switch
 from .arguments import LoadOptions, Rules, Seconds, Ttl, TtlOf, key_bytes, milliseconds, ttl_ms
 from .background import Command, Pool
 from .encoding import packing, pickle_keys
@@ -47,6 +48,10 @@ UNSURE: Final[object] = _Marker.UNSURE
 _Read = Callable[..., Any]
 _log = logging.getLogger("shmcache")
 _states: "weakref.WeakSet[State]" = weakref.WeakSet()
+
+
+def system_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = False) -> Any:
@@ -80,6 +85,10 @@ def _guarded(dropped: DroppedWrites, prefix: bytes, read: _Read, key: Any, *rest
     return UNSURE if dropped.has_tags or dropped.hides(key_bytes(key, prefix)) else read(key, *rest)
 
 
+def _missing(*_: Any) -> object:
+    return MISSING
+
+
 class State:
     """It opens nothing by itself. Arguments as `Cache` has them."""
 
@@ -88,6 +97,8 @@ class State:
     fetch_matching: Callable[[Any, bytes], Any]
     """As `fetch`; UNSURE if the value has another fingerprint."""
     view: Callable[[Any], Any]
+    is_disabled: bool
+    """Whether reads miss and values are not stored (`switch`)."""
 
     def __init__(
         self,
@@ -114,6 +125,7 @@ class State:
         except DataError as error:
             raise ConfigError(str(error)) from None
         self.url = url
+        self._has_variable = switch.is_set_in_environment()
         self.is_shared_by_projects = url in (None, f"shm://{own_instance()}") or bool(options.get("start"))
         """Unrelated programs of a user meet in an auto-started instance without knowing of each other."""
         if near and max_staleness is not None:
@@ -126,7 +138,10 @@ class State:
         self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
         self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused", "dropped"), 0)
         self._warned_at: dict[str, float] = {}
-        address = parse(url)
+        self.memory = memory = self.client._route.memory
+        self.now_ms = system_ms if memory is None else memory.now_ms
+        """The Unix time by which values become stale."""
+        address = parse(url) if memory is None else Address(url)
         self._is_local = not address.endpoint
         self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
         self.closings = 0
@@ -139,6 +154,15 @@ class State:
         self.dropped.listen(self._expose_readers)
         self.begin_process()
         _states.add(self)
+        if memory is not None:
+            memory.listen(self._leave_memory)
+
+    def _leave_memory(self, is_emptied: bool) -> None:
+        if is_emptied:
+            self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
+            self.counts.update(dict.fromkeys(self.counts, 0))
+            self.refreshes = Refreshes()
+        self._detach()
 
     def begin_process(self) -> None:
         """Threads, and the loads that they run, stay with the parent of a fork."""
@@ -162,8 +186,10 @@ class State:
         """While writes are dropped, each reader has a guard. Otherwise a hit pays nothing for them."""
         exposed = None
         # Another thread may change either of the two meanwhile.
-        while exposed != (wanted := (self._readers, self.dropped.is_pending)):
-            readers, is_guarded = exposed = wanted
+        while exposed != (wanted := (self._readers, self.dropped.is_pending, self._has_variable or bool(switch.blocks))):
+            readers, is_guarded, self.is_disabled = exposed = wanted
+            if self.is_disabled:
+                readers, is_guarded = (_missing,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
             self.fetch, self.fetch_matching, self.view = guarded if is_guarded else readers
 
@@ -180,10 +206,10 @@ class State:
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
-            hints_paths = [f"/dev/shm{shard.hints_name}" for shard in attachment.snapshot.shards]
-            fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, hints_paths)
+            fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.hints_paths))
             readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view
-            self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if self._checks_age else readers
+            is_checked = self._checks_age or (self.memory is not None and self.memory.has_own_clock)
+            self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
             self._reader = attachment.reader
 
@@ -229,6 +255,12 @@ class State:
         if self.raises_when_down or not is_outage(error):
             raise error
         self.warn("the cache cannot be reached; reads miss, and nothing is stored", error)
+
+
+def expose_all_readers() -> None:
+    """After `switch.blocks` has changed."""
+    for state in list(_states):
+        state._expose_readers()
 
 
 def _after_fork() -> None:

@@ -3,7 +3,7 @@
 import contextlib
 import math
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -21,17 +21,13 @@ from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
 from .replica_sets.sets import tag_names
 from .scans import Scan
-from .state import MISSING, UNSURE
+from .state import MISSING, UNSURE, system_ms
 
 _OTHER_FINGERPRINT: Final = (
     "a value was computed by other code, with other arguments or in another project, and counts as missing. "
     "This is expected after a code change; otherwise give each function or loader its own key"
 )
 Stamped = tuple[bytes, int]
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class Entry(NamedTuple):
@@ -41,11 +37,12 @@ class Entry(NamedTuple):
     value: Any = MISSING
     """MISSING also if one of its tags was deleted, or it cannot be decoded."""
     envelope: Envelope = Envelope()
+    now_ms: Callable[[], int] = system_ms
 
     def is_usable(self, stale_ms: int = 0) -> bool:
         """Whether it is fresh, or has been stale for less than this."""
         until = self.envelope.fresh_until_ms
-        return self.value is not MISSING and (not until or now_ms() < until + stale_ms)
+        return self.value is not MISSING and (not until or self.now_ms() < until + stale_ms)
 
 
 class Store:
@@ -116,7 +113,7 @@ class Store:
                         raise
                     self.state.counts["refused"] += 1
                     self.state.warn("a value cannot be read, and counts as missing", (name, error))
-            entries.append(Entry(one[1] if one else 0, value, envelope))
+            entries.append(Entry(one[1] if one else 0, value, envelope, self.state.now_ms))
             if self.state.near:
                 self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec, self.driver.owners)
         return entries
@@ -227,7 +224,7 @@ class Store:
         """The one command for a value without tags; None if `set` has to store it."""
         state = self.state
         name, life_ms = state.name(key), ttl_ms(ttl, state.ttl_ms)
-        if life_ms == 0 or state.outage.down is not None or state.dropped.is_pending or name.startswith(self._reserved):
+        if life_ms == 0 or state.is_disabled or state.outage.down is not None or state.dropped.is_pending or name.startswith(self._reserved):
             return None
         try:
             return ("SET", name, state.codec.encode(name, value, 0, (), self.fingerprint), *expiry(life_ms))
@@ -283,7 +280,7 @@ class Store:
         named = [(state.name(key), value) for key, value in pairs]
         life_ms, keys = ttl_ms(ttl, state.ttl_ms), tag_keys(tags, state.prefix)
         try:
-            if life_ms == 0:
+            if life_ms == 0 or state.is_disabled:
                 commands: list[Command] = [("DEL", name) for name, _ in named]
             else:
                 standing, ends = await self.generations(keys, life_ms), expiry(life_ms)

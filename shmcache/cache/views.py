@@ -47,7 +47,7 @@ async def _copy(store: Store, name: bytes) -> Any:
     refuse_reserved(name[len(state.prefix) :], data)
     envelope, at = envelope_of(data)
     generations = await store.driver.batch([("GET", tag) for tag, _ in envelope.tags])
-    if generations != [generation for _, generation in envelope.tags] or not Entry(0, data, envelope).is_usable():
+    if generations != [generation for _, generation in envelope.tags] or not Entry(0, data, envelope, state.now_ms).is_usable():
         return MISSING
     if envelope.kind in (_engine.VALUE_MSGPACK, _engine.VALUE_PICKLE):
         raise DataError(f"view needs an array without objects, an Arrow table, bytes or text, but {name!r:.80} holds another type: use get")

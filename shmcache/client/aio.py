@@ -25,6 +25,7 @@ from .routing.exchange import Request, Steps
 from .routing.url import Url
 from .transport.lines import Rest
 from .transport.loop import LoopChannels
+from .transport.memory import LoopMemoryChannels
 from .typed import AsyncCommands, QueuedCommands
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class Client(AsyncCommands[Data]):
 
     _channels: LoopChannels
     _new_channels = LoopChannels
+    _new_memory_channels = LoopMemoryChannels
 
     def register_script(self, script: str | bytes) -> AsyncScript:
         """Return an `AsyncScript`, which is called with `keys=` and `args=`."""

@@ -27,6 +27,7 @@ from .routing.routes import LocalRoute
 from .routing.url import Url
 from .transport.channels import Channels
 from .transport.lines import Rest
+from .transport.memory import MemoryChannels
 from .typed import QueuedCommands, SyncCommands
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class Client(SyncCommands[Data]):
 
     _channels: Channels
     _new_channels = Channels
+    _new_memory_channels = MemoryChannels
 
     def register_script(self, script: str | bytes) -> Script:
         """Return a `Script`, which is called with `keys=` and `args=`."""
@@ -357,7 +359,7 @@ def connect(
 ) -> Client[Any]:
     """Connect to an instance and return a `Client`.
 
-    * `url`: `shm://NAME` or `tcp://HOST:PORT`. The default is `SHMCACHE_URL`, else the instance `default`,
+    * `url`: `shm://NAME`, `tcp://HOST:PORT` or `memory://`. The default is `SHMCACHE_URL`, else the instance `default`,
       else the auto-started instance. For a cluster, give `tcp://HOST:PORT,HOST:PORT` or a list of URLs
       (docs/guides/failover.md).
     * `decode_responses`: return `str` (UTF-8) instead of `bytes`.

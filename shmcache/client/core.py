@@ -13,7 +13,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Self
 
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired, without_prefixes
-from ..errors import CommandFailed, ConfigError
+from ..errors import CommandFailed, ConfigError, Unsupported
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL, Args
 from ..protocol.databases import COUNT, OF_ALL_KEYS
@@ -30,11 +30,14 @@ from .requests.local import read
 from .requests.options import NO_OPTIONS, RequestOptions
 from .requests.replies import Result, finish
 from .requests.session import Session
+from .routing import isolation
 from .routing.access import Access, find_access, settings_of
 from .routing.exchange import Deadline, Step, Steps
 from .routing.hub_route import HubRoute
+from .routing.memory import MemoryInstance, memory_instance
+from .routing.memory_route import MemoryRoute
 from .routing.routes import AnyRoute, Attachment, LocalRoute, RouterRoute
-from .routing.url import OPTIONS, Url, given_url, parse
+from .routing.url import OPTIONS, Address, Url, memory_name, parse
 from .transport.lines import Rest
 from .unsupported import explain_missing
 
@@ -49,10 +52,13 @@ _clients: "set[weakref.ref[ClientCore]]" = set()
 _numbers = count(1)
 
 
+def all_clients() -> "list[ClientCore]":
+    return [client for reference in list(_clients) if (client := reference()) is not None]
+
+
 def _after_fork() -> None:
-    for reference in list(_clients):
-        if (client := reference()) is not None:
-            client._after_fork()
+    for client in all_clients():
+        client._after_fork()
 
 
 os.register_at_fork(after_in_child=_after_fork)
@@ -60,8 +66,8 @@ os.register_at_fork(after_in_child=_after_fork)
 
 def _after_move(route: object) -> None:
     """The native dispatchers of a client and its views still lead to the former node."""
-    for reference in list(_clients):
-        if (client := reference()) is not None and client._route is route:
+    for client in all_clients():
+        if client._route is route:
             client._leave_reader()
 
 
@@ -94,6 +100,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _dispatcher: Dispatcher | None
     _channels: Pools
     _new_channels: Callable[[Access | None], Pools]
+    _new_memory_channels: Callable[[MemoryInstance], Pools]
     _known_sets: "PinnedClients[Self] | None"
     _session: Session
     _route: AnyRoute
@@ -118,14 +125,17 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if db not in range(COUNT):
             raise ConfigError(f"db must be 0 to {COUNT - 1}")
         self._database = db
-        url = given_url(url)
-        address = parse(url)
+        url = isolation.address_of(url)
+        memory = memory_name(url)
+        address = parse(url) if memory is None else Address()
         self._keys = keys
         self.timeout = timeout
         self.decode_responses = decode_responses
         self._access: Access | None = None
         route: AnyRoute
-        if address.instance is not None:
+        if memory is not None:
+            route = MemoryRoute(memory_instance(memory), decode_responses and not self._decodes_itself, _after_move)
+        elif address.instance is not None:
             instance = None if url is None else address.instance
             route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
         else:
@@ -168,7 +178,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     @property
     def writes_by_line(self) -> bool:
         """Whether writes go straight to workers, which notice the end of this process."""
-        return isinstance(self._route, LocalRoute) and bool(self._route.guards())
+        return isinstance(self._route, LocalRoute) and self._route.writes_directly
 
     def with_options(
         self,
@@ -297,10 +307,14 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         return view
 
     def _use_session(self, session: Session) -> None:
+        ack = session.options.ack
+        if session.route.memory is not None and type(ack) is int and ack > 0 and not isolation.is_on():
+            raise Unsupported(f'ack={ack} needs replicas, and memory:// has none: use ack="all", or connect to a server')
         self._session, self._route, self._options = session, session.route, session.options
 
     def _open_channels(self) -> None:
-        self._channels = self._new_channels(self._access)
+        memory = self._route.memory
+        self._channels = self._new_channels(self._access) if memory is None else self._new_memory_channels(memory)
         self._use_session(replace(self._session, network=Network(self._keys, self._channels, _after_move)))
 
     def _about_itself(self, args: tuple[Any, ...]) -> Any:
@@ -353,6 +367,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """The short ways look at nothing but the data: not at how old they are."""
         self._use_dispatcher()
         route = self._route
+        if route.memory is not None and route.memory.has_own_clock:
+            return
         if isinstance(route, LocalRoute) and route.attachment is not None and self._options.max_staleness is None and not self._decodes_itself:
             reader = DatabaseReader(route.attachment.reader, self._database) if self._database else route.attachment.reader
             self._values = reader

@@ -40,6 +40,10 @@ SWEEP: Final = "SWEEP"
 Args = Sequence[Any]
 """One command: its name in upper case, then bytes, str or int."""
 
+REDIS_VERSION: Final = "7.4.0"
+"""The commands mean what they mean in 7.0.15, with which the tests compare them, and those that came up to 7.4 (deadlines of fields) are there: clients decide by
+this what they may send, redis-py for one whether it caches."""
+
 
 @dataclass(frozen=True, slots=True)
 class Part:

@@ -1,10 +1,11 @@
-"""The workers of `manage.py test --parallel` have their own keys, as they have their own databases."""
+"""Django's tests have their own keys, as they have their own database. So has each worker of `--parallel`."""
 
 import subprocess
 import sys
 
 import pytest
 
+import shmcache
 from tests.support.words import environment
 
 SETTINGS = """
@@ -61,3 +62,58 @@ def test_workers_do_not_share_keys(instance, tmp_path, method):
     )
     assert done.returncode == 0, done.stderr
     assert "Ran 2 tests" in done.stderr
+
+
+SITE = """
+import sys, django
+from django.core.cache import cache
+django.setup()
+cache.set("user", "of the site") if sys.argv[1] == "set" else print(cache.get("user"))
+"""
+EARLY_APP = """
+from django.apps import AppConfig
+from django.core.cache import cache
+
+class Config(AppConfig):
+    name = "early"
+
+    def ready(self):
+        cache.get("user")
+"""
+CLEARING = """
+from django.core.cache import cache
+from django.test import SimpleTestCase
+
+class Clearing(SimpleTestCase):
+    def test(self):
+        self.assertIsNone(cache.get("user"))
+        cache.clear()
+        cache.set("user", "of a test")
+        self.assertEqual(cache.get("user"), "of a test")
+"""
+OWN_RUNNER = (
+    "import django; django.setup(); from django.core.management import call_command; call_command('test')"
+)
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("runner", [["-m", "django", "test"], ["-c", OWN_RUNNER]], ids=["command", "script"])
+def test_the_test_runner_leaves_the_running_site_alone(instance, tmp_path, runner):
+    settings = SETTINGS.format(method="fork", url=instance.url) + 'INSTALLED_APPS = ["early.Config"]'
+    for name, text in {"settings": settings, "early": EARLY_APP, "test_clearing": CLEARING}.items():
+        (tmp_path / f"{name}.py").write_text(text)
+
+    def python(*words):
+        variables = environment() | {"DJANGO_SETTINGS_MODULE": "settings"}
+        done = subprocess.run(
+            [sys.executable, *words], cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=200
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
+
+    python("-c", SITE, "set")
+    with shmcache.connect(instance.url) as client:
+        before = sorted(client.keys("*"))
+        assert "Ran 1 test" in python(*runner)
+        assert sorted(client.keys("*")) == before
+    assert python("-c", SITE, "get") == "of the site\n"

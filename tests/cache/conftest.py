@@ -9,6 +9,7 @@ import pytest
 
 import shmcache
 from tests.support.instance import running_instance
+from tests.support.memory import MEMORY, memory_cache
 
 
 class Awaited:
@@ -38,9 +39,9 @@ class Awaited:
         self._loop.close()
 
 
-@pytest.fixture(scope="module")
-def instance():
-    with running_instance(workers=2, resp="127.0.0.1:0") as found:
+@pytest.fixture(scope="module", params=["server", MEMORY])
+def instance(request):
+    with memory_cache() if request.param == MEMORY else running_instance(workers=2, resp="127.0.0.1:0") as found:
         yield found
 
 

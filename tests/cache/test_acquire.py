@@ -54,6 +54,7 @@ def test_acquire_and_release_with_asyncio(instance, prefix, way, kind, argument)
     asyncio.run(main())
 
 
+@pytest.mark.needs_server
 def test_the_permit_of_a_stopped_holder_expires(local, instance, prefix):
     program = f"""import shmcache
 try:

@@ -11,6 +11,7 @@ from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.ports import free_port
 
 
+@pytest.mark.needs_server
 def test_a_missing_pickle_key_is_found_and_nothing_stays(make, client, prefix):
     with pytest.raises(ConfigError, match=r"export SHMCACHE_PICKLE_KEY=.*pickle=False"):
         make().check()
@@ -19,6 +20,7 @@ def test_a_missing_pickle_key_is_found_and_nothing_stays(make, client, prefix):
     assert client.keys(f"{prefix}*") == []
 
 
+@pytest.mark.needs_server
 def test_a_policy_that_cannot_evict_is_found(make, client):
     try:
         client.config_set("maxmemory-policy", "noeviction")
@@ -45,6 +47,7 @@ def test_a_wrong_address_raises_although_reads_would_miss():
 
 
 @pytest.mark.parametrize("shard", [0, 1])
+@pytest.mark.needs_server
 def test_a_stopped_worker_is_found(instance, shard):
     with shmcache.Cache(instance.url, timeout=0.2) as cache:
         os.kill(pid := instance.worker_pid(shard), signal.SIGSTOP)
@@ -55,6 +58,7 @@ def test_a_stopped_worker_is_found(instance, shard):
             os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.needs_server
 def test_an_ack_that_no_replica_gives_is_found(instance):
     with (
         shmcache.Cache(instance.url, ack=1, timeout=0.3) as cache,

@@ -29,6 +29,7 @@ def test_one_holder_at_a_time_with_growing_tokens(cache):
     assert tokens == sorted(set(tokens)) and len(tokens) == 20
 
 
+@pytest.mark.needs_server
 def test_locks_of_redis_py_and_ours_exclude_each_other(local, instance, prefix):
     with redis.Redis(port=instance.resp_port) as other:
         theirs = other.lock(prefix + "lock:l", timeout=60)
@@ -39,6 +40,7 @@ def test_locks_of_redis_py_and_ours_exclude_each_other(local, instance, prefix):
                 pass
 
 
+@pytest.mark.needs_server
 def test_a_lock_is_renewed_and_outlives_workers(local, instance, client, prefix):
     with local.lock("l", 3) as lock:
         for shard in range(2):
@@ -64,6 +66,7 @@ def test_a_semaphore_admits_so_many(cache):
 
 
 @pytest.mark.parametrize("way", ["url", "tcp"])
+@pytest.mark.needs_server
 def test_all_that_a_killed_process_held_comes_free(local, instance, prefix, way):
     program = f"""import shmcache
 cache = shmcache.Cache({getattr(instance, way)!r}, prefix={prefix!r})
@@ -110,6 +113,7 @@ def test_a_cancelled_request_that_arrives_after_its_withdrawal_leaves_no_lock(in
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["url", "tcp"])
 @pytest.mark.parametrize(("library", "result"), [("gevent", "get"), ("eventlet", "wait")])
+@pytest.mark.needs_server
 def test_a_waiting_greenlet_lets_the_holder_run(instance, prefix, way, library, result):
     program = f"""{PATCHES[library]}
 import {library} as green, shmcache

@@ -96,8 +96,8 @@ def test_none_is_kept_as_asked(cache, client, prefix):
 
 
 def test_a_value_that_cannot_be_stored_frees_the_lease(cache):
-    with pytest.raises(DataError, match="needs pickle"):
-        cache.get_or_compute("k", object, load_timeout=600)
+    with pytest.raises(DataError, match=r"needs pickle|cannot store"):
+        cache.get_or_compute("k", threading.Lock, load_timeout=600)
     assert cache.get_or_compute("k", lambda: 1) == 1
 
 
@@ -121,6 +121,7 @@ def test_a_waiter_gives_up(cache, client, prefix):
         cache.get_or_compute("k", never, load_timeout=0.05)
 
 
+@pytest.mark.needs_server
 def test_a_remote_lease_is_renewed(instance, prefix):
     with shmcache.Cache(instance.tcp, prefix=prefix) as cache:
         # Tried again if this process was kept from running for most of a second.
@@ -243,6 +244,7 @@ def test_more_keys_than_the_server_has_leases_are_all_stored(instance, prefix, w
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+@pytest.mark.needs_server
 def test_a_process_that_a_load_has_forked_may_ask_for_its_key(local):
     child = multiprocessing.get_context("fork").Process(target=local.get_or_compute, args=("k", never))
     local.get_or_compute("k", lambda: child.start() or child.join(0.3))

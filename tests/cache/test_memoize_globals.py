@@ -207,6 +207,7 @@ def test_a_background_refresh_is_not_stored_under_earlier_values(local):
 
 
 @pytest.mark.slow
+@pytest.mark.needs_server
 def test_a_restarted_jupyter_kernel_hits_only_with_the_same_values(instance, prefix, tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     monkeypatch.setenv("JUPYTER_RUNTIME_DIR", str(tmp_path))

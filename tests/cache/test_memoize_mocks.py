@@ -201,6 +201,7 @@ def test_a_patch_that_begins_during_a_refresh(shop, local):
 
 
 @pytest.mark.slow
+@pytest.mark.needs_server
 def test_the_running_application_does_not_get_a_mock_s_result(shop, tmp_path):
     def output(program):
         return subprocess.check_output(

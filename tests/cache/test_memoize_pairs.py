@@ -33,6 +33,7 @@ def test_pairs_in_one_process(instance, seeds):
 
 
 @pytest.mark.parametrize(("first", "count"), [(500, 60), long(30_000, 5_000)], ids=["quick", "long"])
+@pytest.mark.needs_server
 def test_pairs_in_two_processes(instance, first, count):
     """Processes have different hash seeds. The same call hits; the other call of the pair is right."""
 

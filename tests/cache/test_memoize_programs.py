@@ -140,6 +140,7 @@ def output(python, path, *arguments, **environment):
     return subprocess.check_output(command, env=os.environ | environment, text=True, timeout=150).splitlines()
 
 
+@pytest.mark.needs_server
 def test_processes_share_a_closure_over_a_connection_and_can_be_sent_functions(instance, prefix, tmp_path):
     (tmp_path / "main.py").write_text("""
 import multiprocessing, os, sqlite3, sys, joblib, shmcache
@@ -171,6 +172,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.needs_server
 def test_an_earlier_release_has_the_same_keys_and_reads_the_same_values(instance, prefix, tmp_path):
     (tmp_path / "main.py").write_text("""
 import collections, dataclasses, datetime, enum, fractions, functools, sys, threading

@@ -57,6 +57,7 @@ def shared(instance, prefix):
 
 
 @pytest.mark.parametrize("value", [Point(1), User(name="Ann"), {"users": [User(name="Ann")]}])
+@pytest.mark.needs_server
 def test_the_first_error_names_a_line_that_fixes_it(shared, monkeypatch, value):
     cache = shared()
     for store in (

@@ -60,6 +60,7 @@ def test_tags_outlast_a_slow_load(instance, client, prefix):
         assert function() > 86_400
 
 
+@pytest.mark.needs_server
 def test_a_blocked_event_loop_loses_no_result(instance, prefix, monkeypatch):
     monkeypatch.setattr("shmcache.cache.loading.leases.LEASE_REMOTE_MS", 20)
 
@@ -126,6 +127,7 @@ assert cache.get_or_compute("exit", load, 600, stale=600) == "old"
 
 
 @pytest.mark.parametrize("way", ["url", "tcp"])
+@pytest.mark.needs_server
 def test_a_short_script_finishes_its_refreshes(local, instance, prefix, way):
     keys = ["run", "aclose", "close", "exit", "hangs"]
     local.get_or_compute_many(keys, lambda keys: dict.fromkeys(keys, "old"), ttl=0.001, stale=600)

@@ -59,6 +59,7 @@ def test_more_dimensions_than_an_envelope_has(local):
     assert local.view("array").shape == (1,) * 40
 
 
+@pytest.mark.needs_server
 def test_objects_and_metadata_still_need_pickle(local):
     for dtype in ([("a", "i4"), ("b", "O")], [("a", np.dtype("i4", metadata={"unit": "m"}))]):
         with pytest.raises(DataError, match="needs pickle"):

@@ -81,6 +81,7 @@ def test_an_array_is_a_copy_of_its_own(local):
     assert not local["k"].any()
 
 
+@pytest.mark.needs_server
 def test_redis_clients_share_text_and_integers(cache, instance, prefix):
     with redis.Redis(port=instance.resp_port) as other:
         cache.set_many({"text": "grüß", "number": 41})
@@ -102,6 +103,7 @@ def test_damaged_payloads_are_misses_or_values(local, client, prefix):
 
 
 @pytest.mark.parametrize("value", [User("Ann"), Point(1, 2), Colour.RED, collections.OrderedDict(a=1), np.array([None])], ids=repr)
+@pytest.mark.needs_server
 def test_other_types_need_keys_where_others_can_write(make, value):
     with pytest.raises(DataError, match=rf"value\['a'\]\[1\] is a {type(value).__name__}.*pickle="):
         make().set("k", {"a": [0, value]})
@@ -110,6 +112,7 @@ def test_other_types_need_keys_where_others_can_write(make, value):
     assert repr(sealing.get("k")) == repr(value)
 
 
+@pytest.mark.needs_server
 def test_only_pickles_with_a_right_seal_are_loaded(make, client, prefix):
     make(pickle=["old"]).set("k", User("Ann"))
     assert make(pickle=["new", "old"]).get("k") == User("Ann")

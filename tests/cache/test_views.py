@@ -32,7 +32,7 @@ def holds(view, number):
 def is_shared(view):
     """Whether it lies in a data region, by the kernel's account."""
     address = np.asarray(view).ctypes.data
-    spans = (line.split()[0].split("-") for line in Path("/proc/self/maps").read_text().splitlines() if ".data" in line)
+    spans = (line.split()[0].split("-") for line in Path("/proc/self/maps").read_text().splitlines() if ".data" in line or "memfd:shmcache" in line)
     return any(int(start, 16) <= address < int(end, 16) for start, end in spans)
 
 

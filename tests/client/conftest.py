@@ -9,6 +9,7 @@ import pytest
 
 import shmcache
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.memory import memory_cache
 from tests.support.real_redis import real_redis
 
 
@@ -21,6 +22,12 @@ def one_worker() -> Iterator[RunningInstance]:
 @pytest.fixture(scope="session")
 def three_workers() -> Iterator[RunningInstance]:
     with running_instance(workers=3, memory="96MB") as instance:
+        yield instance
+
+
+@pytest.fixture(scope="session")
+def in_memory() -> Iterator[Any]:
+    with memory_cache() as instance:
         yield instance
 
 
@@ -86,9 +93,10 @@ WAYS = [
 
 
 IN_ANOTHER_DATABASE = ["sync-shm-3-db", "sync-tcp-1-db", "aio-shm-1-db"]
+IN_MEMORY = ["sync-memory-1", "aio-memory-1", "sync-memory-1-db"]
 
 
-@pytest.fixture(params=[*WAYS, *IN_ANOTHER_DATABASE, "redis"])
+@pytest.fixture(params=[*WAYS, *IN_ANOTHER_DATABASE, *IN_MEMORY, "redis"])
 def connected(request: pytest.FixtureRequest) -> Iterator[Any]:
     """A function that gives a client over one of the ways; the instance is empty at first."""
     clients: list[Any] = []
@@ -100,8 +108,9 @@ def connected(request: pytest.FixtureRequest) -> Iterator[Any]:
         else:
             face, scheme, workers, *database = request.param.split("-")
             options |= {"db": 5} if database else {}
-            instance = request.getfixturevalue("one_worker" if workers == "1" else "three_workers")
-            url = instance.url if scheme == "shm" else instance.tcp
+            fixture = "in_memory" if scheme == "memory" else "one_worker" if workers == "1" else "three_workers"
+            instance = request.getfixturevalue(fixture)
+            url = instance.tcp if scheme == "tcp" else instance.url
             client = shmcache.connect(url, **options) if face == "sync" else AwaitedClient(url, **options)
         clients.append(client)
         return client

@@ -14,12 +14,13 @@ import redis
 import shmcache
 from shmcache.errors import LockError, LockNotOwnedError, WatchError
 from tests.support.instance import running_instance, wait_until
+from tests.support.memory import MEMORY, memory_cache
 from tests.support.ports import free_port
 
 
-@pytest.fixture(scope="module")
-def url() -> Iterator[str]:
-    with running_instance(workers=1, memory="64MB") as running:
+@pytest.fixture(scope="module", params=["server", MEMORY])
+def url(request: pytest.FixtureRequest) -> Iterator[str]:
+    with memory_cache() if request.param == MEMORY else running_instance(workers=1, memory="64MB") as running:
         yield running.url
 
 

@@ -14,9 +14,9 @@ from tests.support.instance import RunningInstance, running_instance, wait_until
 COUNT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
 
 
-@pytest.fixture(params=["shm", "tcp"])
+@pytest.fixture(params=["shm", "tcp", "memory"])
 def cache(request: pytest.FixtureRequest, three_workers: RunningInstance):
-    with shmcache.connect(three_workers.url if request.param == "shm" else three_workers.tcp) as client:
+    with shmcache.connect({"shm": three_workers.url, "tcp": three_workers.tcp, "memory": "memory://"}[request.param]) as client:
         client.flushall()
         client.script_flush()
         yield client

@@ -71,7 +71,9 @@ def dispatcher(route: AnyRoute, pools: Pools, decode: bool) -> Dispatcher | None
 
 def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]] | None:
     attachment, guards = route.attachment, route.guards()
-    if attachment is None or not guards or attachment is not route.attachment:
+    if attachment is None or not (guards or attachment.engine) or attachment is not route.attachment:
+        return None
+    if route.memory is not None and route.memory.has_own_clock:
         return None
     slots = attachment.slots
     ways = [
@@ -82,6 +84,7 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
     ]
     return attachment.snapshot.slots, {
         "reader": attachment.reader,
+        "embedded": attachment.engine,
         "ways": ways,
         "guards": guards,
         "epoch": attachment.snapshot.epoch,
@@ -100,6 +103,7 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         return None
     return array("H", slots.shard_of).tobytes(), {
         "reader": None,
+        "embedded": None,
         # With a single way every key would get slot 0. The router needs the real slot if its map has changed.
         "ways": [(pools.lines(target.endpoint), (target, slots))] * max(2, slots.shards),
         "guards": [],

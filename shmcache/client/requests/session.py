@@ -43,7 +43,10 @@ class Session:
         return entered(self.database, args) if self.database else args
 
     def check_fresh(self) -> None:
-        """Raises TooStale if this host's replica lags by more than the options allow."""
+        """Before a local read. Raises TooStale if this host's replica lags by more than the options allow."""
+        if (memory := self.route.memory) is not None:
+            # No worker sets its clock, or removes the expired keys that DBSIZE would count.
+            memory.shard().engine.catch_up()
         most = self.options.max_staleness
         if most is not None and isinstance(self.route, LocalRoute):
             age = self.route.replica_age()

@@ -3,7 +3,7 @@
 from collections.abc import Generator, Iterable
 from typing import Any
 
-from ...errors import CacheTimeout, InstanceNotFound, ProtocolError, Unavailable
+from ...errors import CacheTimeout, InstanceNotFound, ProtocolError, Unavailable, Unsupported
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.shm.directory import DirectorySnapshot, Trait
 from ...protocol.wire.channels import seen_from
@@ -120,6 +120,11 @@ class HubRoute:
     def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
         """Find the hub. Raises Unavailable if the instance has none."""
         route = self._route
+        if route.memory is not None:
+            raise Unsupported(
+                "pub/sub needs a server, and memory:// has none: connect to shm://NAME, "
+                "or in a test to the fixture shmcache_server"
+            )
         if isinstance(route, LocalRoute):
             yield from route.prepare(deadline)
             self.where = f"the hub of {route.where}"

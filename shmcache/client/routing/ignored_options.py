@@ -10,7 +10,7 @@ from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.wire.supervisor_requests import ask_supervisor, socket_folder
 
 _CLIENT_VARIABLES: Final = frozenset(
-    ("SHMCACHE_URL", "SHMCACHE_CLIENT_KEY", "SHMCACHE_PICKLE_KEY", "SHMCACHE_PICKLE_KEY_FILE")
+    f"SHMCACHE_{name}" for name in ("URL", "CLIENT_KEY", "PICKLE_KEY", "PICKLE_KEY_FILE", "DISABLED")
 )
 _checked: dict[str, int] = {}
 """Instance -> pid of the supervisor that this process has asked."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from ..._engine import Pages, Reader
+from ..._engine import Embedded, Pages, Reader
 from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable, WrongSet
 from ...limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
 from ...protocol.attach import open_reader
@@ -41,6 +41,7 @@ from .policy import refusal_error, retry_delay
 if TYPE_CHECKING:
     from ...protocol.wire.slot_owners import Served
     from .layout import Layout, LocalNode
+    from .memory import MemoryInstance
     from .nodes import Choice, Node, Nodes
 
 
@@ -57,6 +58,10 @@ class Attachment:
     """By shard; None while it has no worker."""
     mark: bytes
     """A live view of the private mark."""
+    hints_paths: tuple[str, ...]
+    """By shard; views pin their values there."""
+    engine: Embedded | None = None
+    """On `memory://`."""
 
     def is_private(self) -> bool:
         """Whether only this user can have written the instance's data. Ask after reading a value."""
@@ -111,6 +116,7 @@ class LocalRoute:
     sees_workers = True
     by_shard = False
     """As in `protocol.commands.plan`."""
+    memory: "MemoryInstance | None" = None
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(
@@ -262,7 +268,8 @@ class LocalRoute:
         mark: bytes,
     ) -> Attachment:
         targets = tuple(map(_target, snapshot.shards))
-        new = Attachment(directory, snapshot, version, reader, slots, targets, mark)
+        hints_paths = tuple(f"/dev/shm{shard.hints_name}" for shard in snapshot.shards)
+        new = Attachment(directory, snapshot, version, reader, slots, targets, mark, hints_paths)
         self.epoch = snapshot.epoch
         self.clock.ahead_us = directory.clock_lead().monotonic_us
         self.message_bytes = most_of(snapshot.shards[0].message_bytes)
@@ -395,6 +402,11 @@ class LocalRoute:
             and bool(attachment.snapshot.router_endpoints)
         )
 
+    @property
+    def writes_directly(self) -> bool:
+        """Whether writes go straight to the workers."""
+        return bool(self.guards())
+
     def guards(self) -> list[tuple[Pages, int, int]]:
         """Words that stay as they are as long as the attachment is current and the shards take writes; none if they do not, or it is not."""
         attachment = self.attachment
@@ -429,6 +441,7 @@ class RouterRoute:
     """
 
     sees_workers = by_shard = False
+    memory = None
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(

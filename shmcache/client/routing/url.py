@@ -1,4 +1,4 @@
-"""Where a client connects: `shm://NAME` or `tcp://HOST:PORT[,HOST:PORT...]`, the latter with `?server_key=...`."""
+"""Where a client connects: `memory://[NAME]`, `shm://NAME` or `tcp://HOST:PORT[,HOST:PORT...]`, the latter with `?server_key=...`."""
 
 import os
 import re
@@ -13,6 +13,9 @@ from ...protocol.shm.search import DEFAULT_INSTANCE
 OPTIONS = ("server_key", "client_key", "curve")
 Url = str | Sequence[str]
 """One URL, or those of a cluster's nodes."""
+MEMORY = "memory://"
+_PRIVATE = "~"
+"""It starts the random name of a private `memory://` cache, by which its clients find it."""
 _DIRECT = "direct"
 _NEXT_URL = re.compile(r",\s*(?=[a-z]+://)")
 _HOST = re.compile(r"[\w\[:][\w.:;%\[\]-]*")
@@ -37,10 +40,34 @@ class Address:
 
 
 def given_url(url: Url | None) -> str | None:
-    """The argument, else SHMCACHE_URL, in which a bare word names an instance. None: there is no address."""
+    """The argument, else SHMCACHE_URL, in which a bare word names an instance. None: there is no address.
+
+    Each `memory://` argument gets a name of its own. In the variable it names one cache for the whole process.
+    """
     if url is None and (variable := os.environ.get("SHMCACHE_URL")):
-        return variable if "://" in variable else f"shm://{variable}"
-    return url if url is None else _joined(url)
+        url = variable if "://" in variable else f"shm://{variable}"
+        url += DEFAULT_INSTANCE if url == MEMORY else ""
+    elif url is not None:
+        url = _joined(url)
+        url += _PRIVATE + os.urandom(8).hex() if url == MEMORY else ""
+    return url
+
+
+def memory_name(url: str | None) -> str | None:
+    """The name in a result of `given_url`; None unless it is a `memory://` address. Raises ConfigError."""
+    if url is None or not url.startswith(MEMORY):
+        return None
+    name = url.removeprefix(MEMORY).rstrip("/")
+    if not _NAME.fullmatch(name.removeprefix(_PRIVATE)):
+        raise ConfigError(
+            f"{url!r}: memory:// stands alone, or takes a name of 1 to 40 letters, digits, _ or -. "
+            "SHMCACHE_MEMORY sets its size"
+        )
+    return name
+
+
+def is_private_name(name: str) -> bool:
+    return name.startswith(_PRIVATE)
 
 
 def _joined(url: Url) -> str:
@@ -56,7 +83,9 @@ def _joined(url: Url) -> str:
 def router_address(text: str) -> str | None:
     """`tcp://HOST:PORT` in its normal form; None if the text is no such address."""
     host, _, port = text.removeprefix("tcp://").rpartition(":")
-    is_valid = text.startswith("tcp://") and _HOST.fullmatch(host) and port.isdecimal() and 0 < int(port[:9]) < 65536
+    is_valid = (
+        text.startswith("tcp://") and _HOST.fullmatch(host) and port.isdecimal() and 0 < int(port[:9]) < 65536
+    )
     return f"tcp://{host}:{int(port)}" if is_valid else None
 
 
@@ -103,6 +132,11 @@ def _parse_one(url: str) -> Address:
             return Address(None, endpoints[0], options, dict.fromkeys(endpoints, options), direct == "true")
         if len(places) > 1:
             raise ConfigError(f"{url!r}: each of several addresses must be HOST:PORT")
+    if separator and scheme == "memory":
+        raise ConfigError(
+            f"{url!r} is a cache inside one Python process, so nothing else can reach it or stand beside it in a "
+            "list: use shm://NAME for an instance that several processes share"
+        )
     if scheme in _REDIS:
         raise ConfigError(
             f"{scheme}:// is the address of a Redis port, for Redis clients such as redis-py. This client "
@@ -110,8 +144,14 @@ def _parse_one(url: str) -> Address:
             "--listen`)"
         )
     scheme = "tcp" if _HOST_AND_PORT.fullmatch(url) else "shm" if _NAME.fullmatch(url) else ""
-    meant = f"; is {scheme}://{url} meant?" if scheme else ""
-    raise ConfigError(f"{url!r} is neither shm://NAME nor tcp://HOST:PORT{meant}")
+    meant = (
+        "; is memory:// meant?"
+        if url.strip(":/") == "memory"
+        else f"; is {scheme}://{url} meant?"
+        if scheme
+        else ""
+    )
+    raise ConfigError(f"{url!r} is neither shm://NAME nor tcp://HOST:PORT nor memory://{meant}")
 
 
 def _options(url: str, query: str) -> dict[str, str]:

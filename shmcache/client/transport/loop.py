@@ -32,7 +32,7 @@ _OPEN_MS = 5
 """How long a worker that is busy may keep the loop; then the request is tried again later."""
 
 
-class _Inbox:
+class Inbox:
     """Replies of one call, and the future that it waits with."""
 
     __slots__ = ("refusal", "replies", "waiter")
@@ -61,7 +61,7 @@ class _Channel:
     def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, access: Access | None) -> None:
         self.socket, self.watch = open_dealer(endpoint, access)
         self.use = unmarked(endpoint)[1]
-        self.waiting: dict[int, _Inbox] = {}
+        self.waiting: dict[int, Inbox] = {}
         self.refused = False
         """Dead for good: whoever begins a call needs a new one."""
         self._loop = loop
@@ -108,7 +108,7 @@ class _Channel:
             for request_id, inbox in self.waiting.items():
                 self._report_refusal(request_id, inbox)
 
-    def _report_refusal(self, request_id: int, inbox: _Inbox) -> bool:
+    def _report_refusal(self, request_id: int, inbox: Inbox) -> bool:
         """End a request if the server refuses the connection, unless a write may have got through."""
         assert self.watch is not None
         if not self.refused or (refusal := self.watch.refusal()) is None:
@@ -134,12 +134,14 @@ class _LineChannel:
 
     refused = False
 
-    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool) -> None:
+    def __init__(
+        self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool
+    ) -> None:
         """`pool` lends the line to the dispatcher for as long as it is open."""
         self._endpoint, self._loop, self._is_large, self._pool = endpoint, loop, is_large, pool
         self._opening: Opening | None = None
         self._line: Line | None = None
-        self.waiting: dict[int, _Inbox] = {}
+        self.waiting: dict[int, Inbox] = {}
         self._ends: dict[int, int] = {}
         """Where each request that is not answered ends in the line."""
 
@@ -181,7 +183,9 @@ class _LineChannel:
     def _open(self) -> bool:
         try:
             if self._opening is None:
-                self._opening = Opening(self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS)
+                self._opening = Opening(
+                    self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS
+                )
                 BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
         except BaseException as error:
@@ -227,7 +231,7 @@ class _LineChannel:
         if self._line is not None and not self._loop.is_closed():
             self._loop.remove_reader(self._line.fileno())
             for inbox in self.waiting.values():
-                if type(inbox) is _Inbox:
+                if type(inbox) is Inbox:
                     inbox.wake()
         self._line = None
 
@@ -271,7 +275,9 @@ class LoopChannels:
     def lines(self, endpoint: str) -> LinePool:
         """Holds the line to one worker, if there is one."""
         if endpoint not in self._pools:
-            self._pools = {known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)}
+            self._pools = {
+                known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)
+            }
         return self._pools.setdefault(endpoint, LinePool())
 
     def owes_a_turn(self) -> bool:
@@ -280,10 +286,14 @@ class LoopChannels:
         return not self._calls % CLIENT_CALLS_PER_TURN_MAX
 
     async def resume(
-        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result]
+        self,
+        rest: Rest,
+        commands: int,
+        steps: Generator[Step, object, _Result],
+        finish: Callable[[list[Any]], _Result],
     ) -> _Result:
         """Await the replies to the dispatcher's frames, and `finish` the results. `steps` handle any other outcome."""
-        inbox = _Inbox()
+        inbox = Inbox()
         sent: list[tuple[Channel, int]] = []
         used: dict[str, Channel] = {}
         for one in rest.sent:
@@ -300,7 +310,7 @@ class LoopChannels:
         until = min(rest.deadline.at, time.monotonic() + POLL_S)
         try:
             while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
-                await _wait(inbox, until)
+                await wait_for_reply(inbox, until)
         except BaseException:
             for channel, number in sent:
                 channel.waiting.pop(number, None)
@@ -314,10 +324,14 @@ class LoopChannels:
 
     async def run(self, steps: Generator[Step, object, _Result]) -> _Result:
         """Drive an exchange to its end."""
-        return await self._drive(steps, _Inbox(), [], {})
+        return await self._drive(steps, Inbox(), [], {})
 
     async def _drive(
-        self, steps: Generator[Step, object, _Result], inbox: _Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
+        self,
+        steps: Generator[Step, object, _Result],
+        inbox: Inbox,
+        sent: list[tuple[Channel, int]],
+        used: dict[str, Channel],
     ) -> _Result:
         answer: object = None
         try:
@@ -342,7 +356,7 @@ class LoopChannels:
                     answer = inbox.replies.pop(0)
                 else:
                     try:
-                        await _wait(inbox, _next_review(step.until, used))
+                        await wait_for_reply(inbox, _next_review(step.until, used))
                         answer = inbox.replies.pop(0) if inbox.replies else None
                     except asyncio.CancelledError as cancelled:
                         if not step.catches:
@@ -361,17 +375,27 @@ class LoopChannels:
     def _close_probes(self, unanswered: list[Channel]) -> None:
         """The next probe to a silent node connects again, and so resolves its name again."""
         for endpoint, channel in list(self._channels.items()):
-            if type(channel) is _Channel and channel.use == PROBE and channel in unanswered and not channel.waiting:
+            if (
+                type(channel) is _Channel
+                and channel.use == PROBE
+                and channel in unanswered
+                and not channel.waiting
+            ):
                 self._channels.pop(endpoint).close()
 
-    async def _make_room(self, used: dict[str, Channel], inbox: _Inbox) -> bool:
+    async def _make_room(self, used: dict[str, Channel], inbox: Inbox) -> bool:
         """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
         if self._speaks_for_many or BUDGET.make_room() or self._close_idle():
             return True
-        lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
+        lines = [
+            channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor
+        ]
         if any(inbox in channel.waiting.values() for channel in lines):
-            await _wait(inbox, time.monotonic() + POLL_S)
-        is_under_way = any(channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line) for channel in lines)
+            await wait_for_reply(inbox, time.monotonic() + POLL_S)
+        is_under_way = any(
+            channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line)
+            for channel in lines
+        )
         return self._close_idle() or BUDGET.is_below_ceiling() or not is_under_way
 
     def _close_idle(self) -> bool:
@@ -408,7 +432,11 @@ class LoopChannels:
                 gone.close()
             if unmarked(endpoint)[1] == DATA:
                 # Those of earlier epochs, unless a reply may still come.
-                for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
+                for other in [
+                    known
+                    for known, one in self._channels.items()
+                    if same_path(known, endpoint) and not one.waiting
+                ]:
                     self._channels.pop(other).close()
             if is_line:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
@@ -437,12 +465,14 @@ class LoopChannels:
 def _next_review(until: float, used: dict[str, Channel]) -> float:
     """Nothing wakes a call whose line has ended: it polls the directory for the next worker."""
     soon = time.monotonic() + POLL_S
-    if until > soon and any(type(channel) is _LineChannel and not channel.has_line for channel in used.values()):
+    if until > soon and any(
+        type(channel) is _LineChannel and not channel.has_line for channel in used.values()
+    ):
         return soon
     return until
 
 
-async def _wait(inbox: _Inbox, until: float) -> None:
+async def wait_for_reply(inbox: Inbox, until: float) -> None:
     inbox.waiter = waiter = asyncio.get_running_loop().create_future()
     timer = waiter.get_loop().call_later(max(0.0, until - time.monotonic()), _wake, waiter)
     try:

@@ -1,0 +1,158 @@
+"""The instances of `memory://`: one shard's engine each, inside this process (docs/internals/client.md)."""
+
+import logging
+import os
+import sys
+import time
+import weakref
+from collections.abc import Callable
+from typing import Final
+
+from ... import _engine
+from ...errors import ConfigError, NoSpace
+from ...limits import MEMORY_URL_BYTES, MEMORY_URL_LOG_BYTES, SCRIPT_TIME_MS
+from ...protocol.commands import REDIS_VERSION
+from ...protocol.shm.anonymous import anonymous_region
+from ...protocol.shm.directory import SLOTS
+from ...protocol.sizes import bytes_of
+from . import isolation
+from .url import MEMORY, is_private_name
+
+SLOT_TABLE: Final = bytes(2 * SLOTS)
+_CLOCK_LIBRARIES: Final = ("freezegun", "time_machine")
+"""They patch Python's clock, which the engine does not see."""
+_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
+
+
+def _limits() -> tuple[int, str]:
+    """The memory limit and the eviction policy, from the variables that an auto-started server reads."""
+    size, policy = (os.environ.get(f"SHMCACHE_{name}", "").strip() for name in ("MEMORY", "POLICY"))
+    memory_bytes = bytes_of(size) if size else MEMORY_URL_BYTES
+    if memory_bytes is None or memory_bytes < _engine.MIN_MEMORY_BYTES:
+        least = _engine.MIN_MEMORY_BYTES >> 20
+        raise ConfigError(
+            f"SHMCACHE_MEMORY must be a size of {least}MB or more, such as 4GB, not {size!r:.40}"
+        )
+    if policy and policy not in _engine.POLICIES:
+        raise ConfigError(f"SHMCACHE_POLICY must be one of {', '.join(_engine.POLICIES)}, not {policy!r:.40}")
+    return memory_bytes, policy or "allkeys-density"
+
+
+def _log(level: int, text: str) -> None:
+    logging.getLogger("shmcache").log(_LEVELS[level], "shmcache: %.2000r", text)
+
+
+class Shard:
+    """The engine and its regions. They are freed with the last client, reader and view."""
+
+    def __init__(self) -> None:
+        memory_bytes, policy = _limits()
+        self._readers: dict[bool, tuple[_engine.Reader, str]] = {}
+        try:
+            self._data, self._hints, log = self._region(), self._region(), self._region()
+            owner = _engine.Owner.create(
+                self._data,
+                self._hints,
+                log,
+                memory_bytes=memory_bytes,
+                log_bytes=MEMORY_URL_LOG_BYTES,
+                policy=policy,
+            )
+        except (OSError, OverflowError, _engine.EngineError) as error:
+            raise NoSpace(
+                f"cannot create a memory:// cache of {memory_bytes} bytes (SHMCACHE_MEMORY): {error}"
+            ) from error
+        self.engine = _engine.Embedded(
+            owner, script_time_ms=SCRIPT_TIME_MS, redis_version=REDIS_VERSION, log=_log
+        )
+
+    def _region(self) -> int:
+        weakref.finalize(self, os.close, fd := anonymous_region()).atexit = False
+        return fd
+
+    def reader(self, decode: bool) -> tuple[_engine.Reader, str]:
+        """A reader, and the path of the hints region, by which its views pin their values."""
+        if decode not in self._readers:
+            reader = _engine.Reader([(self._data, self._hints)], SLOT_TABLE, decode, None)
+            # A view keeps only its reader alive.
+            weakref.finalize(reader, os.close, fd := os.dup(self._hints)).atexit = False
+            self._readers.setdefault(decode, (reader, f"/dev/fd/{fd}"))
+        return self._readers[decode]
+
+
+class MemoryInstance:
+    """What one `memory://` address stands for. Its shard is created at the first call."""
+
+    def __init__(self, name: str) -> None:
+        self.where = MEMORY if is_private_name(name) else MEMORY + name
+        self.has_own_clock = False
+        """Whether each call sets the engine's clock first. Otherwise the engine reads the system's clock."""
+        self._ahead_ns = 0
+        self._shard: dict[None, Shard] = {}
+        """A dict, so that one of two threads wins without a lock."""
+        self._listeners: set[weakref.WeakMethod[Callable[[bool], None]]] = set()
+
+    def listen(self, method: Callable[[bool], None]) -> None:
+        """Call it when its object has to attach again: with True if the data are gone."""
+        self._listeners.add(weakref.WeakMethod(method, self._listeners.discard))
+
+    def _tell(self, is_emptied: bool) -> None:
+        for listener in self._listeners.copy():
+            if (method := listener()) is not None:
+                method(is_emptied)
+
+    def shard(self) -> Shard:
+        """The shard, with its clock set. Raises ConfigError, NoSpace."""
+        shard = self._shard.get(None) or self._shard.setdefault(None, Shard())
+        if not self.has_own_clock and (
+            isolation.is_on() or not sys.modules.keys().isdisjoint(_CLOCK_LIBRARIES)
+        ):
+            self.use_own_clock()
+        if self.has_own_clock:
+            shard.engine.set_clock(max(0, time.time_ns() + self._ahead_ns) // 1000)
+        return shard
+
+    def now_ms(self) -> int:
+        return (time.time_ns() + self._ahead_ns) // 1_000_000
+
+    def use_own_clock(self) -> None:
+        if not self.has_own_clock:
+            self.has_own_clock = True
+            self._tell(False)
+
+    def advance(self, seconds: float) -> None:
+        """Move the clock forward, and answer the calls that have waited for that time."""
+        self.use_own_clock()
+        self._ahead_ns += round(seconds * 1e9)
+        if self._shard:
+            self.shard().engine.catch_up()
+
+    def reset(self, *, is_inherited: bool = False) -> None:
+        """Begin again without data, at the real time. This process's waiting calls move to the new shard."""
+        old, self._ahead_ns = self._shard.pop(None, None), 0
+        self._tell(True)
+        if old is not None and not is_inherited:
+            old.engine.retire()
+
+
+_instances: "weakref.WeakValueDictionary[str, MemoryInstance]" = weakref.WeakValueDictionary()
+_named: dict[str, MemoryInstance] = {}
+"""They live as long as the process."""
+
+
+def memory_instance(name: str) -> MemoryInstance:
+    found = _instances.get(name) or MemoryInstance(name)
+    return _instances.setdefault(name, found if is_private_name(name) else _named.setdefault(name, found))
+
+
+def memory_instances() -> list[MemoryInstance]:
+    return [found for reference in _instances.valuerefs() if (found := reference()) is not None]
+
+
+def _after_fork() -> None:
+    """The parent goes on writing the regions that the child has inherited."""
+    for instance in memory_instances():
+        instance.reset(is_inherited=True)
+
+
+os.register_at_fork(after_in_child=_after_fork)

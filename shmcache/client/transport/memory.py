@@ -1,0 +1,137 @@
+"""Carries out the steps of an exchange on `memory://`, for threads and for asyncio.
+
+The engine has no thread. So a waiting call wakes whenever a waiter's time may be over, and runs the engine.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Generator, Sequence
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar
+
+from ..._engine import Embedded
+from ...errors import Unsupported
+from ...protocol.wire import codec, frames
+from ..routing.exchange import POLL_S, Reply, Send, Step
+from ..routing.memory import MemoryInstance
+from .channels import Channels
+from .lines import Sent
+from .loop import Channel, Inbox, LoopChannels, wait_for_reply
+
+_Result = TypeVar("_Result")
+_Frame = tuple[bytes, bytes]
+
+
+class _Call:
+    """The requests of one call. When it ends, none of them waits any longer."""
+
+    def __init__(self, memory: MemoryInstance, receive: Callable[[_Frame], None]) -> None:
+        self._memory, self._receive = memory, receive
+        self._sent: list[tuple[Embedded, int]] = []
+
+    def send(self, step: Send) -> bool:
+        if step.header[1] & frames.CONTROL:
+            self._receive((frames.pack_header(0, request_id=step.request_id), self._control(step.payload)))
+        else:
+            self._sent.append((engine := self._memory.shard().engine, step.request_id))
+            engine.send(step.header, step.payload, self._receive)
+        return True
+
+    def _control(self, payload: bytes) -> bytes:
+        call, arguments = codec.decode_control(payload)
+        if call == "wait":
+            return codec.encode_results([0])
+        command = arguments.get("words", [call])[0]
+        hint = (
+            "; SHMCACHE_MEMORY and SHMCACHE_POLICY set the limit and the policy"
+            if command == "CONFIG"
+            else ""
+        )
+        raise Unsupported(f"{command} needs a server, and memory:// has none: connect to shm://NAME{hint}")
+
+    def next_look(self, until: float) -> float:
+        """Answer what is due, and return the seconds that the caller may sleep."""
+        due_s = self._memory.shard().engine.catch_up()
+        return max(0.0, min(until - time.monotonic(), POLL_S, POLL_S if due_s is None else due_s))
+
+    def end(self) -> None:
+        for engine, request_id in self._sent:
+            engine.forget(request_id)
+
+
+class MemoryChannels(Channels):
+    def __init__(self, memory: MemoryInstance) -> None:
+        super().__init__()
+        self._memory = memory
+
+    def run(self, steps: Generator[Step, object, _Result], sent: Sequence[Sent] = ()) -> _Result:
+        replies: SimpleQueue[_Frame] = SimpleQueue()
+        for one in sent:
+            assert one.reply is not None
+            replies.put(one.reply)
+        call = _Call(self._memory, replies.put)
+        answer: object = None
+        try:
+            while True:
+                step = steps.send(answer)
+                if type(step) is Send:
+                    answer = call.send(step)
+                    continue
+                try:
+                    answer = Reply(
+                        *replies.get(timeout=call.next_look(step.until) if replies.empty() else None)
+                    )
+                except Empty:
+                    answer = None
+                except BaseException as interrupt:
+                    if not step.catches:
+                        raise
+                    answer = interrupt
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
+        finally:
+            call.end()
+
+
+class LoopMemoryChannels(LoopChannels):
+    def __init__(self, memory: MemoryInstance) -> None:
+        super().__init__()
+        self._memory = memory
+
+    async def _drive(
+        self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[Any], used: dict[str, Channel]
+    ) -> _Result:
+        loop = self.loop = asyncio.get_running_loop()
+
+        def receive(frame: _Frame) -> None:
+            if asyncio._get_running_loop() is loop:
+                return inbox.put(Reply(*frame))
+            # The loop may be closed.
+            with contextlib.suppress(RuntimeError):
+                loop.call_soon_threadsafe(inbox.put, Reply(*frame))
+
+        call = _Call(self._memory, receive)
+        answer: object = None
+        try:
+            if self.owes_a_turn():
+                await asyncio.sleep(0)
+            while True:
+                step = steps.send(answer)
+                if type(step) is Send:
+                    answer = call.send(step)
+                    continue
+                try:
+                    seconds = 0.0 if inbox.replies else call.next_look(step.until)
+                    if not inbox.replies:
+                        await wait_for_reply(inbox, time.monotonic() + seconds)
+                    answer = inbox.replies.pop(0) if inbox.replies else None
+                except asyncio.CancelledError as cancelled:
+                    if not step.catches:
+                        raise
+                    answer = cancelled
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
+        finally:
+            steps.close()
+            call.end()

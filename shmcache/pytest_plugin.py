@@ -1,0 +1,88 @@
+"""The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from .cache.sync import Cache
+    from .testing import Clock
+
+_ISOLATE = "shmcache_isolate"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    text = "give each test an empty memory:// cache in place of every shmcache instance"
+    parser.addini(_ISOLATE, text, type="bool", default=False)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]:
+    """A wrapper runs before the plugins that import the application, such as pytest-django."""
+    _isolate(early_config)
+    return (yield)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """If a conftest has loaded this plugin, the hook above has not run."""
+    _isolate(config)
+
+
+def _isolate(config: pytest.Config) -> None:
+    if config.getini(_ISOLATE):
+        from . import errors, testing
+
+        try:
+            testing.isolate()
+        except errors.ConfigError as error:
+            raise pytest.UsageError(f"{_ISOLATE}: {error}") from error
+        if not config.pluginmanager.has_plugin(_ISOLATE):
+            config.pluginmanager.register(_EmptyForEachTest(), _ISOLATE)
+
+
+class _EmptyForEachTest:
+    @pytest.fixture(autouse=True)
+    def _shmcache_reset(self) -> None:
+        """Before the test's other function fixtures, and after those of a wider scope."""
+        from .testing import reset
+
+        reset()
+
+
+@pytest.fixture
+def shmcache_cache(pytestconfig: pytest.Config) -> "Iterator[Cache]":
+    """An empty `memory://` cache. With `shmcache_isolate` it has the data of the application's `Cache()`."""
+    from .cache.sync import Cache
+
+    with Cache("memory://default" if pytestconfig.getini(_ISOLATE) else "memory://") as cache:
+        assert cache._state.memory is not None
+        cache._state.memory.use_own_clock()
+        yield cache
+
+
+@pytest.fixture
+def shmcache_clock(pytestconfig: pytest.Config, shmcache_cache: "Cache") -> "Clock":
+    """The clock of `shmcache_cache`; with `shmcache_isolate`, of all the application's caches."""
+    from .testing import Clock
+
+    return Clock() if pytestconfig.getini(_ISOLATE) else Clock(shmcache_cache)
+
+
+@pytest.fixture(scope="session")
+def _shmcache_session_server() -> Iterator[str]:
+    from .testing import temporary_server
+
+    with temporary_server() as url:
+        yield url
+
+
+@pytest.fixture
+def shmcache_server(_shmcache_session_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The URL of a real server without keys. SHMCACHE_URL names it during the test."""
+    from .client.blocking import connect
+
+    with connect(_shmcache_session_server) as client:
+        client.flushall()
+    monkeypatch.setenv("SHMCACHE_URL", _shmcache_session_server)
+    return _shmcache_session_server

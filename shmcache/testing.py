@@ -1,0 +1,121 @@
+"""Helpers for the tests of applications (docs/guides/testing.md). The pytest plugin uses them."""
+
+import contextlib
+import os
+import signal
+import time
+from collections.abc import Iterator
+from typing import Any
+from unittest import mock
+
+from .cache import switch
+from .cache.arguments import Seconds, milliseconds
+from .cache.base import BaseCache
+from .cache.state import expose_all_readers
+from .client import core
+from .client.blocking import connect
+from .client.routing import isolation
+from .client.routing.memory import MemoryInstance, memory_instances
+from .errors import ConfigError, Unsupported
+from .limits import START_WAIT_S_MAX
+from .protocol.shm.presence import is_running
+
+__all__ = ["Clock", "disabled", "isolate", "reset", "temporary_server"]
+
+
+def isolate() -> None:
+    """Give every cache and client that is created from now on a `memory://` cache, whatever its address.
+
+    Call it before the application is imported. Raise ConfigError if a cache or client of a server exists
+    already.
+    """
+    if not isolation.is_on():
+        for client in core.all_clients():
+            if client._route.memory is None:
+                raise ConfigError(
+                    f"a cache or client of {client._route.where} exists already, and would not be isolated: "
+                    "call shmcache.testing.isolate() before the application is imported"
+                )
+    isolation.begin()
+
+
+def reset() -> None:
+    """Empty all `memory://` caches of this process, and reset their clocks and `stats`."""
+    for instance in memory_instances():
+        instance.reset()
+
+
+class Clock:
+    """The clock of `memory://` caches: of the given caches or clients, else of all in this process.
+
+    Raise Unsupported for a cache of a server.
+    """
+
+    def __init__(self, *caches: "BaseCache | core.ClientCore") -> None:
+        self._instances = [_memory_of(cache) for cache in caches]
+
+    def advance(self, seconds: Seconds) -> None:
+        """Let this time pass at once: values expire or become stale, and locks expire even while held.
+
+        Python's own clock does not move. Raise DataError for a negative time.
+        """
+        ms = milliseconds(seconds, "seconds")
+        for instance in set(self._instances or memory_instances()):
+            instance.advance(ms / 1000)
+
+
+def _memory_of(cache: Any) -> MemoryInstance:
+    client = cache._state.client if isinstance(cache, BaseCache) else cache
+    if not isinstance(client, core.ClientCore):
+        raise ConfigError(f"Clock takes a Cache or a client, not a {type(cache).__name__}")
+    if (memory := client._route.memory) is None:
+        raise Unsupported(
+            f"{client._route.where} has the real time: only the clock of a memory:// cache can move"
+        )
+    return memory
+
+
+@contextlib.contextmanager
+def disabled() -> Iterator[None]:
+    """Disable all caches of this process, in all threads: reads miss, and memoized functions always run.
+
+    `set` deletes the old value instead of storing one. Deletions, `add`, counters and locks work as usual.
+    """
+    switch.blocks.append(block := object())
+    try:
+        expose_all_readers()
+        yield
+    finally:
+        switch.blocks.remove(block)
+        expose_all_readers()
+
+
+@contextlib.contextmanager
+def temporary_server() -> Iterator[str]:
+    """Start an empty server with a random name, and yield its URL. It is stopped and removed afterwards.
+
+    The SHMCACHE_* options of this process do not apply to it. Raise StartFailed if it does not start.
+    """
+    name = isolation.TEST_SERVER + os.urandom(6).hex()
+    plain = {key: value for key, value in os.environ.items() if not key.startswith("SHMCACHE_")}
+    # If the tests are killed, the server ends by itself.
+    with mock.patch.dict(os.environ, plain | {"SHMCACHE_IDLE_TIMEOUT": "5s"}, clear=True):
+        client = connect(f"shm://{name}", start=True)
+    with client:
+        assert client.attachment is not None
+        directory = client.attachment.directory
+        try:
+            yield f"shm://{name}"
+        finally:
+            _stop(name, directory.snapshot().supervisor_pid)
+
+
+def _stop(name: str, pid: int) -> None:
+    if is_running(name):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
+    # Counted, because a test may have frozen the clock.
+    for _ in range(int(START_WAIT_S_MAX * 100)):
+        if not is_running(name):
+            return
+        time.sleep(0.01)
