@@ -211,6 +211,10 @@ def test_the_running_application_does_not_get_a_mock_s_result(shop, tmp_path):
     # The mock library is imported after the function's first call.
     patched = "from unittest import mock\nwith mock.patch('shop.RATE', 777): print(shop.price('b'))"
     assert "777" in output(f"shop.price('a')\n{patched}")
+    # It is imported before, and first used after a hit.
+    early = "from unittest import mock\nshop.price('b'), shop.price('b')\n"
+    assigned = "shop.fetch = mock.Mock(return_value='fake'); print(shop.price('b'))"
+    assert "777" in output(early + patched) and "fake" in output(early + assigned)
     assert "777" not in output("print(shop.price('b'))")
     with mock.patch.object(shop.Database, "query", return_value="fake"):
         shop.price("c")

@@ -12,12 +12,19 @@ from typing import Any, Final, NamedTuple
 
 _MOCK_MODULES: Final = ("unittest.mock", "mock.mock")
 _MONKEYPATCH_MODULE: Final = "_pytest.monkeypatch"
+_CLASSES: Final = ("NonCallableMock", "_patch", "_patch_dict")
 _YOUNG_GENERATIONS: Final = (0, 1)
 
 
-def may_have_doubles() -> bool:
-    modules = sys.modules
-    return _MONKEYPATCH_MODULE in modules or _MOCK_MODULES[0] in modules or _MOCK_MODULES[1] in modules
+def has_mock_library() -> bool:
+    return _MOCK_MODULES[0] in sys.modules or _MOCK_MODULES[1] in sys.modules
+
+
+def has_test_runner() -> bool:
+    """Whether pytest is loaded, or a runner of unittest or Django has started."""
+    return _MONKEYPATCH_MODULE in sys.modules or bool(
+        getattr(sys.modules.get("unittest.signals"), "_results", ())
+    )
 
 
 def is_mock(value: object) -> bool:
@@ -68,6 +75,46 @@ def _patchers(module: str, name: str) -> list[Any]:
     return _instances[kind]()
 
 
+def _has_objects(kind: type) -> bool:
+    """Each mock has a subclass of its own, with the name of its class."""
+    subclasses: list[type] = kind.__subclasses__()
+    return any(one.__name__ == kind.__name__ or _has_objects(one) for one in subclasses)
+
+
+class _Usage:
+    """Some libraries import `unittest.mock` in production. Hits there must not pay for a search."""
+
+    def __init__(self) -> None:
+        self._is_used = False
+        self._kinds: list[type] = []
+        self._references = self._modules = -1
+
+    def __call__(self) -> bool:
+        """Whether this process runs tests, or has had a mock or a patcher."""
+        if self._is_used:
+            return True
+        if self._modules == len(sys.modules) and self._references == sum(map(sys.getrefcount, self._kinds)):
+            return False
+        self._modules = len(sys.modules)
+        found = {
+            (module, name): getattr(sys.modules.get(module), name, None)
+            for module in _MOCK_MODULES
+            for name in _CLASSES
+        }
+        self._is_used = has_test_runner() or any(
+            _has_objects(kind) if name == "NonCallableMock" else _patchers(module, name)
+            for (module, name), kind in found.items()
+            if kind
+        )
+        self._kinds = [kind for kind in found.values() if kind]
+        del found
+        self._references = sum(map(sys.getrefcount, self._kinds))
+        return self._is_used
+
+
+may_have_doubles: Final = _Usage()
+
+
 class Patch(NamedTuple):
     name: object
     """Of the attribute or the item."""
@@ -95,7 +142,9 @@ def active_patches() -> Iterator[Patch]:
                 yield Patch(state.get("attribute"), _package(state.get("target")), mark)
         for patcher in _patchers(module, "_patch_dict"):
             # It keeps the original items after its end.
-            if (original := getattr(patcher, "_original", None)) is not None:
+            if (original := getattr(patcher, "_original", None)) is not None and hasattr(
+                patcher.in_dict, "get"
+            ):
                 for name in list(patcher.values):
                     if _differ(patcher.in_dict.get(name), original.get(name)):
                         yield Patch(name, "", original)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEPTH_MAX
 from .bytecode import digest, facts_of
 from .contents import Describer, class_name, namespace_of, wrapped_by
+from .doubles import has_test_runner
 from .identities import Numbering, claim, identify
 from .isolation import Doubles
 from .reach import Definition, Reach, reach_of
@@ -120,7 +121,8 @@ class Function:
     def doubles(self, omits_arguments: bool) -> Doubles:
         shallow = self._describer(reads_objects=False)
         shallow.text(self._function)
-        return Doubles(self.package, shallow.objects, not is_test_module(self._module), omits_arguments)
+        is_tested = has_test_runner() and not is_test_module(self._module)
+        return Doubles(self.package, shallow.objects, is_tested, omits_arguments)
 
     def resolve(self, *, remembers: bool = False) -> Resolved:
         """Captured values are read once, and global variables each time.

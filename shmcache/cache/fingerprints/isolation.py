@@ -62,7 +62,7 @@ class Doubles:
     def __init__(
         self, package: str, captured: Sequence[object], is_tested: bool, omits_arguments: bool
     ) -> None:
-        """`is_tested`: the function is not itself part of a test, so an object of a test's class is a fake.
+        """`is_tested`: the function is under test, not part of one, so an object of a test's class is a fake.
         `omits_arguments`: its keys may leave out an argument.
         """
         self._package, self._is_tested, self._omits_arguments = package, is_tested, omits_arguments

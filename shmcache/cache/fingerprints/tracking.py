@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from .doubles import may_have_doubles
+from .doubles import has_mock_library, may_have_doubles
 from .functions import fingerprint_of
 from .isolation import Doubles, private_key
 from .reach import Reach
@@ -43,10 +43,10 @@ class Tracker:
         self._find_doubles = find_doubles
         self._prepared: _Prepared | None = None
         self._doubles: Doubles | None = None
-        """None unless the process has imported a library for mocks."""
+        """None until the process runs tests or uses mocks."""
 
     def needs_new_locator(self) -> bool:
-        """Whether a library for mocks was imported after the function's first call."""
+        """Whether the process has begun to use mocks since the last `locator`."""
         return self._doubles is None and self._find_doubles is not None and may_have_doubles()
 
     def locator(self) -> Locator:
@@ -56,6 +56,8 @@ class Tracker:
         prepared = self._current()
         if self._doubles:
             return self._locate_tested
+        if self._find_doubles and has_mock_library():
+            return self._locate_until_tested
         return self._locate_watched if prepared.watch.bindings else prepared.locate
 
     @property
@@ -104,6 +106,9 @@ class Tracker:
 
     def _locate_watched(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
         return self._current().locate(*args, **kwargs)
+
+    def _locate_until_tested(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
+        return (self.locator() if may_have_doubles() else self._current().locate)(*args, **kwargs)
 
     def _locate_tested(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
         salt = self._salt(args, kwargs)
