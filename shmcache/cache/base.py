@@ -78,9 +78,9 @@ class BaseCache:
     @overload
     def memoize(self, ttl: Ttl, /, *, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
     @overload
-    def memoize(self, /, *, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
+    def memoize(self, *, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
     def memoize(
-        self, ttl_or_function: Any = DEFAULT, /, *, ttl: Any = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]
+        self, *ttl_or_function: Any, ttl: Any = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]
     ) -> Any:
         """Decorate a function or coroutine function to cache its results (docs/guides/memoize.md).
 
@@ -93,11 +93,14 @@ class BaseCache:
         * `version`: results stay valid until this changes, instead of until the code changes.
         * `hash_key`: replace the arguments in the key by a digest, so that monitoring does not show them.
         """
-        if callable(ttl_or_function) or isinstance(ttl_or_function, classmethod | property):
-            return memoized(self, ttl, key, how, ttl_or_function)
-        if ttl is not DEFAULT and ttl_or_function is not DEFAULT:
+        if len(ttl_or_function) > 1:
+            raise TypeError("memoize() takes at most one positional argument: a TTL or the function")
+        first = ttl_or_function[0] if ttl_or_function else DEFAULT
+        if callable(first) or isinstance(first, classmethod | property):
+            return memoized(self, ttl, key, how, first)
+        if ttl is not DEFAULT and first is not DEFAULT:
             raise TypeError("memoize() got multiple values for argument 'ttl'")
-        return partial(memoized, self, ttl_or_function if ttl is DEFAULT else ttl, key, how)
+        return partial(memoized, self, first if ttl is DEFAULT else ttl, key, how)
 
     def stats(self) -> dict[str, int]:
         """Return this object's counters: `hits`, `misses`, `loads`, `waits`, `stale`, `refused` and
