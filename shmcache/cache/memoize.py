@@ -25,7 +25,7 @@ from .arguments import LoadOptions, Rules, Ttl, TtlOf, listed, tag_key, tag_keys
 from .drivers import run
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
-from .fingerprints.isolation import Doubles, shared_key
+from .fingerprints.isolation import Doubles, private_key, shared_key
 from .fingerprints.tracking import Identity, Locator, Tracker
 from .loading.handover import Handover
 from .loading.loads import compute, recompute
@@ -154,6 +154,11 @@ class _Plan(NamedTuple):
     """Whether other closures or wrappers may have the same name."""
 
 
+def _isolated_key(state: State, key: str) -> str:
+    """No other process sees `memory://`, so a test finds its result under the usual key."""
+    return key if state.memory is not None else private_key(key, state.name(key))
+
+
 class Memo:
     """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper."""
 
@@ -169,7 +174,7 @@ class Memo:
         self._cache, self._function, self._plan = cache, function, plan
         self._driver = (cache._loops if plan.is_async else cache._threads).driver
         make_locator = partial(locator_of, plan.signature, is_lenient=not plan.tags, warn=cache._state.warn)
-        self._tracker = Tracker(resolve, make_locator, cache._state.name, find_doubles)
+        self._tracker = Tracker(resolve, make_locator, partial(_isolated_key, cache._state), find_doubles)
         signature = plan.signature
         self._tags = [signature.pattern(tag) for tag in plan.tags]
         self._bind = signature.compiled() if plan.tags else None

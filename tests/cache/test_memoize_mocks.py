@@ -121,15 +121,16 @@ PATCHES = {
 @pytest.mark.parametrize("is_called_before", [False, True], ids=["first call", "later call"])
 @pytest.mark.parametrize("name", PATCHES)
 def test_a_patched_call_shares_nothing(shop, local, name, is_called_before):
-    real = shop.price.__wrapped__("a")
+    real, is_shared = shop.price.__wrapped__("a"), "memory://" not in repr(local)
     if is_called_before:
         shop.price("a")
     with PATCHES[name](shop):
         assert shop.price("a") == shop.price("a") == shop.price.__wrapped__("a") != real
         assert shop.price.cache_info().hits == 1
-        assert local.get("price:a") == (real if is_called_before else None)
+        shared = real if is_called_before else None
+        assert local.get("price:a") == (shared if is_shared else shop.price.__wrapped__("a"))
     assert (shop.price("a"), local.get("price:a")) == (real, real)
-    assert shop.price.cache_info().hits == 1 + is_called_before
+    assert shop.price.cache_info().hits == 1 + (is_called_before and is_shared)
 
 
 def test_each_activation_of_a_patch_has_its_own_results(shop):

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from .doubles import has_mock_library, may_have_doubles
 from .functions import fingerprint_of
-from .isolation import Doubles, private_key
+from .isolation import Doubles
 from .reach import Reach
 from .watches import Watch
 
@@ -35,11 +35,11 @@ class Tracker:
         self,
         resolve: Callable[[], Identity],
         locator_of: Callable[[str, bytes], Locator],
-        full_name: Callable[[str], bytes],
+        isolated_key: Callable[[str], str],
         find_doubles: Callable[[], Doubles] | None,
     ) -> None:
-        """`full_name` adds the cache's prefix to a key."""
-        self._resolve, self._locator_of, self._full_name = resolve, locator_of, full_name
+        """`isolated_key` gives the key for a result that was computed with a test double."""
+        self._resolve, self._locator_of, self._isolated_key = resolve, locator_of, isolated_key
         self._find_doubles = find_doubles
         self._prepared: _Prepared | None = None
         self._doubles: Doubles | None = None
@@ -114,5 +114,5 @@ class Tracker:
         salt = self._salt(args, kwargs)
         key, fingerprint = self._current().locate(*args, **kwargs)
         if salt:
-            return private_key(key, self._full_name(key)), fingerprint_of(salt, fingerprint)
+            return self._isolated_key(key), fingerprint_of(salt, fingerprint)
         return key, fingerprint
