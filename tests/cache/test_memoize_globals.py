@@ -13,7 +13,7 @@ import pytest
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
-from shmcache.cache.fingerprints import contents
+from shmcache.cache.fingerprints import contents, variables
 from tests.support.instance import wait_until
 
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database")
@@ -183,6 +183,7 @@ def test_a_variable_that_main_assigns_counts(script):
 
 def test_a_variable_that_is_too_large_is_not_shared(script, monkeypatch, caplog):
     monkeypatch.setattr(contents, "FINGERPRINT_BYTES_MAX", 100)
+    monkeypatch.setattr(variables, "_reported", set())
     program = (
         "large = numpy.full(100, N)" + function("int(large[0])") + "result = f(), f(), f.cache_info().hits"
     )
