@@ -20,7 +20,7 @@ from ..common.launcher import PeerMissing, free_port
 from ..common.peers import redis_server
 from ..common.results import Row, missing
 from ..common.turns import Calls, in_turns
-from . import models, near
+from . import in_process, models, near
 from .crowds import GetOrCompute, at_once, stampede, succession
 
 TEXT = "x" * 100
@@ -91,6 +91,8 @@ def run(chosen: list[str], seconds: float, processes: int) -> list[Row]:
             rows += _view(local, peers, seconds)
         if "near" in chosen:
             rows += near.run(tcp, local.client, seconds)
+        if "memory" in chosen:
+            rows += in_process.run(f"shm://{name}", seconds)
         return rows + peers.absent
 
 

@@ -8,7 +8,7 @@ from ...common.options import Json
 from ..common.plot import Plot
 from ..common.results import chosen_rows, emit
 
-ROWS = ("start", "crowd", "killed", "hit", "model", "view", "near")
+ROWS = ("start", "crowd", "killed", "hit", "model", "view", "near", "memory")
 
 
 def cache(
