@@ -29,6 +29,7 @@ nav:
       - tutorial.md
       - CHANGELOG.md
   - Python:
+      - FastAPI: guides/fastapi.md
       - guides/cache.md
       - guides/memoize.md
       - guides/notebooks.md

@@ -29,6 +29,7 @@ from tests.support.words import environment
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", ROOT / "docs/tutorial.md", *sorted((ROOT / "docs/guides").glob("*.md"))]
+PAGES.remove(ROOT / "docs/guides/fastapi.md")  # test_fastapi_guide.py runs it
 
 EXEMPT = {
     "pip install .": "tests/packaging/test_distributions.py::test_wheel_works_without_rust",

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.markdown import code_blocks
+from tests.support.markdown import code_blocks, named_files
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -40,10 +40,10 @@ def test_mypy_finds_nothing(tmp_path: Path):
 
 
 def program_of(page: Path) -> str:
-    """The page's Python blocks as one program, with the page's line numbers."""
-    program = ""
+    """The page's Python blocks as one program, with the page's line numbers. Named files are apart."""
+    program, files = "", named_files(page).values()
     for block in code_blocks(page):
-        if block.language == "python":
+        if block.language == "python" and block.text not in files:
             program += "\n" * (block.line - program.count("\n")) + block.text
     return program
 
@@ -56,6 +56,9 @@ def test_the_examples_pass_strict_mypy(tmp_path: Path):
         if name not in SKETCHES and (program := program_of(page)):
             module = name.removesuffix(".md").replace("/", "_").replace("-", "_")
             (tmp_path / f"{module}.py").write_text(program)
+        for file, text in named_files(page).items():
+            if file.endswith(".py"):
+                (tmp_path / file).write_text(text)
     for path in PROGRAMS:
         (tmp_path / path.name).write_text(path.read_text())
     (tmp_path / "mypy.ini").write_text(USERS_SETTINGS)

@@ -20,6 +20,7 @@ LATER_PYTHONS = "3.12", "3.13", "3.14"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 # What the chosen tests do not use, and what would hold redis-py back.
 LEFT_OUT = {"celery", "maturin", "moto", "mypy", "redis", "rq", "ruff", "selenium", "uv", "ziglang"}
+LEFT_OUT |= {"fastapi", "httpx2", "mkdocs", "uvicorn"}
 TEST_TOOLS = [
     text for text in PROJECT["optional-dependencies"]["test"] if Requirement(text).name not in LEFT_OUT
 ]

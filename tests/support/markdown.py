@@ -1,5 +1,6 @@
 """The code in a Markdown page, as a CommonMark parser finds it: also indented, and inside lists."""
 
+import re
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,6 +26,12 @@ def code_blocks(page: Path) -> list[Block]:
 def code_in(page: Path, language: str) -> str:
     """All blocks of a language, in order."""
     return "\n".join(block.text for block in code_blocks(page) if block.language == language)
+
+
+def named_files(page: Path) -> dict[str, str]:
+    """The blocks whose first line is a comment with a file name, such as `# shop.py`, by that name."""
+    found = ((re.match(r"# (\w+\.\w+)\n", block.text), block.text) for block in code_blocks(page))
+    return {name[1]: text for name, text in found if name}
 
 
 def shell_lines(page: Path) -> list[str]:
