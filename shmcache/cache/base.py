@@ -51,7 +51,7 @@ class BaseCache:
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
-        url = address_of(url)
+        url = address_of(url, starts=start is not False)
         options = {"start": url is None if start is None else start, **keys}
         self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles, ack, max_staleness)
         self._loop_driver = LoopDriver(self._state)

@@ -17,6 +17,7 @@ from ..errors import CommandFailed, ConfigError, Unsupported
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL, Args
 from ..protocol.databases import COUNT, OF_ALL_KEYS
+from ..protocol.platforms import check_local_instances
 from ..protocol.wire.needs import Ack
 from .commands.methods import CommandMethods
 from .commands.server_methods import ServerMethods
@@ -125,7 +126,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if db not in range(COUNT):
             raise ConfigError(f"db must be 0 to {COUNT - 1}")
         self._database = db
-        url = isolation.address_of(url)
+        url = isolation.address_of(url, starts=start)
         memory = memory_name(url)
         address = parse(url) if memory is None else Address()
         self._keys = keys
@@ -136,6 +137,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if memory is not None:
             route = MemoryRoute(memory_instance(memory), decode_responses and not self._decodes_itself, _after_move)
         elif address.instance is not None:
+            check_local_instances()
             instance = None if url is None else address.instance
             route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
         else:

@@ -96,6 +96,7 @@ def test_smoke_on_a_later_python(wheel, tmp_path, version):
     found = environment(tmp_path, find_python(version))
     found.pip("install", f"{wheel}[redis]")
     run_readme_example(tmp_path)
+    found.run("-m", "tests.packaging.in_process")
     found.run("-W", "error", "-m", "tests.packaging.smoke")
 
 

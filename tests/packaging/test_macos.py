@@ -1,5 +1,6 @@
 """The Python side of macOS, on Linux: programs run without what macOS lacks (as_macos.py)."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -14,7 +15,8 @@ pytestmark = pytest.mark.slow
 
 def as_macos(*words, code=0):
     command = [sys.executable, HERE / "as_macos.py", *words]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    environment = {name: value for name, value in os.environ.items() if name != "SHMCACHE_URL"}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == code, done.stdout + done.stderr
     return done
 
@@ -27,6 +29,26 @@ def server():
 
 def test_clients_and_backends_reach_a_server(server):
     as_macos(HERE / "use_clients.py", server.tcp)
+
+
+def test_clients_and_backends_work_in_the_process():
+    assert not as_macos(HERE / "use_clients.py", "memory://shared").stderr
+
+
+def test_scripts_and_views_work_with_the_portable_backing():
+    as_macos(HERE / "in_process.py")
+
+
+def test_a_cache_without_an_address_is_in_the_process_and_says_so_once(tmp_path):
+    (tmp_path / "program.py").write_text("""
+import shmcache
+shmcache.Cache().set("key", 1)
+print(shmcache.Cache().get("key"), shmcache.connect(start=True).dbsize(), shmcache.cached(ttl=60)(abs)(-2))
+""")
+    done = as_macos(tmp_path / "program.py")
+    (line,) = done.stderr.splitlines()
+    assert "a cache of its own (memory://)" in line
+    assert done.stdout == "1 1 2\n"
 
 
 def test_commands_reach_a_server(server):
@@ -44,7 +66,8 @@ def test_commands_for_linux_say_so_in_one_line(words, code):
     assert "needs Linux" in line
 
 
-def test_a_local_address_names_the_alternatives(tmp_path):
-    (tmp_path / "program.py").write_text("import shmcache; shmcache.Cache('shm://main', start=True)")
+@pytest.mark.parametrize("call", ["Cache('shm://main', start=True)", "Cache(start=False)", "connect()"])
+def test_a_local_instance_names_the_alternatives(tmp_path, call):
+    (tmp_path / "program.py").write_text(f"import shmcache; shmcache.{call}")
     line = as_macos(tmp_path / "program.py", code=1).stderr.splitlines()[-1]
     assert "ConfigError: a local instance (shm://) needs Linux: use tcp://" in line

@@ -1,9 +1,11 @@
-"""Replaces addresses by `memory://` ones while an application's tests run (docs/guides/testing.md)."""
+"""Replaces addresses by `memory://` ones in an application's tests (docs/guides/testing.md) and on macOS."""
 
+import functools
 import hashlib
 import os
 from typing import Final
 
+from ...protocol.platforms import HAS_SERVER
 from ...protocol.shm.search import DEFAULT_INSTANCE
 from .url import MEMORY, Url, given_url, memory_name, parse
 
@@ -35,10 +37,25 @@ def in_memory(url: str | None) -> str:
     )
 
 
-def address_of(url: Url | None) -> str | None:
-    """Where a new client or cache connects: as `given_url`, unless the process is isolated."""
+@functools.cache
+def _instead_of_a_server() -> str:
+    """Logs once per process."""
+    import logging
+
+    logging.getLogger("shmcache").warning(
+        "shmcache: a server needs Linux, so this process has a cache of its own (memory://). "
+        "Set SHMCACHE_URL to tcp://HOST:PORT to share one, or to memory:// to hide this message"
+    )
+    return _DEFAULT
+
+
+def address_of(url: Url | None, *, starts: bool = False) -> str | None:
+    """Where a new client or cache connects: as `given_url`, unless the process is isolated.
+
+    `starts`: without an address the caller starts a server, which macOS cannot.
+    """
     found = given_url(url)
     if not _usual:
-        return found
+        return _instead_of_a_server() if found is None and starts and not HAS_SERVER else found
     found = in_memory(found)
     return _DEFAULT if found == _usual[0] and not found.startswith("shm://") else found

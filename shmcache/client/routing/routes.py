@@ -18,7 +18,6 @@ from ...limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
 from ...protocol.attach import open_reader
 from ...protocol.commands import SlotMap
 from ...protocol.connections.host_addresses import hosts_of, prefetch
-from ...protocol.platforms import check_local_instances
 from ...protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
 from ...protocol.shm.names import cluster_name, directory_name
 from ...protocol.shm.presence import is_running
@@ -123,7 +122,6 @@ class LocalRoute:
         self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool = False
     ) -> None:
         """Without `instance` it searches. `as_client`: it keeps the instance from ending idle. `start`: as `connect`."""
-        check_local_instances()
         self._searches, self._as_client, self._start = instance is None, as_client, start
         instance = instance or (own_instance() if start else DEFAULT_INSTANCE)
         self.where = f"instance {instance!r}"

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::os::fd::{BorrowedFd, IntoRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 /// Device, inode, and the byte in that file.
@@ -26,11 +27,14 @@ pub struct Token(Option<(File, u64)>);
 
 impl Drop for Token {
     fn drop(&mut self) {
+        let Some((end, inode)) = self.0.take() else { return };
         // A daemon closes all descriptors, and may have another file under this number by now.
-        if let Some((end, inode)) = self.0.take() {
-            if !end.metadata().is_ok_and(|found| found.ino() == inode) {
-                let _ = end.into_raw_fd();
-            }
+        if end.metadata().is_ok_and(|found| found.ino() == inode) {
+            drop(end);
+            // Close the watching end too: the owner may be gone.
+            drop(still_held());
+        } else {
+            let _ = end.into_raw_fd();
         }
     }
 }
@@ -90,12 +94,12 @@ fn byte_of(fd: BorrowedFd, at: u64) -> io::Result<Byte> {
 }
 
 fn still_held() -> io::Result<MutexGuard<'static, Vec<(Byte, UnixStream)>>> {
-    static DEPTH: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+    static DEPTH: AtomicU64 = AtomicU64::new(0);
     // A fork may have met the mutex locked, so nothing waits for it for long.
     let attempt = |_| HELD.try_lock().inspect_err(|_| std::thread::yield_now()).ok();
     let mut held = (0..1000).find_map(attempt).ok_or(ErrorKind::WouldBlock)?;
     let depth = crate::forks::depth();
-    if DEPTH.swap(depth, std::sync::atomic::Ordering::Relaxed) != depth {
+    if DEPTH.swap(depth, Ordering::Relaxed) != depth {
         // They are the parent's, and this process may have closed their descriptors.
         std::mem::forget(std::mem::take(&mut *held));
     }

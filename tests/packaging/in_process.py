@@ -1,0 +1,58 @@
+"""Uses `memory://` with nothing but the wheel: in .github/workflows/wheels.yml, and in test_macos.py."""
+
+import gc
+import os
+import time
+
+import shmcache
+
+BYTES = 100_000
+
+
+def overwrite(cache):
+    """Enough writes and ticks for the engine to reuse every page that is not pinned."""
+    for number in range(20):
+        cache.set(f"value{number % 3}", bytes([number]) * BYTES)
+        time.sleep(0.02)
+
+
+def use_client():
+    with shmcache.connect("memory://") as client:
+        assert client.pipeline(True).set("count", 1).incr("count").execute()[1] == 2
+        assert client.blpop(["empty"], 0.01) is None
+        assert client.eval("return redis.call('GET', KEYS[1])", 1, "count") == b"2"
+        # A Lua error unwinds through Rust's frames.
+        assert client.eval("return pcall(redis.call, 'NO-SUCH-COMMAND') or 'caught'", 0) == b"caught"
+
+
+def use_views():
+    """A forked child keeps its view, also after the parent has dropped its own."""
+    with shmcache.Cache("memory://", when_down="raise") as cache:
+        cache.set("value0", b"v" * BYTES)
+        view = cache.view("value0")
+        assert type(view.obj).__name__ == "View", "a copy"
+        overwrite(cache)
+        assert view == b"v" * BYTES
+        done, tell = os.pipe()
+        if not (child := os.fork()):
+            os.close(tell)
+            os.read(done, 1)
+            os._exit(view != b"v" * BYTES or cache.get("value0") is not None)
+        del view
+        overwrite(cache)
+        os.close(tell)
+        assert os.waitpid(child, 0)[1] == 0
+
+
+if __name__ == "__main__":
+    use_client()
+    use_views()
+    # A closed cache keeps no descriptor.
+    gc.collect()
+    before = len(os.listdir("/dev/fd"))
+    with shmcache.Cache("memory://") as cache:
+        cache.set("value", bytes(BYTES))
+        cache.view("value")
+    del cache
+    gc.collect()
+    assert len(os.listdir("/dev/fd")) <= before
