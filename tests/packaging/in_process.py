@@ -44,10 +44,8 @@ def use_views():
         assert os.waitpid(child, 0)[1] == 0
 
 
-if __name__ == "__main__":
-    use_client()
-    use_views()
-    # A closed cache keeps no descriptor.
+def use_descriptors():
+    """A closed cache keeps none, also after a view."""
     gc.collect()
     before = len(os.listdir("/dev/fd"))
     with shmcache.Cache("memory://") as cache:
@@ -55,4 +53,10 @@ if __name__ == "__main__":
         cache.view("value")
     del cache
     gc.collect()
-    assert len(os.listdir("/dev/fd")) <= before
+    assert len(os.listdir("/dev/fd")) == before
+
+
+if __name__ == "__main__":
+    use_client()
+    use_descriptors()
+    use_views()
