@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from shmcache.protocol.connections import kernel
+from shmcache.protocol.shm.anonymous import anonymous_region
 
 
 @pytest.fixture(autouse=True)
@@ -31,6 +32,11 @@ def test_memory_is_made_and_sealed():
         fcntl.fcntl(file, kernel.F_ADD_SEALS, kernel.F_SEAL_SHRINK)
         with pytest.raises(PermissionError):
             file.truncate(5)
+
+
+def test_the_regions_of_a_cache_in_the_process_are_not_on_disk():
+    with open(anonymous_region(), "rb") as file:
+        assert os.readlink(f"/proc/self/fd/{file.fileno()}").startswith("/memfd:")
 
 
 def test_a_process_is_signalled_until_it_is_gone():
