@@ -122,6 +122,14 @@ def test_a_notebook_notices_each_edited_cell(kernel, options):
         assert run("N = 2", setup, "f()") == 2, name
 
 
+def test_a_kernel_that_was_started_by_a_command_reads_its_cells(kernel, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["-c"])
+    monkeypatch.setattr(sys, "orig_argv", ["python", "-c", "import IPython; IPython.start_kernel()"])
+    run, (setup, expression) = kernel(), SETTINGS["pydantic default"]
+    assert run("N = 1", setup, function(expression), "f()") == 1
+    assert run("N = 2", setup, "f()") == 2
+
+
 def test_a_notebook_notices_changes_in_place_and_in_loops(kernel):
     run = kernel()
     run(CLASS, "config = Config(1); frame = pandas.DataFrame({'a': [10]}); factor = 1")

@@ -205,7 +205,7 @@ def cell_with(namespace: Namespace, name: str) -> Source | None:
 def source_of(namespace: Namespace) -> Source | None:
     """None for a notebook, for `exec`, and for a module whose file cannot be read."""
     if (path := file_of(namespace)) is None:
-        is_command = sys.argv[:1] == ["-c"] and "-c" in sys.orig_argv[:-1]
+        is_command = sys.argv[:1] == ["-c"] and "-c" in sys.orig_argv[:-1] and "_ih" not in namespace
         return _command() if is_command and namespace is vars(sys.modules["__main__"]) else None
     try:
         status = os.stat(path)
