@@ -16,8 +16,6 @@ import pytest
 from shmcache.errors import DataError
 from tests.support.instance import wait_until
 
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed database")
-
 ANN, BOB = object(), object()
 
 

@@ -16,8 +16,6 @@ from traitlets.config import Config
 from shmcache.cache.fingerprints import contents, variables
 from tests.support.instance import wait_until
 
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed database")
-
 IMPORTS = """
 import argparse, collections, dataclasses, enum, functools, pathlib, sqlite3, sys, threading, types, typing
 import numpy, pandas, pydantic
