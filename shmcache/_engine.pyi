@@ -486,6 +486,10 @@ class Embedded:
     def __init__(self, owner: Owner, *, script_time_ms: int, redis_version: str, log: Callable[[int, str], None]) -> None:
         """`log` gets the level (0 to 3) and the text of what scripts log."""
 
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of its creator. Then it executes nothing."""
+
     def send(self, header: bytes, payload: bytes, receiver: Callable[[tuple[bytes, bytes]], None]) -> None:
         """Execute a batch. `receiver` gets its reply: at once, or in the thread whose call ends its wait."""
 

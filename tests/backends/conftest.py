@@ -4,6 +4,7 @@ import pytest
 
 import shmcache
 from tests.support.instance import running_instance
+from tests.support.memory import MEMORY, memory_cache
 
 
 @pytest.fixture(scope="module")
@@ -13,12 +14,17 @@ def instance():
 
 
 @pytest.fixture(autouse=True)
-def client(instance):
-    with shmcache.connect(instance.url) as found:
+def client(request, instance):
+    url = request.getfixturevalue("url") if "url" in request.fixturenames else ""
+    with shmcache.connect(url if url.startswith(MEMORY) else instance.url) as found:
         found.flushall()
         yield found
 
 
-@pytest.fixture(params=["shm", "tcp"])
+@pytest.fixture(params=["shm", "tcp", MEMORY])
 def url(request, instance):
-    return instance.url if request.param == "shm" else instance.tcp
+    if request.param != MEMORY:
+        yield instance.url if request.param == "shm" else instance.tcp
+        return
+    with memory_cache() as found:
+        yield found.url

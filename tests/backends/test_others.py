@@ -35,6 +35,7 @@ def flask_backend(root_path="/srv/app", **config):
 
 
 @pytest.mark.parametrize("make", [ShmCache, region_at])
+@pytest.mark.needs_server
 def test_only_objects_need_a_key(make, url):
     plain, sealed = make(url), make(url, pickle=["secret"])
     plain.set("key", {"a": (1, 2)})
@@ -86,6 +87,7 @@ def test_without_a_server(instance):
         region_at(url, timeout=0.1, when_down="raise").backend.get_mutex("key").acquire()
 
 
+@pytest.mark.needs_server
 def test_the_mutex_of_a_killed_process_is_free(url):
     program = f"from shmcache.dogpile import Backend; m = Backend(dict(url={url!r})).get_mutex('key'); input(m.acquire())"
     region = region_at(url)

@@ -113,7 +113,6 @@ def test_a_cancelled_request_that_arrives_after_its_withdrawal_leaves_no_lock(in
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["url", "tcp"])
 @pytest.mark.parametrize(("library", "result"), [("gevent", "get"), ("eventlet", "wait")])
-@pytest.mark.needs_server
 def test_a_waiting_greenlet_lets_the_holder_run(instance, prefix, way, library, result):
     program = f"""{PATCHES[library]}
 import {library} as green, shmcache

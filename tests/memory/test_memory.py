@@ -20,6 +20,7 @@ import pytest
 import shmcache
 from shmcache import _engine
 from shmcache.client.routing.memory import memory_instance
+from shmcache.client.transport import memory as transport
 from shmcache.errors import ConfigError, OutOfMemory, ResponseError, Unsupported
 from tests.client.test_blocked import CASES, call_async, call_sync, no_timers  # noqa: F401
 from tests.support.instance import wait_until
@@ -52,16 +53,26 @@ def python(program, **variables):
     return done.stdout.strip()
 
 
+inboxes = []
+"""Of the asyncio calls that have waited in this test."""
+
+
+@pytest.fixture(autouse=True)
+def noted_waits(monkeypatch):
+    wait = transport.wait_for_reply
+    monkeypatch.setattr(transport, "wait_for_reply", lambda *args: inboxes.append(args[0]) or wait(*args))
+    yield
+    inboxes.clear()
+
+
 def await_waiter():
-    """The engine counts blocked clients only for a server's `stats`, so this looks at the threads' stacks."""
+    """Until a thread or a task waits for its reply."""
 
-    def is_waiting(frame):
-        return frame.f_code.co_name in ("run", "select") and (
-            "memory" in frame.f_code.co_filename or "selectors" in frame.f_code.co_filename
-        )
+    def is_waiting():
+        threads = [frame.f_code.co_name for frame in sys._current_frames().values()]
+        return "_next_reply" in threads or any(inbox.waiter for inbox in list(inboxes))
 
-    wait_until(lambda: any(map(is_waiting, sys._current_frames().values())), 20, "a waiter")
-    time.sleep(0.01)
+    wait_until(is_waiting, 20, "a waiter")
 
 
 def test_a_bare_address_is_private_and_a_name_is_shared(url):
@@ -133,6 +144,41 @@ os.wait()
     assert python(program, SHMCACHE_MEMORY="8MB") == "[None, None, 0, 'child'] parent\nTrue"
 
 
+def test_a_fork_without_python_s_hooks_does_not_write_to_the_parent():
+    program = """
+import ctypes, os, shmcache
+cache = shmcache.Cache("memory://")
+cache.set_many({"k": "parent", "other": "parent"})
+if ctypes.PyDLL(None).fork() == 0:
+    cache.set("k", "child")
+    print(cache.get("k"), cache.get("other"), flush=True)
+    os._exit(0)
+os.wait()
+print(cache.get("k"))
+"""
+    assert python(program) == "child None\nparent"
+
+
+def test_a_greenlet_s_wait_lets_others_run():
+    program = """
+import shmcache
+client = shmcache.connect("memory://")
+import gevent.monkey
+gevent.monkey.patch_all()
+gevent.spawn_later(0.01, client.rpush, "k", "x")
+print(client.blpop(["k"], 20))
+"""
+    assert python(program) == "(b'k', b'x')"
+
+
+@pytest.mark.parametrize("words", [["set", "k", "1"], ["status"]])
+def test_the_command_line_says_that_it_cannot_reach_it(words):
+    command, variables = [sys.executable, "-m", "shmcache.cli", *words], environment(SHMCACHE_URL="memory://")
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "inside one Python process" in done.stderr
+
+
 @pytest.mark.parametrize(("drive", "db"), [(call_sync, 0), (call_async, 3)])
 def test_a_write_wakes_a_blocked_client(url, pool, drive, db):
     with shmcache.connect(url, db=db) as writer:
@@ -141,10 +187,6 @@ def test_a_write_wakes_a_blocked_client(url, pool, drive, db):
             prepare(writer, key)
             result = pool.submit(drive, url, lambda c, k=key, f=call: f(c, k), db)
             await_waiter()
-            while name == "long stream" and not result.done():
-                # A write before the wait does not count for `$`.
-                write(writer, key)
-                time.sleep(0.01)
             writer.delete(key) if write == "delete" else write(writer, key)
             assert expected in str(result.result(20)), name
 

@@ -103,6 +103,9 @@ class MemoryInstance:
 
     def shard(self) -> Shard:
         """The shard, with its clock set. Raises ConfigError, NoSpace."""
+        if (shard := self._shard.get(None)) is not None and shard.engine.is_inherited:
+            # uWSGI, for one, forks without Python's hooks.
+            self.reset()
         shard = self._shard.get(None) or self._shard.setdefault(None, Shard())
         if not self.has_own_clock and (
             isolation.is_on() or not sys.modules.keys().isdisjoint(_CLOCK_LIBRARIES)
@@ -127,11 +130,11 @@ class MemoryInstance:
         if self._shard:
             self.shard().engine.catch_up()
 
-    def reset(self, *, is_inherited: bool = False) -> None:
+    def reset(self) -> None:
         """Begin again without data, at the real time. This process's waiting calls move to the new shard."""
         old, self._ahead_ns = self._shard.pop(None, None), 0
         self._tell(True)
-        if old is not None and not is_inherited:
+        if old is not None and not old.engine.is_inherited:
             old.engine.retire()
 
 
@@ -152,7 +155,7 @@ def memory_instances() -> list[MemoryInstance]:
 def _after_fork() -> None:
     """The parent goes on writing the regions that the child has inherited."""
     for instance in memory_instances():
-        instance.reset(is_inherited=True)
+        instance.reset()
 
 
 os.register_at_fork(after_in_child=_after_fork)

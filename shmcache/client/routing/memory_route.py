@@ -29,6 +29,7 @@ class _Unchanging(Directory):
 
 class MemoryRoute(LocalRoute):
     memory: MemoryInstance
+    _attachment: Attachment | None
 
     def __init__(self, memory: MemoryInstance, decode: bool, changed: Callable[[object], None]) -> None:
         """`changed` is called when the client's reader and dispatcher are no longer valid."""
@@ -37,17 +38,26 @@ class MemoryRoute(LocalRoute):
         memory.listen(self._leave)
 
     def _leave(self, _is_emptied: bool) -> None:
-        self.detach()
+        self._attachment = None
         self._changed(self)
 
+    @property
+    def attachment(self) -> Attachment | None:
+        """Only `detach` makes it None, so a call that is under way during a reset finds the new shard."""
+        return None if self.known is None else self.attach()
+
+    @attachment.setter
+    def attachment(self, attachment: Attachment | None) -> None:
+        self._attachment = attachment
+
     def attach(self, *, regions_gone: bool = False) -> Attachment:
-        if (attachment := self.attachment) is None:
+        if (attachment := self._attachment) is None:
             shard = self.memory.shard()
             reader, hints = shard.reader(self._decode)
             attachment = Attachment(
                 _Unchanging(), _SNAPSHOT, 0, reader, _SLOTS, (_TARGET,), SET, (hints,), shard.engine
             )
-            self.attachment, self.known = attachment, _SLOTS
+            self._attachment, self.known = attachment, _SLOTS
         return attachment
 
     @property

@@ -60,6 +60,19 @@ class _Call:
             engine.forget(request_id)
 
 
+def _next_reply(call: _Call, replies: "SimpleQueue[_Frame]", until: float) -> Reply | None:
+    try:
+        return Reply(*replies.get(timeout=call.next_look(until) if replies.empty() else None))
+    except Empty:
+        return None
+
+
+def _pause(until: float) -> Reply | None:
+    """gevent and eventlet poll instead of waiting, and they patch `sleep` but not the queue."""
+    time.sleep(max(0.0, until - time.monotonic()))
+    return None
+
+
 class MemoryChannels(Channels):
     def __init__(self, memory: MemoryInstance) -> None:
         super().__init__()
@@ -72,18 +85,16 @@ class MemoryChannels(Channels):
             replies.put(one.reply)
         call = _Call(self._memory, replies.put)
         answer: object = None
+        owed = len(sent)
         try:
             while True:
                 step = steps.send(answer)
                 if type(step) is Send:
-                    answer = call.send(step)
+                    answer, owed = call.send(step), owed + 1
                     continue
                 try:
-                    answer = Reply(
-                        *replies.get(timeout=call.next_look(step.until) if replies.empty() else None)
-                    )
-                except Empty:
-                    answer = None
+                    answer = _next_reply(call, replies, step.until) if owed else _pause(step.until)
+                    owed -= answer is not None
                 except BaseException as interrupt:
                     if not step.catches:
                         raise

@@ -8,6 +8,7 @@ use crate::owning::owner::{damaged, PyOwner};
 use protocol::lines::{header, Header};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use shm::forks;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -47,6 +48,8 @@ pub struct PyEmbedded {
     receivers: HashMap<u64, Py<PyAny>>,
     logged: Logged,
     log: Py<PyAny>,
+    /// `forks::depth` of its process.
+    depth: u64,
 }
 
 impl PyEmbedded {
@@ -56,6 +59,9 @@ impl PyEmbedded {
         work: impl FnOnce(&mut Embedded, &mut Owner, &mut Latencies) -> Result<T, String>,
     ) -> PyResult<T> {
         let mut this = slf.try_borrow_mut()?;
+        if this.is_inherited() {
+            return Err(EngineError::new_err("a forked child cannot use its parent's memory:// cache"));
+        }
         let this = &mut *this;
         let mut owner = this.owner.try_borrow_mut(slf.py())?;
         let (owner, latencies) = owner.parts()?;
@@ -84,9 +90,12 @@ impl PyEmbedded {
         (logged.into_iter().flatten()).try_for_each(|entry| log.call1(slf.py(), entry).map(drop))
     }
 
-    /// Execute a batch now. None if it would have to wait: then it has changed nothing.
+    /// Execute a batch now. None if it would have to wait, or in a forked child: then it has changed nothing.
     #[inline]
     pub fn call(slf: &Bound<Self>, header: Header, batch: &[u8]) -> PyResult<Option<Reply>> {
+        if slf.try_borrow()?.is_inherited() {
+            return Ok(None);
+        }
         let (reply, has_others) = Self::with(slf, |engine, owner, latencies| {
             let is_done = engine.submit(header, batch, false, owner, latencies);
             let reply = is_done.then(|| engine.replies().pop()).flatten();
@@ -108,6 +117,7 @@ impl PyEmbedded {
     #[new]
     #[pyo3(signature = (owner, *, script_time_ms, redis_version, log))]
     fn new(owner: Bound<PyOwner>, script_time_ms: u64, redis_version: String, log: Py<PyAny>) -> PyResult<PyEmbedded> {
+        forks::watch();
         let logged = Logged::default();
         let settings = Settings {
             folder: None,
@@ -128,7 +138,13 @@ impl PyEmbedded {
             receivers,
             logged,
             log,
+            depth: forks::depth(),
         })
+    }
+
+    #[getter]
+    fn is_inherited(&self) -> bool {
+        self.depth != forks::depth()
     }
 
     fn send(slf: &Bound<Self>, header: &[u8], payload: &[u8], receiver: Py<PyAny>) -> PyResult<()> {
@@ -145,7 +161,7 @@ impl PyEmbedded {
 
     fn forget(slf: &Bound<Self>, request: u64) -> PyResult<()> {
         let receiver = slf.try_borrow_mut()?.receivers.remove(&request);
-        if receiver.is_none() {
+        if receiver.is_none() || slf.try_borrow()?.is_inherited() {
             return Ok(());
         }
         Self::with(slf, |_, owner, _| {
