@@ -25,7 +25,7 @@ from .routing.exchange import Request, Steps
 from .routing.url import Url
 from .transport.lines import Rest
 from .transport.loop import LoopChannels
-from .transport.memory import LoopMemoryChannels
+from .transport.loop_memory import LoopMemoryChannels
 from .typed import AsyncCommands, QueuedCommands
 
 if TYPE_CHECKING:

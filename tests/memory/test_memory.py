@@ -20,7 +20,7 @@ import pytest
 import shmcache
 from shmcache import _engine
 from shmcache.client.routing.memory import memory_instance
-from shmcache.client.transport import memory as transport
+from shmcache.client.transport import loop_memory as transport
 from shmcache.errors import ConfigError, OutOfMemory, ResponseError, Unsupported
 from tests.client.test_blocked import CASES, call_async, call_sync, no_timers  # noqa: F401
 from tests.support.instance import wait_until
@@ -343,3 +343,10 @@ def test_wrong_settings_name_the_remedy(monkeypatch, address, variables, says):
         monkeypatch.setenv(name, value)
     with pytest.raises(ConfigError, match=says):
         shmcache.Cache(address).get("k")
+
+
+def test_the_client_for_threads_does_not_import_asyncio():
+    program = (
+        "import sys, shmcache; shmcache.connect('memory://').set('k', 1); print('asyncio' in sys.modules)"
+    )
+    assert python(program) == "False"

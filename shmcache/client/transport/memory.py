@@ -1,14 +1,12 @@
-"""Carries out the steps of an exchange on `memory://`, for threads and for asyncio.
+"""Carries out the steps of an exchange on `memory://` for threads. `loop_memory` does it for asyncio.
 
 The engine has no thread. So a waiting call wakes whenever a waiter's time may be over, and runs the engine.
 """
 
-import asyncio
-import contextlib
 import time
 from collections.abc import Callable, Generator, Sequence
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from ..._engine import Embedded
 from ...errors import Unsupported
@@ -17,16 +15,15 @@ from ..routing.exchange import POLL_S, Reply, Send, Step
 from ..routing.memory import MemoryInstance
 from .channels import Channels
 from .lines import Sent
-from .loop import Channel, Inbox, LoopChannels, wait_for_reply
 
 _Result = TypeVar("_Result")
-_Frame = tuple[bytes, bytes]
+Frame = tuple[bytes, bytes]
 
 
-class _Call:
+class Call:
     """The requests of one call. When it ends, none of them waits any longer."""
 
-    def __init__(self, memory: MemoryInstance, receive: Callable[[_Frame], None]) -> None:
+    def __init__(self, memory: MemoryInstance, receive: Callable[[Frame], None]) -> None:
         self._memory, self._receive = memory, receive
         self._sent: list[tuple[Embedded, int]] = []
 
@@ -60,7 +57,7 @@ class _Call:
             engine.forget(request_id)
 
 
-def _next_reply(call: _Call, replies: "SimpleQueue[_Frame]", until: float) -> Reply | None:
+def _next_reply(call: Call, replies: "SimpleQueue[Frame]", until: float) -> Reply | None:
     try:
         return Reply(*replies.get(timeout=call.next_look(until) if replies.empty() else None))
     except Empty:
@@ -79,11 +76,11 @@ class MemoryChannels(Channels):
         self._memory = memory
 
     def run(self, steps: Generator[Step, object, _Result], sent: Sequence[Sent] = ()) -> _Result:
-        replies: SimpleQueue[_Frame] = SimpleQueue()
+        replies: SimpleQueue[Frame] = SimpleQueue()
         for one in sent:
             assert one.reply is not None
             replies.put(one.reply)
-        call = _Call(self._memory, replies.put)
+        call = Call(self._memory, replies.put)
         answer: object = None
         owed = len(sent)
         try:
@@ -102,47 +99,4 @@ class MemoryChannels(Channels):
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
         finally:
-            call.end()
-
-
-class LoopMemoryChannels(LoopChannels):
-    def __init__(self, memory: MemoryInstance) -> None:
-        super().__init__()
-        self._memory = memory
-
-    async def _drive(
-        self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[Any], used: dict[str, Channel]
-    ) -> _Result:
-        loop = self.loop = asyncio.get_running_loop()
-
-        def receive(frame: _Frame) -> None:
-            if asyncio._get_running_loop() is loop:
-                return inbox.put(Reply(*frame))
-            # The loop may be closed.
-            with contextlib.suppress(RuntimeError):
-                loop.call_soon_threadsafe(inbox.put, Reply(*frame))
-
-        call = _Call(self._memory, receive)
-        answer: object = None
-        try:
-            if self.owes_a_turn():
-                await asyncio.sleep(0)
-            while True:
-                step = steps.send(answer)
-                if type(step) is Send:
-                    answer = call.send(step)
-                    continue
-                try:
-                    seconds = 0.0 if inbox.replies else call.next_look(step.until)
-                    if not inbox.replies:
-                        await wait_for_reply(inbox, time.monotonic() + seconds)
-                    answer = inbox.replies.pop(0) if inbox.replies else None
-                except asyncio.CancelledError as cancelled:
-                    if not step.catches:
-                        raise
-                    answer = cancelled
-        except StopIteration as stop:
-            return stop.value  # type: ignore[no-any-return]
-        finally:
-            steps.close()
             call.end()
