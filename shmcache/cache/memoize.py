@@ -8,7 +8,6 @@ from functools import partial, update_wrapper
 from typing import (
     TYPE_CHECKING,
     Any,
-    Concatenate,
     NamedTuple,
     ParamSpec,
     Protocol,
@@ -41,6 +40,7 @@ Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result", covariant=True)
 _Rest = ParamSpec("_Rest")
 _Object = TypeVar("_Object")
+_First = TypeVar("_First", contravariant=True)
 _Value = TypeVar("_Value")
 _Awaited = Coroutine[Any, Any, _Value]
 
@@ -100,6 +100,12 @@ class Bound(_Controls[Parameters, Result], Protocol[Parameters, _Rest, Result]):
     def __call__(self, *args: _Rest.args, **kwargs: _Rest.kwargs) -> Result: ...
 
 
+class _Method(Protocol[_First, _Rest, Result]):
+    """A callable with a first parameter. As a type of `self`, pyright does not match `Concatenate`."""
+
+    def __call__(self, first: _First, /, *args: _Rest.args, **kwargs: _Rest.kwargs) -> Result: ...
+
+
 class Memoized(_Controls[Parameters, Result], Protocol[Parameters, Result]):
     """A function decorated with `memoize`. `__wrapped__` is the original function.
 
@@ -112,13 +118,13 @@ class Memoized(_Controls[Parameters, Result], Protocol[Parameters, Result]):
     # decides: the class, an instance, or neither.
     @overload
     def __get__(
-        self: Callable[Concatenate[_Object, _Rest], _Value], instance: object, owner: _Object, /
+        self: _Method[_Object, _Rest, _Value], instance: object, owner: _Object, /
     ) -> "Bound[Parameters, _Rest, _Value]": ...
     @overload
     def __get__(self, instance: None, owner: type, /) -> Self: ...
     @overload
     def __get__(
-        self: Callable[Concatenate[_Object, _Rest], _Value], instance: _Object, owner: type, /
+        self: _Method[_Object, _Rest, _Value], instance: _Object, owner: type, /
     ) -> "Bound[Parameters, _Rest, _Value]": ...
     @overload
     def __get__(self, instance: object, owner: type, /) -> Self: ...
