@@ -97,10 +97,7 @@ def _note_choice() -> None:
     if chosen in running and len(running) > 1:
         kind = "the auto-started instance" if chosen == own_instance() else "instance"
         others = named([name for name in running if name != chosen])
-        print(
-            f"shmcache: using {kind} {chosen!r}; also running: {others} (select one with --name)",
-            file=sys.stderr,
-        )
+        print(f"shmcache: using {kind} {chosen!r}; also running: {others} (select one with --name)", file=sys.stderr)
 
 
 def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
@@ -113,11 +110,7 @@ def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
         name = words[0].decode("utf-8", "replace").upper()
         # The steps below the client's methods, because those turn statuses and texts into Python values.
         args, deadline = plain((name, *words[1:])), client._deadline(timeout)
-        steps = (
-            execute_command(client._session, args, deadline)
-            if client._sets
-            else command_steps(client._route, args, deadline)
-        )
+        steps = execute_command(client._session, args, deadline) if client._sets else command_steps(client._route, args, deadline)
         reply = client._drive(steps)
         if not isinstance(reply, ResponseError):
             note_scope(client, url, args, timeout)
@@ -148,9 +141,7 @@ def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
     from shmcache.client.requests.arguments import plain
     from shmcache.client.requests.shards import ShardPlanner
 
-    steps = ShardPlanner(client._route, client._deadline(None)).steps(
-        [plain(tuple(command)) for command in commands]
-    )
+    steps = ShardPlanner(client._route, client._deadline(None)).steps([plain(tuple(command)) for command in commands])
     return list(client._drive(steps))
 
 
@@ -159,9 +150,7 @@ def check_running(name: str) -> None:
     from shmcache.protocol.shm.presence import is_running
 
     if not is_running(name):
-        raise InstanceNotFound(
-            f"instance {name!r} is not running: `shmcache history {name}` shows why it stopped"
-        )
+        raise InstanceNotFound(f"instance {name!r} is not running: `shmcache history {name}` shows why it stopped")
 
 
 def how_to_set(name: str, option: str, value: str) -> str:
@@ -200,17 +189,13 @@ def start_process(name: str, part: str, timeout: float = 5.0) -> None:
         time.sleep(0.05)
 
 
-def call_process(
-    name: str, part: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0
-) -> Any:
+def call_process(name: str, part: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0) -> Any:
     """A control call to that process. Raises InstanceNotFound, and what `ControlChannel.call` does."""
     endpoint = process_endpoint(name, part)
     check_running(name)
     if not Path(endpoint.removeprefix("ipc://")).exists():
         relay_listen = how_to_set(name, "relay-listen", "tcp://HOST:PORT")
-        raise Unavailable(
-            f"instance {name!r} has no {part}: {_WITHOUT[part].format(relay_listen=relay_listen)}"
-        )
+        raise Unavailable(f"instance {name!r} has no {part}: {_WITHOUT[part].format(relay_listen=relay_listen)}")
     with ControlChannel(timeout) as channel:
         return channel.call(endpoint, call, arguments)
 
@@ -220,11 +205,7 @@ def _options_for(endpoint: str, url: str | None) -> dict[str, str]:
     from shmcache.client.routing.url import parse
 
     address = parse(url)
-    same_host = [
-        own
-        for router, own in address.routers.items()
-        if router.rpartition(":")[0] == endpoint.rpartition(":")[0]
-    ]
+    same_host = [own for router, own in address.routers.items() if router.rpartition(":")[0] == endpoint.rpartition(":")[0]]
     return address.routers.get(endpoint) or next(iter(same_host), address.options)
 
 
@@ -239,27 +220,14 @@ class ControlChannel:
         self._url = url
         self._timeout = timeout
 
-    def call(
-        self,
-        endpoint: str,
-        name: str,
-        arguments: dict[str, Any] | None = None,
-        slot: int = 0,
-        timeout: float | None = None,
-    ) -> Any:
+    def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0, timeout: float | None = None) -> Any:
         """Result of one control call. Raises Unavailable, NotAuthorized, CacheTimeout, ResponseError, ProtocolError."""
         from shmcache.protocol.shm.directory import clock_lead_of
         from shmcache.protocol.wire.control import Call
 
         # A socket's file name begins with the name of its instance.
-        lead_us = (
-            clock_lead_of(endpoint.rpartition("/")[2].partition(".")[0]).monotonic_us
-            if endpoint.startswith("ipc://")
-            else 0
-        )
-        return self._caller.call(
-            Call(endpoint, name, arguments or {}, slot, lead_us), timeout or self._timeout
-        )
+        lead_us = clock_lead_of(endpoint.rpartition("/")[2].partition(".")[0]).monotonic_us if endpoint.startswith("ipc://") else 0
+        return self._caller.call(Call(endpoint, name, arguments or {}, slot, lead_us), timeout or self._timeout)
 
     def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):
@@ -302,9 +270,7 @@ def shard_addresses(target: Target, channel: ControlChannel) -> list[ShardAddres
     snapshot = Directory.open(target.instance or DEFAULT_INSTANCE).snapshot()
     check_running(snapshot.instance)
     if any(not record.endpoints for record in snapshot.shards):
-        raise Unavailable(
-            f"instance {snapshot.instance!r} is {snapshot.state}: not all of its workers are running"
-        )
+        raise Unavailable(f"instance {snapshot.instance!r} is {snapshot.state}: not all of its workers are running")
     # A worker looks only at its own requests' flags here, so any slot does; the first of the shard is exact.
     slots = [int.from_bytes(snapshot.slots[i : i + 2], "little") for i in range(0, len(snapshot.slots), 2)]
     return [ShardAddress(r.shard, r.endpoints[0], slots.index(r.shard)) for r in snapshot.shards]

@@ -36,9 +36,7 @@ _NOT_STORED: Final = "!unstored"
 """Told to waiters in place of an error: the value is a None that is not kept; each has to load for itself."""
 _VOIDED: Final = "its key was written or deleted during the load, or the server has lost its lease"
 
-_loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar(
-    "shmcache loading", default=()
-)
+_loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
 """Address, fingerprint and keys of the loads that the running code is part of."""
 # A pool of processes that a load has started outlives that load.
 os.register_at_fork(after_in_child=lambda: _loading.set(()))
@@ -69,9 +67,7 @@ def _in_order(loaded: Any, arguments: Sequence[Any]) -> Sequence[Any]:
         return [loaded.get(argument) for argument in arguments]
     if hasattr(loaded, "keys") or isinstance(loaded, set | frozenset):
         # The order of a set or a pandas Series need not be that of the arguments.
-        raise DataError(
-            f"load_many must return a dict, or a list in the arguments' order, not a {type(loaded).__name__}"
-        )
+        raise DataError(f"load_many must return a dict, or a list in the arguments' order, not a {type(loaded).__name__}")
     if len(values := listed(loaded, "the result of load_many")) != len(arguments):
         raise DataError(f"load_many returned {len(values)} values for {len(arguments)} arguments")
     return values
@@ -87,9 +83,7 @@ def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
     return loader
 
 
-async def compute(
-    store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False
-) -> Any:
+async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
     """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
     call, name = _Call(store, _loader_of(store, load), rules), store.state.name(key)
     (entry,) = await store.look([key], [fetched])
@@ -113,16 +107,12 @@ async def compute_many(
     try:
         keys = [pattern.format(argument) for argument in wanted]
     except (LookupError, AttributeError, ValueError) as error:
-        raise DataError(
-            f'key must be a pattern such as "user:{{}}"; {pattern!r:.80} raises {error!r}'
-        ) from None
+        raise DataError(f'key must be a pattern such as "user:{{}}"; {pattern!r:.80} raises {error!r}') from None
     for argument, key in zip(wanted, keys, strict=True):
         if not isinstance(argument, str | bytes):
             refuse_address(key, pattern)
         if has_mask(key) and not has_mask(pattern) and not is_plain_data(argument):
-            raise DataError(
-                f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it"
-            )
+            raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
         store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
     by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
@@ -133,13 +123,7 @@ async def compute_many(
         missing = [by_name[name] for name in names]
         return _in_order(await store.driver.result(load_many(missing.copy())), missing)
 
-    entries = dict(
-        zip(
-            by_name,
-            await store.look(keys, list(map(store.state.fetcher(store.fingerprint), keys))),
-            strict=True,
-        )
-    )
+    entries = dict(zip(by_name, await store.look(keys, list(map(store.state.fetcher(store.fingerprint), keys))), strict=True))
     values = _Call(store, loader, rules).usable(entries)
     missing = [(name, entry) for name, entry in entries.items() if name not in values]
     # More leases at once would push each other, and those of other callers, out of the server's table.
@@ -163,9 +147,7 @@ class _Call:
     # --- stale values -------------------------------------------------------------------------------
     def usable(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
         """The values that can be returned at once. Stale ones among them are refreshed in the background."""
-        values = {
-            name: entry.value for name, entry in entries.items() if entry.is_usable(self._rules.stale_ms)
-        }
+        values = {name: entry.value for name, entry in entries.items() if entry.is_usable(self._rules.stale_ms)}
         stale = [name for name in values if not entries[name].is_usable()]
         self._state.counts["stale"] += len(stale)
         if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
@@ -235,9 +217,7 @@ class _Call:
                 self._waits_since = time.monotonic()
                 values[name] = await self.one(name, entry)
 
-    async def _load_free(
-        self, leases: Leases, entries: Mapping[bytes, Entry], *, is_refresh: bool = False
-    ) -> dict[bytes, Any]:
+    async def _load_free(self, leases: Leases, entries: Mapping[bytes, Entry], *, is_refresh: bool = False) -> dict[bytes, Any]:
         """Load the keys that nobody else is loading."""
         answers = await leases.ask({name: entry.stamp for name, entry in entries.items()})
         rest_ms = LOAD_FAILED_REST_MS if is_refresh else 0
@@ -310,27 +290,19 @@ class _Call:
                     return outcome
                 if not (takes_others and entry.is_usable()):
                     # In pieces, so that the end of a remote server is noticed.
-                    wait_ms = min(
-                        self._left_ms(name), self._rules.load_timeout_ms, int(self._state.timeout * 1000)
-                    )
+                    wait_ms = min(self._left_ms(name), self._rules.load_timeout_ms, int(self._state.timeout * 1000))
                     wait_ms = self._driver.begin_wait(wait_ms)
         return Outcome(entry.value)
 
     def _left_ms(self, name: bytes) -> int:
         most_ms = 2 * self._rules.load_timeout_ms
         if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) <= 0:
-            raise CacheTimeout(
-                f"other callers have been loading {name!r:.80} for {most_ms / 1000:g} s, which is twice load_timeout"
-            )
+            raise CacheTimeout(f"other callers have been loading {name!r:.80} for {most_ms / 1000:g} s, which is twice load_timeout")
         return left_ms
 
     def _is_nested(self, name: bytes) -> bool:
         """Whether the caller runs inside another function's load of this key. Raises LoadFailed inside its own."""
-        outer = [
-            fingerprint
-            for url, fingerprint, names in _loading.get()
-            if name in names and url == self._state.url
-        ]
+        outer = [fingerprint for url, fingerprint, names in _loading.get() if name in names and url == self._state.url]
         if self._store.fingerprint in outer:
             raise LoadFailed("RecursionError", f"the load of {name!r:.80} requests its own key")
         return bool(outer)
@@ -367,9 +339,7 @@ class _Call:
     def _keep_tags(self, leases: Leases) -> None:
         """A tag that expires during a long load would invalidate the result."""
         rules = self._rules
-        if rules.longest_ms is not None and (
-            tags := [tag for tag in rules.tags if tag != rules.function_tag]
-        ):
+        if rules.longest_ms is not None and (tags := [tag for tag in rules.tags if tag != rules.function_tag]):
             commands = [self._store.outlast(tag, rules.longest_ms) for tag in tags]
             leases.repeat(Renewal(commands, max(rules.load_timeout_ms / 2, LEASE_RENEW_MS) / 1000))
 
@@ -415,10 +385,7 @@ class _Call:
             stored = {name: await self._stored_as(name, values[name], tags) for name in names}
         except Exception as error:
             self._failure = failure = Failure.of(error)
-            text, detail = (
-                _signed(failure.described, self._store.fingerprint),
-                failure.detail(self._state.codec, len(names)),
-            )
+            text, detail = _signed(failure.described, self._store.fingerprint), failure.detail(self._state.codec, len(names))
             await leases.end([leases.leave(name, text, rest_ms, detail) for name in names])
             raise
         ended_at = time.monotonic()
@@ -443,9 +410,7 @@ class _Call:
             if word == "FILL" and (has_failed or result is None):
                 self._note_unstored([name], result or _VOIDED)
             if has_failed or word == "LEAVE":
-                outcomes[name] = Outcome(
-                    values[name], ended_at if result and is_current and not has_failed else began
-                )
+                outcomes[name] = Outcome(values[name], ended_at if result and is_current and not has_failed else began)
         return outcomes
 
     async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
@@ -454,9 +419,7 @@ class _Call:
         values = await self._load(names)
         stored = {name: await self._stored_as(name, value, tags) for name, value in values.items()}
         try:
-            await self._driver.batch(
-                [("SET", name, *arguments) for name, arguments in stored.items() if arguments]
-            )
+            await self._driver.batch([("SET", name, *arguments) for name, arguments in stored.items() if arguments])
         except ShmcacheError as error:
             self._note_unstored([name for name, arguments in stored.items() if arguments], error)
         return {name: Outcome(value, began) for name, value in values.items()}

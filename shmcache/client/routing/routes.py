@@ -86,9 +86,7 @@ def _target(record: ShardRecord) -> Target | None:
 
 
 def _same_regions(old: DirectorySnapshot, new: DirectorySnapshot) -> bool:
-    names = [
-        [(r.data_name, r.hints_name, r.reaches, r.sweeps) for r in snapshot.shards] for snapshot in (old, new)
-    ]
+    names = [[(r.data_name, r.hints_name, r.reaches, r.sweeps) for r in snapshot.shards] for snapshot in (old, new)]
     return names[0] == names[1] and old.slots == new.slots
 
 
@@ -118,9 +116,7 @@ class LocalRoute:
     memory: "MemoryInstance | None" = None
     message_bytes = MESSAGE_BYTES_MAX
 
-    def __init__(
-        self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool = False
-    ) -> None:
+    def __init__(self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool = False) -> None:
         """Without `instance` it searches. `as_client`: it keeps the instance from ending idle. `start`: as `connect`."""
         self._searches, self._as_client, self._start = instance is None, as_client, start
         instance = instance or (own_instance() if start else DEFAULT_INSTANCE)
@@ -197,9 +193,7 @@ class LocalRoute:
         self._replication = (None, -1)
         # The mark comes first: it is cleared before other regions take these names.
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
-        reader = open_reader(
-            snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader
-        )
+        reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
         self.layout = _local_layout(instance, self.layout) if self._as_client else None
         if self._start and Trait.BACKGROUND in directory.traits:
@@ -235,10 +229,7 @@ class LocalRoute:
         with contextlib.closing(Launcher()) as launcher:
             while self._may_start(instance := self._find()):
                 try:
-                    if (
-                        launcher.poll(instance)
-                        and self.attach(regions_gone=regions_gone).snapshot.state == "serving"
-                    ):
+                    if launcher.poll(instance) and self.attach(regions_gone=regions_gone).snapshot.state == "serving":
                         deadline.at += time.monotonic() - began
                         return True
                 except StartFailed:
@@ -248,22 +239,14 @@ class LocalRoute:
                 except (InstanceNotFound, Unavailable) as error:
                     reason = str(error)
                 if time.monotonic() > began + START_WAIT_S_MAX:
-                    raise StartFailed(
-                        f"instance {instance!r} is not ready after {START_WAIT_S_MAX:g} s: {reason}"
-                    )
+                    raise StartFailed(f"instance {instance!r} is not ready after {START_WAIT_S_MAX:g} s: {reason}")
                 # Hundreds may wait, and the server needs the processor: only the starter checks often.
                 attempt = 1 if launcher.started else attempt + 1
                 yield Receive(time.monotonic() + retry_delay(attempt))
         return False
 
     def _adopt(
-        self,
-        directory: Directory,
-        snapshot: DirectorySnapshot,
-        version: int,
-        reader: Reader,
-        slots: SlotMap,
-        mark: bytes,
+        self, directory: Directory, snapshot: DirectorySnapshot, version: int, reader: Reader, slots: SlotMap, mark: bytes
     ) -> Attachment:
         targets = tuple(map(_target, snapshot.shards))
         hints_paths = tuple(f"/dev/shm{shard.hints_name}" for shard in snapshot.shards)
@@ -315,9 +298,7 @@ class LocalRoute:
     def is_replicated(self) -> bool:
         """Whether the instance has had a relay, or waits for replicas. False before the first attachment."""
         attachment = self.attachment
-        return attachment is not None and (
-            Trait.ACKS in attachment.directory.traits or self._replication_region() is not None
-        )
+        return attachment is not None and (Trait.ACKS in attachment.directory.traits or self._replication_region() is not None)
 
     @property
     def takes_writes(self) -> bool:
@@ -411,10 +392,7 @@ class LocalRoute:
         if attachment is None or self._forwards(attachment):
             return []
         region = self._replication_region()
-        return [
-            attachment.directory.guard(attachment.version),
-            *([] if region is None else region.guards(Word.IS_REPLICA, Word.FORWARD_WRITES)),
-        ]
+        return [attachment.directory.guard(attachment.version), *([] if region is None else region.guards(Word.IS_REPLICA, Word.FORWARD_WRITES))]
 
     def arrived(self, slot: int, stamp: int) -> bool:
         """Whether a write of the primary, which this instance forwards to, is here already. True where nothing is forwarded."""
@@ -494,9 +472,7 @@ class RouterRoute:
             self._target, self._stale = None, True
         else:
             node, answer = choice
-            target = Target(
-                marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node
-            )
+            target = Target(marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node)
             if target != former or not self.ready or self.forwards != ("write_slots" in answer.topology):
                 self.clock = node.clock
                 self.learn_layout(node, answer.topology["cluster"])
@@ -597,9 +573,7 @@ class RouterRoute:
     def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
         """Seen only in a cluster: there was a failover, and the former node does not answer."""
         nodes, node = self.nodes, target.node
-        return bool(
-            nodes and node and target.epoch != self.set_epoch and nodes.has_lost(node, time.monotonic())
-        )
+        return bool(nodes and node and target.epoch != self.set_epoch and nodes.has_lost(node, time.monotonic()))
 
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         """Nothing is started on other hosts."""
@@ -621,12 +595,7 @@ class RouterRoute:
         if forwarded != (self._write_slots is not None):
             # The role of the instance is another one than when it was asked.
             self._stale = True
-        elif (
-            forwarded
-            and self.nodes is not None
-            and not self._is_direct
-            and time.monotonic() >= self._recheck_at
-        ):
+        elif forwarded and self.nodes is not None and not self._is_direct and time.monotonic() >= self._recheck_at:
             self._stale = True
 
 
@@ -663,9 +632,7 @@ class Replicas:
         turns = [None, *(route for route in self._routes.values() if route.rests_until <= now)]
         return turns[next(self._turns) % len(turns)]
 
-    def _routes_beside(
-        self, choice: "Choice", nodes: "Nodes"
-    ) -> dict[tuple[str, bytes | None, str], ReplicaRoute]:
+    def _routes_beside(self, choice: "Choice", nodes: "Nodes") -> dict[tuple[str, bytes | None, str], ReplicaRoute]:
         (current, answer), routes = choice, {}
         for node in list(nodes.known.values()):
             if node.address in answer.members and node is not current:

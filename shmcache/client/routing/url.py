@@ -83,9 +83,7 @@ def _joined(url: Url) -> str:
 def router_address(text: str) -> str | None:
     """`tcp://HOST:PORT` in its normal form; None if the text is no such address."""
     host, _, port = text.removeprefix("tcp://").rpartition(":")
-    is_valid = (
-        text.startswith("tcp://") and _HOST.fullmatch(host) and port.isdecimal() and 0 < int(port[:9]) < 65536
-    )
+    is_valid = text.startswith("tcp://") and _HOST.fullmatch(host) and port.isdecimal() and 0 < int(port[:9]) < 65536
     return f"tcp://{host}:{int(port)}" if is_valid else None
 
 

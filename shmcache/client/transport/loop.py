@@ -134,9 +134,7 @@ class _LineChannel:
 
     refused = False
 
-    def __init__(
-        self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool
-    ) -> None:
+    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool) -> None:
         """`pool` lends the line to the dispatcher for as long as it is open."""
         self._endpoint, self._loop, self._is_large, self._pool = endpoint, loop, is_large, pool
         self._opening: Opening | None = None
@@ -183,9 +181,7 @@ class _LineChannel:
     def _open(self) -> bool:
         try:
             if self._opening is None:
-                self._opening = Opening(
-                    self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS
-                )
+                self._opening = Opening(self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS)
                 BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
         except BaseException as error:
@@ -275,9 +271,7 @@ class LoopChannels:
     def lines(self, endpoint: str) -> LinePool:
         """Holds the line to one worker, if there is one."""
         if endpoint not in self._pools:
-            self._pools = {
-                known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)
-            }
+            self._pools = {known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)}
         return self._pools.setdefault(endpoint, LinePool())
 
     def owes_a_turn(self) -> bool:
@@ -286,11 +280,7 @@ class LoopChannels:
         return not self._calls % CLIENT_CALLS_PER_TURN_MAX
 
     async def resume(
-        self,
-        rest: Rest,
-        commands: int,
-        steps: Generator[Step, object, _Result],
-        finish: Callable[[list[Any]], _Result],
+        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result]
     ) -> _Result:
         """Await the replies to the dispatcher's frames, and `finish` the results. `steps` handle any other outcome."""
         inbox = Inbox()
@@ -375,21 +365,14 @@ class LoopChannels:
     def _close_probes(self, unanswered: list[Channel]) -> None:
         """The next probe to a silent node connects again, and so resolves its name again."""
         for endpoint, channel in list(self._channels.items()):
-            if (
-                type(channel) is _Channel
-                and channel.use == PROBE
-                and channel in unanswered
-                and not channel.waiting
-            ):
+            if type(channel) is _Channel and channel.use == PROBE and channel in unanswered and not channel.waiting:
                 self._channels.pop(endpoint).close()
 
     async def _make_room(self, used: dict[str, Channel], inbox: Inbox) -> bool:
         """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
         if self._speaks_for_many or BUDGET.make_room() or self._close_idle():
             return True
-        lines = [
-            channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor
-        ]
+        lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
         if any(inbox in channel.waiting.values() for channel in lines):
             await wait_for_reply(inbox, time.monotonic() + POLL_S)
         is_under_way = any(
@@ -432,11 +415,7 @@ class LoopChannels:
                 gone.close()
             if unmarked(endpoint)[1] == DATA:
                 # Those of earlier epochs, unless a reply may still come.
-                for other in [
-                    known
-                    for known, one in self._channels.items()
-                    if same_path(known, endpoint) and not one.waiting
-                ]:
+                for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
                     self._channels.pop(other).close()
             if is_line:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
@@ -465,9 +444,7 @@ class LoopChannels:
 def _next_review(until: float, used: dict[str, Channel]) -> float:
     """Nothing wakes a call whose line has ended: it polls the directory for the next worker."""
     soon = time.monotonic() + POLL_S
-    if until > soon and any(
-        type(channel) is _LineChannel and not channel.has_line for channel in used.values()
-    ):
+    if until > soon and any(type(channel) is _LineChannel and not channel.has_line for channel in used.values()):
         return soon
     return until
 

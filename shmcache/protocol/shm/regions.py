@@ -66,9 +66,7 @@ def create_region(name: str, *, gid: int = -1, group_mode: int = 0o640, is_new: 
     """
     check_shm(to_create=owner_of(name) is None)
     try:
-        fd = int(
-            posix_ipc.SharedMemory(name, posix_ipc.O_CREX if is_new else posix_ipc.O_CREAT, mode=0o600).fd
-        )
+        fd = int(posix_ipc.SharedMemory(name, posix_ipc.O_CREX if is_new else posix_ipc.O_CREAT, mode=0o600).fd)
     except posix_ipc.ExistentialError:
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), name) from None
     except posix_ipc.PermissionsError:
@@ -143,9 +141,7 @@ def check_owner(name: str, uid: int | None) -> None:
         whose = str(uid)
         with contextlib.suppress(KeyError):
             whose = pwd.getpwuid(uid).pw_name
-        raise StartFailed(
-            f"/dev/shm{name} belongs to user {whose}: have it removed, or use another instance name"
-        )
+        raise StartFailed(f"/dev/shm{name} belongs to user {whose}: have it removed, or use another instance name")
 
 
 def not_permitted(name: str) -> str:
@@ -177,9 +173,7 @@ def opened(name: str, absent: str = "", *, writable: bool = False) -> Iterator[i
 
 
 @contextlib.contextmanager
-def taken(
-    name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: Callable[[Pages], None]
-) -> Iterator[int]:
+def taken(name: str, magic: bytes, size_bytes: int, gid: int, whose: str, form: Callable[[Pages], None]) -> Iterator[int]:
     """A descriptor of the object to write in, as it was left or new: `form` fills in what a new one begins with, but for the magic. Raises NoSpace."""
     fd = create_region(name, gid=gid)
     try:
@@ -198,15 +192,7 @@ def taken(
 
 
 def mapped(
-    fd: int,
-    magic: bytes,
-    layout: int,
-    least_bytes: int,
-    whose: str,
-    advice: str,
-    *,
-    writable: bool = False,
-    also: int | None = None,
+    fd: int, magic: bytes, layout: int, least_bytes: int, whose: str, advice: str, *, writable: bool = False, also: int | None = None
 ) -> Pages:
     """All of an open object, whose version is `layout` or `also`.
 

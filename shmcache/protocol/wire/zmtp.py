@@ -55,9 +55,7 @@ class _Handshake:
         else:
             host, _, port = place.rpartition(":")
             ip = addresses_of(host.strip("[]"))[0]
-            family, _, _, _, address = socket.getaddrinfo(
-                ip, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
-            )[0]
+            family, _, _, _, address = socket.getaddrinfo(ip, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
         self._socket = PlainSocket(family)
         self._socket.setblocking(False)
         self._steps = self._shake_hands(address)
