@@ -161,7 +161,8 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         name = self.make_and_validate_key(key, version)
-        if name not in self._cache:
+        # `in` misses while caching is disabled, but counters go on.
+        if name not in self._cache and not (self._cache._state.is_disabled and self._cache.ttl(name) is not None):
             raise ValueError(f"Key '{key}' not found")
         # If the counter ends just now, ttl=0 keeps it from coming back without a timeout.
         return self._cache.incr(name, delta, ttl=0)

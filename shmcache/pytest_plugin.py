@@ -1,5 +1,6 @@
 """The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it."""
 
+import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,8 @@ if TYPE_CHECKING:
     from .testing import Clock
 
 _ISOLATE = "shmcache_isolate"
+_SERVER = pytest.StashKey[str]()
+"""The URL of the session's server, once a test has asked for it."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -43,11 +46,26 @@ def _isolate(config: pytest.Config) -> None:
 
 class _EmptyForEachTest:
     @pytest.fixture(autouse=True)
-    def _shmcache_reset(self) -> None:
+    def _shmcache_reset(self, pytestconfig: pytest.Config) -> None:
         """Before the test's other function fixtures, and after those of a wider scope."""
+        from .errors import ShmcacheError
         from .testing import reset
 
         reset()
+        if _SERVER in pytestconfig.stash:
+            # A cache that the application has created during a test with `shmcache_server` stays there.
+            # A test may have stopped the server.
+            with contextlib.suppress(ShmcacheError):
+                _empty(pytestconfig.stash[_SERVER])
+
+
+def _empty(url: str) -> None:
+    from .client.blocking import connect
+
+    with connect(url) as client:
+        client.flushall()
+        client.function_flush()
+        client.script_flush()
 
 
 @pytest.fixture
@@ -70,19 +88,18 @@ def shmcache_clock(pytestconfig: pytest.Config, shmcache_cache: "Cache") -> "Clo
 
 
 @pytest.fixture(scope="session")
-def _shmcache_session_server() -> Iterator[str]:
+def _shmcache_session_server(pytestconfig: pytest.Config) -> Iterator[str]:
     from .testing import temporary_server
 
     with temporary_server() as url:
+        pytestconfig.stash[_SERVER] = url
         yield url
+        del pytestconfig.stash[_SERVER]
 
 
 @pytest.fixture
 def shmcache_server(_shmcache_session_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
     """The URL of a real server without keys. SHMCACHE_URL names it during the test."""
-    from .client.blocking import connect
-
-    with connect(_shmcache_session_server) as client:
-        client.flushall()
+    _empty(_shmcache_session_server)
     monkeypatch.setenv("SHMCACHE_URL", _shmcache_session_server)
     return _shmcache_session_server

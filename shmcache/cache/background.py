@@ -15,6 +15,7 @@ from typing import Any, Final
 from .._engine import is_interrupt
 from ..errors import ShmcacheError, Unavailable
 from ..limits import RENEWAL_BURST_COUNT, RENEWAL_BURST_GAP_S, RENEWAL_RETRY_S
+from ..protocol.clock import real_seconds
 
 Command = tuple[Any, ...]
 _THREAD_END_S: Final = 1.0
@@ -64,6 +65,7 @@ class Renewal:
     commands: Sequence[Command]
     every_s: float
     until: float = math.inf
+    """By `real_seconds`."""
 
     def due_commands(self) -> Sequence[Command]:
         return self.commands
@@ -96,7 +98,7 @@ class Renewals:
 
     def add(self, renewal: Renewal, *, is_due: bool = False) -> None:
         with self._lock:
-            now = time.monotonic()
+            now = real_seconds()
             if not self._due:
                 self._burst = self._burst + 1 if now - self._idle_since < RENEWAL_BURST_GAP_S else 0
             due = self._due[renewal] = now if is_due else now + renewal.every_s
@@ -126,7 +128,7 @@ class Renewals:
             self._due.pop(renewal, None)
             if self._due:
                 return
-            self._idle_since = time.monotonic()
+            self._idle_since = real_seconds()
             if self._burst >= RENEWAL_BURST_COUNT:
                 if self._wakes_at > self._idle_since + RENEWAL_BURST_GAP_S:
                     self._changed.notify_all()
@@ -148,11 +150,11 @@ class Renewals:
     def before_fork(self) -> None:
         """Python counts the kernel's threads, and a joined thread stays there for a moment."""
         self.end_idle_thread()
-        ended, self._ended, until = self._ended, None, time.monotonic() + _THREAD_END_S
+        ended, self._ended, until = self._ended, None, real_seconds() + _THREAD_END_S
         # A greenlet has the id of the thread that runs it.
         if ended in (None, os.getpid(), threading.get_native_id()):
             return
-        while os.path.exists(f"/proc/self/task/{ended}") and time.monotonic() < until:
+        while os.path.exists(f"/proc/self/task/{ended}") and real_seconds() < until:
             time.sleep(0.0001)
 
     def _work(self, thread: threading.Thread) -> None:
@@ -181,7 +183,7 @@ class Renewals:
         found: list[Renewal] = []
         with self._lock:
             while self._thread is thread:
-                now = time.monotonic()
+                now = real_seconds()
                 # Those that are nearly due go along, so that many holders cost few messages.
                 for renewal in [one for one, due in self._due.items() if due <= now + one.every_s / 4]:
                     found.append(renewal)

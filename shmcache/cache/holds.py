@@ -5,7 +5,6 @@ import contextlib
 import math
 import os
 import threading
-import time
 from abc import ABC, abstractmethod
 from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
@@ -28,6 +27,7 @@ from ..limits import (
     PERMIT_CLUSTER_MS,
     PERMIT_TTL_S_MAX,
 )
+from ..protocol.clock import real_seconds
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
 from .drivers import Driver, run
@@ -101,11 +101,11 @@ class _Guard(ABC):
 
     async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
         # The first try does not wait, so that a server that is down is told after the cache's timeout.
-        holder, began, wait_ms = self._new_holder(), time.monotonic(), 0
+        holder, began, wait_ms = self._new_holder(), real_seconds(), 0
         hold = None
         try:
             while (taken := await self._try(driver, holder, wait_ms)) is None:
-                left_ms = timeout_ms - (time.monotonic() - began) * 1000
+                left_ms = timeout_ms - (real_seconds() - began) * 1000
                 if left_ms < 1:
                     return False
                 if wait_ms:
@@ -260,9 +260,9 @@ class Semaphore(_Guard):
         hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (remote_ms, LEASE_RENEW_MS)
         if self._ttl_ms is not None:
             hold_ms, every_ms = self._ttl_ms, self._ttl_ms // 3
-        lease, began = ("LEASE", self.name, holder, hold_ms), time.monotonic()
+        lease, began = ("LEASE", self.name, holder, hold_ms), real_seconds()
         word, *rest = await driver.call(*lease, "PERMITS", self._most, "WAIT", wait_ms, wait_ms=wait_ms, needed=True)
-        if word == LOAD and (time.monotonic() - began) * 1000 > every_ms:
+        if word == LOAD and (real_seconds() - began) * 1000 > every_ms:
             # The grant may be old, if this process was stopped or its event loop was blocked.
             word, *rest = await driver.call(*lease, "RENEW", rest[0], needed=True)
         # Behind a router the client may not know yet that a replica has joined.

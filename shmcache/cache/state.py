@@ -47,7 +47,8 @@ UNSURE: Final[object] = _Marker.UNSURE
 
 _Read = Callable[..., Any]
 _log = logging.getLogger("shmcache")
-_states: "weakref.WeakSet[State]" = weakref.WeakSet()
+_states: "set[weakref.ref[State]]" = set()
+"""Not a WeakSet: its iteration fails if another thread adds to it."""
 
 
 def system_ms() -> int:
@@ -153,7 +154,7 @@ class State:
         self._detach()
         self.dropped.listen(self._expose_readers)
         self.begin_process()
-        _states.add(self)
+        _states.add(weakref.ref(self, _states.discard))
         if memory is not None:
             memory.listen(self._leave_memory)
 
@@ -161,13 +162,18 @@ class State:
         if is_emptied:
             self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
             self.counts.update(dict.fromkeys(self.counts, 0))
-            self.refreshes = Refreshes()
+            self.flights = Flights()
+        self.refreshes = Refreshes(rests=not self._has_own_clock)
         self._detach()
+
+    @property
+    def _has_own_clock(self) -> bool:
+        return self.memory is not None and self.memory.has_own_clock
 
     def begin_process(self) -> None:
         """Threads, and the loads that they run, stay with the parent of a fork."""
         self.flights = Flights()
-        self.refreshes = Refreshes()
+        self.refreshes = Refreshes(rests=not self._has_own_clock)
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
         self.outage = Outage(self.client)
         self.renewals = SetRenewals(partial(_send, self.client, self.outage))
@@ -208,7 +214,7 @@ class State:
             self.codec = codec = self._new_codec(attachment.is_private)
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.hints_paths))
             readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view
-            is_checked = self._checks_age or (self.memory is not None and self.memory.has_own_clock)
+            is_checked = self._checks_age or self._has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
             self._reader = attachment.reader
@@ -257,14 +263,18 @@ class State:
         self.warn("the cache cannot be reached; reads miss, and nothing is stored", error)
 
 
+def _all_states() -> list[State]:
+    return [state for reference in _states.copy() if (state := reference()) is not None]
+
+
 def expose_all_readers() -> None:
     """After `switch.blocks` has changed."""
-    for state in list(_states):
+    for state in _all_states():
         state._expose_readers()
 
 
 def _after_fork() -> None:
-    for state in list(_states):
+    for state in _all_states():
         state.begin_process()
 
 

@@ -12,6 +12,7 @@ from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
 
 from ..errors import LockError, LockNotOwnedError, NotReplicated, OutcomeUnknown, ResponseError, ShmcacheError
+from ..protocol.clock import real_seconds
 from .requests.arguments import Key
 from .requests.blocking_commands.readiness import Readiness
 
@@ -83,14 +84,14 @@ class LockCore:
         mine = uuid.uuid1().hex.encode() if token is None else token.encode() if isinstance(token, str) else token
         pause = self.sleep if sleep is None else sleep
         most = self.blocking_timeout if blocking_timeout is None else blocking_timeout
-        until = math.inf if most is None else time.monotonic() + most
+        until = math.inf if most is None else real_seconds() + most
         readiness = None
         writer = yield from self._writer()
         while True:
             if (yield from self._try(writer, mine)):
                 self.local.token = mine
                 return True
-            left = until - time.monotonic()
+            left = until - real_seconds()
             if not (self.blocking if blocking is None else blocking) or left <= 0:
                 return False
             route = self.client._session.of_keys([self.name]).route

@@ -119,6 +119,22 @@ def test_a_private_cache_is_freed_with_its_last_view():
     assert regions() == before
 
 
+def test_a_lack_of_descriptors_names_the_remedy():
+    program = """
+import resource, shmcache
+shmcache.Cache("memory://").set("k", 1)
+for limit in range(30, 40):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, 40))
+    caches = [shmcache.Cache("memory://") for _ in range(10)]
+    try:
+        for cache in caches:
+            cache.set("k", 1)
+    except shmcache.errors.NoSpace as error:
+        print("ulimit -n" in str(error))
+"""
+    assert python(program).split() == ["True"] * 10
+
+
 def test_a_forked_child_is_empty_and_keeps_its_views():
     program = """
 import os, multiprocessing, numpy as np, shmcache

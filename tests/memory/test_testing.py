@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import shmcache
+from shmcache.client.routing import memory
 from shmcache.errors import ConfigError, DataError, LockLost, Unsupported
 from shmcache.testing import Clock, disabled
 from tests.support.instance import running_instance
@@ -81,6 +83,69 @@ def test_a_clock_frees_a_lock_for_its_waiter(kind):
         held.release()
 
 
+def test_a_clock_ends_the_pause_after_a_failed_refresh():
+    cache, results = shmcache.Cache("memory://"), [lambda: 2, lambda: 1 / 0, lambda: 1]
+    function = cache.memoize(ttl=10, stale=HOUR, key="k")(lambda: results.pop()())
+    for _ in range(3):
+        assert function() == 1
+        cache.close()
+        Clock(cache).advance(11 if results else 0)
+    assert function() == 2
+
+
+def interrupt_once(monkeypatch, owner, name, action):
+    """Run `action` when this method next returns, as another thread may."""
+    method = getattr(owner, name)
+
+    def interrupted(*args):
+        monkeypatch.setattr(owner, name, method)
+        result = method(*args)
+        action()
+        return result
+
+    monkeypatch.setattr(owner, name, interrupted)
+
+
+def test_a_call_under_way_does_not_undo_an_advance(monkeypatch):
+    client = shmcache.connect("memory://")
+    Clock(client).advance(0)
+    client.set("k", 1, ex=2 * HOUR)
+    interrupt_once(monkeypatch, memory.MemoryInstance, "_now_us", lambda: Clock(client).advance(HOUR))
+    assert client.ttl("k") <= HOUR
+
+
+@pytest.mark.parametrize("after", [(memory.Shard, "reader"), (memory.MemoryInstance, "shard")])
+def test_a_call_under_way_does_not_undo_a_reset(monkeypatch, after):
+    cache = shmcache.Cache("memory://")
+    shmcache.connect(cache._state.url).set("k", 1)
+    interrupt_once(monkeypatch, *after, cache._state.memory.reset)
+    cache.get("other")
+    assert (cache.get("k"), cache.client.get("k")) == (None, None)
+    cache.set("k", 2)
+    assert cache.get("k") == 2
+
+
+def test_a_reader_from_before_a_reset_is_refused():
+    client = shmcache.connect("memory://")
+    client.set("k", 1)
+    before = client._reader_mget
+    client._route.memory.reset()
+    # A preempted thread puts it back.
+    client._reader_mget = before
+    assert client.mget(["k"]) == [None]
+
+
+def test_nobody_waits_for_a_load_from_before_a_reset():
+    cache, began, may_end = shmcache.Cache("memory://"), threading.Event(), threading.Event()
+    with ThreadPoolExecutor() as pool:
+        old = pool.submit(cache.get_or_compute, "k", lambda: began.set() or may_end.wait(20))
+        assert began.wait(20)
+        cache._state.memory.reset()
+        assert (cache.get_or_compute("k", lambda: "new"), cache.stats()["waits"]) == ("new", 0)
+        may_end.set()
+        assert (old.result(20), cache.get("k")) == (True, "new")
+
+
 def test_a_clock_refuses_what_it_cannot_move(instance):
     with shmcache.Cache(instance.url) as cache, pytest.raises(Unsupported, match="memory://"):
         Clock(cache)
@@ -112,6 +177,23 @@ def test_nothing_is_cached_while_caching_is_disabled(instance, way, caplog):
                 assert not cache.lock("lock").acquire(blocking=False)
         assert (function(), cache.get("kept"), sorted(cache)) == (1, 1, ["counter", "kept", "memoized"])
     assert not caplog.text
+
+
+def test_django_s_counters_work_while_caching_is_disabled():
+    program = """
+import shmcache.testing
+from django.conf import settings
+settings.configure(SECRET_KEY="k" * 40, CACHES={"default": {"BACKEND": "shmcache.django.Cache", "LOCATION": "memory://"}})
+from django.core.cache import cache
+with shmcache.testing.disabled():
+    print(cache.add("n", 0), cache.incr("n"), cache.get("n"))
+    cache.incr("missing")
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", program], env=environment(), capture_output=True, text=True, timeout=100
+    )
+    assert done.stdout == "True 1 None\n"
+    assert "Key 'missing' not found" in done.stderr
 
 
 def test_the_variable_disables_caching_without_a_server(monkeypatch):
@@ -170,9 +252,15 @@ def test_a_server(shmcache_server, again):
     with shmcache.connect(shmcache_server) as client:
         assert (client.get("k"), client.publish("channel", 1)) == (b"1", 0)
     pathlib.Path("server").write_text(shmcache_server)
+    app.late = shmcache.Cache()
+
+@pytest.mark.parametrize("again", range(2))
+def test_a_cache_that_has_stayed_with_the_server_is_empty(again):
+    assert app.late.add("k", 1)
 """
 CLOCK_LIBRARIES = """
-import contextlib, datetime, pytest, shmcache
+import contextlib, datetime, threading, pytest, shmcache
+from shmcache.cache.background import Renewal, Renewals
 
 @contextlib.contextmanager
 def travel(library, year):
@@ -207,6 +295,35 @@ def test_they_move_the_clock(shmcache_cache, library, year):
         assert cache.get("before") == 1 or year == 2100
         cache.set("after", 1, ttl=100)
         assert 99 < cache.ttl("after") <= 100
+
+def test_fractions_of_a_second_are_exact(shmcache_cache):
+    with travel("freezegun", 2020) as shift:
+        shmcache_cache.set("k", 1, ttl=1)
+        for left in range(999, 980, -1):
+            shift(0.001)
+            assert shmcache_cache.client.pttl("k") == left
+
+def test_a_thread_sees_the_frozen_time(shmcache_cache):
+    with travel("freezegun", 2020):
+        shmcache_cache.set("k", 1, ttl=100)
+        for call in (shmcache_cache.get, shmcache_cache.client.get, shmcache_cache.__contains__):
+            thread = threading.Thread(target=call, args=["k"])
+            thread.start(), thread.join()
+            assert shmcache_cache.get("k") == 1
+
+def test_lock_timeouts_end(shmcache_cache):
+    cache, client = shmcache_cache, shmcache_cache.client
+    with travel("freezegun", 2020), cache.lock("a"), client.lock("b"):
+        assert not cache.lock("a").acquire(timeout=0.01)
+        assert not client.lock("b").acquire(blocking_timeout=0.01)
+
+def test_a_hold_is_renewed(shmcache_cache):
+    renewed = threading.Event()
+    with travel("freezegun", 2020):
+        renewals = Renewals(lambda commands: renewed.set() or [None])
+        renewals.add(renewal := Renewal([("PING",)], 0.01))
+        assert renewed.wait(20)
+        renewals.remove(renewal)
 """
 UNASKED = """
 import os, sys
@@ -241,7 +358,7 @@ def test_isolated_tests_leave_the_running_instance_alone(instance, tmp_path):
         output = run_pytest(
             tmp_path, files, SHMCACHE_URL=instance.url, SHMCACHE_DATA_DIR=str(tmp_path / "data")
         )
-        assert "7 passed in" in output, output
+        assert "9 passed in" in output, output
         assert (client.keys("*"), client.get("k")) == ([b"k"], b"of the site")
     assert not (tmp_path / "data").exists()
     with pytest.raises(shmcache.errors.InstanceNotFound):
@@ -250,7 +367,7 @@ def test_isolated_tests_leave_the_running_instance_alone(instance, tmp_path):
 
 def test_freezegun_and_time_machine_move_the_clock(tmp_path):
     output = run_pytest(tmp_path, {"test_clocks.py": "import freezegun\n" + CLOCK_LIBRARIES})
-    assert "6 passed in" in output, output
+    assert "10 passed in" in output, output
 
 
 @pytest.mark.slow

@@ -45,7 +45,9 @@ class Flights:
 class Refreshes:
     """Keys whose stale values this process is loading anew, or has just asked for."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, rests: bool = True) -> None:
+        """`rests`: whether a key pauses after an attempt. The pause counts real time, which a test cannot move."""
+        self._rests = rests
         self._claims: dict[bytes, object] = {}
         self._resting: deque[tuple[float, bytes]] = deque()
 
@@ -56,7 +58,7 @@ class Refreshes:
         return len(self._claims) < REFRESHES_MAX and self._claims.setdefault(name, claim) is claim
 
     def release(self, name: bytes, rest_s: float) -> None:
-        if rest_s:
+        if rest_s and self._rests:
             self._resting.append((time.monotonic() + rest_s, name))
         else:
             self._claims.pop(name, None)

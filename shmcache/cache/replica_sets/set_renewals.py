@@ -1,10 +1,10 @@
 """Renewals with a thread for each replica set, so that a silent set does not delay those of the others."""
 
 import threading
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from ...protocol.clock import real_seconds
 from ...protocol.wire.slot_owners import SlotOwners
 from ..background import Command, Renewal, Renewals
 from .sets import SetName, key_of, set_of
@@ -42,7 +42,7 @@ class SetRenewals:
         with self._lock:
             self._owners = owners
             for renewal, former in list(self._parts.items()):
-                if time.monotonic() >= renewal.until or (parts := self._split(renewal)) == former:
+                if real_seconds() >= renewal.until or (parts := self._split(renewal)) == former:
                     continue
                 self._parts[renewal] = parts
                 for name, part in former.items():

@@ -1,5 +1,6 @@
 """The instances of `memory://`: one shard's engine each, inside this process (docs/internals/client.md)."""
 
+import itertools
 import logging
 import os
 import sys
@@ -22,6 +23,7 @@ SLOT_TABLE: Final = bytes(2 * SLOTS)
 _CLOCK_LIBRARIES: Final = ("freezegun", "time_machine")
 """They patch Python's clock, which the engine does not see."""
 _LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
+_clock_serials: Final = itertools.count(1)
 
 
 def _limits() -> tuple[int, str]:
@@ -42,12 +44,21 @@ def _log(level: int, text: str) -> None:
     logging.getLogger("shmcache").log(_LEVELS[level], "shmcache: %.2000r", text)
 
 
+def _no_space(error: Exception) -> NoSpace:
+    return NoSpace(
+        f"cannot create a memory:// cache: {error}. It needs about 8 file descriptors (`ulimit -n`), and "
+        "address space for SHMCACHE_MEMORY"
+    )
+
+
 class Shard:
     """The engine and its regions. They are freed with the last client, reader and view."""
 
     def __init__(self) -> None:
         memory_bytes, policy = _limits()
         self._readers: dict[bool, tuple[_engine.Reader, str]] = {}
+        self.clock_serial = 0
+        """Of the reading that its clock shows."""
         try:
             self._data, self._hints, log = self._region(), self._region(), self._region()
             owner = _engine.Owner.create(
@@ -59,9 +70,7 @@ class Shard:
                 policy=policy,
             )
         except (OSError, OverflowError, _engine.EngineError) as error:
-            raise NoSpace(
-                f"cannot create a memory:// cache of {memory_bytes} bytes (SHMCACHE_MEMORY): {error}"
-            ) from error
+            raise _no_space(error) from error
         self.engine = _engine.Embedded(
             owner, script_time_ms=SCRIPT_TIME_MS, redis_version=REDIS_VERSION, log=_log
         )
@@ -71,13 +80,23 @@ class Shard:
         return fd
 
     def reader(self, decode: bool) -> tuple[_engine.Reader, str]:
-        """A reader, and the path of the hints region, by which its views pin their values."""
+        """A reader, and the path of the hints region, by which its views pin their values. Raises NoSpace."""
         if decode not in self._readers:
-            reader = _engine.Reader([(self._data, self._hints)], SLOT_TABLE, decode, None)
-            # A view keeps only its reader alive.
-            weakref.finalize(reader, os.close, fd := os.dup(self._hints)).atexit = False
+            try:
+                reader = _engine.Reader([(self._data, self._hints)], SLOT_TABLE, decode, None)
+                # A view keeps only its reader alive.
+                weakref.finalize(reader, os.close, fd := os.dup(self._hints)).atexit = False
+            except (OSError, _engine.EngineError) as error:
+                raise _no_space(error) from error
             self._readers.setdefault(decode, (reader, f"/dev/fd/{fd}"))
         return self._readers[decode]
+
+    def retire(self) -> None:
+        """Refuse all further requests and reads, also those of a thread that is attaching just now."""
+        try:
+            self.engine.retire()
+        finally:
+            _engine.retire_region(self._data)
 
 
 class MemoryInstance:
@@ -112,11 +131,26 @@ class MemoryInstance:
         ):
             self.use_own_clock()
         if self.has_own_clock:
-            shard.engine.set_clock(max(0, time.time_ns() + self._ahead_ns) // 1000)
+            self._set_clock(shard)
         return shard
 
+    def _set_clock(self, shard: Shard) -> None:
+        """A thread that was preempted after its reading must not undo a later one."""
+        serial = next(_clock_serials)
+        now_us = self._now_us()
+        if serial > shard.clock_serial:
+            shard.clock_serial = serial
+            shard.engine.set_clock(now_us)
+
+    def _now_us(self) -> int:
+        """Rounded, because freezegun computes with floats.
+
+        freezegun returns the real time if `threading` is among the last five callers: keep the depth.
+        """
+        return max(0, time.time_ns() + self._ahead_ns + 500) // 1000
+
     def now_ms(self) -> int:
-        return (time.time_ns() + self._ahead_ns) // 1_000_000
+        return self._now_us() // 1000
 
     def use_own_clock(self) -> None:
         if not self.has_own_clock:
@@ -135,7 +169,7 @@ class MemoryInstance:
         old, self._ahead_ns = self._shard.pop(None, None), 0
         self._tell(True)
         if old is not None and not old.engine.is_inherited:
-            old.engine.retire()
+            old.retire()
 
 
 _instances: "weakref.WeakValueDictionary[str, MemoryInstance]" = weakref.WeakValueDictionary()

@@ -51,13 +51,18 @@ class MemoryRoute(LocalRoute):
         self._attachment = attachment
 
     def attach(self, *, regions_gone: bool = False) -> Attachment:
-        if (attachment := self._attachment) is None:
+        if regions_gone:
+            self._attachment = None
+        while (attachment := self._attachment) is None:
             shard = self.memory.shard()
             reader, hints = shard.reader(self._decode)
             attachment = Attachment(
                 _Unchanging(), _SNAPSHOT, 0, reader, _SLOTS, (_TARGET,), SET, (hints,), shard.engine
             )
             self._attachment, self.known = attachment, _SLOTS
+            if shard is not self.memory.shard():
+                # Another thread has reset the instance meanwhile.
+                self._attachment = None
         return attachment
 
     @property
