@@ -84,6 +84,7 @@ CALLS: list[Callable[[Any], Any]] = [
 
 def test_calls_give_what_redis_gives(url: str, real: redis.Redis):
     """Keys of one worker may meet in one command, whatever their slots."""
+    real.flushall()
     with shmcache.connect(url) as client:
         client.flushall()
         for call in CALLS:
