@@ -21,7 +21,10 @@ def has_mask(text: str) -> bool:
 
 def hides_value(value: object, text: str) -> bool:
     """Whether an object's text is likely to be the same for other values, as that of a `SecretStr` is."""
-    return bool(hasattr(type(value), "get_secret_value") or has_mask(text) or _ELISION.search(text))
+    if hasattr(type(value), "get_secret_value"):
+        return True
+    is_itself = isinstance(value, str) and str.__eq__(value, text)
+    return not is_itself and bool(has_mask(text) or _ELISION.search(text))
 
 
 def refuse_address(text: str, origin: object) -> None:

@@ -175,6 +175,72 @@ def test_logs_counters_and_ignored_variables_do_not_count(script):
     assert (first[:2], calls, again) == (first[2:], 2, (first, 0))
 
 
+NESTED = "config = types.SimpleNamespace(model={'rate': 1})"
+IN_PLACE = {
+    "method": (CLASS + "config = Config(1)", "config.get()", "config.rate = 2"),
+    "setter": (
+        CLASS + " def set(self, rate): self.rate = rate\nconfig = Config(1)",
+        "config.get()",
+        "config.set(2)",
+    ),
+    "helper": (CLASS + "config = Config(1)\ndef get(one): return one.rate", "get(config)", "config.rate = 2"),
+    "copied": (CLASS + "config = Config(1)", "Config(config.rate).get()", "config.rate = 2"),
+    "dict": ("config = {'rate': 1}", "config['rate']", "config['rate'] = 2"),
+    "nested": (NESTED, "config.model.get('rate')", "config.model.update(rate=2)"),
+    "unpacked": ("config = {'start': 1}", "sum([], **config)", "config['start'] = 2"),
+}
+
+
+@pytest.mark.parametrize("name", IN_PLACE)
+def test_a_script_notices_a_setting_that_changes_in_place(script, name):
+    setup, expression, change = IN_PLACE[name]
+    program = f"{setup}{function(expression)}first = f(), f()\n{change}\n"
+    assert script(program + "result = *first, f(), f(), f.cache_info().misses") == (1, 1, 2, 2, 2)
+
+
+API = """
+class Api:
+    def __init__(self): self.calls, self.log, self.rate, self.db, self.counts = 0, [], 1, None, {'all': 0}
+    def _note(self, x): self.calls += 1; self.log.append(x)
+    def fetch(self, x): self._note(x); return x * self.rate
+    def open(self): self.db = self.db or sqlite3.connect(':memory:')
+    def count(self, name): self.counts[name] += 1
+    def write(self): self.written = object()
+api = Api(); api.write()
+state = types.SimpleNamespace(inner=types.SimpleNamespace(calls=0), counts={'all': 0})
+"""
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "api.fetch(x); return api.calls",
+        "api.open(); return api.db.total_changes",
+        "api.count('all')",
+        "state.inner.calls += 1; return state.inner.calls",
+        "state.counts['all'] += 1",
+    ],
+)
+def test_what_the_function_itself_changes_invalidates_nothing(script, body):
+    program = f"{API}@cache.memoize\ndef f(x): {body}\nfor x in (1, 2, 1, 2): f(x); api.write()\n"
+    assert script(program + "result = f.cache_info().misses") == 2
+
+
+def test_a_notebook_hits_although_a_client_counts_its_calls(kernel):
+    run = kernel()
+    run(API, function("api.fetch(3), api.calls"))
+    assert [run("f()"), run("f()"), run("api.rate = 2", "f()"), run("f()")] == [(3, 1)] * 2 + [(6, 2)] * 2
+
+
+def test_a_spawned_worker_shares_the_results_of_a_function_that_logs(local):
+    def misses(name):
+        namespace = {"__name__": name, "cache": local, "log": logging.getLogger(name)}
+        exec(function("log.debug('x')"), namespace)
+        return namespace["f"]() or namespace["f"].cache_info().misses
+
+    assert [misses("__main__"), misses("__mp_main__")] == [1, 0]
+
+
 def test_the_command_line_counts_where_it_is_read(script):
     program = function("int(sys.argv[1])") + "result = f()"
     assert [script(program, 1), script(program, 2)] == [1, 2]

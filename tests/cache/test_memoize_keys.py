@@ -207,3 +207,15 @@ def test_a_ttl_function_that_fails_stores_nothing_and_frees_the_key(local):
     with pytest.raises(ZeroDivisionError):
         local.get_or_compute("k", lambda: 0, ttl=lambda value: 1 / value, load_timeout=600)
     assert local.get_or_compute("k", lambda: 2) == 2
+
+
+def test_a_subclass_of_str_may_contain_a_placeholder(local, caplog):
+    class Title(str):
+        pass
+
+    @local.memoize(key="title:{title}")
+    def length(title):
+        return len(title)
+
+    assert length(Title("wait...")) == 7 and "hides the value" not in caplog.text
+    assert local.get_or_compute_many([Title("a***")], lambda titles: [1], key="stars:{}") == {"a***": 1}

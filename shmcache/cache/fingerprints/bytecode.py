@@ -37,6 +37,14 @@ class Facts(NamedTuple):
     """Its strings, and the names of its globals, attributes and imports."""
     consulted: frozenset[str]
     """Global variables that it uses in another way than to change their objects."""
+    stored: frozenset[str]
+    """Attributes and str keys, of any object, that it assigns or whose objects it changes."""
+    tallied: frozenset[str]
+    """Attributes that it uses as counters or logs: `self.calls += 1`, `self.log.append(x)`."""
+    assigned: frozenset[Path]
+    """Attributes below global variables that it assigns: `state.db.calls += 1`."""
+    unpacked: frozenset[str]
+    """Global variables that it passes as `**name`."""
 
 
 def digest(data: str | bytes, size: int = 16) -> str:
@@ -65,6 +73,32 @@ def _modifies(following: list[dis.Instruction]) -> bool:
         case [first, "STORE_SUBSCR" | "COPY"]:
             return first.startswith("LOAD_")
     return False
+
+
+def _assigned_attribute(following: list[dis.Instruction]) -> str | None:
+    """The attribute that these two instructions assign in the object that was loaded just before them."""
+    match [instruction.opname for instruction in following]:
+        case ["STORE_ATTR", _]:
+            return str(following[0].argval)
+        case ["COPY", "LOAD_ATTR"]:
+            return str(following[1].argval)
+    return None
+
+
+def _stored(instructions: list[dis.Instruction]) -> Iterator[str]:
+    for at, (instruction, following) in enumerate(pairwise(instructions)):
+        operation, name = instruction.opname, instruction.argval
+        is_key = operation == "LOAD_CONST" and following.opname in ("STORE_SUBSCR", "COPY")
+        is_changed = operation == "LOAD_ATTR" and _modifies(instructions[at + 1 : at + 3])
+        if isinstance(name, str) and (operation == "STORE_ATTR" or is_key or is_changed):
+            yield name
+
+
+def _tallied(instructions: list[dis.Instruction]) -> Iterator[str]:
+    for before, load, after in zip(instructions, instructions[1:], instructions[2:], strict=False):
+        is_log = after.opname in _ATTRIBUTE_LOADS and after.argval == "append"
+        if load.opname == "LOAD_ATTR" and (before.opname == "COPY" or is_log):
+            yield load.argval
 
 
 def _only_forwards(code: CodeType, instructions: list[dis.Instruction]) -> bool:
@@ -99,13 +133,19 @@ def facts_of(code: CodeType) -> Facts:
     rebound: set[str] = set()
     modified: set[str] = set()
     consulted: set[str] = set()
+    stored, tallied = set(_stored(instructions)), set(_tallied(instructions))
+    assigned, unpacked = set[Path](), set[str]()
     words = {*code.co_names, *(value for value in code.co_consts if isinstance(value, str))}
     for at, instruction in enumerate(instructions):
         operation, name = instruction.opname, instruction.argval
         if operation in _GLOBAL_LOADS:
             loads = takewhile(lambda one: one.opname in _ATTRIBUTE_LOADS, instructions[at + 1 : at + 8])
-            paths.add((name, *(load.argval for load in loads)))
+            paths.add(path := (name, *(load.argval for load in loads)))
+            if attribute := _assigned_attribute(instructions[at + len(path) : at + len(path) + 2]):
+                assigned.add((*path, attribute))
             following = instructions[at + 1 : at + 3]
+            if following[0].opname == "DICT_MERGE":
+                unpacked.add(name)
             if not _modifies(following) or following[0].argval in ("pop", "setdefault"):
                 consulted.add(name)
         if operation in ("STORE_GLOBAL", "STORE_DEREF"):
@@ -118,6 +158,10 @@ def facts_of(code: CodeType) -> Facts:
         modified |= nested.modified
         words |= nested.words
         consulted |= nested.consulted
+        stored |= nested.stored
+        tallied |= nested.tallied
+        assigned |= nested.assigned
+        unpacked |= nested.unpacked
     counts = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags & _VARIADIC
     names = code.co_names, code.co_varnames, code.co_freevars
     text = repr((code.co_code, code.co_exceptiontable, counts, names, _constant(code.co_consts)))
@@ -131,4 +175,8 @@ def facts_of(code: CodeType) -> Facts:
         prepends,
         frozenset(words),
         frozenset(consulted),
+        frozenset(stored),
+        frozenset(tallied & stored),
+        frozenset(assigned),
+        frozenset(unpacked),
     )

@@ -8,7 +8,7 @@ import copyreg
 import dataclasses
 import inspect
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
@@ -29,7 +29,7 @@ from .sources import Namespace, is_application, module_name, package_of, source_
 SCALARS: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, range})
 _DATA_PACKAGES: Final = frozenset({"numpy", "pandas", "pyarrow", "polars", "scipy"})
 _MIXIN_MODULES: Final = frozenset({"abc", "typing", "collections.abc", "contextlib"})
-_NAMESPACES: Final = frozenset({"argparse.Namespace", "optparse.Values", "types.SimpleNamespace"})
+NAMESPACES: Final = frozenset({"argparse.Namespace", "optparse.Values", "types.SimpleNamespace"})
 _IMMUTABLE_TYPE_FLAG: Final = 1 << 8
 _TEXT_CHARACTERS_MAX: Final = 100
 
@@ -102,6 +102,8 @@ class Describer:
     """A function whose code is left out."""
     root_omits: Collection[str] = ()
     """Its closure variables that are left out; `__defaults__` stands for its default arguments."""
+    omits: Mapping[int, Collection[str]] = dataclasses.field(default_factory=dict)
+    """By the address of an object: its attributes that are left out."""
     first_seen: dict[int, tuple[str, bool] | None] = dataclasses.field(default_factory=dict)
     """By the address of each captured object: its first text, and whether it was opaque. It stands for a
     counter or log that the function changes itself."""
@@ -127,6 +129,9 @@ class Describer:
         if kind is bytes and len(value) > _TEXT_CHARACTERS_MAX:
             self._bytes += len(value)
             return f"bytes {digest(value)}"
+        if kind is str and value == "__mp_main__":
+            # `getLogger(__name__)` in a process that multiprocessing has spawned.
+            return repr(module_name(value))
         if kind in SCALARS:
             return hex(value) if kind is int else repr(value)
         if known := self._known.get(id(value)):
@@ -265,7 +270,7 @@ class Describer:
         is_open = (
             wrapped is not None
             or dataclasses.is_dataclass(kind)
-            or (self.opens_holders and class_name(kind) in _NAMESPACES)
+            or (self.opens_holders and class_name(kind) in NAMESPACES)
             or (self.opens_holders and is_application(namespace_of(kind), self.package))
         )
         definitions, was_truncated = len(self.definitions), self.is_truncated
@@ -295,6 +300,8 @@ class Describer:
         if hasattr(kind, "__next__"):
             raise _Opaque
         state: list[Any] = [] if is_native(kind) else [object.__getstate__(value)]
+        if (omitted := self.omits.get(id(value))) and state and type(state[0]) is dict:
+            state = [{name: item for name, item in state[0].items() if name not in omitted}]
         if issubclass(kind, set | frozenset):
             return [*state, frozenset(value)]
         if any(map(is_native, kind.__mro__)):

@@ -5,7 +5,7 @@ import contextlib
 import importlib.util
 import os
 import sys
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
@@ -14,6 +14,7 @@ from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEFINITIONS_MAX
 from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
 from .doubles import is_mock
+from .members import Members, stored_by_methods, tallies_of
 from .sources import (
     Namespace,
     Source,
@@ -93,18 +94,24 @@ class Reach:
         self._rebound: set[tuple[int, str]] = set()
         self._modified: set[tuple[int, str]] = set()
         self._consulted: set[tuple[int, str]] = set()
+        self._unpacked: set[tuple[int, str]] = set()
+        self._assigned: set[tuple[int, Path]] = set()
+        self._objects: list[tuple[Namespace, Path]] = []
+        """The paths into objects of a script or notebook. They are watched when all code is known."""
         self._roots = [
             (root.__code__, root.__globals__) if isinstance(root, FunctionType) else root for root in roots
         ]
         """Keeps their addresses, by which the result is cached, from being reused."""
         try:
             self._walk(roots)
+            self._watch_members()
         except RecursionError:
             self._add_data(os.urandom(16).hex())
             self.is_reusable = False
         self.digest = digest("\n".join(sorted(self._parts)))
         self.values = digest("\n".join(sorted(self._values))) if self._values else ""
         del self._describer, self._parts, self._values, self._visited, self._pending, self._settled
+        del self._objects
 
     def _walk(self, roots: Sequence[Definition]) -> None:
         queue, count = self._describer.definitions, 0
@@ -131,6 +138,8 @@ class Reach:
         self._rebound |= {(id(namespace), name) for name in facts.rebound - cells}
         self._modified |= {(id(namespace), name) for name in facts.modified - cells}
         self._consulted |= {(id(namespace), name) for name in facts.consulted}
+        self._unpacked |= {(id(namespace), name) for name in facts.unpacked}
+        self._assigned |= {(id(namespace), path) for path in facts.assigned}
         for path in facts.paths:
             self._add_global(namespace, path, path[0] in facts.rebound | facts.modified)
 
@@ -250,19 +259,26 @@ class Reach:
                 if source and all(map(_is_literal, source.index.assignments.get(name, ()))):
                     self._add_from_source(namespace, source, name, label)
                 self._add_data(f"{label}={self._describer.text(value)}")
-            elif not self._add_object(label, value, is_modified):
+            elif not self._add_object(label, value, is_modified, self._tallies(namespace, name)):
                 self._add_origin(namespace, source, name)
-        if not is_modified and path[1:]:
-            self._add_attribute(namespace, path)
+        if not is_modified and type(value) not in SCALARS:
+            self._add_attributes(namespace, path)
 
-    def _add_object(self, label: str, value: object, is_modified: bool = False) -> bool:
-        """False if its contents do not say all about it."""
-        if is_modified:
+    def _tallies(self, namespace: Namespace, name: str) -> set[str]:
+        paths = (path for address, path in self._visited if address == id(namespace) and path[0] == name)
+        return tallies_of(namespace.get(name), [path[1] for path in paths if path[1:]], self._package)
+
+    def _add_object(
+        self, label: str, value: object, is_modified: bool = False, tallies: Collection[str] = ()
+    ) -> bool:
+        """False if its contents do not say all about it. `tallies`: attributes that count as first seen."""
+        if is_modified or tallies:
             self._add_data(
                 f"{label}={self._describer.text(type(value))} {first_text(label, value, self._package)}"
             )
+        if is_modified:
             return type(value) in _CONTAINERS
-        reading = read(label, value, self._package)
+        reading = read(label, value, self._package, tallies)
         self._add_data(f"{label}={reading.text}")
         for definition in reading.describer.definitions:
             self._describer.text(definition)
@@ -306,19 +322,45 @@ class Reach:
         if source:
             self._add_from_source(namespace, source, name, label)
 
-    def _add_attribute(self, namespace: Namespace, path: Path) -> None:
+    def _add_attributes(self, namespace: Namespace, path: Path) -> None:
         """`args.rate` counts also if the rest of `args` cannot be read, and a loop may assign it."""
         root = namespace.get(path[0])
-        if root is sys and path[1] == "argv":
+        if root is sys and path[1:2] == ("argv",):
             self._add_data(f"argv={sys.argv[1:]}")
         if issubclass(type(root), ModuleType) or is_library_export(root, self._package):
             return
+        self._objects.append((namespace, path))
+        if len(path) == 2 and path[1] in self._tallies(namespace, path[0]):
+            return
         for variables, name in list(steps_of(namespace, path))[1:]:
-            value = variables.get(name, ABSENT)
-            if value is not ABSENT and not hasattr(type(value), "__get__"):
-                self._watch(variables, name)
-            if type(value) in SCALARS:
+            if type(value := variables.get(name, ABSENT)) in SCALARS:
                 self._add_data(f"{_label(namespace, '.'.join(path))}={self._describer.text(value)}")
+
+    def _watch_members(self) -> None:
+        if not self._objects:
+            return
+        functions = [one for one in self._describer.definitions if isinstance(one, FunctionType)]
+        members = Members(functions[:FINGERPRINT_DEFINITIONS_MAX], self.words, self._package)
+        places: list[tuple[Variables, str]] = []
+        for namespace, path in self._objects:
+            places += self._settings_on(namespace, path)
+        for namespace, name in {(id(one), path[0]): (one, path[0]) for one, path in self._objects}.values():
+            places += members.of(namespace.get(name), (id(namespace), name) in self._unpacked)
+        for variables, name in {(id(one), name): (one, name) for one, name in places}.values():
+            self._watch(variables, name)
+
+    def _settings_on(self, namespace: Namespace, path: Path) -> Iterator[tuple[Variables, str]]:
+        """The attributes of a path, up to one that the code or a method that it calls assigns."""
+        owner = namespace.get(path[0])
+        for at, (variables, name) in enumerate(list(steps_of(namespace, path))[1:], 1):
+            value = variables.get(name, ABSENT)
+            if value is ABSENT or hasattr(type(value), "__get__"):
+                return
+            named = [one[at] for _, one in self._objects if one[:at] == path[:at] and one[at:]]
+            if (id(namespace), path[: at + 1]) in self._assigned or name in stored_by_methods(owner, named):
+                return
+            yield variables, name
+            owner = value
 
 
 _cache: dict[object, Reach] = {}

@@ -4,6 +4,7 @@ import io
 import logging
 import os
 import sys
+from collections.abc import Collection
 from typing import NamedTuple
 
 from .contents import Describer
@@ -33,8 +34,9 @@ def is_library_export(value: object, package: str) -> bool:
     return any(one is value for one in list(namespace.values()))
 
 
-def read(label: str, value: object, package: str) -> Reading:
-    describer = Describer(package, reads_variables=False, opens_holders=True)
+def read(label: str, value: object, package: str, omits: Collection[str] = ()) -> Reading:
+    """`omits`: attributes of the value that do not count."""
+    describer = Describer(package, reads_variables=False, opens_holders=True, omits={id(value): omits})
     text = describer.text(value)
     if describer.is_truncated or describer.is_oversized:
         text = identify(label, [value], "random").number

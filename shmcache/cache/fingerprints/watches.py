@@ -42,20 +42,23 @@ class Watch:
         self.bindings = [_EXPIRED]
 
 
+def attributes_of(value: object) -> Variables | None:
+    """The `__dict__` of an object or class. It evaluates no `__getattr__`."""
+    try:
+        found = vars(value) if issubclass(type(value), type) else object.__getattribute__(value, "__dict__")
+    except Exception:
+        return None
+    return found if isinstance(found, Mapping) else None
+
+
 def steps_of(namespace: Variables, path: Path) -> Iterator[tuple[Variables, str]]:
     """Where each name of `config.model.rate` is stored. It evaluates no property and no `__getattr__`."""
     variables = namespace
     for name in path:
         yield variables, name
-        value = variables.get(name, ABSENT)
-        try:
-            variables = (
-                vars(value) if issubclass(type(value), type) else object.__getattribute__(value, "__dict__")
-            )
-        except Exception:
+        if (attributes := attributes_of(variables.get(name, ABSENT))) is None:
             return
-        if not isinstance(variables, Mapping):
-            return
+        variables = attributes
 
 
 def on_expiry(clear: Callable[[], None]) -> None:

@@ -20,7 +20,7 @@ from ..encoding.pickles import Unreadable
 from ..encoding.values import Generations
 from ..failures import Failure
 from ..fingerprints.functions import loader_fingerprint
-from ..key_patterns import has_mask, refuse_address
+from ..key_patterns import has_mask, hides_value, refuse_address
 from ..outages.outage import UNREACHED
 from ..replica_sets.sets import tag_beside
 from ..store import Entry, Store
@@ -100,6 +100,12 @@ async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rule
     return await _Call(store, _loader_of(store, load), rules).anew(store.state.name(key))
 
 
+def _is_shown(argument: object) -> bool:
+    """Whether a placeholder in its text is part of its value."""
+    is_text = isinstance(argument, str)
+    return is_plain_data(argument) or (is_text and not hides_value(argument, format(argument)))
+
+
 async def compute_many(
     store: Store, arguments: Iterable[Any], load_many: Callable[[list[Any]], Any], pattern: str, rules: Rules
 ) -> dict[Any, Any]:
@@ -111,7 +117,7 @@ async def compute_many(
     for argument, key in zip(wanted, keys, strict=True):
         if not isinstance(argument, str | bytes):
             refuse_address(key, pattern)
-        if has_mask(key) and not has_mask(pattern) and not is_plain_data(argument):
+        if has_mask(key) and not has_mask(pattern) and not _is_shown(argument):
             raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
         store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
