@@ -189,13 +189,18 @@ class Memo:
         self.state = cache._state
         self.hits = self.misses = 0
         self.locate: Locator = self._locate_first
+        self.is_outdated: Callable[[], bool] | None = None
+        """If it is set, each call asks it before `locate`. A wrapper around `locate` would be slower."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """The copy gets this fingerprint: its process may lack the source, and has other objects."""
         return _unpickled, (self._cache, self._function, self._plan, self._tracker.fixed())
 
+    def renew_locator(self) -> None:
+        self.locate, self.is_outdated = self._tracker.locator(), self._tracker.probe()
+
     def _locate_first(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
-        self.locate = self._tracker.locator()
+        self.renew_locator()
         return self.locate(*args, **kwargs)
 
     def _plain_key(self, key: str) -> str:
@@ -242,6 +247,8 @@ class Memo:
             await Store(self._driver).delete([self._call_tag(key), *plain])
 
     def key(self, /, *args: Any, **kwargs: Any) -> str:
+        if self.is_outdated and self.is_outdated():
+            self.renew_locator()
         return self.locate(*args, **kwargs)[0]
 
     def delete(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -339,6 +346,8 @@ def memoized(
 
     # On a miss the wrapper itself calls the function: a level of recursion takes only their two frames.
     def call(*args: Any, **kwargs: Any) -> Any:
+        if (is_outdated := memo.is_outdated) and is_outdated():
+            memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
         value = memo.state.fetch_matching(key, fingerprint)
         if value is MISSING or value is UNSURE:
@@ -354,6 +363,8 @@ def memoized(
         return value
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
+        if (is_outdated := memo.is_outdated) and is_outdated():
+            memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
         value = memo.state.fetch_matching(key, fingerprint)
         if value is MISSING or value is UNSURE:

@@ -89,7 +89,7 @@ class _Usage:
         self._kinds: list[type] = []
         self._references = self._modules = -1
 
-    def __call__(self) -> bool:
+    def is_used(self) -> bool:
         """Whether this process runs tests, or has had a mock or a patcher."""
         if self._is_used:
             return True
@@ -112,7 +112,7 @@ class _Usage:
         return self._is_used
 
 
-may_have_doubles: Final = _Usage()
+may_have_doubles: Final = _Usage().is_used
 
 
 class Patch(NamedTuple):

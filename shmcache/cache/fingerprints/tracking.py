@@ -56,9 +56,12 @@ class Tracker:
         prepared = self._current()
         if self._doubles:
             return self._locate_tested
-        if self._find_doubles and has_mock_library():
-            return self._locate_until_tested
         return self._locate_watched if prepared.watch.bindings else prepared.locate
+
+    def probe(self) -> Callable[[], bool] | None:
+        """A quicker `needs_new_locator` for hits. None if they need not ask."""
+        is_waiting = self._doubles is None and self._find_doubles is not None
+        return may_have_doubles if is_waiting and has_mock_library() else None
 
     @property
     def name(self) -> str:
@@ -106,9 +109,6 @@ class Tracker:
 
     def _locate_watched(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
         return self._current().locate(*args, **kwargs)
-
-    def _locate_until_tested(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
-        return (self.locator() if may_have_doubles() else self._current().locate)(*args, **kwargs)
 
     def _locate_tested(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
         salt = self._salt(args, kwargs)
