@@ -41,6 +41,8 @@ SETTINGS = {
     "array": ("array = numpy.zeros(5000); array[2500] = N", "int(array.sum())"),
     "frame": ("frame = pandas.DataFrame({'a': [N], 'b': ['text']})", "int(frame.a.sum())"),
     "frame.add": ("frame = pandas.DataFrame({'a': [N]})", "int(frame.add(0).a.sum())"),
+    "query": ("rate = N", "len(pandas.DataFrame({'a': [1, 2]}).query('a <= @rate'))"),
+    "eval": (CLASS + "config = Config(N)", "int(pandas.DataFrame({'a': [1]}).eval('a*@config.rate')[0])"),
     "dict that is also written": ("options = {'rate': N}", "options.setdefault('rate', 0)"),
     "bound method": (CLASS + "get = Config(N).get", "get()"),
     "partial": (CLASS + "get = functools.partial(Config.get, Config(N))", "get()"),
@@ -135,6 +137,27 @@ def test_a_notebook_notices_changes_in_place_and_in_loops(kernel):
     assert run("frame.loc[0, 'a'] = 20", "f()") == 21
     assert run("seen = []\nfor factor in (2, 3): seen.append(f())\nseen") == [42, 63]
     assert run("seen = []\nfor config.rate in (2, 3): seen.append(f())\nseen") == [66, 69]
+
+
+def test_a_loop_may_assign_the_items_of_a_dict(script):
+    program = "params = {'a': 0, 'b': 1}" + function("sum(dict(**params).values())")
+    program += "result = [(f(), f()) for params['a'] in (1, 2)], f.cache_info().hits"
+    assert script(program) == ([(2, 2), (3, 3)], 2)
+
+
+def test_a_query_reads_a_parameter_before_a_global(kernel):
+    run = kernel()
+    run("frame = pandas.DataFrame({'a': [1, 2]}); limit = 0")
+    run("@cache.memoize\ndef f(limit): return len(frame.query('a <= @limit'))", "f(1)")
+    assert run("limit = 2", "f(1), f.cache_info().hits") == (1, 1)
+
+
+def test_filtering_a_frame_does_not_change_its_fingerprint(kernel):
+    run = kernel()
+    run("times = pandas.date_range('2024', periods=2, tz='UTC')")
+    run("frame = pandas.DataFrame({'a': [1, 2], 'nullable': pandas.array([1, None]), 'time': times})")
+    run(function("len(frame[frame.a > 1])"), "f()")
+    assert run("f(), f.cache_info().hits") == (1, 1)
 
 
 def test_the_globals_of_arguments_and_loaders_count(kernel):

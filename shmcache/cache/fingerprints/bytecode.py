@@ -3,6 +3,7 @@
 import dis
 import hashlib
 import inspect
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from itertools import pairwise, takewhile
@@ -18,6 +19,7 @@ _MUTATORS: Final = frozenset({"append", "appendleft", "add", "extend", "update",
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _GLOBAL_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME")
 _VARIADIC: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
+_QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@\s*([^\W\d]\w*(?:\.\w+)*)")
 
 
 class Facts(NamedTuple):
@@ -126,13 +128,23 @@ def _prepends(code: CodeType, instructions: list[dis.Instruction]) -> int:
     return 0
 
 
+def _query_paths(code: CodeType) -> set[Path]:
+    """The global variables that pandas looks up for `frame.query("score > @config.threshold")` and `eval`."""
+    if "query" not in code.co_names and "eval" not in code.co_names:
+        return set()
+    constants = [one for value in code.co_consts for one in (value if type(value) is tuple else [value])]
+    names = _QUERY_VARIABLE.findall("\n".join(one for one in constants if isinstance(one, str)))
+    local = {*code.co_varnames, *code.co_cellvars, *code.co_freevars}
+    return {path for name in names if (path := tuple(name.split(".")))[0] not in local}
+
+
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
 def facts_of(code: CodeType) -> Facts:
     instructions = [one for one in dis.get_instructions(code) if one.opname != "EXTENDED_ARG"]
-    paths: set[Path] = set()
+    paths = _query_paths(code)
     rebound: set[str] = set()
     modified: set[str] = set()
-    consulted: set[str] = set()
+    consulted = {path[0] for path in paths}
     stored, tallied = set(_stored(instructions)), set(_tallied(instructions))
     assigned, unpacked = set[Path](), set[str]()
     words = {*code.co_names, *(value for value in code.co_consts if isinstance(value, str))}

@@ -88,6 +88,15 @@ def methods_of(kind: type) -> Iterator[tuple[str, Any]]:
             yield name, member
 
 
+def _without_pandas_cache(state: Any) -> Any:
+    """The pickled state of a pandas array includes `_cache`, which fills as the array is read."""
+    if type(state) is tuple:
+        # Cython appends the attributes only if there are any.
+        parts = map(_without_pandas_cache, state)
+        return tuple(part for part in parts if type(part) is not dict or part)
+    return {key: item for key, item in state.items() if key != "_cache"} if type(state) is dict else state
+
+
 @dataclasses.dataclass(eq=False)
 class Describer:
     package: str
@@ -312,6 +321,8 @@ class Describer:
             reduced = reduce(value) if reduce else value.__reduce_ex__(4)
             if isinstance(reduced, str):
                 return [*state, reduced]
+            if str(kind.__module__).startswith("pandas.") and len(reduced) > 2:
+                reduced = *reduced[:2], _without_pandas_cache(reduced[2]), *reduced[3:]
             return [*state, *reduced[:3], *(list(items or ()) for items in reduced[3:5])]
         if state == [None] and not dataclasses.is_dataclass(kind):
             self.opaque.append(value)
