@@ -1,11 +1,13 @@
 """Helpers for the tests of applications (docs/guides/testing.md). The pytest plugin uses them."""
 
 import contextlib
+import inspect
 import os
 import signal
 import time
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from functools import update_wrapper
+from typing import Any, TypeVar, cast
 from unittest import mock
 
 from .cache import switch
@@ -21,6 +23,8 @@ from .limits import START_WAIT_S_MAX
 from .protocol.shm.presence import is_running
 
 __all__ = ["Clock", "disabled", "isolate", "reset", "temporary_server"]
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 def isolate() -> None:
@@ -40,7 +44,7 @@ def isolate() -> None:
 
 
 def reset() -> None:
-    """Empty all `memory://` caches of this process, and reset their clocks and `stats`."""
+    """Empty all `memory://` caches of this process, and reset their clocks, `stats` and `cache_info`."""
     for instance in memory_instances():
         instance.reset()
 
@@ -75,19 +79,47 @@ def _memory_of(cache: Any) -> MemoryInstance:
     return memory
 
 
-@contextlib.contextmanager
-def disabled() -> Iterator[None]:
+class _Disabled:
+    """Unlike contextlib's decorator, it also covers the body of a coroutine function."""
+
+    def __enter__(self) -> None:
+        switch.blocks.append(self)
+        expose_all_readers()
+
+    def __exit__(self, *_: object) -> None:
+        switch.blocks.remove(self)
+        expose_all_readers()
+
+    def __call__(self, function: _Function) -> _Function:
+        if (
+            isinstance(function, type)
+            or inspect.isgeneratorfunction(function)
+            or inspect.isasyncgenfunction(function)
+        ):
+            raise ConfigError(
+                "disabled() cannot decorate a class or a generator: decorate each test, or write "
+                "`with disabled(): yield` in a fixture"
+            )
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            with self:
+                return function(*args, **kwargs)
+
+        async def call_async(*args: Any, **kwargs: Any) -> Any:
+            with self:
+                return await function(*args, **kwargs)
+
+        wrapper = call_async if inspect.iscoroutinefunction(function) else call
+        return cast(_Function, update_wrapper(wrapper, function))
+
+
+def disabled() -> _Disabled:
     """Disable all caches of this process, in all threads: reads miss, and memoized functions always run.
 
+    Use it in a `with` statement, or as the decorator of a function or coroutine function.
     `set` deletes the old value instead of storing one. Deletions, `add`, counters and locks work as usual.
     """
-    switch.blocks.append(block := object())
-    try:
-        expose_all_readers()
-        yield
-    finally:
-        switch.blocks.remove(block)
-        expose_all_readers()
+    return _Disabled()
 
 
 @contextlib.contextmanager

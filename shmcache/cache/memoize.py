@@ -191,6 +191,13 @@ class Memo:
         self.locate: Locator = self._locate_first
         self.is_outdated: Callable[[], bool] | None = None
         """If it is set, each call asks it before `locate`. A wrapper around `locate` would be slower."""
+        if self.state.memory is not None:
+            self.state.memory.listen(self._reset_counts)
+
+    def _reset_counts(self, is_emptied: bool) -> None:
+        """Each test starts with an empty `memory://` cache, and so with an empty `cache_info`."""
+        if is_emptied:
+            self.hits = self.misses = 0
 
     def __reduce__(self) -> tuple[Any, ...]:
         """The copy gets this fingerprint: its process may lack the source, and has other objects."""

@@ -13,7 +13,7 @@ import pytest
 import shmcache
 from shmcache.client.routing import memory
 from shmcache.errors import ConfigError, DataError, LockLost, Unsupported
-from shmcache.testing import Clock, disabled
+from shmcache.testing import Clock, disabled, reset
 from tests.support.instance import running_instance
 from tests.support.markdown import code_in
 from tests.support.words import environment
@@ -194,6 +194,28 @@ with shmcache.testing.disabled():
     )
     assert done.stdout == "True 1 None\n"
     assert "Key 'missing' not found" in done.stderr
+
+
+def test_disabled_decorates_functions_and_coroutine_functions():
+    cache = shmcache.Cache("memory://")
+    cache.set("k", 1)
+
+    @disabled()
+    async def read():
+        await asyncio.sleep(0)
+        return cache.get("k")
+
+    assert (asyncio.run(read()), disabled()(cache.get)("k"), cache.get("k")) == (None, None, 1)
+    for refused in (type("Tests", (), {}), lambda: (yield)):
+        with pytest.raises(ConfigError, match="decorate each test"):
+            disabled()(refused)
+
+
+def test_a_reset_includes_cache_info():
+    double = shmcache.Cache("memory://").memoize(lambda number: 2 * number)
+    for _ in range(2):
+        assert (double(1), double(1), double.cache_info()[:2]) == (2, 2, (1, 1))
+        reset()
 
 
 def test_the_variable_disables_caching_without_a_server(monkeypatch):
