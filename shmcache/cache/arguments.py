@@ -91,7 +91,10 @@ def expiry(life_ms: int | None) -> tuple[Any, ...]:
 
 def tag_key(tag: Key, prefix: bytes) -> bytes:
     if len(name := key_bytes(tag)) > CACHE_TAG_BYTES_MAX:
-        raise DataError(f"a tag can have at most {CACHE_TAG_BYTES_MAX} bytes; {tag!r:.40} has {len(name)}")
+        raise DataError(
+            f"a tag can have at most {CACHE_TAG_BYTES_MAX} bytes; {tag!r:.40} has {len(name)}. "
+            "Build it from an id, or limit the length of the input"
+        )
     return prefix + TAG + name
 
 

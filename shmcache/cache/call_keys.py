@@ -219,6 +219,12 @@ class Speller:
         except Exception as error:
             if not isinstance(error, RecursionError) and is_interrupt(error):
                 raise
+            if type(value) is FunctionType:
+                raise DataError(
+                    f"the function {value.__qualname__} cannot be part of a key: pass one that is defined "
+                    "with `def` at the top level of a module or cell, or name its parameter in ignore=[...] "
+                    "if it does not affect the result"
+                ) from error
             raise DataError(
                 f"a {type(value).__qualname__} cannot be part of a key: name its parameter in ignore=[...] "
                 "if it does not affect the result. Otherwise pass a key with all parameters, and replace "

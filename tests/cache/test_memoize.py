@@ -63,6 +63,8 @@ def test_different_arguments_have_different_keys(local):
     assert key({"a": 1, "b": 2}, x=1, y=2) == key({"b": 2, "a": 1}, y=2, x=1)
     with pytest.raises(DataError, match="lock cannot be part of a key"):
         key(threading.Lock())
+    with pytest.raises(DataError, match=r"<lambda> cannot be part of a key: .*`def` at the top level"):
+        key(lambda: 0)
 
 
 def test_a_script_has_the_same_keys_in_each_run_and_others_than_another_script(tmp_path):

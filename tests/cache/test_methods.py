@@ -88,7 +88,7 @@ def test_clear_keeps_to_its_prefix(make):
         *[(lambda cache, ttl=ttl: cache.set("k", 1, ttl), "ttl must be") for ttl in (-1, "60", float("nan"), True, 1e30)],
         (lambda cache: cache.set("k", 1, tags="prices"), "must be a list"),
         (lambda cache: cache.set("k", 1, tags=range(17)), "16 tags"),
-        (lambda cache: cache.set("k", 1, tags=["t" * 97]), "96 bytes"),
+        (lambda cache: cache.set("k", 1, tags=["t" * 97]), "96 bytes.*from an id"),
         (lambda cache: (cache.set("tag:t", 1), cache.set("k", 1, tags=["t"])), "reserved for tags"),
         (lambda cache: (cache.set("n", "a"), cache.incr("n")), "holds a str"),
         (lambda cache: cache.incr("n", 1.5), "not float"),

@@ -158,6 +158,18 @@ def test_bad_settings_are_named(key_file, monkeypatch):
         shmcache.Cache()
 
 
+def test_swapped_variables_are_refused_without_showing_the_key(key_file, monkeypatch):
+    key_file.write_text(NEW)
+    monkeypatch.setenv(FILE_VARIABLE, NEW * 2)
+    with pytest.raises(ConfigError, match=f"put the key into {VARIABLE}") as raised:
+        shmcache.Cache()
+    assert NEW not in str(raised.value)
+    monkeypatch.delenv(FILE_VARIABLE)
+    monkeypatch.setenv(VARIABLE, str(key_file))
+    with pytest.raises(ConfigError, match=f"put the path into {FILE_VARIABLE}"):
+        shmcache.Cache()
+
+
 def test_a_mounted_secret_may_be_readable_by_all(key_file):
     root_or_skip("mount namespaces")
     key_file.write_text(NEW)

@@ -152,6 +152,20 @@ def test_wrong_addresses_say_what_is_meant(instance: RunningInstance, url: str, 
     assert "secret" not in str(raised.value)
 
 
+@pytest.mark.parametrize(
+    ("url", "error", "message"),
+    [
+        ("localhost:7400", ConfigError, "is tcp://localhost:7400 meant"),
+        ("memory:", ConfigError, "is memory:// meant"),
+        ("memory", InstanceNotFound, "has the address memory://"),
+    ],
+)
+def test_a_wrong_variable_says_what_is_meant(monkeypatch: pytest.MonkeyPatch, url: str, error: type[Exception], message: str):
+    monkeypatch.setenv("SHMCACHE_URL", url)
+    with pytest.raises(error, match=message):
+        shmcache.connect()
+
+
 def test_a_redis_port_is_recognised(instance: RunningInstance):
     """Its number is easily taken for the router's."""
     began = time.monotonic()

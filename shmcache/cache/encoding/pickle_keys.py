@@ -1,6 +1,7 @@
 """The secret keys that sign pickles: from the argument of `Cache`, else from a variable or a file."""
 
 import os
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -12,6 +13,7 @@ Keys = str | bytes | Sequence[str | bytes]
 VARIABLE: Final = "SHMCACHE_PICKLE_KEY"
 FILE_VARIABLE: Final = "SHMCACHE_PICKLE_KEY_FILE"
 _GENERATE: Final = "openssl rand -hex 32"
+_GENERATED: Final = re.compile(r"[0-9a-fA-F,]{32,}")
 REMEDY: Final = (
     f"set a signing key with `export {VARIABLE}=$({_GENERATE})`, and give all processes the same key"
 )
@@ -30,6 +32,11 @@ def _from_environment() -> list[str]:
     text, path = os.environ.get(VARIABLE, "").strip(), os.environ.get(FILE_VARIABLE, "").strip()
     if text and path:
         raise ConfigError(f"set only one of {VARIABLE} and {FILE_VARIABLE}")
+    if os.path.isfile(os.path.expanduser(text)):
+        # The path would be a valid key that anybody can guess.
+        raise ConfigError(f"{VARIABLE} names a file: put the path into {FILE_VARIABLE} instead")
+    if _GENERATED.fullmatch(path) and not os.path.exists(path):
+        raise ConfigError(f"{FILE_VARIABLE} holds a key, not a path: put the key into {VARIABLE} instead")
     return _from_file(os.path.expanduser(path)) if path else _keys_in(text, VARIABLE)
 
 

@@ -45,7 +45,7 @@ def given_url(url: Url | None) -> str | None:
     Each `memory://` argument gets a name of its own. In the variable it names one cache for the whole process.
     """
     if url is None and (variable := os.environ.get("SHMCACHE_URL")):
-        url = variable if "://" in variable else f"shm://{variable}"
+        url = variable if ":" in variable else f"shm://{variable}"
         url += DEFAULT_INSTANCE if url == MEMORY else ""
     elif url is not None:
         url = _joined(url)

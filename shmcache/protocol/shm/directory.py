@@ -284,6 +284,8 @@ def _absence(instance: str) -> str:
     here = f"; instances on this host: {named(others)}" if (others := listed_instances()) else ""
     option = "" if instance == "default" else f" --name {instance}"
     own = "" if option else "; `shmcache.Cache()` and `connect(start=True)` start one automatically"
+    if instance == "memory":
+        own = "; a cache inside the process has the address memory://"
     return f"no instance {instance!r} on this host{here}. `shmcache serve{option}` starts it{own}"
 
 
