@@ -80,7 +80,7 @@ def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
     """Checks that concern the host. `owners`: the users who have regions."""
     if fault := shm_fault(to_create=True):
         finding, _, advice = fault.partition(": ")
-        return [Check("space in /dev/shm", "fail", finding, advice)]
+        return [Check("space in /dev/shm", "fail", finding, advice, "mount -t tmpfs -o mode=1777 tmpfs /dev/shm")]
     space = os.statvfs("/dev/shm")
     allowed = allowance()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -45,6 +45,7 @@ def test_waiters_of_every_process_can_catch_the_original_class(make):
 def test_a_remembered_failure_has_the_original_class(make):
     first, other = make(), make()
     first.get_or_compute("k", lambda: "old", 0.001, stale=600)
+    wait_until(lambda: first.get("k") is None)
 
     def fails():
         raise HttpError(404, detail="no user")

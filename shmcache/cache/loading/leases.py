@@ -49,9 +49,7 @@ class Leases:
         hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
         # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
         options = ["NOVALUE"] * is_direct + ([] if self._is_plain else ["KEEP", "DETAIL"])
-        commands = [
-            ("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options) for name, stamp in seen.items()
-        ]
+        commands = [("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options) for name, stamp in seen.items()]
         self._open.update(name for name in seen if self._state.outage.error_for(name) is None)
         try:
             if wait_ms:
@@ -61,20 +59,12 @@ class Leases:
                 results = await self._driver.each(commands)
         except ShmcacheError as error:
             results = [error] * len(seen)
-        if not self._is_plain and any(
-            isinstance(one, CommandFailed) and "syntax error" in one.message for one in results
-        ):
+        if not self._is_plain and any(isinstance(one, CommandFailed) and "syntax error" in one.message for one in results):
             self._is_plain, self._state.plain_leases_until = True, time.monotonic() + LEASE_OPTIONS_RETRY_S
             return await self.ask(seen, wait_ms)
-        answers: list[Any] = [
-            [self._refusal(one)] if isinstance(one, ShmcacheError) else one for one in results
-        ]
-        self.tokens = {
-            name: answer[1] for name, answer in zip(seen, answers, strict=True) if answer[0] == LOAD
-        }
-        self._open -= {
-            name for name, answer in zip(seen, answers, strict=True) if answer[0] not in (LOAD, DOWN)
-        }
+        answers: list[Any] = [[self._refusal(one)] if isinstance(one, ShmcacheError) else one for one in results]
+        self.tokens = {name: answer[1] for name, answer in zip(seen, answers, strict=True) if answer[0] == LOAD}
+        self._open -= {name for name, answer in zip(seen, answers, strict=True) if answer[0] not in (LOAD, DOWN)}
         if self.tokens and hold_ms < self._load_timeout_ms:
             renew = [
                 ("LEASE", name, self._holder, hold_ms, "RENEW", token) for name, token in self.tokens.items()
@@ -97,11 +87,7 @@ class Leases:
             self._state.warn("the server refuses writes; loaded values are not stored", error)
             return DOWN
         if isinstance(error, CommandFailed) and "unknown command" in error.message:
-            self._state.warn(
-                "the server has no leases, so there is no stampede protection between processes: upgrade it",
-                error,
-                math.inf,
-            )
+            self._state.warn("the server has no leases, so there is no stampede protection between processes: upgrade it", error, math.inf)
             return UNKNOWN
         raise error
 
@@ -116,11 +102,7 @@ class Leases:
             results = await self._driver.each(commands)
         except ShmcacheError as error:
             results = [error] * len(commands)
-        self._open -= {
-            command[1]
-            for command, one in zip(commands, results, strict=True)
-            if not isinstance(one, ShmcacheError)
-        }
+        self._open -= {command[1] for command, one in zip(commands, results, strict=True) if not isinstance(one, ShmcacheError)}
         return results
 
     def __enter__(self) -> Self:
