@@ -89,6 +89,8 @@ assert REQUEST_BYTES_SOFT_MAX < MESSAGE_BYTES_MAX
 MEMORY_URL_BYTES: Final = 1 << 30
 """The memory limit of a `memory://` cache without SHMCACHE_MEMORY. It takes only what it uses."""
 MEMORY_URL_LOG_BYTES: Final = 1 << 20
+DEFAULT_POLICY: Final = "allkeys-density"
+"""The default of `--policy`, and the policy on `memory://` without SHMCACHE_POLICY."""
 SCRIPT_TIME_MS: Final = 4_000
 """How long a script may run: the default of `--script-time`, and the limit on `memory://`."""
 

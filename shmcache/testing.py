@@ -20,6 +20,7 @@ from .client.routing import isolation
 from .client.routing.memory import MemoryInstance, memory_instances
 from .errors import ConfigError, Unsupported
 from .limits import START_WAIT_S_MAX
+from .protocol.clock import real_seconds
 from .protocol.shm.presence import is_running
 
 __all__ = ["Clock", "disabled", "isolate", "reset", "temporary_server"]
@@ -146,8 +147,6 @@ def _stop(name: str, pid: int) -> None:
     if is_running(name):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
-    # Counted, because a test may have frozen the clock.
-    for _ in range(int(START_WAIT_S_MAX * 100)):
-        if not is_running(name):
-            return
+    until = real_seconds() + START_WAIT_S_MAX
+    while is_running(name) and real_seconds() < until:
         time.sleep(0.01)

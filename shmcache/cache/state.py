@@ -163,17 +163,13 @@ class State:
             self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
             self.counts.update(dict.fromkeys(self.counts, 0))
             self.flights = Flights()
-        self.refreshes = Refreshes(rests=not self._has_own_clock)
+        self.refreshes = Refreshes(rests=not self.client._route.has_own_clock)
         self._detach()
-
-    @property
-    def _has_own_clock(self) -> bool:
-        return self.memory is not None and self.memory.has_own_clock
 
     def begin_process(self) -> None:
         """Threads, and the loads that they run, stay with the parent of a fork."""
         self.flights = Flights()
-        self.refreshes = Refreshes(rests=not self._has_own_clock)
+        self.refreshes = Refreshes(rests=not self.client._route.has_own_clock)
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
         self.outage = Outage(self.client)
         self.renewals = SetRenewals(partial(_send, self.client, self.outage))
@@ -214,7 +210,7 @@ class State:
             self.codec = codec = self._new_codec(attachment.is_private)
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.hints_paths))
             readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view
-            is_checked = self._checks_age or self._has_own_clock
+            is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
             self._reader = attachment.reader

@@ -369,7 +369,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """The short ways look at nothing but the data: not at how old they are."""
         self._use_dispatcher()
         route = self._route
-        if route.memory is not None and route.memory.has_own_clock:
+        if route.has_own_clock:
             return
         if isinstance(route, LocalRoute) and route.attachment is not None and self._options.max_staleness is None and not self._decodes_itself:
             reader = DatabaseReader(route.attachment.reader, self._database) if self._database else route.attachment.reader

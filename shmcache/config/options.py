@@ -9,6 +9,7 @@ from ..errors import ConfigError
 from ..limits import (
     CHANNEL_MESSAGE_BYTES_MAX,
     CHANNEL_UPSTREAMS_MAX,
+    DEFAULT_POLICY,
     PEERS_MAX,
     REPLICAS_MAX,
     SCRIPT_TIME_MS,
@@ -104,7 +105,7 @@ class MemoryConfig(Group):
         description="Memory for data, divided among all shards (Redis' maxmemory).",
         json_schema_extra={"unit": "bytes"},
     )
-    policy: Policy = Field(default="allkeys-density", description="Eviction policy: which keys are removed when the memory is full.")
+    policy: Policy = Field(default=DEFAULT_POLICY, description="Eviction policy: which keys are removed when the memory is full.")
     fixed_shares: bool = Field(default=False, description="Keep each shard at an equal share of `--memory`, instead of moving memory to the shards that need it.")
     samples: int = Field(default=10, ge=1, le=64, description="Entries compared for each eviction.")
     lfu_log_factor: int = Field(

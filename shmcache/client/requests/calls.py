@@ -73,7 +73,7 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
     attachment, guards = route.attachment, route.guards()
     if attachment is None or not (guards or attachment.engine) or attachment is not route.attachment:
         return None
-    if route.memory is not None and route.memory.has_own_clock:
+    if route.has_own_clock:
         return None
     slots = attachment.slots
     ways = [

@@ -11,7 +11,7 @@ from typing import Final
 
 from ... import _engine
 from ...errors import ConfigError, NoSpace
-from ...limits import MEMORY_URL_BYTES, MEMORY_URL_LOG_BYTES, SCRIPT_TIME_MS
+from ...limits import DEFAULT_POLICY, MEMORY_URL_BYTES, MEMORY_URL_LOG_BYTES, SCRIPT_TIME_MS
 from ...protocol.commands import REDIS_VERSION
 from ...protocol.shm.anonymous import anonymous_region
 from ...protocol.shm.directory import SLOTS
@@ -37,7 +37,7 @@ def _limits() -> tuple[int, str]:
         )
     if policy and policy not in _engine.POLICIES:
         raise ConfigError(f"SHMCACHE_POLICY must be one of {', '.join(_engine.POLICIES)}, not {policy!r:.40}")
-    return memory_bytes, policy or "allkeys-density"
+    return memory_bytes, policy or DEFAULT_POLICY
 
 
 def _log(level: int, text: str) -> None:

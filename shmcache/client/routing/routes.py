@@ -382,6 +382,11 @@ class LocalRoute:
         )
 
     @property
+    def has_own_clock(self) -> bool:
+        """Whether each call has to set the engine's clock first, so that none may be purely native."""
+        return self.memory is not None and self.memory.has_own_clock
+
+    @property
     def writes_directly(self) -> bool:
         """Whether writes go straight to the workers."""
         return bool(self.guards())
@@ -416,7 +421,7 @@ class RouterRoute:
     In a cluster, `nodes` chooses the router.
     """
 
-    sees_workers = by_shard = False
+    sees_workers = by_shard = has_own_clock = False
     memory = None
     message_bytes = MESSAGE_BYTES_MAX
 

@@ -317,11 +317,7 @@ class LoopChannels:
         return await self._drive(steps, Inbox(), [], {})
 
     async def _drive(
-        self,
-        steps: Generator[Step, object, _Result],
-        inbox: Inbox,
-        sent: list[tuple[Channel, int]],
-        used: dict[str, Channel],
+        self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
     ) -> _Result:
         answer: object = None
         try:
@@ -375,10 +371,7 @@ class LoopChannels:
         lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
         if any(inbox in channel.waiting.values() for channel in lines):
             await wait_for_reply(inbox, time.monotonic() + POLL_S)
-        is_under_way = any(
-            channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line)
-            for channel in lines
-        )
+        is_under_way = any(channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line) for channel in lines)
         return self._close_idle() or BUDGET.is_below_ceiling() or not is_under_way
 
     def _close_idle(self) -> bool:

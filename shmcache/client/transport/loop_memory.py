@@ -1,4 +1,4 @@
-"""Carries out the steps of an exchange on `memory://` in an asyncio loop, as `memory` does for threads."""
+"""Executes the steps of an exchange on `memory://` in an asyncio loop, as `memory` does for threads."""
 
 import asyncio
 import contextlib

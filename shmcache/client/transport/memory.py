@@ -1,4 +1,4 @@
-"""Carries out the steps of an exchange on `memory://` for threads. `loop_memory` does it for asyncio.
+"""Executes the steps of an exchange on `memory://` for threads. `loop_memory` does it for asyncio.
 
 The engine has no thread. So a waiting call wakes whenever a waiter's time may be over, and runs the engine.
 """

@@ -3,7 +3,6 @@
 import hashlib
 from importlib import metadata
 
-from ...protocol.commands import REDIS_VERSION as REDIS_VERSION
 from ...protocol.shm.directory import DirectorySnapshot
 
 try:

@@ -5,10 +5,11 @@ from typing import Any, Final
 
 from ..._engine import Owner, Scripts
 from ...limits import SCRIPT_HUB_START_S
+from ...protocol.commands import REDIS_VERSION
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.settings import WorkerSettings
-from ..common.versions import REDIS_VERSION, run_id
+from ..common.versions import run_id
 
 _LEVELS: Final = ("debug", "debug", "info", "warning")
 

@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from ....errors import CommandFailed, ResponseError
-from ...common.versions import REDIS_VERSION
+from ....protocol.commands import REDIS_VERSION
 from ..acl.guard import HELLO_FIRST
 from ..arguments import integer
 from ..rows import answers

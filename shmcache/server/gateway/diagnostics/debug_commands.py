@@ -6,9 +6,9 @@ from typing import Any, Final
 from ....client.requests.local import read
 from ....errors import CommandFailed, ResponseError, ShmcacheError
 from ....limits import RESP_DEBUG_SLEEP_S_MAX
+from ....protocol.commands import REDIS_VERSION
 from ....protocol.subcommands import help_text
 from ...common.administration import slowlog_count
-from ...common.versions import REDIS_VERSION
 from .. import asking
 from ..arguments import real, word
 from ..connection import Connection

@@ -10,8 +10,9 @@ from typing import Any, Final
 from ....errors import ShmcacheError
 from ....option_values import format_size
 from ....protocol import databases
+from ....protocol.commands import REDIS_VERSION
 from ....protocol.info import parse_info
-from ...common.versions import OWN_VERSION, REDIS_VERSION, run_id
+from ...common.versions import OWN_VERSION, run_id
 from .. import asking
 from ..arguments import word
 from ..connection import Connection

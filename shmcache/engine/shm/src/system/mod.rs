@@ -92,7 +92,7 @@ calls! {
     fn allocate(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()>;
     /// Make these bytes zeros, and free the system's pages that lie entirely in them.
     fn punch(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()>;
-    /// The same object, opened anew: a lock belongs to what was opened, and says nothing to whoever shares that.
+    /// Open the same object again. A lock belongs to one open file, and never conflicts with descriptors that share it.
     fn reopen(fd: BorrowedFd) -> io::Result<OwnedFd>;
     /// Change this open file's lock on the byte at `at`. The lock ends with the file's last descriptor and mapping.
     fn set_lock(fd: BorrowedFd, at: u64, lock: Lock) -> io::Result<()>;
