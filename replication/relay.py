@@ -28,6 +28,7 @@ from shmcache.protocol.shm.slots import slot_ranges
 
 from .acks import Acknowledgements
 from .backlog import Backlog
+from .copying import Copy
 from .greeting import Welcome, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
@@ -37,7 +38,7 @@ from .receiving.arrivals import Arrivals
 from .receiving.link import Link
 from .roles import Roles, nothing
 from .settings import RelayOptions
-from .shipping import Copy, OwnLogs, Publisher
+from .shipping import OwnLogs, Publisher
 from .siblings import CatchUp, PartialSync
 from .timeline import Timeline
 from .wires import Wires

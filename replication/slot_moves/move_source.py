@@ -19,8 +19,9 @@ from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
 from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.slot_owners import mask_of
 
+from ..copying import Copy
 from ..relay import Relay
-from ..shipping import Copy, OwnLogs
+from ..shipping import OwnLogs
 from .move_job import Job
 
 _TAKEN_BYTES_MAX: Final = SLICE_BYTES_MAX + SLICE_PART_BYTES_MAX

@@ -8,10 +8,11 @@ import pytest
 import shmcache
 from shmcache.errors import ResponseError
 from shmcache.limits import FETCH_KEPT_S, PIECE_BYTES_MAX, PUBLISHED_BYTES_MAX, SLICES_KEPT_BYTES_MAX
+from shmcache.replication.copying import Copy
 from shmcache.replication.frames import Frame
 from shmcache.replication.pieces import Pieces, piece
 from shmcache.replication.receiving.window import Window
-from shmcache.replication.shipping import Copy, Fetches, OwnLogs
+from shmcache.replication.shipping import Fetches, OwnLogs
 from tests.replication.pairs import primary, replica, status, wait_equal
 
 LARGE = os.urandom(PUBLISHED_BYTES_MAX + 12345)

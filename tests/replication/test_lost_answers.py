@@ -15,9 +15,10 @@ from shmcache.limits import (
     SLICES_IN_FLIGHT,
 )
 from shmcache.replication.acks import Follower
+from shmcache.replication.copying import Copy
 from shmcache.replication.receiving.patience import Questions
 from shmcache.replication.receiving.window import Window
-from shmcache.replication.shipping import Copy, Fetches, OwnLogs
+from shmcache.replication.shipping import Fetches, OwnLogs
 from shmcache.replication.switchover import Switchover
 from tests.replication.pairs import primary
 
