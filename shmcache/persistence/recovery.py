@@ -200,6 +200,10 @@ class Loaded:
     snapshot: int = 0
     """Number; 0: none."""
     segments: int = 0
+    read_bytes: int = 0
+    """How far the shard is in its files. Skipped blocks count."""
+    total_bytes: int = 0
+    """The size of these files."""
 
 
 Apply = Callable[[bytes], int]
@@ -214,6 +218,10 @@ def load(
     Raises DamagedFile, OSError, and what `apply` raises.
     """
     loaded = Loaded(snapshot=restore.snapshot.number if restore.snapshot else 0, segments=len(restore.segments))
+    starts = {}
+    for path in _paths(restore, shard, SlotTable.of(slots, shards)):
+        starts[str(path)] = loaded.total_bytes
+        loaded.total_bytes += path.stat().st_size
     for piece in _ahead(_records(restore, shard, shards, slots, cipher)):
         try:
             loaded.effective += apply(piece.records)
@@ -222,9 +230,19 @@ def load(
                 raise
             raise DamagedFile(piece.name, piece.offset, f"its records cannot be applied: {error}") from None
         loaded.blocks += 1
+        loaded.read_bytes = starts[piece.name] + piece.offset
         if progress is not None:
             progress(loaded)
+    loaded.read_bytes = loaded.total_bytes
     return loaded
+
+
+def _paths(restore: Restore, shard: int, table: SlotTable) -> Iterator[Path]:
+    if (snapshot := restore.snapshot) is not None:
+        of_all = (len(snapshot.shards), snapshot.is_spread) != table
+        folder = snapshot_folder(restore.folder, snapshot.number)
+        yield from (folder / part.file for part in snapshot.shards if of_all or part.shard == shard)
+    yield from (segment_path(restore.folder, number) for number in restore.segments)
 
 
 class _Piece(NamedTuple):
