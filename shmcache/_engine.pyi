@@ -1172,6 +1172,54 @@ def decode_changes(records: bytes) -> list[tuple[int, bytes, int]]:
 def needs_of(records: bytes) -> list[tuple[int, int]]:
     """`LogFrame.needs` of records from another host. Raises as `decode_records`."""
 
+@final
+class StreamFrame:
+    """What one call of a `ShardStream` has read."""
+
+    records: bytes
+    """Entries (sequence number 0; also tombstones and expired keys) and log records, to be applied in this order. It may be empty."""
+    keys: int
+    """Keys among the entries, without subkeys."""
+    last_stamp: int
+    """The largest stamp in the log that was read; 0 without any."""
+    position: int
+    """The frames so far have the log up to here."""
+    head: int
+    """The end of the log. Entries may include writes up to there."""
+    is_walked: bool
+    """Whether the frames so far are the shard's state at `position`."""
+    permille: int
+    """How much of the shard has been read."""
+    next_value_bytes: int
+    """The size of a large value that was left for the next frame; else 0."""
+
+@final
+class ShardStream:
+    """A copy of a shard, taken without its worker and without the GIL (`engine/shm/src/stream.rs`). For one thread at a time, like its tailer."""
+
+    def __new__(
+        cls,
+        reader: Reader,
+        shard: int,
+        tailer: LogTailer | None = None,
+        *,
+        slots: bytes | None = None,
+        filters_log: bool = False,
+        flushes: bool = False,
+        within: tuple[int, int] | None = None,
+    ) -> ShardStream:
+        """Without a `tailer` there are only entries: each that exists throughout, at least once.
+
+        `slots`: a bitmap that selects the entries, and with `filters_log` the log's records too.
+        `flushes`: begin with the flushes that a shard with several writers remembers.
+        `within`: of a region that is no longer written to, retired or not, the entries that begin between two places of its heap."""
+    def read(self, max_bytes: int, whole: bool = False) -> StreamFrame:
+        """The next records, about `max_bytes`; after the walk only the log. `whole`: as for `LogTailer.poll_frame`.
+
+        A bucket, a value and a transaction are never split. Raises `Busy` (call again), `Overtaken`, `Retired`."""
+    def read_log(self, max_bytes: int, whole: bool = False) -> StreamFrame:
+        """As `read`, but only the log. It keeps the ring from overrunning a stream that pauses."""
+
 def count_keys(entries: bytes) -> int:
     """The keys in a result of `Reader.sync_slice`, without subkeys."""
 

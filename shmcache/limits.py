@@ -612,6 +612,9 @@ FILE_META_BYTES_MAX: Final = 1 << 20
 """Text in a file's header."""
 MANIFEST_BYTES_MAX: Final = 32 << 20
 """Libraries of functions stand in it: LIBRARIES_BYTES_MAX in base64, and the shards."""
+STREAM_THREADS_MIN: Final = 2
+STREAM_THREADS_MAX: Final = 32
+"""Shards that one process streams at a time: half of the cores, within these limits."""
 SNAPSHOT_SLICE_BYTES: Final = 64 << 10
 """Entries that the keeper reads at a time: it does nothing else meanwhile."""
 SNAPSHOT_BLOCK_BYTES: Final = 1 << 20

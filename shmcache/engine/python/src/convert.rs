@@ -48,6 +48,33 @@ pub fn to_bytes(object: &Bound<PyAny>) -> PyResult<Vec<u8>> {
     )))
 }
 
+/// Move the buffer's contents into a `bytes` object, without the GIL. A large buffer shrinks meanwhile, so its contents never exist twice.
+pub fn drain_into_bytes<'py>(py: Python<'py>, buffer: &mut Vec<u8>) -> PyResult<Bound<'py, PyBytes>> {
+    const STEP_BYTES: usize = 4 << 20;
+    let length = buffer.len();
+    if length == 0 {
+        return Ok(PyBytes::new(py, &[]));
+    }
+    // SAFETY: the GIL is held. Without a source the call makes a new object with `length` bytes that are not initialised, or returns
+    // null. Only this function refers to it until all of them are written.
+    let (bytes, room) = unsafe {
+        let object = pyo3::ffi::PyBytes_FromStringAndSize(std::ptr::null(), length as isize);
+        let bytes = Bound::from_owned_ptr_or_err(py, object)?.cast_into_unchecked::<PyBytes>();
+        let start = pyo3::ffi::PyBytes_AsString(object).cast::<std::mem::MaybeUninit<u8>>();
+        (bytes, std::slice::from_raw_parts_mut(start, length))
+    };
+    py.detach(|| {
+        for (step, part) in room.chunks_mut(STEP_BYTES).enumerate().rev() {
+            let start = step * STEP_BYTES;
+            // SAFETY: the buffer has `part.len()` bytes from `start` on, and is another allocation.
+            unsafe { std::ptr::copy_nonoverlapping(buffer[start..].as_ptr(), part.as_mut_ptr().cast(), part.len()) };
+            buffer.truncate(start);
+            buffer.shrink_to(start.max(STEP_BYTES));
+        }
+    });
+    Ok(bytes)
+}
+
 /// A descriptor that the caller keeps open during the call.
 pub fn borrow_fd<'a>(fd: i32) -> PyResult<BorrowedFd<'a>> {
     // SAFETY: fcntl only asks whether the number is an open descriptor.

@@ -136,6 +136,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     acl::register(module)?;
     values::envelopes::register(module)?;
     errors::register(module)?;
+    reading::stream::register(module)?;
     reading::survey::register(module)?;
     reading::fetcher::register(module)?;
     interrupts::register(module)?;

@@ -26,13 +26,13 @@ struct PyLogFrame {
 }
 
 #[pyclass(name = "LogTailer", module = "shmcache._engine")]
-struct PyLogTailer {
+pub struct PyLogTailer {
     tailer: Option<LogTailer>,
     buffer: Vec<u8>,
 }
 
 impl PyLogTailer {
-    fn get(&mut self) -> PyResult<&mut LogTailer> {
+    pub fn get(&mut self) -> PyResult<&mut LogTailer> {
         self.tailer
             .as_mut()
             .ok_or_else(|| EngineError::new_err("this tailer is closed"))

@@ -29,6 +29,7 @@ pub mod reader;
 pub mod samples;
 pub mod served;
 pub mod slots;
+pub mod stream;
 pub mod sync;
 pub mod system;
 #[cfg(any(test, feature = "testing"))]

@@ -6,5 +6,6 @@ pub mod fetcher;
 pub mod near;
 pub mod reader;
 pub mod samples;
+pub mod stream;
 pub mod survey;
 pub mod views;

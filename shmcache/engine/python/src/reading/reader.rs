@@ -357,10 +357,14 @@ impl PyReader {
     ) -> PyResult<(u64, u64, Bound<'py, PyBytes>)> {
         let scope = slots.map(crate::convert::slot_bitmap).transpose()?.map_or(&[][..], |bitmap| bitmap);
         let reader = self.shard(shard)?;
-        let slice = py
-            .detach(|| reader.copy_slice(cursor, max_bytes, within, scope))
+        let scope = shm::reader::copy::Scope { slots: scope.to_vec(), within };
+        let (applied, mut records, mut large) = (reader.header_acquire(header::APPLIED_POSITION), Vec::new(), Vec::new());
+        let (next, _) = py
+            .detach(|| reader.copy_buckets(cursor, max_bytes, &scope, &mut records, &mut large))
             .map_err(errors::unread)?;
-        Ok((slice.next_cursor, slice.applied_position, PyBytes::new(py, &slice.records)))
+        py.detach(|| large.iter().try_for_each(|value| reader.copy_large(value, &mut records)))
+            .map_err(errors::unread)?;
+        Ok((next, applied, PyBytes::new(py, &records)))
     }
 
     fn flush_records<'py>(&self, py: Python<'py>, shard: usize) -> PyResult<Bound<'py, PyBytes>> {

@@ -79,6 +79,23 @@ impl LogTailer {
         whole: bool,
         until: u64,
     ) -> Result<Option<Frame>, FrameError> {
+        self.poll_frame_until(max_bytes, reader, whole, |record| record.stamp >= until)
+    }
+
+    /// As `poll_frame`, but it ends after the first group that refers to a value. References are short, so `max_bytes` of them could
+    /// stand for gigabytes.
+    pub fn poll_short_frame(&mut self, max_bytes: usize, reader: &ShardReader, whole: bool) -> Result<Option<Frame>, FrameError> {
+        let refers = |record: &Record| record.effect == Effect::SetRef || whole && record.effect == Effect::Patch;
+        self.poll_frame_until(max_bytes, Some(reader), whole, refers)
+    }
+
+    fn poll_frame_until(
+        &mut self,
+        max_bytes: usize,
+        reader: Option<&ShardReader>,
+        whole: bool,
+        is_last: impl Fn(&Record) -> bool + Copy,
+    ) -> Result<Option<Frame>, FrameError> {
         let mut frame = Frame {
             from: self.position,
             to: self.position,
@@ -91,7 +108,7 @@ impl LogTailer {
         let mut must_reach = 0;
         loop {
             let start = frame.records.len();
-            let next = read_groups_until(&self.map, frame.to, max_bytes, until, &mut frame.records)?;
+            let next = read_groups_until(&self.map, frame.to, max_bytes, is_last, &mut frame.records)?;
             let has_references = frame.account(start, whole);
             if let (true, Some(reader)) = (has_references || !gaps.keys.is_empty(), reader) {
                 wait_until_applied(reader, next)?;

@@ -50,15 +50,15 @@ pub fn map_log(fd: BorrowedFd) -> Result<SharedMap, TailError> {
 /// Copy the whole records in [position, head), at most about `max_bytes` but at least one group. Returns them and the position behind.
 /// Used by tailers and by the owner's own recovery.
 pub fn read_groups(map: &SharedMap, position: u64, max_bytes: usize, out: &mut Vec<u8>) -> Result<u64, TailError> {
-    read_groups_until(map, position, max_bytes, u64::MAX, out)
+    read_groups_until(map, position, max_bytes, |_| false, out)
 }
 
-/// As `read_groups`, and none behind the first group that has a stamp from `until` on.
+/// As `read_groups`, and none after the first group with a record that `is_last`.
 pub fn read_groups_until(
     map: &SharedMap,
     position: u64,
     max_bytes: usize,
-    until: u64,
+    is_last: impl Fn(&Record) -> bool,
     out: &mut Vec<u8>,
 ) -> Result<u64, TailError> {
     let ring_bytes = map.load(log::RING_BYTES);
@@ -90,7 +90,7 @@ pub fn read_groups_until(
             let corrupt = |what| TailError::Corrupt(at, what);
             let (record, _) = Record::decode(&out[start..]).map_err(corrupt)?;
             let more = record.more;
-            is_reached |= record.stamp >= until;
+            is_reached |= is_last(&record);
             if record.effect == Effect::Group {
                 let (seq, place) = (record.seq, record.place().ok_or_else(|| corrupt("it names no place"))?);
                 out.truncate(start);

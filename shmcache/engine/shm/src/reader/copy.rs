@@ -1,11 +1,4 @@
-//! A full copy of a shard, in slices, taken by whoever may read it while the owner works on.
-//!
-//! # Why a slice and the log from its position on are everything
-//! The owner moves APPLIED_POSITION (release) after the effects of the records below it are in the index and the heap. A slice loads it (acquire)
-//! before it looks at the first bucket, so each bucket is seen with all those effects, or newer ones. What the slice misses was
-//! published behind that position, and applying records on top of newer effects changes nothing (their stamps are older). So: all slices of a
-//! walk, and then the log from the *first* slice's position on, give the state of the log's end. Records below that position must
-//! not be applied after the slices: an entry that was deleted meanwhile would come back, with nothing to delete it again.
+//! A shard's entries as log records: the parts of a shard stream (`stream.rs`).
 
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
@@ -14,27 +7,37 @@ use crate::layout::{flush_marks, header, Kind};
 use crate::log::record::{Effect, Record};
 use crate::slots::{in_scope, slot_of};
 
-/// Some buckets' entries as log records.
-#[derive(Debug)]
-pub struct Slice {
-    /// Where the next slice begins; 0: there is none.
-    pub next_cursor: u64,
-    /// Log position of which the slice has all effects.
-    pub applied_position: u64,
-    pub records: Vec<u8>,
+/// Which entries are copied.
+#[derive(Default)]
+pub struct Scope {
+    /// A bitmap; empty for all slots.
+    pub slots: Vec<u8>,
+    /// Of a region that is no longer written to: the entries that begin between these two places.
+    pub within: Option<(u64, u64)>,
 }
 
-/// What an entry outside the scope counts towards a slice's size, so that a slice of few slots takes no longer than others.
+/// A value that `copy_buckets` has left to `copy_large`.
+pub struct LargeValue {
+    key: Vec<u8>,
+    pub bytes: usize,
+}
+
+/// What an entry outside the scope counts towards a part's size.
 const SKIPPED_BYTES: usize = 32;
 
 struct Copy<'a> {
     key: KeyBuffer,
     epoch: u32,
-    max_bytes: usize,
-    records: Vec<u8>,
-    within: Option<(u64, u64)>,
-    scope: &'a [u8],
-    skipped: usize,
+    /// The length of `records` at which the part is full.
+    full_at: usize,
+    records: &'a mut Vec<u8>,
+    large: &'a mut Vec<LargeValue>,
+    scope: &'a Scope,
+    skipped_bytes: usize,
+}
+
+fn is_wanted(scope: &Scope, key: &[u8]) -> bool {
+    scope.slots.is_empty() || in_scope(&scope.slots, slot_of(key))
 }
 
 impl Visitor for Copy<'_> {
@@ -48,13 +51,13 @@ impl Visitor for Copy<'_> {
 
     #[inline]
     fn visit(&mut self, sight: &Sight) {
-        if self.within.is_some() && sight.stamp() == 0 {
+        if self.scope.within.is_some() && sight.stamp() == 0 {
             // Its memory was given back (`release_entries`): somebody has copied it.
             return;
         }
         let key = sight.key(&mut self.key);
-        if !self.scope.is_empty() && !in_scope(self.scope, slot_of(key)) {
-            self.skipped += 1;
+        if !is_wanted(self.scope, key) {
+            self.skipped_bytes += SKIPPED_BYTES;
             return;
         }
         let deleted = sight.is_tombstone();
@@ -89,25 +92,31 @@ impl Visitor for Copy<'_> {
                     value: &root_value(id),
                     ..record
                 };
-                root.encode(&mut self.records);
+                root.encode(self.records);
             }
         }
         let value_bytes = if deleted { 0 } else { sight.meta().value_bytes() as usize };
-        record.encode_with(value_bytes, &mut self.records, |room| sight.value(0, room));
+        record.encode_with(value_bytes, self.records, |room| sight.value(0, room));
     }
 
     fn go_on(&mut self) -> bool {
-        self.records.len() + self.skipped * SKIPPED_BYTES < self.max_bytes
+        self.records.len() + self.skipped_bytes < self.full_at && self.large.is_empty()
+    }
+
+    fn defers(&mut self, key: &[u8], bytes: usize) -> bool {
+        if is_wanted(self.scope, key) {
+            self.large.push(LargeValue { key: key.to_vec(), bytes });
+        }
+        true
     }
 
     fn within(&self) -> Option<(u64, u64)> {
-        self.within
+        self.scope.within
     }
 }
 
 impl ShardReader {
-    /// The flushes that the shard remembers, as records. To be read after a slice, and applied before the copy's first: they have at least those
-    /// flushes whose effects the slice has.
+    /// The flushes that the shard remembers, as records.
     pub fn flush_records(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for (origin, ranges) in flush_marks::flushes(|field| self.header_acquire(field)) {
@@ -130,24 +139,34 @@ impl ShardReader {
         out
     }
 
-    /// All entries from `cursor` on, up to the bucket with which they take `max_bytes`. `within`: of a region that nobody writes to any more, those that
-    /// begin between these two places. `scope`: a bitmap of the slots to copy; empty for all.
-    pub fn copy_slice(&self, cursor: u64, max_bytes: usize, within: Option<(u64, u64)>, scope: &[u8]) -> Result<Slice, Unread> {
-        let applied_position = self.header_acquire(header::APPLIED_POSITION);
-        let mut copy = Copy {
+    /// Append the entries from `cursor` on, up to the bucket with which they take `max_bytes`; large values go to `large` instead.
+    /// Returns the next cursor, 0 at the end, and what the entries outside the scope have counted.
+    pub fn copy_buckets(
+        &self,
+        cursor: u64,
+        max_bytes: usize,
+        scope: &Scope,
+        records: &mut Vec<u8>,
+        large: &mut Vec<LargeValue>,
+    ) -> Result<(u64, usize), Unread> {
+        let mut copy = self.copy(max_bytes, scope, records, large);
+        Ok((self.walk(cursor, &mut copy)?, copy.skipped_bytes))
+    }
+
+    /// Append the key's entry as it is now, if it still has one.
+    pub fn copy_large(&self, value: &LargeValue, records: &mut Vec<u8>) -> Result<(), Unread> {
+        self.visit_key(&value.key, &mut self.copy(0, &Scope::default(), records, &mut Vec::new()))
+    }
+
+    fn copy<'a>(&self, max_bytes: usize, scope: &'a Scope, records: &'a mut Vec<u8>, large: &'a mut Vec<LargeValue>) -> Copy<'a> {
+        Copy {
             key: KeyBuffer::default(),
             epoch: self.header(header::EPOCH) as u32,
-            max_bytes,
-            records: Vec::with_capacity(max_bytes.min(16 << 20) + (16 << 10)),
-            within,
+            full_at: records.len() + max_bytes,
+            records,
+            large,
             scope,
-            skipped: 0,
-        };
-        let next_cursor = self.walk(cursor, &mut copy)?;
-        Ok(Slice {
-            next_cursor,
-            applied_position,
-            records: copy.records,
-        })
+            skipped_bytes: 0,
+        }
     }
 }

@@ -63,6 +63,9 @@ impl Sight<'_> {
     }
 }
 
+/// Keys and the sizes of their values.
+type LargeValues = Vec<(Vec<u8>, usize)>;
+
 /// Room for any key.
 pub struct KeyBuffer(Box<[u8]>);
 
@@ -84,6 +87,10 @@ pub trait Visitor {
     /// If not, entries with large values are visited with their bucket.
     fn copies_values(&self) -> bool {
         true
+    }
+    /// A complete bucket has this key, with a large value. True: the walk leaves it to the visitor.
+    fn defers(&mut self, _key: &[u8], _bytes: usize) -> bool {
+        false
     }
     /// Of a region that nobody writes to any more: only the entries that begin between these two places. The region may be
     /// retired, and large values are read like all others.
@@ -119,24 +126,32 @@ impl ShardReader {
     }
 
     /// Visit the bucket at `cursor`; how many low hash bits its keys share.
-    fn visit_bucket(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut Vec<Vec<u8>>) -> Result<u32, Unread> {
+    fn visit_bucket(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues) -> Result<u32, Unread> {
         let mark = visitor.mark();
         let bits = self.visit_small(cursor, visitor, large, mark)?;
-        for key in large.drain(..) {
-            let mark = visitor.mark();
-            let found = self.read_raw(&key, |map, glimpse| {
-                visitor.rewind(mark);
-                visitor.visit(&self.sight(map, glimpse, 0));
-            })?;
-            if found.is_none() {
-                // It may have been there in an attempt that did not count.
-                visitor.rewind(mark);
+        for (key, bytes) in large.drain(..) {
+            if !visitor.defers(&key, bytes) {
+                self.visit_key(&key, visitor)?;
             }
         }
         Ok(bits)
     }
 
-    fn visit_small(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut Vec<Vec<u8>>, mark: usize) -> Result<u32, Unread> {
+    /// Visit one key, if it is there.
+    pub(super) fn visit_key(&self, key: &[u8], visitor: &mut impl Visitor) -> Result<(), Unread> {
+        let mark = visitor.mark();
+        let found = self.read_raw(key, |map, glimpse| {
+            visitor.rewind(mark);
+            visitor.visit(&self.sight(map, glimpse, 0));
+        });
+        if found != Ok(Some(())) {
+            // It may have been there in an attempt that did not count.
+            visitor.rewind(mark);
+        }
+        found.map(drop)
+    }
+
+    fn visit_small(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues, mark: usize) -> Result<u32, Unread> {
         let lookup = self.enter();
         for attempt in 0..SPINS + YIELDS {
             if attempt > 0 {
@@ -174,7 +189,7 @@ impl ShardReader {
         reading: Reading,
         from: Option<u64>,
         visitor: &mut impl Visitor,
-        large: &mut Vec<Vec<u8>>,
+        large: &mut LargeValues,
     ) -> Result<(), ()> {
         let within = visitor.within();
         reading.visit_all(
@@ -184,7 +199,7 @@ impl ShardReader {
                     return;
                 }
                 if glimpse.meta.value_bytes() > LARGE_VALUE_BYTES && visitor.copies_values() && within.is_none() {
-                    large.push(glimpse.key(map));
+                    large.push((glimpse.key(map), glimpse.meta.value_bytes() as usize));
                 } else {
                     visitor.visit(&self.sight(map, glimpse, word_at));
                 }
