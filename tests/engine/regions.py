@@ -75,6 +75,15 @@ def execute(owner: _engine.Owner, commands: Sequence[Sequence[Any]], flags: int 
     return unpack(owner.execute(msgpack.packb([list(command) for command in commands]), flags))
 
 
+def walk(reader: _engine.Reader, max_bytes: int = 1 << 20, shard: int = 0, **options: Any) -> Iterator[bytes]:
+    """The frames of a shard stream, up to the end of its walk."""
+    stream, is_walked = _engine.ShardStream(reader, shard, **options), False
+    while not is_walked:
+        frame = stream.read(max_bytes)
+        is_walked = frame.is_walked
+        yield frame.records
+
+
 def settle(owner: _engine.Owner) -> None:
     """Let the owner finish its housekeeping."""
     for _ in range(10_000):

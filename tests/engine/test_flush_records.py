@@ -1,11 +1,13 @@
 """The flushes that a shard remembers, as records for a full copy: what they would have deleted or kept away does not survive it."""
 
+import contextlib
 import mmap
 import multiprocessing
 import time
 
 from shmcache import _engine
 from tests.engine.flag import Flag
+from tests.engine.regions import walk
 from tests.engine.writers import Writer, Writers
 
 LIFE_MS = 3_600_000
@@ -17,13 +19,15 @@ FORK = multiprocessing.get_context("fork")
 
 def copy(source: Writer, target: Writer) -> None:
     """A full copy that is merged in, as between two-way peers: the flushes first."""
-    reader, cursor = source.regions.reader(), 0
-    target.owner.apply(reader.flush_records(0))
-    while True:
-        cursor, _, records = reader.sync_slice(0, cursor, 1 << 20)
+    for records in walk(source.regions.reader(), flushes=True):
         target.owner.apply(records)
-        if not cursor:
-            return
+
+
+def flush_records(reader: _engine.Reader) -> bytes:
+    """Of a shard without keys."""
+    while True:
+        with contextlib.suppress(_engine.Busy):
+            return _engine.ShardStream(reader, 0, flushes=True).read(1).records
 
 
 def node(writers: Writers, number: int) -> Writer:
@@ -75,21 +79,21 @@ def test_copies_both_ways_come_to_rest_equal(writers: Writers):
 def test_records_are_the_flushes_by_origin(writers: Writers):
     """One for each flush, whatever the ranges that it takes; all slots are told as none. Without a node there are none."""
     writer = node(writers, 7)
-    assert writer.regions.reader().flush_records(0) == b""
+    assert flush_records(writer.regions.reader()) == b""
     holes = bytes([0x55] * 4 + [0] * 2044)
     writer.owner.set_slots(holes)
     writer.command("FLUSHALL")
     writer.owner.set_slots(LOW)
     first = writer.records()
-    found = _engine.decode_records(writer.regions.reader().flush_records(0))
+    found = _engine.decode_records(flush_records(writer.regions.reader()))
     assert [(row.kind, row.value, row.stamp, row.node, row.seq) for row in found] == [("flush", holes, first[0].stamp, 7, 0)]
     writer.owner.set_slots(bytes([255] * 2048))
     writer.command("FLUSHALL")
-    (whole,) = _engine.decode_records(writer.regions.reader().flush_records(0))
+    (whole,) = _engine.decode_records(flush_records(writer.regions.reader()))
     assert whole.value == b""
     single = writers()
     single.command("FLUSHALL")
-    assert single.regions.reader().flush_records(0) == b""
+    assert flush_records(single.regions.reader()) == b""
 
 
 def flush_for_ever(writer: Writer, stop: Flag) -> None:
@@ -114,7 +118,7 @@ def test_read_while_the_owner_flushes(writers: Writers):
     seen = set()
     until = time.monotonic() + 1.5
     while time.monotonic() < until + (30 if len(seen) <= 100 else 0):
-        seen |= {(row.stamp, row.value) for row in _engine.decode_records(reader.flush_records(0))}
+        seen |= {(row.stamp, row.value) for row in _engine.decode_records(flush_records(reader))}
     stop.set()
     flusher.join()
     writer.owner = writer.regions.attach()
@@ -131,4 +135,4 @@ def test_damaged_marks_are_left_out(writers: Writers):
     writer.command("FLUSHALL")
     with mmap.mmap(writer.regions.data, 4096) as header:
         header[512 + 8 : 512 + 16] = (0xFFFF_FFFF_FFFF).to_bytes(8, "little")
-    assert writer.regions.reader().flush_records(0) == b""
+    assert flush_records(writer.regions.reader()) == b""

@@ -193,7 +193,7 @@ def test_readers_are_right_while_memory_comes_and_goes(shard: Shard):
         assert None not in values[20:] or before % 2 or flushes[0] != before
 
     def walk() -> None:
-        reader.sync_slice(0, 0, MIB)
+        _engine.ShardStream(reader, 0).read(MIB)
         reader.scan(0, 0, None, 1000, None)
 
     rng = random.Random(1)

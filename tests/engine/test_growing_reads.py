@@ -8,7 +8,7 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.flag import Flag
-from tests.engine.regions import Regions, regions
+from tests.engine.regions import Regions, regions, walk
 
 HEAD = 400
 """Bytes at the front that are all the same after each change."""
@@ -41,7 +41,7 @@ def check(value: bytes) -> int:
 
 def by_slices(reader: _engine.Reader) -> bytes | None:
     """As a snapshot or a full copy reads it."""
-    _, _, records = reader.sync_slice(0, 0, 1 << 30)
+    records = b"".join(walk(reader, 1 << 30))
     return next((record.value for record in _engine.decode_records(records)), None)
 
 

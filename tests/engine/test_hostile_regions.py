@@ -235,7 +235,7 @@ def test_readers_and_owners_survive_damaged_words_of_layout_2(crashed, name):
     def probe() -> str:
         regions = with_word(crashed, (OUTSIDE_THE_HEAP | CONTRADICTORY)[name])
         with pytest.raises(_engine.Busy) if name in OUTSIDE_THE_HEAP else contextlib.suppress(_engine.Busy):
-            regions.reader().sync_slice(0, 0, 1)
+            _engine.ShardStream(regions.reader(), 0).read(1)
         with contextlib.suppress(_engine.Busy):
             assert regions.reader().get(KEYS[0]) is None
         return use(regions, random.Random(1))

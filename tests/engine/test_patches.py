@@ -6,7 +6,7 @@ import random
 import pytest
 
 from shmcache import _engine
-from tests.engine.regions import execute, settle
+from tests.engine.regions import execute, settle, walk
 from tests.engine.writers import Writer, Writers
 
 LONG = bytes(range(250)) * 20
@@ -61,8 +61,7 @@ def test_a_value_that_no_sync_has_confirmed_is_not_changed(writers: Writers):
     primary.command("APPEND", "k", "more")
     assert replica.owner.apply(primary.news()) == 0
     assert replica.command("GET", "k") == LONG
-    cursor, _, records = primary.regions.reader().sync_slice(0, 0, 1 << 20)
-    assert cursor == 0
+    (records,) = walk(primary.regions.reader())
     replica.owner.apply(records)
     assert replica.command("GET", "k") == b"missed" + LONG[6:] + b"more"
 
@@ -77,12 +76,9 @@ def test_a_copy_taken_between_changes_and_the_log_behind_it_are_everything(write
             change(primary, chance)
         primary.news()
         copy = writers(replica=True)
-        cursor, log = 0, b""
-        while True:
-            cursor, _, records = reader.sync_slice(0, cursor, 1)
+        log = b""
+        for records in walk(reader, 1):
             copy.owner.apply(records)
-            if not cursor:
-                break
             for _ in range(3):
                 change(primary, chance)
             log += primary.news()
@@ -142,8 +138,7 @@ def test_a_change_for_which_there_is_no_room_beside_the_old_value(writers: Write
     primary, replica = writers(memory_bytes=64 << 20), writers(memory_bytes=16 << 20, replica=True)
     size = 9 << 20
     primary.command("SETRANGE", "k", size - 1, "x")
-    cursor, _, records = primary.regions.reader().sync_slice(0, 0, 1 << 30)
-    assert cursor == 0
+    (records,) = walk(primary.regions.reader(), 1 << 30)
     primary.news()
     replica.owner.apply(records)
     primary.command("SETRANGE", "k", size + (1 << 20), "x")

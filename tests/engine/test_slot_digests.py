@@ -9,7 +9,7 @@ import time
 import pytest
 
 from shmcache import _engine
-from tests.engine.regions import Regions, regions
+from tests.engine.regions import Regions, regions, walk
 
 MEMORY_BYTES = 64 << 20
 SLOTS = _engine.SLOT_COUNT
@@ -40,12 +40,9 @@ def digests(made: Regions, at: int | None = None) -> tuple[int, ...]:
 def copy(made: Regions, other: Regions) -> _engine.Owner:
     """A replica, by a full copy."""
     replica = other.create(MEMORY_BYTES)
-    cursor, reader = 0, made.reader()
-    while True:
-        cursor, _, records = reader.sync_slice(0, cursor, 10_000)
+    for records in walk(made.reader(), 10_000):
         replica.apply(records)
-        if cursor == 0:
-            return replica
+    return replica
 
 
 def fill(owner: _engine.Owner, keys: int = 3000) -> None:

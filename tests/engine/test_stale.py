@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from shmcache import _engine
-from tests.engine.regions import settle
+from tests.engine.regions import settle, walk
 from tests.engine.writers import Writer, Writers
 
 HALF = _engine.SLOT_COUNT // 2
@@ -140,13 +140,9 @@ def test_the_same_stamp_does_not_make_two_values_one(writers: Writers):
         (kept,), (lost,) = new_primary.records(), old_primary.records()
         equal += [key] if kept.stamp == lost.stamp else []
     assert equal, "both count from the same stamp"
-    reader, cursor = new_primary.regions.reader(), 0
     mark(old_primary)
-    while True:
-        cursor, _, records = reader.sync_slice(0, cursor, 1 << 20)
+    for records in walk(new_primary.regions.reader()):
         old_primary.owner.apply(records)
-        if not cursor:
-            break
     sweep(old_primary)
     assert [old_primary.command("GET", key) for key in equal] == [b"kept"] * len(equal)
     assert old_primary.owner.digest() == new_primary.owner.digest()

@@ -3,7 +3,7 @@
 import pytest
 
 from shmcache import _engine
-from tests.engine.regions import execute, settle
+from tests.engine.regions import execute, settle, walk
 from tests.support.large_collections import LENGTH, TYPES, additions
 
 MB = 1 << 20
@@ -29,11 +29,7 @@ def fill(source, has_ttl=lambda number: False):
 
 
 def snapshot_of(source):
-    reader, cursor, slices = source.regions.reader(), 0, []
-    while cursor or not slices:
-        cursor, _, records = reader.sync_slice(0, cursor, 64 << 10)
-        slices.append(records)
-    return slices
+    return list(walk(source.regions.reader(), 64 << 10))
 
 
 def records_of(source, form):

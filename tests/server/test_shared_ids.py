@@ -10,7 +10,7 @@ import shmcache
 from shmcache import _engine
 from shmcache.observation.survey import survey
 from shmcache.protocol.attach import open_reader
-from tests.engine.regions import settle
+from tests.engine.regions import settle, walk
 from tests.replication.pairs import replica, wait_equal
 from tests.support.disk_lives import Shards, read_back
 from tests.support.instance import running_instance, wait_until
@@ -28,7 +28,7 @@ READS = {
 
 def uses_of_ids(reader, shards):
     """How many keys use each id."""
-    records = b"".join(reader.sync_slice(shard, 0, 1 << 24)[2] for shard in range(shards))
+    records = b"".join(part for shard in range(shards) for part in walk(reader, shard=shard))
     roots = [record for record in _engine.decode_records(records) if record.type in TYPES]
     return Counter(root.value for root in roots)
 

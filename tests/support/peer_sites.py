@@ -93,23 +93,22 @@ class Link:
     def __init__(self, source, target):
         self.source, self.target = source, target
         self.tailers = [_engine.LogTailer(regions.log, "test", 0) for regions in source.regions]
-        self.cursors = {}
+        self.streams = {}
         """Of the shards whose full sync is under way."""
 
     def overrun(self, shard=0):
         """Lose what the log has for the target, so that only a full sync helps."""
         while self.tailers[shard].poll():
             pass
-        self.cursors[shard] = 0
-        self.target.apply(self.source.reader.flush_records(shard))
+        self.streams[shard] = _engine.ShardStream(self.source.reader, shard, flushes=True)
 
     def step(self, shard=0, max_bytes=1):
         """Transfer a slice of the full sync, or else of the log. False if there is nothing to transfer."""
-        if shard in self.cursors:
-            cursor, _, records = self.source.reader.sync_slice(shard, self.cursors.pop(shard), max_bytes)
-            if cursor:
-                self.cursors[shard] = cursor
-            self.target.apply(records)
+        if shard in self.streams:
+            frame = self.streams[shard].read(max_bytes)
+            if frame.is_walked:
+                del self.streams[shard]
+            self.target.apply(frame.records)
             return True
         records = self.tailers[shard].poll(max_bytes)
         self.target.apply(records, self.target.node)

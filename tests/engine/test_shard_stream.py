@@ -1,5 +1,7 @@
-"""A full copy of a shard in slices: equal to a plain model at rest, with the log behind it under writes."""
+"""The shard stream: equal to a plain model at rest, and to the shard beside a writer."""
 
+import contextlib
+import itertools
 import multiprocessing
 import random
 import time
@@ -8,27 +10,12 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.flag import Flag
-from tests.engine.regions import Regions, execute, regions, settle
+from tests.engine.regions import Regions, execute, regions, settle, walk
 
 MEMORY_BYTES = 256 << 20
 LOG_BYTES = 16 << 20
 LARGE = LOG_BYTES // 16
 FORK = multiprocessing.get_context("fork")
-
-
-def slices(reader: _engine.Reader, max_bytes: int) -> tuple[int, list[bytes]]:
-    """Applied position of the first slice, and the records of all."""
-    first, cursor, parts = -1, 0, []
-    while True:
-        try:
-            following, applied, records = reader.sync_slice(0, cursor, max_bytes)
-        except _engine.Busy:
-            time.sleep(0.001)
-            continue
-        first = applied if first < 0 else first
-        parts.append(records)
-        if (cursor := following) == 0:
-            return first, parts
 
 
 def test_slices_are_what_was_written():
@@ -50,8 +37,7 @@ def test_slices_are_what_was_written():
         model[b""] = (b"", 0)
         reader = made.reader()
         for max_bytes in (1, 10_000, 1 << 30):
-            position, parts = slices(reader, max_bytes)
-            assert position == owner.stats()["log_head"]
+            parts = list(walk(reader, max_bytes))
             records = [record for part in parts for record in _engine.decode_records(part)]
             assert {record.key: (record.value, record.expiry_ms) for record in records} == model
             assert len(records) == len(model)
@@ -68,7 +54,7 @@ def test_entries_past_their_deadline_are_copied():
         owner = made.create()
         owner.command("SET", "k", "v", "PX", 1)
         time.sleep(0.01)
-        _, parts = slices(made.reader(), 1 << 20)
+        parts = walk(made.reader())
         assert [record.key for record in _engine.decode_records(b"".join(parts))] == [b"k"]
         owner.close()
 
@@ -79,10 +65,10 @@ def test_retired_and_unknown_shards():
         owner = made.create()
         reader = made.reader()
         with pytest.raises(_engine.EngineError, match="no shard 1"):
-            reader.sync_slice(1, 0, 1)
+            _engine.ShardStream(reader, 1)
         owner.retire()
         with pytest.raises(_engine.Retired):
-            reader.sync_slice(0, 0, 1)
+            _engine.ShardStream(reader, 0).read(1)
 
 
 def die_in_a_change(made: Regions) -> None:
@@ -101,21 +87,20 @@ def test_a_bucket_left_in_the_middle_is_busy():
         child = FORK.Process(target=die_in_a_change, args=(made,))
         child.start()
         child.join()
-        reader, cursor, found = made.reader(), 0, []
-        busy = False
-        while not busy:
-            try:
-                cursor, _, records = reader.sync_slice(0, cursor, 1 << 20)
-                found += _engine.decode_records(records)
-            except _engine.Busy:
-                busy = True
+        stream, found = _engine.ShardStream(made.reader(), 0), []
+
+        def read_on():
+            while True:
+                frame = stream.read(1 << 20)
+                found.extend(_engine.decode_records(frame.records))
+                if frame.is_walked:
+                    return
+
+        with pytest.raises(_engine.Busy):
+            read_on()
         assert len(found) < 3000
         owner = made.attach()
-        while True:
-            cursor, _, records = reader.sync_slice(0, cursor, 1 << 20)
-            found += _engine.decode_records(records)
-            if cursor == 0:
-                break
+        read_on()
         assert {record.key for record in found} == {b"k%d" % number for number in range(3000)}
         assert len(found) == 3000
         owner.close()
@@ -129,13 +114,12 @@ def test_the_largest_value():
     with regions() as made:
         owner = made.create(size + (64 << 20), log_bytes=1 << 20)
         owner.command("SET", "huge", bytes(size))
-        position, parts = slices(made.reader(), 1 << 20)
+        parts = list(walk(made.reader()))
         assert max(len(part) for part in parts) == 48 + 8 + size
         tailer = _engine.LogTailer(made.log, "huge", 0)
         frame = tailer.poll_frame(1, made.reader())
         assert frame is not None
         assert len(frame.records) == 48 + 8 + size
-        assert position == frame.to_position
         tailer.close()
         owner.close()
 
@@ -179,45 +163,126 @@ def write(made: Regions, stop: Flag, seed: int) -> None:
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("max_bytes", [1, 100_000, 1 << 30])
 @pytest.mark.parametrize("seed", [1, 2])
-def test_slices_and_the_log_behind_them_are_the_state(max_bytes: int, seed: int):
-    """Each copy taken beside a writer, with the frames from its first slice's position on, is equal."""
-    with regions() as made:
+def test_a_stream_beside_a_writer_is_the_state(max_bytes: int, seed: int):
+    """Each copy is applied as it comes, and its log is followed until the writer has stopped."""
+    with regions() as made, contextlib.ExitStack() as stack:
         owner = made.create(MEMORY_BYTES, log_bytes=LOG_BYTES)
         for number in range(50):
-            # So many that a slice takes longer than some of the writer's batches.
+            # So many that a walk takes longer than some of the writer's batches.
             execute(owner, [(b"SET", b"old:%d:%d" % (number, key), b"v" * 100) for key in range(1000)])
         owner.close()
         stop = Flag()
         writer = FORK.Process(target=write, args=(made, stop, seed))
         writer.start()
-        reader = made.reader()
         copies = []
-        for _ in range(4):
-            time.sleep(0.2)
-            copies.append(slices(reader, max_bytes))
-        time.sleep(0.2)
-        stop.set()
-        writer.join()
+
+        def step(stream, replica):
+            """Whether the copy has the whole walk and the log's head."""
+            with contextlib.suppress(_engine.Busy):
+                frame = stream.read(max_bytes)
+                replica.apply(frame.records)
+                return frame.is_walked and frame.position == frame.head
+            return False
+
+        try:
+            for _ in range(4):
+                time.sleep(0.1)
+                replica = stack.enter_context(regions()).create(MEMORY_BYTES)
+                stack.callback(replica.close)
+                copies.append(
+                    (_engine.ShardStream(made.reader(), 0, _engine.LogTailer(made.log, "copy")), replica)
+                )
+                while not [step(*copy) for copy in copies][-1]:
+                    pass
+            between = replica.digest()
+            time.sleep(0.1)
+        finally:
+            stop.set()
+            writer.join()
         assert writer.exitcode == 0
         owner = made.attach()
         settle(owner)
-        wanted = owner.digest()
         assert owner.command("DBSIZE") > 100
-        for position, parts in copies:
-            with regions() as other:
-                replica = other.create(MEMORY_BYTES)
-                for part in parts:
-                    replica.apply(part)
-                between = replica.digest()
-                tailer = _engine.LogTailer(made.log, "replica", position)
-                applied = 0
-                while (frame := tailer.poll_frame(1 << 16, reader)) is not None:
-                    replica.apply(frame.records)
-                    applied += frame.count
-                assert replica.digest() == wanted
-                assert applied > 0
-                assert between != wanted, "nothing was written meanwhile"
-                replica.verify()
-                replica.close()
-                tailer.close()
+        assert between != owner.digest(), "nothing was written meanwhile"
+        for stream, replica in copies:
+            while not step(stream, replica):
+                pass
+            assert replica.digest() == owner.digest()
+            replica.verify()
+        owner.close()
+
+
+def die_before_the_effect(made: Regions) -> None:
+    owner = made.attach()
+    _engine.arm_fail_point("LogPublished")
+    owner.command("DEL", "k")
+
+
+def test_no_entry_is_read_that_is_older_than_the_log():
+    """A worker was killed between a deletion's record and its effect: the key must not come back."""
+    with regions() as made:
+        owner = made.create()
+        owner.command("SET", "k", "v")
+        owner.close()
+        child = FORK.Process(target=die_before_the_effect, args=(made,))
+        child.start()
+        child.join()
+        stream = _engine.ShardStream(made.reader(), 0, _engine.LogTailer(made.log, "copy"))
+        with pytest.raises(_engine.Busy):
+            stream.read(1 << 20)
+        owner = made.attach()
+        frame = stream.read(1 << 20)
+        assert (frame.records, frame.is_walked) == (b"", True)
+        owner.close()
+
+
+def test_frames_have_one_large_value_at_most():
+    """In the index and in the log, where a short record stands for it. The walk announces its size."""
+    size = 3 << 20
+    with regions() as made:
+        owner = made.create(MEMORY_BYTES, log_bytes=LOG_BYTES)
+        stream = _engine.ShardStream(made.reader(), 0, _engine.LogTailer(made.log, "copy"))
+        for number in range(20):
+            owner.command("SET", number, bytes(size))
+        frames = [stream.read(1 << 20)]
+        while not frames[-1].is_walked:
+            frames.append(stream.read(1 << 20))
+        assert max(len(frame.records) for frame in frames) < size + (1 << 20)
+        assert sum(len(frame.records) > size for frame in frames) == 40
+        for before, frame in itertools.pairwise(frames):
+            assert not frame.keys or before.next_value_bytes == size
+        owner.close()
+
+
+@pytest.mark.parametrize("filters_log", [False, True])
+def test_slots_select_entries_and_on_request_the_log(filters_log):
+    with regions() as made:
+        owner = made.create(MEMORY_BYTES)
+        values = {b"{%s}%d" % (tag, size): bytes(size) for tag in (b"a", b"b") for size in (1, 100_000)}
+        owner.command("MSET", *itertools.chain(*values.items()))
+        slots = (1 << _engine.key_slot(b"a")).to_bytes(2048, "little")
+        tailer = _engine.LogTailer(made.log, "copy")
+        owner.command("MSET", "{a}new", "", "{b}new", "")
+        records = b"".join(walk(made.reader(), tailer=tailer, slots=slots, filters_log=filters_log))
+        found = _engine.decode_records(records)
+        assert {record.key for record in found if not record.seq} == {b"{a}1", b"{a}100000", b"{a}new"}
+        assert {record.key for record in found if record.seq} == {
+            b"{a}new",
+            *([] if filters_log else [b"{b}new"]),
+        }
+        owner.close()
+
+
+def test_progress_follows_the_keys_and_an_overrun_is_an_error():
+    with regions() as made:
+        owner = made.create(MEMORY_BYTES, log_bytes=1 << 20)
+        execute(owner, [(b"SET", b"%d" % key, b"v" * 100) for key in range(16_000)])
+        stream, keys = _engine.ShardStream(made.reader(), 0, _engine.LogTailer(made.log, "copy")), 0
+        while keys < 12_000:
+            frame = stream.read(100_000)
+            keys += frame.keys
+            assert frame.permille == pytest.approx(keys / 16, abs=30)
+        execute(owner, [(b"SET", b"%d" % key, b"w" * 100) for key in range(16_000)])
+        with pytest.raises(_engine.Overtaken):
+            stream.read(1 << 20)
         owner.close()
