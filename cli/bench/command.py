@@ -4,6 +4,7 @@ import typer
 
 
 def register(app: typer.Typer) -> None:
+    from .bulk.command import bulk
     from .cache.command import cache
     from .calls.against import against
     from .calls.slowest import slowest
@@ -22,6 +23,7 @@ def register(app: typer.Typer) -> None:
 
     group = typer.Typer(help="Run benchmarks, most of them against a peer such as Redis.", no_args_is_help=True)
     group.command("against")(against)
+    group.command("bulk")(bulk)
     group.command("cache")(cache)
     group.command("commands")(commands)
     group.command("control-plane")(control_plane)

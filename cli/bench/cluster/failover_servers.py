@@ -1,13 +1,10 @@
 """Replica sets for the cluster benchmarks: shmcache with etcd, and Redis with Sentinel."""
 
 import contextlib
-import signal
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
-
-import psutil
 
 from shmcache.errors import ShmcacheError
 from shmcache.limits import FAILOVER_AFTER_MS
@@ -16,12 +13,6 @@ from shmcache.server.common.paths import ipc_endpoint
 
 from ..common.launcher import HOST, Process, free_port, program, wait_for
 from ..common.temporary import Instance
-
-
-def _runs(process: psutil.Process) -> bool:
-    with contextlib.suppress(psutil.Error):
-        return bool(process.status() != psutil.STATUS_ZOMBIE)
-    return False
 
 
 class Node(Instance):
@@ -42,12 +33,6 @@ class Node(Instance):
 
     def resp_port(self) -> int:
         return int(self.memory().node.resp.rpartition(":")[2])
-
-    def end(self, number: signal.Signals | None = None) -> None:
-        """Also waits for its children, which die with it."""
-        processes = self.processes()
-        super().end(number)
-        wait_for("a node to end", lambda: not any(map(_runs, processes)))
 
     def __exit__(self, *_: object) -> None:
         super().__exit__()

@@ -84,8 +84,8 @@ class RedisServer(Redis):
 
     START_S_MAX, START_ERROR = Process.START_S_MAX, Unavailable
 
-    def __init__(self, folder: Path, *options: str) -> None:
-        super().__init__(str(folder), *options, timeout_s=_REPLY_S_MAX)
+    def __init__(self, folder: Path, *options: str, **more: Any) -> None:
+        super().__init__(str(folder), *options, timeout_s=_REPLY_S_MAX, **more)
 
     def is_ready(self) -> bool:
         from redis import RedisError

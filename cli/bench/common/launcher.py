@@ -1,5 +1,6 @@
 """Starts, watches and ends the processes of a benchmark: its instances, peers and sources of load."""
 
+import contextlib
 import os
 import shutil
 import signal
@@ -7,7 +8,7 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import ClassVar, Final, Self, TypeVar
 
 import psutil
@@ -46,6 +47,32 @@ def wait_for(
             raise Unavailable(f"the benchmark has waited {timeout_s:g} s for {what}")
         time.sleep(pause_s)
     return found
+
+
+def _runs(process: psutil.Process) -> bool:
+    with contextlib.suppress(psutil.Error):
+        return bool(process.status() != psutil.STATUS_ZOMBIE)
+    return False
+
+
+@contextlib.contextmanager
+def one_interrupt() -> Iterator[None]:
+    """SIGTERM and SIGHUP act like Ctrl-C, and further signals do not interrupt the clean-up."""
+    numbers = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
+
+    def interrupt(*_: object) -> None:
+        for number in before:
+            signal.signal(number, signal.SIG_IGN)
+        raise KeyboardInterrupt
+
+    before = {one: handler for one in numbers if (handler := signal.getsignal(one)) != signal.SIG_IGN}
+    for number in before:
+        signal.signal(number, interrupt)
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 class Process:
@@ -123,6 +150,8 @@ class Process:
             process.suspend()
 
     def end(self, number: signal.Signals | None = None) -> None:
+        """A program in its own session also ends with all its descendants, such as Redis' forked child."""
+        descendants = self.processes()[1:] if self._own_session else []
         popen, self._popen = self._popen, None
         if popen is None:
             return
@@ -133,3 +162,8 @@ class Process:
             popen.kill()
             popen.wait()
             raise ShmcacheError(f"{self} (pid {popen.pid}) did not stop and was killed") from None
+        finally:
+            for process in descendants:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.kill()
+            wait_for(f"the processes of {self} to end", lambda: not any(map(_runs, descendants)))

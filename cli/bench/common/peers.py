@@ -51,6 +51,7 @@ class Redis(_Peer):
         prefix: tuple[str, ...] = (),
         name: str = "redis-server",
         timeout_s: float | None = None,
+        **launch: bool,
     ) -> None:
         redis = library("redis", "redis-py")
         self.path, self.port = f"{folder}/redis.sock", free_port() if host else 0
@@ -62,7 +63,9 @@ class Redis(_Peer):
         )
         options += ("--bind", host, "--protected-mode", "no") if host else ()
         words = "--port", str(self.port), "--unixsocket", self.path, "--dir", folder, "--save", ""
-        super().__init__(*prefix, program(name), *words, "--repl-diskless-sync-delay", "0", *options)
+        super().__init__(
+            *prefix, program(name), *words, "--repl-diskless-sync-delay", "0", *options, **launch
+        )
 
     def __exit__(self, *_: object) -> None:
         self.client.close()

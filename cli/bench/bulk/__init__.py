@@ -1,0 +1,1 @@
+"""`shmcache bench bulk`: snapshots, restores, AOF replays and full syncs of a large node."""
