@@ -70,18 +70,25 @@ def _serve_with_options() -> Any:
 def stop(
     name: Instance = "default",
     purge: Annotated[bool, typer.Option("--purge", help="Also remove the instance's data from /dev/shm.")] = False,
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the shutdown.", callback=finite)] = 30.0,
+    timeout: Annotated[
+        float | None,
+        typer.Option("--timeout", help="Seconds to wait for the shutdown. Default: as long as it makes progress.", callback=finite, show_default=False),
+    ] = None,
 ) -> None:
     """Shut down a local instance gracefully. Its data stays in /dev/shm for a warm restart, unless it is ephemeral or auto-started."""
     from shmcache.protocol.shm.directory import Trait, traits_of
     from shmcache.protocol.shm.presence import count_clients
+    from shmcache.protocol.shm.progress import read_progress
     from shmcache.server import stop as stop_server
     from shmcache.server.supervisor import regions
+
+    from .common.progress import showing
 
     was_running = True
     clients = count_clients(name) if Trait.BACKGROUND in traits_of(name) else 0
     try:
-        stop_server(name, timeout)
+        with showing(lambda: read_progress(name)):
+            stop_server(name, timeout)
     except InstanceNotFound:
         if not purge or not regions.list_objects(name):
             raise

@@ -9,6 +9,7 @@ import typer
 from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from shmcache.limits import HISTORY_STALL_S
 from shmcache.option_values import format_size
+from shmcache.protocol.progress import Progress
 from shmcache.protocol.shown import shown
 
 from .common.connection import call_supervisor
@@ -25,6 +26,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
 
     from shmcache.observation.cluster_status import read_status
     from shmcache.protocol.shm.directory import Directory
+    from shmcache.protocol.shm.progress import read_progress
     from shmcache.server.supervisor import regions
 
     objects = regions.list_objects(name)
@@ -51,6 +53,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         "epoch": snapshot.epoch,
         "router_endpoints": list(snapshot.router_endpoints),
         "replication": _replication(name) if found["running"] else None,
+        "progress": [progress.to_json()] if (progress := read_progress(name)) else [],
         "shards": [
             {
                 "shard": record.shard,
@@ -142,6 +145,7 @@ def as_text(found: dict[str, Any]) -> str:
         f"  workers {alive} of {len(shards)} alive"
         + "".join(f", shard {s['shard']} is down" for s in shards if not s["owner_alive"])
         + "".join(f", shard {s['shard']} has been unresponsive for {s['stalled_s']} s" for s in shards if s.get("stalled_s")),
+        *(f"  {Progress.from_json(progress)}" for progress in found.get("progress", ())),
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
         f"  router  {shown(' '.join(found['router_endpoints'])) or 'none'}",

@@ -19,6 +19,7 @@ spec:
       ports: [{name: metrics, containerPort: 9121}]
       resources:
         limits: {memory: 2Gi}
+      # It holds the application back, for five minutes at most. Allow more for a long restore from --data-dir.
       startupProbe:
         exec: {command: [shmcache, exec, DBSIZE]}
         periodSeconds: 2

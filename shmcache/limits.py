@@ -201,8 +201,8 @@ ADMINISTRATION_CALLS_MAX: Final = 16
 """Administrative commands of clients that one worker carries out at a time."""
 ADMINISTRATION_S: Final = 10.0
 """How long such a command waits for an answer of each process that it asks."""
-ADMINISTRATION_SAVE_S: Final = 3_600.0
-"""The same while a snapshot is made."""
+ADMINISTRATION_SAVE_S: Final = 86_400.0
+"""A client's default timeout for SAVE. The server ends the wait if the snapshot makes no progress."""
 RESTART_STEP_S_MAX: Final = 120.0
 """A rolling restart gives up when the successor of a process does not serve by then."""
 PREFORK_S_MAX: Final = 30.0
@@ -671,8 +671,6 @@ ARCHIVE_STOP_S: Final = 5.0
 """At an ordered stop: how long the keeper waits for the last segment to be archived."""
 ARCHIVE_HELD_SEGMENTS_MAX: Final = 128
 """Segments that stay on disk because they are not archived yet; with more the oldest go."""
-ARCHIVE_SAY_S: Final = 5.0
-"""Between two reports of how far a restore is."""
 
 # --- RESP port --------------------------------------------------------------------------------------
 RESP_PROCESSES_MAX: Final = 64
@@ -1073,7 +1071,17 @@ SLOT_RANGES_SOFT_MAX: Final = 6_144
 SLOT_RANGES_MAX: Final = 8_192
 """Of `slots`, and of all queued moves together: about 100 KB each."""
 PROGRESS_LINE_S: Final = 5.0
-"""Between two lines of progress where stderr is not a terminal."""
+"""Between two lines of progress in a log, or where stderr is not a terminal."""
+PROGRESS_SAMPLE_S: Final = 1.0
+"""Between two samples of an operation's speed. An estimate of the time left needs at least so long."""
+PROGRESS_WINDOW_S: Final = 60.0
+"""The estimate uses the speed in this time."""
+PROGRESS_IDLE_S: Final = 10
+"""An operation that has not advanced for so long is shown as stalled, without an estimate."""
+PROGRESS_TIMEOUT_S: Final = 300
+"""After so long without progress a start counts as stuck, and a command stops waiting for a snapshot."""
+STOP_TIMEOUT_S: Final = READERS_STOP_S_MAX + 10
+"""`shmcache stop` waits so long after each sign of progress: longer than the supervisor waits for the keeper."""
 LOCAL_CLUSTER_SETS_MAX: Final = 10
 """Of `scripts/cluster`, which prints one URL with all nodes."""
 assert 3 * LOCAL_CLUSTER_SETS_MAX <= CLIENT_NODES_MAX

@@ -200,7 +200,8 @@ def probe(
         Probe,
         typer.Argument(
             metavar="live|ready",
-            help="live: the supervisor answers. ready: the node takes writes, or could be the standby.",
+            help="live: the supervisor answers, or the start makes progress. "
+            "ready: the node takes writes, or could be the standby.",
         ),
     ],
     instance: LocalNode = None,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from shmcache.config import OPTIONS
-from shmcache.limits import CLIENT_NODES_MAX
+from shmcache.limits import CLIENT_NODES_MAX, PROGRESS_TIMEOUT_S
 
 from ..doctor.checks import MIB
 from ..doctor.instance_checks import Demand
@@ -31,8 +31,8 @@ _USER: Final = 10001
 _STATE: Final = "/var/lib/shmcache"
 _LEAVE_S: Final = 30
 _STOP_S: Final = 110
-_START_S: Final = 1800
-"""For loading the data from a volume."""
+_SLOW_DISK_BYTES_PER_S: Final = 50 * MIB
+"""A stop may have to write a snapshot, and a pod cannot extend its grace period."""
 _OTHER_PROCESSES: Final = 12
 """Supervisor, router, relay, agent, hub, keeper, gateway and metrics, and probes and commands."""
 _SPARE_BYTES: Final = 64 * MIB
@@ -233,6 +233,9 @@ def _node_pod(deployment: Deployment, options: Mapping[str, str], demand: Demand
     given |= {"node_name": "$(POD_NAME)", "advertise": deployment.host(options["replica_set"], "$(POD_NAME)")}
     memory = _mebibytes(demand.total_bytes)
     leave = ["shmcache", "cluster", "leave", "--wait", str(_LEAVE_S), "--name", "default"]
+    snapshot_s = math.ceil(demand.memory_bytes / _SLOW_DISK_BYTES_PER_S) if deployment.storage_bytes else 0
+    # A stuck node writes no snapshot, so it gets no time for one.
+    stuck = {"terminationGracePeriodSeconds": _LEAVE_S + _STOP_S}
     node = _container(
         "shmcache",
         deployment.image,
@@ -243,8 +246,9 @@ def _node_pod(deployment: Deployment, options: Mapping[str, str], demand: Demand
         ports=[{"name": name, "containerPort": port} for name, port in PORTS.items()],
         # No CPU limit: a throttled primary would lose its lease.
         resources={"requests": {"cpu": demand.workers, "memory": memory}, "limits": {"memory": memory}},
-        startupProbe=_probe("live", 2, _START_S // 2),
-        livenessProbe=_probe("live", 30, 3),
+        # `live` succeeds as soon as a long start makes progress, and fails if that ends.
+        startupProbe=_probe("live", 2, PROGRESS_TIMEOUT_S // 2) | stuck,
+        livenessProbe=_probe("live", 30, 3) | stuck,
         readinessProbe=_probe("ready", 10, 2),
         lifecycle={"preStop": {"exec": {"command": leave}}},
     )
@@ -253,7 +257,7 @@ def _node_pod(deployment: Deployment, options: Mapping[str, str], demand: Demand
     small = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "32Mi"}}
     mounts = {"secret": "/run/secret", "keys": PRIVATE}
     return {
-        "terminationGracePeriodSeconds": _LEAVE_S + _STOP_S,
+        "terminationGracePeriodSeconds": _LEAVE_S + _STOP_S + snapshot_s,
         "initContainers": [_container("keys", deployment.image, copy, mounts, resources=small)],
         "containers": [node],
         "volumes": [

@@ -18,7 +18,7 @@ from shmcache.protocol.wire.membership import NodeRecord, canonical, name_of
 from shmcache.protocol.wire.moves import CANCELLED, Move, Moves
 from shmcache.protocol.wire.slot_owners import mask_of
 
-from ..common.progress import progress_lines
+from ..common.progress import progress_bar
 from ..common.sets import naming_set
 from . import move_plans, move_requests
 from .access import Access, Change
@@ -155,7 +155,7 @@ class MoveRun:
         """If one move fails, the others are cancelled."""
         if not self.moves:
             return
-        with progress_lines("moving slots", self.slot_count(), "slots") as update:
+        with progress_bar("moving slots", self.slot_count(), "slots") as update:
             while True:
                 registry = self._read()
                 queued = {move.id: move for move in registry.moves.queue}

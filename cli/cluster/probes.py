@@ -1,8 +1,9 @@
 """`shmcache cluster probe`: Kubernetes' probes. They ask only this host, never etcd."""
 
 from shmcache.errors import CacheTimeout, ConfigError
-from shmcache.limits import STANDBY_LAG_BYTES_MAX
+from shmcache.limits import PROGRESS_TIMEOUT_S, STANDBY_LAG_BYTES_MAX
 from shmcache.protocol.shm.directory import Directory
+from shmcache.protocol.shm.progress import read_progress
 from shmcache.protocol.wire import control
 
 from ..common.connection import call_supervisor, process_endpoint
@@ -10,13 +11,23 @@ from .local import call_agent
 
 
 def check_live(instance: str, timeout_s: float) -> str:
-    """The supervisor replaces every other process, so only its silence calls for a restart."""
+    """The supervisor replaces every other process, so only its silence calls for a restart.
+
+    In a long start progress counts instead: it may be too busy to answer, or answer while a worker is stuck.
+    """
+    progress = read_progress(instance)
+    if progress is not None and Directory.open(instance).snapshot().state == "starting":
+        if progress.idle_s >= PROGRESS_TIMEOUT_S:
+            raise ConfigError(f"not live: the start is stuck ({progress})")
+        return f"live: starting ({progress})"
     call_supervisor(instance, "about", timeout_s)
     return "live"
 
 
 def check_ready(instance: str, timeout_s: float) -> str:
     """Raises ShmcacheError unless the node takes writes, or is a replica that keeps up."""
+    if (progress := read_progress(instance)) is not None and progress.operation != "snapshot":
+        raise ConfigError(f"not ready: {progress}")
     state = call_agent(instance, "state", timeout_s)
     snapshot = Directory.open(instance).snapshot()
     if snapshot.state != "serving":

@@ -1,13 +1,16 @@
-"""A progress bar on stderr with rate and time left."""
+"""Progress on stderr: one line that is rewritten on a terminal, and otherwise a line every few seconds."""
 
 import contextlib
 import sys
-import time
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
 from shmcache.limits import PROGRESS_LINE_S
 from shmcache.option_values import format_size
+from shmcache.protocol.progress import Estimator, Progress
+
+Current = Callable[[], Progress | None]
 
 
 class Update(Protocol):
@@ -18,56 +21,69 @@ class Update(Protocol):
 
 
 @contextlib.contextmanager
-def progress_bar(what: str, total: float | None, unit: str = "bytes", *, quiet: bool = False) -> Iterator[Update]:
-    """A bar while the block runs, if stderr is a terminal; yields what moves it. `unit`: `bytes`, or the word behind a number."""
-    from rich.console import Console
-    from rich.progress import (
-        BarColumn,
-        Progress,
-        ProgressColumn,
-        TaskProgressColumn,
-        TextColumn,
-        TimeRemainingColumn,
-    )
-    from rich.text import Text
+def progress_bar(
+    what: str, total: float | None, unit: str = "bytes", *, has_lines: bool = True
+) -> Iterator[Update]:
+    """Shows work that the caller counts. `unit`: `bytes`, or the word after a number."""
+    estimator = Estimator(what)
+
+    def update(done: float, new_total: float | None = None) -> None:
+        nonlocal total
+        total = new_total or total
+        estimator.note(done, total)
 
     def amount(number: float) -> str:
         return format_size(int(number)) if unit == "bytes" else f"{number:,.0f} {unit}"
 
-    class Done(ProgressColumn):
-        def render(self, task: Any) -> Text:
-            return Text(amount(task.completed))
+    def detail() -> str:
+        speed = estimator.speed()
+        return f" ({amount(estimator.done)}" + (f", {amount(speed)}/s)" if speed else ")")
 
-    class Rate(ProgressColumn):
-        def render(self, task: Any) -> Text:
-            speed = task.finished_speed or task.speed
-            return Text(f"{amount(speed)}/s" if speed else "")
-
-    console = Console(stderr=True)
-    columns = (TextColumn(what), BarColumn(), TaskProgressColumn(), Done(), Rate(), TimeRemainingColumn())
-    with Progress(*columns, console=console, disable=quiet or not console.is_terminal, transient=True) as bar:
-        task = bar.add_task(what, total=total)
-
-        def update(done: float, new_total: float | None = None) -> None:
-            bar.update(task, completed=done, total=new_total)
-
+    update(0)
+    with showing(estimator.progress, detail, has_lines=has_lines):
         yield update
 
 
 @contextlib.contextmanager
-def progress_lines(what: str, total: int, unit: str) -> Iterator[Update]:
-    """For work that may take hours: the bar on a terminal, and otherwise a line every few seconds."""
+def showing(current: Current, detail: Callable[[], str] = str, *, has_lines: bool = True) -> Iterator[None]:
+    """Shows `current()` while the block runs. A thread calls it, so a blocked command shows its stall.
+
+    Without `has_lines`, only a terminal gets any output.
+    """
     if sys.stderr.isatty():
-        with progress_bar(what, total, unit) as bar:
-            yield bar
+        with _bar(current, detail):
+            yield
         return
-    printed_at = time.monotonic()
+    has_ended = threading.Event()
 
-    def update(done: float, new_total: float | None = None) -> None:
-        nonlocal printed_at, total
-        total = int(new_total or total)
-        if time.monotonic() - printed_at >= PROGRESS_LINE_S:
-            printed_at = time.monotonic()
-            print(f"{what}: {100 * done / total:.0f} % of {total:,} {unit}", file=sys.stderr, flush=True)
+    def print_lines() -> None:
+        # Progress is not worth a traceback if stderr is closed or full.
+        with contextlib.suppress(OSError):
+            while has_lines and not has_ended.wait(PROGRESS_LINE_S):
+                if progress := current():
+                    sys.stderr.write(f"{progress}{detail()}\n")
 
-    yield update
+    thread = threading.Thread(target=print_lines, name="progress", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
+
+
+def _bar(current: Current, detail: Callable[[], str]) -> contextlib.AbstractContextManager[Any]:
+    from rich.console import Console
+    from rich.live import Live
+    from rich.progress_bar import ProgressBar
+    from rich.table import Table
+    from rich.text import Text
+
+    def render() -> Table:
+        line = Table.grid(padding=(0, 1))
+        if progress := current():
+            bar = ProgressBar(None if progress.fraction is None else 1, progress.fraction or 0, width=20)
+            line.add_row(Text(progress.operation), bar, Text(progress.text() + detail(), no_wrap=True))
+        return line
+
+    return Live(get_renderable=render, console=Console(stderr=True), transient=True)

@@ -61,7 +61,8 @@ def export(
             name = local_name("snapshot export", url)
             source = LiveSource(name) if data_dir is None else FolderSource(existing_folder(data_dir), number, data_cipher(data_dir, data_key_file))
         about = {"created_ms": time.time_ns() // 1_000_000, "source": source.about}
-        with _output(file) as out, progress_bar("export", source.keys or None, "keys") as update:
+        is_json_on_stderr = as_json and file == "-"
+        with _output(file) as out, progress_bar("export", source.keys or None, "keys", has_lines=not is_json_on_stderr) as update:
             writer = StreamWriter(out, encoding.value, compressed=file.endswith(".zst"), about=about)
             for record in source:
                 writer.write(record)

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from shmcache.errors import CacheTimeout, ConfigError, DamagedFile
+from shmcache.limits import PROGRESS_TIMEOUT_S
 from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 
@@ -43,25 +44,36 @@ def register(app: typer.Typer) -> None:
 def save(
     name: Instance = "default",
     as_json: Json = False,
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds to wait for the snapshot.", min=0.001, callback=finite)] = 3600.0,
+    timeout: Annotated[
+        float | None,
+        typer.Option(
+            "--timeout", help="Seconds to wait for the snapshot. Default: as long as it makes progress.", min=0.001, callback=finite, show_default=False
+        ),
+    ] = None,
 ) -> None:
     """Save a snapshot of all acknowledged writes, and wait until it is on disk."""
     from ..common.progress import progress_bar
 
     note_one_node(name)
-    until = time.monotonic() + timeout
     began = time.monotonic()
     with progress_bar("snapshot", None) as update:
 
         def wait(number: int) -> dict[str, Any]:
             """Until that snapshot is not being made any more; the keeper's status then."""
+            seen, advanced_at = None, 0.0
             while True:
                 status: dict[str, Any] = keeper_call(name, "status")
                 making = status["making"]
                 if not making or making["number"] != number:
                     return status
-                update(making["bytes"], max(making["bytes"], making["expected_bytes"]))
-                if time.monotonic() > until:
+                now, done, permille = time.monotonic(), making["bytes"], making.get("permille")
+                # A keeper of an earlier release reports no permille.
+                update(done, done * 1000 / permille if permille else max(done, making["expected_bytes"]))
+                if seen != (done, permille):
+                    seen, advanced_at = (done, permille), now
+                if timeout is None and now - advanced_at > PROGRESS_TIMEOUT_S:
+                    raise CacheTimeout(f"snapshot {number} has made no progress for {PROGRESS_TIMEOUT_S:g} s; it continues in the background")
+                if timeout is not None and now - began > timeout:
                     raise CacheTimeout(f"snapshot {number} did not finish within {timeout:g} s; it continues in the background")
                 time.sleep(_POLL_S)
 

@@ -18,7 +18,7 @@ import datetime
 import os
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -182,12 +182,13 @@ def part_bytes(size: int) -> int:
     return max(ARCHIVE_PART_BYTES, -(-least // (1 << 20)) << 20)
 
 
-def file_crc32(path: Path) -> int:
-    """Of a local file."""
+def file_crc32(path: Path, progress: Callable[[int], None] = lambda _: None) -> int:
+    """Of a local file. `progress` gets the size of each part."""
     crc = 0
     with path.open("rb") as file:
         while data := file.read(1 << 20):
             crc = zlib.crc32(data, crc)
+            progress(len(data))
     return crc
 
 

@@ -9,13 +9,14 @@ import os
 import shutil
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
-from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES, ARCHIVE_SAY_S
+from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES
 from .archive import Archive, NoSuchObject, file_crc32
 from .archiving import numbers_in, segment_name, snapshot_name
 from .files import OS_FILES, Files, write_synced
@@ -100,8 +101,11 @@ def _make_plan(archive: Archive, until_ms: int) -> Plan:
 class Fetching:
     """One restore from an archive."""
 
-    def __init__(self, url: str, folder: Path, files: Files, log: Any, until_ms: int = 0) -> None:
-        """Raises ArchiveError, ConfigError."""
+    def __init__(
+        self, url: str, folder: Path, files: Files, log: Any, until_ms: int = 0, progress: Callable[[int, int, int], object] = lambda *_: None
+    ) -> None:
+        """`progress` gets the bytes fetched, to be fetched, and verified. Raises ArchiveError, ConfigError."""
+        self._progress, self._verified = progress, 0
         self._archive = Archive(url, retries=ARCHIVE_RETRIES)
         self._folder, self._into, self._files, self._log, self._until_ms = folder, folder / FETCHING, files, log, until_ms
         self._lock = threading.Lock()
@@ -166,13 +170,8 @@ class Fetching:
 
         with ThreadPoolExecutor(ARCHIVE_FETCHES_AT_ONCE, "fetch") as pool:
             jobs = [pool.submit(one, name) for name in missing]
-            said = time.monotonic()
             while not all(job.done() for job in jobs) and not self._failed.wait(0.05):
-                if time.monotonic() - said >= ARCHIVE_SAY_S:
-                    said = time.monotonic()
-                    rate = self._fetched / (said - self._began)
-                    left = round((total - self._fetched) / rate) if rate else None
-                    self._log.info("fetching", bytes=self._fetched, of=total, bytes_per_s=int(rate), seconds_left=left)
+                self._progress(self._fetched, total, self._verified)
             errors = [error for job in jobs if (error := job.exception()) is not None]
         for error in sorted(errors, key=lambda error: isinstance(error, _GivenUp)):
             raise error
@@ -222,7 +221,7 @@ class Fetching:
     def _check(self, name: str, path: Path, sizes: dict[str, int], crc32: int | None) -> None:
         where = f"{self._archive.url}/{name}"
         if crc32 is not None:
-            if file_crc32(path) != crc32:
+            if file_crc32(path, self._note_verified) != crc32:
                 raise DamagedFile(where, 0, "its checksum does not match the manifest")
             return
         try:
@@ -231,6 +230,10 @@ class Fetching:
             raise DamagedFile(where, damage.offset, damage.what) from None
         if not found.is_whole and not self._is_abandoned(found.meta.number, sizes):
             raise DamagedFile(where, found.end, found.torn.what if found.torn else "the segment has no end marker")
+
+    def _note_verified(self, count: int) -> None:
+        with self._lock:
+            self._verified += count
 
     def _is_abandoned(self, number: int, sizes: dict[str, int]) -> bool:
         """Whether a segment was given up, as its disk had failed: what follows it does not go on from it then."""

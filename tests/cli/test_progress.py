@@ -2,14 +2,16 @@
 
 import os
 import pty
+import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from shmcache.cli.common import progress
-from tests.support.instance import running_instance
+from tests.support.instance import running_instance, wait_until
 from tests.support.words import environment
 
 
@@ -55,9 +57,15 @@ def test_bars(tmp_path: Path):
 
 
 def test_lines_without_a_terminal(capsys, monkeypatch):
-    with progress.progress_lines("moving", 200, "slots") as update:
-        monkeypatch.setattr(progress, "PROGRESS_LINE_S", 3600)
+    with progress.progress_bar("moving", 200, "slots") as update:
         update(10)
-        monkeypatch.setattr(progress, "PROGRESS_LINE_S", 0)
+    assert capsys.readouterr() == ("", "")
+    monkeypatch.setattr(progress, "PROGRESS_LINE_S", 0.01)
+    with progress.progress_bar("moving", 200, "slots", has_lines=False):
+        time.sleep(0.05)
+    assert capsys.readouterr() == ("", "")
+    with progress.progress_bar("moving", 200, "slots") as update:
         update(50)
-    assert capsys.readouterr() == ("", "moving: 25 % of 200 slots\n")
+        # The lines go on while the command is blocked.
+        wait_until(lambda: re.search(r"^moving: 25 %.* \(50 slots.*\)\n", capsys.readouterr().err, re.M))
+    assert capsys.readouterr().out == ""

@@ -239,3 +239,15 @@ def test_the_commands_of_the_pods_survive_a_rolling_update(generate, tmp_path):
         await_ready(*pods)
         pods[0].process.send_signal(signal.SIGSTOP)
         assert not pods[0].probe("livenessProbe")
+
+
+def test_only_a_healthy_node_with_a_volume_gets_time_for_a_snapshot(generate):
+    def grace_periods(*words):
+        found = parsed(generate(*OWN_ETCD, "--memory", "256GB", *words))
+        pod = found["StatefulSet", "shop-s0"]["spec"]["template"]["spec"]
+        probes = (pod["containers"][0][name] for name in ("startupProbe", "livenessProbe"))
+        return [one["terminationGracePeriodSeconds"] for one in (pod, *probes)]
+
+    assert grace_periods() == [140, 140, 140]
+    of_pod, *of_probes = grace_periods("--storage", "1024GB")
+    assert of_pod > 256 * 1024 / 50 and of_probes == [140, 140]

@@ -6,7 +6,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from shmcache.limits import READERS_STOP_S_MAX
+from shmcache.limits import PROGRESS_TIMEOUT_S, READERS_STOP_S_MAX
 from shmcache.server.supervisor.processes import KINDS
 from tests.support.instance import instance_folder, wait_until
 from tests.support.programs import program_or_skip
@@ -25,6 +25,10 @@ def test_systemd_waits_longer_than_the_slowest_stop():
     turns = {kind.stop_turn for kind in KINDS}
     slowest = READERS_STOP_S_MAX + sum(min(kind.stop_s_max for kind in KINDS if kind.stop_turn == turn) for turn in turns)
     assert int(re.findall(r"TimeoutStopSec=(\d+)", UNIT.read_text())[0]) > slowest
+
+
+def test_systemd_waits_as_long_for_the_first_progress_as_for_later_progress():
+    assert int(re.findall(r"TimeoutStartSec=(\d+)min", UNIT.read_text())[0]) * 60 == PROGRESS_TIMEOUT_S
 
 
 def test_the_server_reports_readiness_and_priorities():

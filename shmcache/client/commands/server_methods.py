@@ -45,7 +45,7 @@ class ServerMethods(Methods):
 
     # --- data on disk -------------------------------------------------------------------------------
     def save(self, *, timeout: Timeout = None) -> Result[bool]:
-        """Write a snapshot and wait for it, by default for up to an hour. Return True."""
+        """Write a snapshot and wait for it, by default for as long as it makes progress. Return True."""
         return self._run(("SAVE",), ADMINISTRATION_SAVE_S if timeout is None else timeout)
 
     def bgsave(self, schedule: bool = True, *, timeout: Timeout = None) -> Result[bool]:

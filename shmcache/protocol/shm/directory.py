@@ -15,7 +15,7 @@ any release can retire what another one left behind.
     34     6     zero
     40     16    the server's time namespace: offsets of CLOCK_MONOTONIC and CLOCK_BOOTTIME against the host's,
                  each in microseconds plus 2^63; 0 = not said
-    56     8     zero
+    56     8     the progress of a start or stop (progress.py); 0 = none, or not said
     64           body 0, body 1
 
     offset size  body
@@ -114,6 +114,7 @@ _VERSION_AT: Final = 16
 _TRAITS_AT: Final = 32
 _END_REQUEST_AT: Final = 33
 _OFFSETS_AT: Final = 40
+_PROGRESS_AT: Final = 56
 _OFFSET_BIAS: Final = 1 << 63
 _LOCK_PAUSE_S: Final = 0.005
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
@@ -386,6 +387,10 @@ class Directory:
         return Offsets(*(word - _OFFSET_BIAS - offset for word, offset in zip(words, own, strict=True)))
 
     @property
+    def progress_word(self) -> int:
+        return self._map.load(_PROGRESS_AT)
+
+    @property
     def retired(self) -> bool:
         """Whether this region is no longer the instance's: open it by name again."""
         return self._map.load(_LAYOUT_AT) >> 8 * (_RETIRED_AT - _LAYOUT_AT) != 0
@@ -549,6 +554,9 @@ class DirectoryWriter:
     def is_current(self) -> bool:
         """False if somebody has removed the name."""
         return is_current(self._name, self._fd)
+
+    def store_progress(self, word: int) -> None:
+        self._map.store(_PROGRESS_AT, word)
 
     def take_end_request(self) -> bool:
         """Whether `ask_to_end` was called since the last time."""

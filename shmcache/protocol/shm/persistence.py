@@ -11,8 +11,8 @@ The supervisor makes it before any worker starts, or when somebody asks for the 
     256     2 x 160   texts, UTF-8 padded with zeros: see `Text`
     576     1024 x 64 a row of eight uint64 for each shard: see `Row`
 
-Every word is written whole, by one aligned store, and by one process: `Row.BASE` and `Row.RESTORING` by the shard's worker, all else by the keeper,
-before that by the supervisor.
+Every word is written whole, by one aligned store, and by one process: `Row.BASE`, `Row.RESTORING` and the bytes of a restore by the shard's worker,
+all else by the keeper, before that by the supervisor.
 """
 
 import secrets
@@ -77,6 +77,8 @@ class Word(IntEnum):
     """1: the instance has stopped with acknowledged writes that are not on disk. `Text.SNAPSHOT_ERROR` has the cause."""
     STOP_PROGRESS = 11
     """Grows while the keeper writes during a stop; the supervisor waits as long as it does."""
+    SNAPSHOT_PROGRESS = 12
+    """Of the snapshot that is being made, packed as in progress.py; 0: not said."""
     FULL_SYNCS = 16
     """The replication region's word of this name when the append-only file last restarted."""
     TEXT_SERIAL = 23
@@ -116,6 +118,10 @@ class Row(IntEnum):
     """1 while the shard is being read from disk: a start that finds this does not take its region for data."""
     LOGGED = 3
     """Log position up to which everything is written, synced or not."""
+    READ_BYTES = 4
+    """How much of its files the shard has loaded."""
+    TOTAL_BYTES = 5
+    """The size of these files; 0: not known yet."""
 
 
 class PersistenceRegion:

@@ -1,4 +1,4 @@
-"""CONFIG, SAVE and SLOWLOG, as far as they concern the whole instance. No I/O.
+"""CONFIG, SAVE and SLOWLOG, as far as they concern the whole instance.
 
 The gateway runs these coroutines in its event loop, for Redis clients. A worker runs them in a thread, for
 the clients of this package. Each supplies the abstract methods, which reach the other processes.
@@ -11,9 +11,10 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
 from ..._engine import glob_matches
-from ...errors import CommandFailed, ConfigError, ProtocolError, ShmcacheError
-from ...limits import ADMINISTRATION_S, ADMINISTRATION_SAVE_S
+from ...errors import CacheTimeout, CommandFailed, ConfigError, OutcomeUnknown, ProtocolError, ShmcacheError
+from ...limits import ADMINISTRATION_S, PROGRESS_TIMEOUT_S
 from ...protocol.numbers import integer
+from ...protocol.shm.progress import read_progress
 from . import live_options
 
 _START_POLL_S: Final = 0.01
@@ -23,9 +24,9 @@ _SLOWLOG_DEFAULT_ENTRIES: Final = 10
 class Administration(ABC):
     """Every coroutine may raise ShmcacheError."""
 
-    def __init__(self, memory_bytes: int, timeout_s: float) -> None:
+    def __init__(self, instance: str, memory_bytes: int, timeout_s: float) -> None:
         """`memory_bytes`: the instance's limit at its start. `timeout_s`: for a quick call to the keeper."""
-        self._memory_bytes, self._timeout_s = memory_bytes, timeout_s
+        self._instance, self._memory_bytes, self._timeout_s = instance, memory_bytes, timeout_s
         self._started_s = int(time.time())
         self._sync = "everysec"
         """The value of `appendfsync` while there is no append-only file."""
@@ -60,9 +61,18 @@ class Administration(ABC):
         return await self.call_keeper("status", self._timeout_s) if self.has_keeper() else {}
 
     async def save(self, *, wait: bool) -> None:
-        """Start a snapshot. With `wait`, return when it is on disk."""
+        """Start a snapshot. With `wait`, return when it is on disk, however long it makes progress."""
         await self.start("keeper")
-        await self.call_keeper("save", ADMINISTRATION_SAVE_S if wait else ADMINISTRATION_S, wait=wait)
+        while True:
+            began = time.monotonic()
+            try:
+                # A repeated call waits for the running snapshot.
+                await self.call_keeper("save", PROGRESS_TIMEOUT_S if wait else ADMINISTRATION_S, wait=wait)
+                return
+            except (CacheTimeout, OutcomeUnknown):
+                progress = read_progress(self._instance)
+                if not wait or progress is None or progress.idle_s + 1 >= time.monotonic() - began:
+                    raise
 
     def last_save_s(self, keeper_status: Mapping[str, Any]) -> int:
         last = keeper_status.get("last_snapshot")

@@ -13,9 +13,12 @@ def notify_ready(status: str) -> None:
     _notify("READY=1\nSTATUS=" + status.replace("\n", " "))
 
 
-def extend_timeout(seconds: float) -> None:
-    """Ask the service manager, if there is one, to wait so long from now before it kills the instance. Raises OSError."""
-    _notify(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}")
+def extend_timeout(seconds: float, status: str = "") -> None:
+    """Ask the service manager, if there is one, to wait at least so long from now for the start or stop.
+
+    `systemctl status` shows `status`. Raises OSError.
+    """
+    _notify(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}" + (f"\nSTATUS={status}" if status else ""))
 
 
 def _notify(message: str) -> None:

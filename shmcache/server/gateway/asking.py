@@ -111,7 +111,7 @@ class GatewayAdministration(Administration):
     """Reaches the other processes from the gateway's event loop."""
 
     def __init__(self, gateway: Asker) -> None:
-        super().__init__(gateway.settings.memory_bytes, RESP_TIMEOUT_S)
+        super().__init__(gateway.settings.instance, gateway.settings.memory_bytes, RESP_TIMEOUT_S)
         self._gateway = gateway
 
     async def call_workers(self, call: str, per_shard: list[dict[str, Any]] | None, /, **same: Any) -> list[Any]:

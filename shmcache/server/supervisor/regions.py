@@ -3,6 +3,7 @@
 import contextlib
 import os
 import struct
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -67,15 +68,22 @@ def supervisor_alive(instance: str) -> bool:
         return False
 
 
-def remove_regions(instance: str, *, keep_history: bool = False) -> int:
-    """Remove the regions (not the directory) of an instance; returns the bytes of memory given back."""
-    freed = 0
-    for item in list_objects(instance):
-        if item.name == directory_name(instance) or (keep_history and item.name == history_name(instance)):
-            continue
+def remove_regions(instance: str, *, keep_history: bool = False, progress: Callable[[int, int], object] = lambda *_: None) -> int:
+    """Remove the regions (not the directory) of an instance; returns the bytes of memory given back.
+
+    `progress` gets the freed and the total bytes before and after each shard's data are removed.
+    """
+    kept = {directory_name(instance), *([history_name(instance)] if keep_history else [])}
+    items = [item for item in list_objects(instance) if item.name not in kept]
+    freed, total = 0, sum(item.allocated_bytes for item in items)
+    for item in items:
+        if is_large := item.name.endswith(".data"):
+            progress(freed, total)
         with contextlib.suppress(FileNotFoundError):
             remove_region(item.name)
             freed += item.allocated_bytes
+        if is_large:
+            progress(freed, total)
     return freed
 
 

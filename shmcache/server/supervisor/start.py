@@ -36,6 +36,7 @@ from .early_stop import interrupt_at_signals, uninterrupted
 from .joining import check_cluster, ready_text, take_cluster_region, with_redis_port
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
+from .progress import Steps
 from .recorder import Recorder
 from .regions import (
     SHM,
@@ -140,7 +141,8 @@ def _run(config: Config, launch: Launch | None) -> int:
         if joined is not None and joined.restored is not None:
             # Before the data, so that no interrupted start leaves them without it.
             joined.restored.store(config.persistence.data_dir)
-        found = find_data(config, plan, log, forbidden_in_memory(config, joined))
+        steps = Steps(directory, log)
+        found = find_data(config, plan, log, steps, forbidden_in_memory(config, joined))
         settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         if joined is not None:
             check_partial_data(config, found, joined)
@@ -164,6 +166,9 @@ def _run(config: Config, launch: Launch | None) -> int:
             directory.mark_sharded()
         with uninterrupted():
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}
+
+        if found.restore is not None:
+            steps.begin_restore()
 
         def announce(keys: int, lacks_data: str) -> None:
             warning = _warn_of_last_stop(config, bool(found.warm), log)
@@ -219,6 +224,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             lifetime=lifetime,
             privacy=privacy,
             recorder=recorder,
+            steps=steps,
             worker_timeout_s=config.instance.worker_timeout / 1000,
             config=config,
         )
@@ -228,7 +234,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             supervisor.close()
         # If the name was removed, the objects under it may be a successor's.
         if directory.is_current or not is_running(plan.instance):
-            _leave(config, plan, log, has_unsaved=bool(supervisor.unsaved))
+            _leave(config, plan, log, steps, has_unsaved=bool(supervisor.unsaved))
         if supervisor.unsaved:
             log.error(unsaved_message(plan.instance, supervisor.unsaved))
         return code
@@ -334,11 +340,11 @@ def _check_space(config: Config, plan: Plan, limit_bytes: int | None, log: Any) 
         log.warning("the engine is a debug build, which is many times slower")
 
 
-def _leave(config: Config, plan: Plan, log: Any, *, has_unsaved: bool) -> None:
+def _leave(config: Config, plan: Plan, log: Any, steps: Steps, *, has_unsaved: bool) -> None:
     """After the stop: keep the regions for a warm start, or remove them, unless they hold writes that the disk should have."""
     if config.instance.ephemeral and not has_unsaved:
         LibrariesFile(plan.folder, plan.instance, plan.gid).remove()
-        log.info("stopped, regions removed", freed_bytes=remove_regions(plan.instance))
+        log.info("stopped, regions removed", freed_bytes=remove_regions(plan.instance, progress=steps.begin("cleanup")))
         return
     sign_off(config, plan, log)
     kept = sum(item.allocated_bytes for item in list_objects(plan.instance))

@@ -5,23 +5,28 @@ import os
 import select
 import signal
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from ...errors import CacheTimeout, InstanceNotFound, LayoutMismatch, NotDurable, ShmcacheError, Unavailable
+from ...limits import STOP_TIMEOUT_S
 from ...protocol.connections import kernel
 from ...protocol.shm.directory import Directory, DirectorySnapshot
 from ...protocol.shm.names import directory_name
 from ...protocol.shm.persistence import PersistenceRegion, Text, Word, unsaved_message
+from ...protocol.shm.progress import read_progress
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.paths import socket_folder
+from . import unsaved
 from .regions import SHM, supervisor_alive
 
 _LOOK_S = 0.05
 
 
-def stop(instance: str, timeout: float = 40.0) -> int:
+def stop(instance: str, timeout: float | None = None) -> int:
     """Ask the supervisor of an instance on this host to stop and wait for it; returns its pid.
 
+    Without a `timeout` it waits as long as the stop makes progress.
     Raises InstanceNotFound if none runs, CacheTimeout if it is still there after `timeout` seconds, Unavailable if it runs where it cannot be reached,
     NotDurable if it has stopped with acknowledged writes that are not on disk.
     """
@@ -37,7 +42,7 @@ def stop(instance: str, timeout: float = 40.0) -> int:
     return pid
 
 
-def _stop(instance: str, timeout: float) -> int:
+def _stop(instance: str, timeout: float | None) -> int:
     snapshot = None
     try:
         snapshot = Directory.open(instance).snapshot()
@@ -47,7 +52,6 @@ def _stop(instance: str, timeout: float) -> int:
             raise
     if not supervisor_alive(instance):
         raise InstanceNotFound(f"instance {instance!r} is not running (its regions are still in /dev/shm)")
-    late = CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped within {timeout:g} s")
     try:
         pidfd = kernel.pidfd_open(pid)
     except OSError:
@@ -57,17 +61,16 @@ def _stop(instance: str, timeout: float) -> int:
         if not holds_directory(pid, instance):
             if snapshot is None:
                 raise Unavailable(f"instance {instance!r} runs another release: stop it with that release")
-            _stop_elsewhere(snapshot, timeout, late)
-            return pid
-        if pidfd < 0:
+            _stop_elsewhere(snapshot)
+        elif pidfd < 0:
             os.kill(pid, signal.SIGTERM)
-            _await_end(instance, timeout, late)
+        else:
+            kernel.pidfd_send_signal(pidfd, signal.SIGTERM)
+            poll = select.poll()
+            poll.register(pidfd, select.POLLIN)
+            _await_end(instance, pid, timeout, lambda: bool(poll.poll(_LOOK_S * 1000)))
             return pid
-        kernel.pidfd_send_signal(pidfd, signal.SIGTERM)
-        poll = select.poll()
-        poll.register(pidfd, select.POLLIN)
-        if not poll.poll(timeout * 1000):
-            raise late
+        _await_end(instance, pid, timeout, lambda: _has_unlocked(instance))
     finally:
         if pidfd >= 0:
             os.close(pidfd)
@@ -94,7 +97,7 @@ def holds_directory(pid: int, instance: str) -> bool:
     return False
 
 
-def _stop_elsewhere(snapshot: DirectorySnapshot, timeout: float, late: CacheTimeout) -> None:
+def _stop_elsewhere(snapshot: DirectorySnapshot) -> None:
     """Of another container that shares /dev/shm, say: by its socket, if that is shared, too."""
     try:
         ask_supervisor(socket_folder(snapshot), snapshot.instance, "stop")
@@ -102,12 +105,26 @@ def _stop_elsewhere(snapshot: DirectorySnapshot, timeout: float, late: CacheTime
         raise Unavailable(
             f"instance {snapshot.instance!r} runs in another container or pid namespace (pid {snapshot.supervisor_pid} there): stop it there ({error})"
         ) from None
-    _await_end(snapshot.instance, timeout, late)
 
 
-def _await_end(instance: str, timeout: float, late: CacheTimeout) -> None:
-    until = time.monotonic() + timeout
-    while supervisor_alive(instance):
-        if time.monotonic() > until:
-            raise late
-        time.sleep(_LOOK_S)
+def _has_unlocked(instance: str) -> bool:
+    time.sleep(_LOOK_S)
+    return not supervisor_alive(instance)
+
+
+def _await_end(instance: str, pid: int, timeout: float | None, has_ended: Callable[[], bool]) -> None:
+    """`has_ended` waits for a moment."""
+    since, written = time.monotonic(), 0
+    while not has_ended():
+        now = time.monotonic()
+        if timeout is not None:
+            if now - since > timeout:
+                raise CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped within {timeout:g} s")
+            continue
+        before, written = written, unsaved.progress(instance)
+        if written != before:
+            since = now
+        elif (progress := read_progress(instance)) and progress.operation == "cleanup":
+            since = max(since, now - progress.idle_s)
+        if now - since > STOP_TIMEOUT_S:
+            raise CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped, and has made no progress for {STOP_TIMEOUT_S:g} s")

@@ -19,6 +19,7 @@ from ...limits import (
 )
 from ...protocol.attach import has_served_slots
 from ...protocol.shm.directory import DirectoryWriter
+from ...protocol.shm.progress import read_progress
 from ...protocol.wire.lines import line_endpoint
 from ..common import exit_codes
 from ..common.role import SIGNALS
@@ -32,6 +33,7 @@ from .balancing.balancer import Balancer
 from .children import Child, reap_orphans
 from .control_socket import RequestServer
 from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
+from .progress import Steps
 from .recorder import Recorder
 from .restarting.prefork import Prefork
 from .restarting.restarts import has_failed, recent, restart_delay_s
@@ -66,6 +68,7 @@ class Supervisor:
         lifetime: Lifetime,
         privacy: Privacy,
         recorder: Recorder,
+        steps: Steps,
         worker_timeout_s: float,
         config: Config,
     ) -> None:
@@ -82,7 +85,7 @@ class Supervisor:
         self._on_ready = on_ready
         self._files, self._lifetime, self._privacy = files, lifetime, privacy
         self._recorder, self._stop_reason = recorder, "a signal, or `shmcache stop`"
-        self._workers_first = workers_first
+        self._workers_first, self._steps = workers_first, steps
         self.unsaved = ""
         """After the stop: why acknowledged writes are not on disk."""
         self._keys = [0] * len(self._workers)
@@ -120,6 +123,7 @@ class Supervisor:
                     self._start(child)
             while not self._signals:
                 self._step(min(_LOOP_S_MAX, self._watchdog.wait_s(), self._balancer.wait_s()))
+                self._steps.follow_restore()
                 self._balancer.look()
                 self._kill_stalled_workers()
                 self._mark_sharded()
@@ -424,6 +428,7 @@ class Supervisor:
         if self._directory.current.state == "starting" and all(worker.ready for worker in self._workers):
             # Who is on this host needs nothing else.
             self._directory.update(state="serving")
+            self._steps.end()
             for other in self._children:
                 if not other.pid and not other.was_ready and not other.failed_starts:
                     other.restart_at = time.monotonic()
@@ -516,10 +521,11 @@ class Supervisor:
                 if seen != before:
                     until = time.monotonic() + wait_s
                     with contextlib.suppress(OSError):
-                        extend_timeout(2 * wait_s)
+                        extend_timeout(2 * wait_s, str(read_progress(self._directory.current.instance) or "stopping"))
 
     def _stop(self) -> int:
         self._directory.update(state="stopping")
+        self._steps.end()
         self._log.info("stopping")
         # Before all workers have served, no write was acknowledged.
         keepers = [child for child in self._children if child.kind is KEEPER and all(worker.was_ready for worker in self._workers)]

@@ -39,8 +39,10 @@ class _Commands(administration.Administration):
     """Its coroutines block instead of suspending, so they need no event loop."""
 
     def __init__(self, settings: WorkerSettings) -> None:
-        super().__init__(settings.memory["memory_bytes"] * settings.shards, ADMINISTRATION_S)
-        self._folder, self._instance = settings.folder, settings.instance
+        super().__init__(
+            settings.instance, settings.memory["memory_bytes"] * settings.shards, ADMINISTRATION_S
+        )
+        self._folder = settings.folder
         self._keeper = ipc_endpoint(Path(self._folder), self._instance, "keeper")
 
     def _snapshot(self) -> DirectorySnapshot:

@@ -3,11 +3,11 @@
 import time
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from ... import _engine
 from ...errors import ConfigError
-from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX, SYNC_MS
+from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX
 from ...persistence.blocks import open_cipher
 from ...persistence.recovery import NOWHERE, Loaded, Restore, load
 from ...persistence.snapshots import read_manifest
@@ -16,9 +16,6 @@ from ...protocol.wire.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import used_by_others
-
-_SAY_S: Final = 5 * SYNC_MS / 1000
-"""How often a worker that reads from disk says how far it is."""
 
 
 def restore_shard(
@@ -35,7 +32,7 @@ def restore_shard(
     try:
         loaded = None
         if settings.restore is not None:
-            loaded = _load(owner, settings, slots, log)
+            loaded = _load(owner, settings, slots, region, log)
             if forbidden := mask_of(settings.restore.forbidden_slots):
                 # The shard is still marked as restoring, so no later start takes it for data.
                 refuse_foreign_keys(settings.instance, shard, bitmap_of(forbidden), settings.data_dir)
@@ -76,19 +73,18 @@ def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: by
     return owner.apply(records)
 
 
-def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any) -> Loaded:
+def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: PersistenceRegion, log: Any) -> Loaded:
     folder = Path(settings.data_dir)
     found = settings.restore
     assert found is not None
     snapshot = read_manifest(folder, found.snapshot) if found.snapshot else None
     restore = Restore(folder, snapshot, found.segments, found.until_ms)
-    began = said = time.monotonic()
+    began = time.monotonic()
 
     def say(loaded: Loaded) -> None:
-        nonlocal said
-        if (now := time.monotonic()) - said >= _SAY_S:
-            said = now
-            log.info("reading from disk", seconds=round(now - began, 1), **asdict(loaded))
+        """The supervisor adds up the shards."""
+        region.store_row(settings.shard, Row.READ_BYTES, loaded.read_bytes)
+        region.store_row(settings.shard, Row.TOTAL_BYTES, loaded.total_bytes)
 
     def apply(records: bytes) -> int:
         try:
@@ -106,6 +102,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, log: Any
     owner.begin_load(owner.memory[2] * settings.shards if settings.moves_memory else 0)
     while True:
         loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
+        say(loaded)
         if owner.end_load():
             break
         log.info("reading from disk again, without the collections that do not fit")

@@ -36,6 +36,7 @@ from ...common.function_libraries import NONE, LibrariesFile
 from ...common.settings import RestoreSettings, WorkerSettings
 from ..node_names import restore_url
 from ..plan import Plan
+from ..progress import Steps
 from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
 from .resharding import repair, reshard, undo_half_set_aside
 
@@ -91,14 +92,14 @@ def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
     return replace(plan, is_spread=True)
 
 
-def find_data(config: Config, plan: Plan, log: Any, forbidden: bytes | None = None) -> Found:
+def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: bytes | None = None) -> Found:
     """Look at what an earlier run left in /dev/shm and on disk; what is of no use in /dev/shm is removed.
 
     `forbidden`: as `forbidden_in_memory`. Raises ConfigError, LayoutMismatch, DamagedFile, OSError.
     """
     # A recovery to a point in time may be refused, so it keeps the regions until it has found its files.
     replaces_later = config.instance.cold and bool(config.persistence.until and config.persistence.data_dir)
-    if config.instance.cold and not replaces_later and (freed := remove_regions(plan.instance, keep_history=True)):
+    if config.instance.cold and not replaces_later and (freed := remove_regions(plan.instance, keep_history=True, progress=steps.begin("cleanup"))):
         log.info("cold start: regions of an earlier run removed", freed_bytes=freed)
     if not replaces_later:
         undo_half_set_aside(plan.instance)
@@ -112,7 +113,7 @@ def find_data(config: Config, plan: Plan, log: Any, forbidden: bytes | None = No
                 "/dev/shm are incomplete: specify the same --data-dir again, or --cold to start empty"
             )
         is_complete = any(item.info is not None and item.info["shards"] <= len(warm) for item in left)
-        return Found(_fitted(config, plan, left, warm, forbidden, log), is_complete=is_complete)
+        return Found(_fitted(config, plan, left, warm, forbidden, log, steps), is_complete=is_complete)
     cipher = open_cipher(config.persistence.data_key_file)
     prepare_folder(folder)
     check_keys(folder, cipher)
@@ -123,8 +124,8 @@ def find_data(config: Config, plan: Plan, log: Any, forbidden: bytes | None = No
     if warm and until_ms:
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
-        return Found(_fitted(config, plan, left, warm, forbidden, log), is_complete=True)
-    if _fetch(config, folder, log):
+        return Found(_fitted(config, plan, left, warm, forbidden, log, steps), is_complete=True)
+    if _fetch(config, folder, log, steps):
         check_keys(folder, cipher)
     scan = close_open_segments(OS_FILES, folder, cipher, log)
     restore = find_restore(folder, until_ms, cipher)
@@ -135,7 +136,7 @@ def find_data(config: Config, plan: Plan, log: Any, forbidden: bytes | None = No
             # Nothing else has what may be in there.
             raise trouble
         log.warning("the data in /dev/shm cannot be used; loading from disk instead", reason=str(trouble))
-    remove_regions(plan.instance, keep_history=True)
+    remove_regions(plan.instance, keep_history=True, progress=steps.begin("cleanup"))
     if restore is None:
         log.info("nothing on disk: starting empty", data_dir=str(folder))
     else:
@@ -146,7 +147,7 @@ def find_data(config: Config, plan: Plan, log: Any, forbidden: bytes | None = No
     return Found(frozenset(), restore, followed_from(restore, scan) if restore else None)
 
 
-def _fetch(config: Config, folder: Path, log: Any) -> bool:
+def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
     """Fill an empty data folder from the archive, if one is given; whether it did. Raises ArchiveError, ConfigError, DamagedFile, OSError."""
     url = restore_url(config)
     if not url and not (folder / FETCHING).exists():
@@ -158,7 +159,7 @@ def _fetch(config: Config, folder: Path, log: Any) -> bool:
     if begun and not url:
         raise ConfigError(f"restore: a restore from {begun} into {folder} is not finished: specify --restore {begun} again, or empty the directory")
     if url and (begun or is_empty(folder)):
-        Fetching(url, folder, OS_FILES, log, config.persistence.until).run()
+        Fetching(url, folder, OS_FILES, log, config.persistence.until, steps.begin("download")).run()
         # Of whatever was here before; those of the archive are in its snapshot.
         (folder / LIBRARIES).unlink(missing_ok=True)
         return True
@@ -224,12 +225,14 @@ def restore_epoch(config: Config, plan: Plan, found: Found) -> bool:
 
 
 def _fitted(
-    config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], forbidden: bytes | None, log: Any
+    config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], forbidden: bytes | None, log: Any, steps: Steps
 ) -> frozenset[int]:
     """Shards that start warm, after what is there has moved if it does not fit the workers. Raises ConfigError, NoSpace."""
     if warm and forbidden is not None:
         repair(config, plan, [item for item in left if item.shard in warm], log)
-        for shard in sorted(warm):
+        note = steps.begin("key check")
+        for checked, shard in enumerate(sorted(warm)):
+            note(checked, len(warm))
             refuse_foreign_keys(plan.instance, shard, forbidden, "/dev/shm")
         # A client that still maps these regions would report the keys of other sets as missing.
         reshard(config, plan, left, log, moves_all=True)

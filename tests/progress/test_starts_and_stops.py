@@ -1,0 +1,84 @@
+"""A long start or stop shows its progress, and the timeouts around it follow that."""
+
+import importlib
+import json
+import os
+import signal
+import time
+
+import pytest
+
+import shmcache
+from shmcache.cli.cluster import probes
+from shmcache.errors import CacheTimeout
+from shmcache.limits import PROGRESS_TIMEOUT_S
+from shmcache.protocol.shm.progress import read_progress
+from tests.progress.conftest import KEYS
+from tests.support.instance import running_instance, wait_until
+from tests.support.words import in_process, refused
+
+pytestmark = pytest.mark.slow
+stopping = importlib.import_module("shmcache.server.supervisor.stop")
+EXTEND = f"EXTEND_TIMEOUT_USEC={PROGRESS_TIMEOUT_S * 10**6}\nSTATUS="
+
+
+def await_estimate(name, operation):
+    def estimate():
+        found = read_progress(name)
+        return found and found.operation == operation and found.seconds_left and found
+
+    return wait_until(estimate, 60, f"an estimate for the {operation}")
+
+
+def test_a_restore_keeps_its_time_only_while_it_advances(slowed, capsys, monkeypatch):
+    def probe(kind):
+        return in_process(capsys, "cluster", "probe", kind, "--name", slowed.name)
+
+    with shmcache.connect(slowed.instance.url) as client:
+        client.save()
+    slowed.restart(cold=True)
+    await_estimate(slowed.name, "restore")
+    slowed.hold.touch()
+    (shown,) = json.loads(in_process(capsys, "status", slowed.name, "--json").stdout)["progress"]
+    assert shown["operation"] == "restore" and 0 < shown["fraction"] < 1 and shown["seconds_left"] > 0
+    assert b"\n  restore: " in in_process(capsys, "status", slowed.name).stdout
+    assert probe("live").stdout.startswith(b"live: starting (restore: ")
+    refused(probe("ready"), "not ready: restore: ")
+
+    wait_until(lambda: read_progress(slowed.name).idle_s >= 2)
+    assert any(message.startswith(EXTEND + "restore: ") for message in slowed.notifications())
+    monkeypatch.setattr(probes, "PROGRESS_TIMEOUT_S", 3)
+    wait_until(lambda: read_progress(slowed.name).idle_s >= 3)
+    refused(probe("live"), "the start is stuck")
+    assert slowed.notifications() == []
+
+    slowed.hold.unlink()
+    assert f"{KEYS} keys" in slowed.await_ready()
+    assert read_progress(slowed.name) is None
+    assert probe("live").stdout == b"live\n"
+    lines = map(json.loads, slowed.instance.log().splitlines())
+    assert any(line.get("operation") == "restore" and line["event"].endswith(" left") for line in lines)
+
+
+def test_a_killed_start_is_not_live(slowed, capsys):
+    with shmcache.connect(slowed.instance.url) as client:
+        client.save()
+    slowed.hold.touch()
+    slowed.restart(cold=True)
+    wait_until(lambda: (found := read_progress(slowed.name)) and found.operation == "restore", 60)
+    slowed.instance.kill()
+    wait_until(lambda: read_progress(slowed.name) is None)
+    assert in_process(capsys, "cluster", "probe", "live", "--name", slowed.name).returncode != 0
+
+
+def test_stop_gives_up_without_progress(monkeypatch):
+    monkeypatch.setattr(stopping, "STOP_TIMEOUT_S", 0.2)
+    with running_instance() as instance:
+        os.kill(instance.pid, signal.SIGSTOP)
+        began = time.monotonic()
+        try:
+            with pytest.raises(CacheTimeout, match=r"no progress for 0\.2 s"):
+                stopping.stop(instance.name)
+        finally:
+            os.kill(instance.pid, signal.SIGCONT)
+        assert time.monotonic() - began < 10
