@@ -86,4 +86,4 @@ def _bar(current: Current, detail: Callable[[], str]) -> contextlib.AbstractCont
             line.add_row(Text(progress.operation), bar, Text(progress.text() + detail(), no_wrap=True))
         return line
 
-    return Live(get_renderable=render, console=Console(stderr=True), transient=True)
+    return Live(get_renderable=render, console=Console(stderr=True), transient=True, refresh_per_second=10)

@@ -26,7 +26,7 @@ class Progress:
 
     def text(self) -> str:
         """Such as `42 %, 0:03:10 left`."""
-        # Rounded down: 100 % means that nothing is left.
+        # Rounded down: only the end shows 100 %.
         parts = [] if self.fraction is None else [f"{round(self.fraction * 1000) // 10} %"]
         if self.idle_s >= PROGRESS_IDLE_S:
             parts.append(f"no progress for {timedelta(seconds=self.idle_s)}")
@@ -97,9 +97,8 @@ class Estimator:
             idle_s, speed = int(now - self._advanced_at), self._speed(now)
             if not self._total:
                 return Progress(self.operation, idle_s=idle_s)
-            left = max(0, self._total - self.done)
-            seconds_left = math.ceil(left / speed) if speed else None
-            if not left and idle_s < PROGRESS_IDLE_S:
-                seconds_left = 0
+            # What follows the counted work, such as an fsync, takes an unknown time.
+            left = self._total - self.done
+            seconds_left = math.ceil(left / speed) if speed and left > 0 else None
             permille = min(1000, int(1000 * self.done / self._total))
             return Progress(self.operation, permille / 1000, seconds_left, idle_s)

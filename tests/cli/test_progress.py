@@ -18,7 +18,9 @@ from tests.support.words import environment
 def on_a_terminal(*words: str) -> tuple[int, bytes, bytes]:
     """Exit code, stdout, and what a terminal got on stderr."""
     master, slave = pty.openpty()
-    command = [sys.executable, "-m", "shmcache.cli", *words]
+    # These commands may end before the usual first estimate.
+    program = "import runpy, shmcache.limits; shmcache.limits.PROGRESS_SAMPLE_S = 0.01; runpy.run_module('shmcache.cli', run_name='__main__')"
+    command = [sys.executable, "-c", program, *words]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=slave, env=environment(TERM="xterm")) as process:
         os.close(slave)
         shown = b""

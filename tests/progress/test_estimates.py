@@ -89,7 +89,7 @@ def test_a_restart_forgets_the_earlier_speed():
 def test_100_percent_is_the_end():
     run = Run()
     assert run.go(3, 3_333).text() == "99 %, 0:00:01 left"
-    assert run.go(1, 500).text() == "100 %, 0:00:00 left"
+    assert run.go(1, 500).text() == "100 %"
 
 
 @pytest.mark.parametrize(
